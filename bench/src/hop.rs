@@ -209,7 +209,7 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
     let (_child_process, child_kubeconfig) = plane("child", CHILD)?;
     let hub = crate::tunnels::await_ready(&hub_kubeconfig).await?;
     let child = crate::tunnels::await_ready(&child_kubeconfig).await?;
-    for object in api::install::child(&api::install::ChildOptions::default()) {
+    for object in api::install::member(&api::install::MemberOptions::default()) {
         let resource = api::kubernetes::ALL
             .iter()
             .find(|it| it.kind == machinery::meta::kind(&object))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Child, ParentConnector};
-use api::install::{ChildOptions, child};
+use api::install::{MemberOptions, member};
 use api::names;
 use clock::Env;
 use members::{NodeSpec, SimulatedMetrics, SimulatedPods};
@@ -68,9 +68,9 @@ pub async fn start_member(
     .await?;
     let allow_all = config.allow_all;
     let rbac = move || {
-        child(&ChildOptions {
+        member(&MemberOptions {
             allow_all,
-            ..ChildOptions::default()
+            ..MemberOptions::default()
         })
     };
     prepare(&plane.administrator(), rbac, roles).await?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::install::{ParentOptions, roles};
+use api::install::{HubClusterOptions, roles};
 use api::kubernetes as k8s;
 use api::names;
 use apiserver::controllers::ROOM_PERIOD;
@@ -35,7 +35,7 @@ fn manifest_resources() -> BTreeMap<&'static str, ApiResource> {
 /// The objects of a parent: definitions first, because rights name them.
 pub(crate) fn manifests() -> Vec<Value> {
     let mut objects = api::crds();
-    objects.extend(roles(&ParentOptions::default()));
+    objects.extend(roles(&HubClusterOptions::default()));
     objects
 }
 

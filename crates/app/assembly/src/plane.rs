@@ -303,7 +303,7 @@ impl Government {
 
 /// Holds children to their [`limits`]: of the labels of their ManagedClusters they change those with these prefixes.
 pub(crate) fn guard(child_labels: Vec<String>) -> apiserver::Guard {
-    Arc::new(move |user, kind, old, new| limits::refusal(&child_labels, user, kind, old, new))
+    Arc::new(move |user, kind, old, new| limits::denial(&child_labels, user, kind, old, new))
 }
 
 /// An API server over a store, with this control plane's keys.

@@ -46,8 +46,8 @@ pub(crate) fn has(feeds: &[Feed], feed: &Feed) -> bool {
 
 /// The feed that an object is; a Manifest is the template in it.
 pub(crate) fn feed_of(object: &Value) -> Feed {
-    let own = Feed::of_object(object);
-    Feed::of_template(object)
+    let own = Feed::from_object(object);
+    Feed::from_template(object)
         .filter(|_| is(&own, &MANIFESTS))
         .unwrap_or(own)
 }
@@ -94,7 +94,7 @@ pub(crate) fn user<'a>(mut all: impl Iterator<Item = &'a Value>, feed: &Feed) ->
             &if is_override(feed) {
                 of(it)
             } else {
-                Feed::all_of(it)
+                Feed::all_from_spec(it)
             },
             feed,
         )

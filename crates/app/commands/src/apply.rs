@@ -182,7 +182,7 @@ impl Checked {
             failures.take(wanted.map(|it| known.push(it)))?;
         }
         known.sort_by_key(|it| it.resource == SUBSCRIPTIONS);
-        checked.objects = known.iter().map(|it| Feed::of_object(&it.object)).collect();
+        checked.objects = known.iter().map(|it| Feed::from_object(&it.object)).collect();
         if let Some(subscribe) = options.subscribe.as_ref().filter(|_| failures.is_empty()) {
             checked.feeds = subscribe.feeds(known.iter())?;
             match (owner, options.prune) {
@@ -205,7 +205,7 @@ impl Checked {
         let after = checked.losses(subscriptions).after;
         let in_files = checked.steps.iter().map(|it| applied::feed_of(&it.wanted.object));
         let feeds = Feeds {
-            known: (after.iter().flat_map(Feed::all_of).chain(in_files))
+            known: (after.iter().flat_map(Feed::all_from_spec).chain(in_files))
                 .chain(checked.objects.iter().cloned())
                 .collect(),
             is_application: options.subscribe.is_some(),
@@ -276,8 +276,8 @@ impl Checked {
         let subscription = self.subscription.iter().filter(|it| it.verdict != "unchanged");
         let written = steps.chain(subscription).map(|it| &it.object);
         let in_files = self.steps.iter().map(|it| &it.wanted);
-        let exempt =
-            in_files.filter(|it| it.resource == SUBSCRIPTIONS && change_set::of(&it.object).is_some());
+        let exempt = in_files
+            .filter(|it| it.resource == SUBSCRIPTIONS && change_set::from_object(&it.object).is_some());
         Intent {
             command: hold::command("apply", self.objects.iter().map(Feed::to_string)),
             changes: written.chain(self.pruned.iter().map(|it| &it.1)).collect(),
@@ -296,7 +296,7 @@ impl Checked {
     ) -> Result<(), Error> {
         let (mut served, mut written) = (None, Vec::new());
         for step in std::mem::take(&mut self.steps) {
-            let feed = Feed::of_object(&step.wanted.object);
+            let feed = Feed::from_object(&step.wanted.object);
             let is_done =
                 step.tried.verdict == "unchanged" && !step.is_change() && !applied::has(&written, &feed);
             let Step {
@@ -429,7 +429,7 @@ impl<'a> Report<'a> {
         pruned: &[(Named, Value)],
     ) -> Result<(), Error> {
         for (_, object) in pruned {
-            let feed = Feed::of_object(object);
+            let feed = Feed::from_object(object);
             self.hub.warn(&format!(
                 "{feed} is not in the files: it is deleted (unless --prune=false)"
             ));

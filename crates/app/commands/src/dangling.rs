@@ -22,7 +22,7 @@ impl Feeds {
     /// is applied by itself may come before its template.
     pub(crate) async fn check(&self, hub: &Hub, live: Option<&Value>, object: &Value) -> Result<(), Error> {
         let feed_of = |it: &Value| Feed::from_value(&it["spec"]["feed"]);
-        let (own, feed) = (Feed::of_object(object), feed_of(object));
+        let (own, feed) = (Feed::from_object(object), feed_of(object));
         if !applied::is_override(&own) || has(&self.known, &feed) {
             return Ok(());
         }

@@ -178,7 +178,7 @@ impl<'a> Doomed<'a> {
     }
 
     fn staying(&self) -> Vec<Value> {
-        let stays = |it: &&Value| !self.has(&Feed::of_object(it));
+        let stays = |it: &&Value| !self.has(&Feed::from_object(it));
         self.subscriptions.iter().filter(stays).cloned().collect()
     }
 
@@ -202,7 +202,7 @@ impl<'a> Doomed<'a> {
         let user = |feed: &Feed| applied::user(staying.iter(), feed);
         match &subscription {
             Some(subscription) => {
-                let feeds = Feed::all_of(subscription);
+                let feeds = Feed::all_from_spec(subscription);
                 for feed in applied::of(subscription) {
                     // No template is left of a kind that is not served.
                     let Ok(object) = applied::locate(served, &feed) else {

@@ -119,7 +119,7 @@ async fn revisions(hub: &Hub, subscription: &Value) -> Result<Vec<Revision>, Err
 
 /// A template or override without what servers and controllers add to it.
 fn stored(mut template: Value) -> Value {
-    let feed = Feed::of_object(&template);
+    let feed = Feed::from_object(&template);
     let is_own = feed.is_chart() || is_override(&feed);
     let overridden = template["spec"]["feed"]["kind"].clone();
     let metadata = meta::ensure_metadata(&mut template);
@@ -170,14 +170,17 @@ async fn current(hub: &Hub, served: &Served, subscription: &Value) -> Result<Val
     overrides.retain(is_override);
     overrides.sort();
     let overrides = templates(hub, served, overrides).await?;
-    let templates = templates(hub, served, Feed::all_of(subscription)).await?;
+    let templates = templates(hub, served, Feed::all_from_spec(subscription)).await?;
     Ok(json!({"feeds": subscription["spec"]["feeds"], "templates": templates, "overrides": overrides}))
 }
 
 /// The outlines of a Subscription's HelmCharts that say what version ranges have resolved to.
 async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value, Error> {
     let mut charts = Vec::new();
-    for feed in Feed::all_of(subscription).into_iter().filter(Feed::is_chart) {
+    for feed in Feed::all_from_spec(subscription)
+        .into_iter()
+        .filter(Feed::is_chart)
+    {
         let found = hub
             .client
             .get_opt(&HELM_CHARTS, Some(&feed.namespace), &feed.name)
@@ -197,7 +200,7 @@ async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value, Error> {
 
 /// A HelmChart or an override, with exact versions in place of its ranges.
 fn pinned(object: &Value, resolutions: &Value) -> Value {
-    let (own, mut object) = (Feed::of_object(object), object.clone());
+    let (own, mut object) = (Feed::from_object(object), object.clone());
     let feed = if is_override(&own) {
         Feed::from_value(&object["spec"]["feed"])
     } else {
@@ -234,8 +237,8 @@ fn objects(content: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn find<'a>(content: &'a Value, object: &Value) -> Option<&'a Value> {
-    let feed = Feed::of_object(object);
-    objects(content).find(|it| meta::name(it) == feed.name && Feed::of_object(it).is_same(&feed))
+    let feed = Feed::from_object(object);
+    objects(content).find(|it| meta::name(it) == feed.name && Feed::from_object(it).is_same(&feed))
 }
 
 /// Adds what a Subscription delivers now to its revisions, unless that is the newest one, and deletes the oldest.
@@ -327,7 +330,7 @@ impl Recorder {
                 meta::name(subscription).to_owned(),
             );
             let overrides = applied::of(subscription).into_iter().filter(is_override);
-            let mut own = overrides.chain(Feed::all_of(subscription));
+            let mut own = overrides.chain(Feed::all_from_spec(subscription));
             // Whoever may not list Secrets may still apply.
             if own.any(|it| has(objects, &it))
                 && !names.contains(&key)
@@ -441,10 +444,10 @@ fn changes(before: &Value, after: &Value) -> Vec<String> {
         } else {
             format!(" ({})", images.join(", "))
         };
-        changes.push(format!("{verb} {}{images}", Feed::of_object(template)));
+        changes.push(format!("{verb} {}{images}", Feed::from_object(template)));
     }
     let removed = objects(before).filter(|it| find(after, it).is_none());
-    changes.extend(removed.map(|it| format!("removed {}", Feed::of_object(it))));
+    changes.extend(removed.map(|it| format!("removed {}", Feed::from_object(it))));
     changes
 }
 
@@ -602,7 +605,7 @@ impl Rollback<'_> {
         } = *self;
         let name: SubscriptionName = applied::qualified(subscription).parse()?;
         let all = applied::subscriptions(hub, Some(&name)).await?;
-        let wanted: Vec<Feed> = objects(content).map(Feed::of_object).collect();
+        let wanted: Vec<Feed> = objects(content).map(Feed::from_object).collect();
         let dropped = applied::dropped_overrides(subscription, &wanted);
         let pruned = applied::exclusive(hub, &all, subscription, &dropped, &wanted).await?;
         hold::prune(hub, &pruned, Trial::Server).await?;
@@ -648,7 +651,7 @@ impl Rollback<'_> {
     async fn restore(&self, trial: Trial) -> Result<Value, Error> {
         let hub = self.hub;
         for object in objects(self.content) {
-            let feed = Feed::of_object(object);
+            let feed = Feed::from_object(object);
             let target = applied::locate(self.served, &feed)?;
             // The history is a Secret that others may be able to write: it must not make us write any other kind.
             if !applied::is_template(&target.resource) && !is_override(&feed) {

@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(15);
 /// Names a command by its objects, so that it is recognized when it runs again, also with corrected files.
 pub(crate) fn command(verb: &str, objects: impl Iterator<Item = String>) -> String {
     let objects = Vec::from_iter(BTreeSet::from_iter(objects)).join("\n");
-    let digest = Digest::of(objects.as_bytes()).to_string();
+    let digest = Digest::from_bytes(objects.as_bytes()).to_string();
     format!("{verb}-{}", &digest[digest.len() - 12..])
 }
 
@@ -59,15 +59,18 @@ impl Intent<'_> {
             && self
                 .changes
                 .iter()
-                .any(|it| applied::is_override(&Feed::of_object(it)))
+                .any(|it| applied::is_override(&Feed::from_object(it)))
     }
 
     /// How many of the changes concern a Subscription.
     fn count(&self, subscription: &Value) -> usize {
         let key = qualified(subscription);
-        let is_it = |it: &Value| applied::is_subscription(&Feed::of_object(it)) && qualified(it) == key;
+        let is_it = |it: &Value| applied::is_subscription(&Feed::from_object(it)) && qualified(it) == key;
         let states = self.changes.iter().copied().filter(|it| is_it(it));
-        let feeds: Vec<Feed> = states.chain([subscription]).flat_map(Feed::all_of).collect();
+        let feeds: Vec<Feed> = states
+            .chain([subscription])
+            .flat_map(Feed::all_from_spec)
+            .collect();
         let concerns = |it: &Value| match applied::feed_of(it) {
             feed if applied::is_override(&feed) => has(&feeds, &Feed::from_value(&it["spec"]["feed"])),
             feed if applied::is_rollout(&feed) => {
@@ -87,7 +90,8 @@ impl Intent<'_> {
             Some(_) => return Decision::Leave,
             None => {}
         }
-        let is_waiting = change_set::of(subscription).is_some() && change_set::is_frozen(subscription);
+        let is_waiting =
+            change_set::from_object(subscription).is_some() && change_set::is_frozen(subscription);
         let is_exempt = is_waiting || self.exempt.contains(&qualified(subscription));
         if !is_exempt && (self.count(subscription) > 1 || self.changes_overrides_of(subscription)) {
             Decision::Hold
@@ -141,7 +145,7 @@ impl Hold {
         // Templates reach the controllers through another watch, which may overtake that of the Subscriptions.
         let deadline = Instant::now() + PATIENCE;
         for subscription in held.iter().filter(|it| has_our_controllers(it)) {
-            let set = change_set::of(subscription).unwrap_or_default();
+            let set = change_set::from_object(subscription).unwrap_or_default();
             let is_seen = |it: &Value| meta::annotation(it, FROZEN_BY).is_some_and(|it| it.contains(set));
             wait(hub, &named(subscription), deadline, is_seen).await?;
         }
@@ -284,7 +288,7 @@ mod tests {
         let api = "apps.clusternet.io/v1alpha1";
         let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
         let (a, b, foreign) = (map("a"), map("b"), map("foreign"));
-        let feeds = [&a, &b].map(|it| Feed::of_object(it).to_value());
+        let feeds = [&a, &b].map(|it| Feed::from_object(it).to_value());
         let values = json!({"apiVersion": api, "kind": "Globalization", "spec": {"feed": feeds[0]}});
         let held = |command: &str| change_set::hold(command, "uid");
         for (set, changes, role, expected) in [

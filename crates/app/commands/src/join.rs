@@ -7,7 +7,7 @@ use std::io::Write;
 use std::str::FromStr;
 
 use api::clusters::{REGISTRATION_REQUESTS, is_removed};
-use api::install::{AgentOptions, ChildOptions, agent, bootstrap_secret, child};
+use api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
 use clock::Env;
 use http::Uri;
 use jiff::SignedDuration;
@@ -70,7 +70,7 @@ pub struct JoinOptions {
     /// How long the token is valid.
     pub token_lifetime: SignedDuration,
     /// What the hub may deliver to the cluster.
-    pub rights: ChildOptions,
+    pub rights: MemberOptions,
     /// Check neither the hub nor its URL.
     pub skip_checks: bool,
 }
@@ -95,15 +95,15 @@ pub async fn join(
     };
     let ca = ca.as_deref().map(String::from_utf8_lossy);
     let token = Token::issue(hub, env, options).await?;
-    let mut objects = child(&options.rights);
+    let mut objects = member(&options.rights);
     objects.push(bootstrap_secret(&token.text, ca.as_deref()));
     let mut deployment = agent(&AgentOptions {
         image: options.image.as_deref().unwrap_or("tombolo:latest"),
-        parent_url: &options.parent_url.0,
+        hub_url: &options.parent_url.0,
         name: Some(&options.name),
         sync_mode: None,
         replicas: 1,
-        has_authority: ca.is_some(),
+        has_ca: ca.is_some(),
     });
     if !options.labels.is_empty()
         && let Some(serde_json::Value::Array(args)) =

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use agent::Leaving;
 use api::clusters::MANAGED_CLUSTERS;
-use api::install::{BOOTSTRAP_SECRET, ChildOptions, child as child_objects};
+use api::install::{BOOTSTRAP_SECRET, MemberOptions, member as child_objects};
 use api::kubernetes as k8s;
 use api::labels::{CLUSTER_ID, CLUSTER_NAME};
 use api::names::{AGENT, APP_DEPLOYER, PARENT_CLUSTER_SECRET, SEARCH_READER, SYSTEM_NAMESPACE};
@@ -96,7 +96,7 @@ pub async fn leave(
     )
     .await?;
     let shared = is_shared(child).await?;
-    for object in child_objects(&ChildOptions::default()).iter().rev() {
+    for object in child_objects(&MemberOptions::default()).iter().rev() {
         let Some(resource) = resource_of(object) else {
             continue;
         };

@@ -42,7 +42,7 @@ impl<'a> Losses<'a> {
 
     /// Notes that an object of any kind is written.
     pub(crate) fn write(&mut self, live: Option<&Value>, object: &Value) {
-        let (feed, home) = (Feed::of_object(object), &object["spec"]["targetNamespace"]);
+        let (feed, home) = (Feed::from_object(object), &object["spec"]["targetNamespace"]);
         if applied::is_subscription(&feed) {
             self.after.retain(|it| qualified(it) != qualified(object));
             self.after.push(object.clone());
@@ -103,7 +103,7 @@ impl<'a> Losses<'a> {
 
     /// The feeds that hold data, each with the clusters where no Subscription delivers it afterwards.
     fn lost(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
-        let data = |it: &Value| Vec::from_iter(Feed::all_of(it).into_iter().filter(holds_data));
+        let data = |it: &Value| Vec::from_iter(Feed::all_from_spec(it).into_iter().filter(holds_data));
         let after: Vec<_> = (self.after.iter())
             .map(|it| (data(it), self.clusters_after(it, clusters)))
             .collect();
@@ -177,7 +177,7 @@ mod tests {
 
     /// Feeds one object of each kind, and is bound to clusters that are named by one letter.
     fn subscription(name: &str, kinds: &str, labels: Value, bound: &str) -> Value {
-        let feed = |kind| Feed::of_object(&object(kind, "x", Value::Null)).to_value();
+        let feed = |kind| Feed::from_object(&object(kind, "x", Value::Null)).to_value();
         let feeds: Vec<Value> = kinds.split_whitespace().map(feed).collect();
         let spec = json!({"feeds": feeds, "subscribers": [{"clusterAffinity": {"matchLabels": labels}}]});
         let mut it = object("Subscription", name, spec);

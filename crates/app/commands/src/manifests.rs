@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use api::install::{ChildOptions, ParentOptions, child, parent};
+use api::install::{HubClusterOptions, MemberOptions, hub_cluster, member};
 use serde_json::Value;
 
 use crate::Error;
@@ -23,11 +23,11 @@ pub fn print(out: &mut (dyn Write + Send), objects: &[Value]) -> Result<(), Erro
 /// # Errors
 /// [`Error::Output`].
 pub fn install(
-    fleet: Option<&ParentOptions>,
+    fleet: Option<&HubClusterOptions>,
     search: Option<&search_api::install::Options>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    print(out, &fleet.map(parent).unwrap_or_default())?;
+    print(out, &fleet.map(hub_cluster).unwrap_or_default())?;
     print(
         out,
         &search.map(search_api::install::manifests).unwrap_or_default(),
@@ -54,6 +54,6 @@ pub fn search_crds(out: &mut (dyn Write + Send)) -> Result<(), Error> {
 ///
 /// # Errors
 /// [`Error::Output`].
-pub fn print_rights(options: &ChildOptions, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    print(out, &child(options))
+pub fn print_rights(options: &MemberOptions, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    print(out, &member(options))
 }

@@ -138,7 +138,9 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
         Some(it)
     };
     let Some((now, then)) = with_feeds_of("targetVersion").zip(with_feeds_of(earlier(rollout))) else {
-        let feeds = Feed::all_of(subscription).into_iter().filter(confirm::holds_data);
+        let feeds = Feed::all_from_spec(subscription)
+            .into_iter()
+            .filter(confirm::holds_data);
         let feeds: Vec<String> = feeds.map(|it| confirm::describe(&it)).collect();
         let heading =
             "The earlier version cannot be read. If it lacks one of these, that is deleted with its data:";

@@ -131,7 +131,7 @@ impl Subscribe {
     pub(crate) fn feeds<'a>(&self, objects: impl Iterator<Item = &'a Wanted>) -> Result<Vec<Value>, Error> {
         let mut feeds = Vec::new();
         for wanted in objects {
-            let feed = Feed::of_object(&wanted.object);
+            let feed = Feed::from_object(&wanted.object);
             if wanted.resource == SUBSCRIPTIONS
                 && feed.namespace == self.name.namespace
                 && feed.name == self.name.name
@@ -179,8 +179,8 @@ impl Subscribe {
 
     /// Warns of what the wrong file or a mistyped selector would do.
     async fn warn_of_surprises(&self, hub: &Hub, live: Option<&Value>, wanted: &Value) {
-        let (name, feeds) = (self.name.to_string(), Feed::all_of(wanted));
-        for feed in live.map(Feed::all_of).unwrap_or_default() {
+        let (name, feeds) = (self.name.to_string(), Feed::all_from_spec(wanted));
+        for feed in live.map(Feed::all_from_spec).unwrap_or_default() {
             if !feeds.iter().any(|other| other.is_same(&feed)) {
                 hub.warn(&format!(
                     "{feed} is not in the files: subscription {name:?} removes it from its clusters (unless \

@@ -32,7 +32,7 @@ pub fn focus(snapshot: &mut Snapshot, cluster: Arc<Value>, descriptions: &[Arc<V
 fn narrowed(subscription: &Value, cluster: &Arc<Value>, descriptions: &[Arc<Value>]) -> Value {
     let mut own = descriptions.to_vec();
     own.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
-    let feeds = Feed::all_of(subscription);
+    let feeds = Feed::all_from_spec(subscription);
     let states = distribution::status::in_cluster(subscription, &feeds, cluster, &own);
     let (mut statuses, mut causes) = (Vec::new(), Vec::new());
     for (feed, state) in feeds.iter().zip(states) {

@@ -94,7 +94,7 @@ fn unmatched(snapshot: &Snapshot, templates: &FeedIndex, problems: &mut Vec<Prob
     let used: BTreeSet<Feed> = snapshot
         .subscriptions
         .iter()
-        .flat_map(|it| Feed::all_of(it))
+        .flat_map(|it| Feed::all_from_spec(it))
         .collect();
     let mut groups: BTreeMap<(&str, Feed), Vec<String>> = BTreeMap::new();
     for policy in policies(snapshot) {

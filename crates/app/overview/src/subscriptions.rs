@@ -200,9 +200,9 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
 
 /// A Subscription that no cluster fits stays in those that it had, so that a wrong label deletes nothing.
 fn add_kept(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>, problem: &mut Problem) {
-    let feeds = Feed::all_of(subscription);
+    let feeds = Feed::all_from_spec(subscription);
     let shares_a_feed = |other: &Value| {
-        Feed::all_of(other)
+        Feed::all_from_spec(other)
             .iter()
             .any(|it| feeds.iter().any(|own| own.is_same(it)))
     };

@@ -498,7 +498,7 @@ fn search_lag_and_refused_registrations_are_warnings() {
         ],
         requests: vec![
             request(json!({"result": "Approved"})),
-            request(json!({"result": "Denied", "errorMessage": api::clusters::REMOVED})),
+            request(json!({"result": "Denied", "errorMessage": api::clusters::REMOVED_PREFIX})),
             request(json!({"result": "Denied", "errorMessage": "taken"})),
         ],
         ..Snapshot::default()

@@ -101,20 +101,20 @@ impl JoinFile {
 
 #[cfg(test)]
 mod tests {
-    use api::install::{AgentOptions, ChildOptions, agent, bootstrap_secret, child};
+    use api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
 
     use super::*;
 
     fn printed() -> String {
-        let mut objects = child(&ChildOptions::default());
+        let mut objects = member(&MemberOptions::default());
         objects.push(bootstrap_secret("a.b", Some("pem")));
         objects.push(agent(&AgentOptions {
             image: "tombolo",
-            parent_url: "https://hub",
+            hub_url: "https://hub",
             name: Some("west"),
             sync_mode: None,
             replicas: 1,
-            has_authority: true,
+            has_ca: true,
         }));
         objects
             .iter()

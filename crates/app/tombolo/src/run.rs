@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use api::install::{ChildOptions, Kinds};
+use api::install::{GroupResources, MemberOptions};
 use assembly::UpConfig;
 use assembly::sim::{SimConfig, SimFailure};
 use clock::Env;
@@ -578,15 +578,15 @@ async fn change(args: &WordsArgs, doing: &str) -> Result<Change, Failure> {
 }
 
 async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let mut allow = Kinds::usual();
+    let mut allow = GroupResources::defaults();
     for word in &args.allow {
         let (group, resource) = word.split_once('/').unwrap_or(("", word));
-        allow.push(Kinds {
+        allow.push(GroupResources {
             group: group.to_owned(),
             resources: vec![resource.to_owned()],
         });
     }
-    let rights = ChildOptions {
+    let rights = MemberOptions {
         allow,
         allow_all: args.allow_all,
     };

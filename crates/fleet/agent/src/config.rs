@@ -204,7 +204,11 @@ impl Config {
             namespace: api::names::SYSTEM_NAMESPACE.to_owned(),
             lease_name: api::names::AGENT.to_owned(),
             identity: identity.into(),
-            version: format!("{}{}", api::names::OWN_AGENT, env!("CARGO_PKG_VERSION")),
+            version: format!(
+                "{}{}",
+                api::names::AGENT_VERSION_PREFIX,
+                env!("CARGO_PKG_VERSION")
+            ),
             token_lifetime: Some(Duration::from_hours(30 * 24)),
             report_interval: Duration::from_mins(3),
             collect_interval: Duration::from_secs(20),

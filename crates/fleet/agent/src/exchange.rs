@@ -192,9 +192,9 @@ pub(crate) async fn announce(
 /// What has to change on a ManagedCluster so that it says when the credential ends; `None` if it does.
 fn announcement(cluster: &Value, ends: Option<Timestamp>) -> Option<Value> {
     let wanted = ends.map(|ends| ends.to_string());
-    let said = meta::annotation(cluster, annotations::CREDENTIAL_ENDS);
+    let said = meta::annotation(cluster, annotations::CREDENTIAL_EXPIRY);
     (said != wanted.as_deref())
-        .then(|| json!({"metadata": {"annotations": {annotations::CREDENTIAL_ENDS: wanted}}}))
+        .then(|| json!({"metadata": {"annotations": {annotations::CREDENTIAL_EXPIRY: wanted}}}))
 }
 
 #[cfg(test)]

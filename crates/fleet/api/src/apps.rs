@@ -1,33 +1,22 @@
-//! `apps.clusternet.io/v1alpha1`: what is distributed, where to, and how it is changed on the way.
+//! The `apps.clusternet.io/v1alpha1` API: the objects to deliver, their target clusters and their overrides.
 
 use crd::Column;
 use machinery::ApiResource;
 
-/// The API group.
 pub const GROUP: &str = "apps.clusternet.io";
-/// Its version.
 pub const VERSION: &str = "v1alpha1";
-/// Subscriptions.
 pub const SUBSCRIPTIONS: ApiResource =
     ApiResource::namespaced(GROUP, VERSION, "subscriptions", "Subscription");
-/// Bases.
 pub const BASES: ApiResource = ApiResource::namespaced(GROUP, VERSION, "bases", "Base");
-/// Descriptions.
 pub const DESCRIPTIONS: ApiResource = ApiResource::namespaced(GROUP, VERSION, "descriptions", "Description");
-/// FeedInventories.
 pub const FEED_INVENTORIES: ApiResource =
     ApiResource::namespaced(GROUP, VERSION, "feedinventories", "FeedInventory");
-/// Localizations.
 pub const LOCALIZATIONS: ApiResource =
     ApiResource::namespaced(GROUP, VERSION, "localizations", "Localization");
-/// Globalizations.
 pub const GLOBALIZATIONS: ApiResource =
     ApiResource::cluster(GROUP, VERSION, "globalizations", "Globalization");
-/// HelmCharts.
 pub const HELM_CHARTS: ApiResource = ApiResource::namespaced(GROUP, VERSION, "helmcharts", "HelmChart");
-/// HelmReleases.
 pub const HELM_RELEASES: ApiResource = ApiResource::namespaced(GROUP, VERSION, "helmreleases", "HelmRelease");
-/// Manifests.
 pub const MANIFESTS: ApiResource = ApiResource::namespaced(GROUP, VERSION, "manifests", "Manifest");
 
 mod description;
@@ -43,19 +32,18 @@ pub use inventory::*;
 pub use overrides::*;
 pub use subscription::*;
 
-use crate::definition::Definition;
+use crate::crd_spec::CrdSpec;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-/// An integer of no stated size.
+/// Returns the schema of an integer without a `format`.
 fn plain_integer(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": "integer"})
 }
 
 const CATEGORIES: &[&str] = &["clusternet"];
 
-/// What is said about the kinds beside their types.
-pub(crate) const DEFINITIONS: &[Definition] = &[
-    Definition {
+pub(crate) const CRD_SPECS: &[CrdSpec] = &[
+    CrdSpec {
         resource: SUBSCRIPTIONS,
         short_names: &["sub", "subs"],
         categories: CATEGORIES,
@@ -71,7 +59,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         ],
         schema: Subscription::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: BASES,
         short_names: &[],
         categories: CATEGORIES,
@@ -79,7 +67,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         columns: &[Column::age("AGE")],
         schema: Base::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: DESCRIPTIONS,
         short_names: &["desc"],
         categories: CATEGORIES,
@@ -91,7 +79,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         ],
         schema: Description::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: FEED_INVENTORIES,
         short_names: &["finv"],
         categories: CATEGORIES,
@@ -99,7 +87,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         columns: &[],
         schema: FeedInventory::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: LOCALIZATIONS,
         short_names: &["loc", "local"],
         categories: CATEGORIES,
@@ -107,7 +95,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         columns: &[Column::age("AGE")],
         schema: Localization::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: GLOBALIZATIONS,
         short_names: &["glob", "global"],
         categories: CATEGORIES,
@@ -115,7 +103,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         columns: &[Column::age("AGE")],
         schema: Globalization::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: HELM_CHARTS,
         short_names: &["chart", "charts"],
         categories: CATEGORIES,
@@ -129,7 +117,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         ],
         schema: HelmChart::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: HELM_RELEASES,
         short_names: &["hr"],
         categories: CATEGORIES,
@@ -143,7 +131,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         ],
         schema: HelmRelease::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: MANIFESTS,
         short_names: &[],
         categories: CATEGORIES,

@@ -1,4 +1,4 @@
-//! What objects that take effect together carry: the annotation [`CHANGE_SET`], and what the controllers note of it.
+//! Change sets: groups of objects that take effect together, marked by the annotation [`CHANGE_SET`].
 
 use std::fmt;
 
@@ -7,81 +7,84 @@ use serde_json::Value;
 
 use crate::annotations::{CHANGE_SET, CHANGE_SETS_TAKEN, FROZEN_BY};
 
-/// The largest set.
-pub const LARGEST: usize = 1_000;
+/// The maximum number of objects in a change set.
+pub const MAX_SIZE: usize = 1_000;
 
-/// Why a Subscription that a command holds is frozen, and the remedy.
+/// The message for a Subscription that a command has frozen.
 pub const UNFINISHED: &str = "an apply, delete or rollback has not finished, so the clusters keep what they have; if it was \
                               interrupted, run it again";
 const HOLD_PREFIX: &str = "hold.tombolo.";
 
-/// Text that is no change set.
+/// The error for text that is not a valid change set.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InvalidSet(String);
+pub struct InvalidChangeSet(String);
 
-impl fmt::Display for InvalidSet {
+impl fmt::Display for InvalidChangeSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "annotation {CHANGE_SET}: {:?} is not NAME/COUNT, such as release-42/3, with a count from 1 to {LARGEST}",
+            "annotation {CHANGE_SET}: {:?} is not NAME/COUNT, such as release-42/3, with a count from 1 to {MAX_SIZE}",
             self.0
         )
     }
 }
 
-impl std::error::Error for InvalidSet {}
+impl std::error::Error for InvalidChangeSet {}
 
-/// How many objects a set (`NAME/COUNT`) has.
+/// Returns the number of objects in a change set (`NAME/COUNT`).
 ///
 /// # Errors
-/// A text that is no set.
-pub fn count(set: &str) -> Result<usize, InvalidSet> {
-    let read = || {
+/// The text is not a valid change set.
+pub fn count(set: &str) -> Result<usize, InvalidChangeSet> {
+    let parse = || {
         let (name, count) = set.rsplit_once('/')?;
         let is_name = names::is_dns1123_subdomain(name).is_ok();
-        let count = count.parse().ok().filter(|count| (1..=LARGEST).contains(count))?;
+        let count = count
+            .parse()
+            .ok()
+            .filter(|count| (1..=MAX_SIZE).contains(count))?;
         is_name.then_some(count)
     };
-    read().ok_or_else(|| InvalidSet(set.to_owned()))
+    parse().ok_or_else(|| InvalidChangeSet(set.to_owned()))
 }
 
-/// The set that an object carries, and of a template that of the object in it.
-pub fn of(object: &Value) -> Option<&str> {
+/// Returns an object's change set. For a Manifest, this is the change set of its template.
+pub fn from_object(object: &Value) -> Option<&str> {
     let template = &object["template"];
     meta::annotation(if template.is_object() { template } else { object }, CHANGE_SET)
 }
 
-/// The sets that concern a Subscription and were complete.
-pub fn taken(subscription: &Value) -> impl Iterator<Item = &str> {
+/// Returns the completed change sets that affect a Subscription.
+pub fn completed(subscription: &Value) -> impl Iterator<Item = &str> {
     let text = meta::annotation(subscription, CHANGE_SETS_TAKEN).unwrap_or_default();
     text.split(',').filter(|set| !set.is_empty())
 }
 
-/// Whether a Subscription stays as it is, as far as it says so itself: the controllers have noted that a set lacks
-/// objects, or have not noted yet that its own is complete.
+/// Returns whether a Subscription's own annotations freeze it: the controllers have recorded an incomplete change set,
+/// or have not yet recorded its own change set as complete.
 pub fn is_frozen(subscription: &Value) -> bool {
-    let own = of(subscription).filter(|set| count(set).is_ok());
-    let waits = own.is_some_and(|set| taken(subscription).all(|it| it != set));
-    waits || meta::annotation(subscription, FROZEN_BY).is_some_and(|sets| !sets.is_empty())
+    let own = from_object(subscription).filter(|set| count(set).is_ok());
+    let is_waiting = own.is_some_and(|set| completed(subscription).all(|it| it != set));
+    is_waiting || meta::annotation(subscription, FROZEN_BY).is_some_and(|sets| !sets.is_empty())
 }
 
-/// The set with which a command freezes a Subscription while it writes. It has the Subscription's UID in its name and a
-/// count of two, so it never completes: the command removes it. `command` is a DNS label.
+/// Returns the change set with which a command freezes a Subscription while it writes. Its name contains the
+/// Subscription's UID and its count is two, so it never completes; the command removes it. `command` is a DNS label.
 pub fn hold(command: &str, uid: &str) -> String {
     format!("{HOLD_PREFIX}{command}.{uid}/2")
 }
 
-/// The command of a set that [`hold`] made.
+/// Returns the command of a change set that [`hold`] created.
 pub fn command_of(set: &str) -> Option<&str> {
     Some(set.strip_prefix(HOLD_PREFIX)?.split_once('.')?.0)
 }
 
-/// The command that has frozen a Subscription, and is still running or was interrupted.
+/// Returns the command that has frozen a Subscription and is still running or was interrupted.
 pub fn held_by(subscription: &Value) -> Option<&str> {
-    of(subscription).and_then(command_of)
+    from_object(subscription).and_then(command_of)
 }
 
-/// [`UNFINISHED`], if a command holds the Subscription.
+/// Returns [`UNFINISHED`] if a command holds the Subscription.
 pub fn interrupted(subscription: &Value) -> Option<&'static str> {
     held_by(subscription).map(|_| UNFINISHED)
 }
@@ -93,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_sets() {
+    fn parses_change_sets() {
         for (text, expected) in [
             ("release-42/3", Some(3)),
             ("a.b/1", Some(1)),
@@ -109,16 +112,16 @@ mod tests {
         ] {
             assert_eq!(count(text).ok(), expected, "{text:?}");
         }
-        let fault = count("A/3").unwrap_err().to_string();
+        let message = count("A/3").unwrap_err().to_string();
         assert!(
-            fault.contains(CHANGE_SET) && fault.contains("release-42/3"),
-            "{fault}"
+            message.contains(CHANGE_SET) && message.contains("release-42/3"),
+            "{message}"
         );
     }
 
     #[test]
-    fn a_subscription_says_whether_it_is_frozen() {
-        for (set, taken, frozen_by, expected) in [
+    fn detects_a_frozen_subscription() {
+        for (set, completed, frozen_by, expected) in [
             ("", "", "", false),
             ("r/2", "", "", true),
             ("r/2", "q/1,r/2", "", false),
@@ -129,14 +132,14 @@ mod tests {
         ] {
             let annotations = [
                 (CHANGE_SET, set),
-                (CHANGE_SETS_TAKEN, taken),
+                (CHANGE_SETS_TAKEN, completed),
                 (FROZEN_BY, frozen_by),
             ];
             let mut object = json!({"metadata": {"annotations": {}}});
             for (key, text) in annotations.into_iter().filter(|(_, text)| !text.is_empty()) {
                 object["metadata"]["annotations"][key] = json!(text);
             }
-            assert_eq!(is_frozen(&object), expected, "{set} {taken} {frozen_by}");
+            assert_eq!(is_frozen(&object), expected, "{set} {completed} {frozen_by}");
         }
     }
 
@@ -150,11 +153,11 @@ mod tests {
     }
 
     #[test]
-    fn a_template_carries_what_is_in_it() {
+    fn a_manifest_uses_its_templates_change_set() {
         let object = json!({"metadata": {"annotations": {CHANGE_SET: "r/2"}}});
-        assert_eq!(of(&object), Some("r/2"));
+        assert_eq!(from_object(&object), Some("r/2"));
         assert_eq!(
-            of(&json!({"metadata": {"annotations": {CHANGE_SET: "x/1"}}, "template": object})),
+            from_object(&json!({"metadata": {"annotations": {CHANGE_SET: "x/1"}}, "template": object})),
             Some("r/2")
         );
     }

@@ -3,8 +3,8 @@
 use machinery::meta;
 use serde_json::Value;
 
-/// Whether a version names one release of a chart, as `1.2.3`, `v1.2.3` and `1.2.3-rc.1+5` do. To Helm, `1.2` is a range,
-/// and an empty version is the newest.
+/// Returns whether a version names a single chart release, such as `1.2.3`, `v1.2.3` or `1.2.3-rc.1+5`. Helm treats
+/// `1.2` as a range and an empty version as the latest.
 pub fn is_exact(version: &str) -> bool {
     let version = version.strip_prefix('v').unwrap_or(version);
     let (core, rest) = version.split_once(['-', '+']).unwrap_or((version, ""));
@@ -16,25 +16,25 @@ pub fn is_exact(version: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || ".-+".contains(c))
 }
 
-/// `spec.version` of a HelmChart or HelmRelease; empty if it has none.
-pub fn of(object: &Value) -> &str {
+/// Returns `spec.version` of a HelmChart or HelmRelease, or an empty string.
+pub fn from_spec(object: &Value) -> &str {
     object["spec"]["version"].as_str().unwrap_or_default().trim()
 }
 
-/// The version that a HelmChart's range resolved to; `None` if it has no range, or no status for its current spec.
+/// Returns the version that a HelmChart's range resolved to, or `None` if it has no range or its status is stale.
 pub fn resolved(chart: &Value) -> Option<&str> {
     let status = &chart["status"];
     let is_current = status["observedGeneration"] == meta::generation(chart);
     status["version"]
         .as_str()
-        .filter(|_| is_current && !is_exact(of(chart)))
+        .filter(|_| is_current && !is_exact(from_spec(chart)))
 }
 
-/// Whether a HelmChart has a range that the controllers have not tried to resolve yet. Clusternet's controller and CRD
-/// know no `observedGeneration`: there, any status counts.
+/// Returns whether a HelmChart has a range that the controllers have not tried to resolve yet. Clusternet's controller
+/// and CRD have no `observedGeneration`, so without it any status counts as an attempt.
 pub fn is_pending(chart: &Value) -> bool {
     let status = &chart["status"];
-    !is_exact(of(chart))
+    !is_exact(from_spec(chart))
         && match status["observedGeneration"].as_i64() {
             Some(observed) => observed != meta::generation(chart),
             None => status["phase"].is_null() && status["reason"].is_null(),
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_versions_from_ranges() {
+    fn distinguishes_versions_from_ranges() {
         for exact in ["1.2.3", "v0.0.1", "1.2.3-rc.1", "1.2.3+build-5", "2024.1.0-a+b"] {
             assert!(is_exact(exact), "{exact}");
         }

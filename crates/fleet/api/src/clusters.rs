@@ -1,20 +1,16 @@
-//! `clusters.clusternet.io/v1beta1`: registration and the clusters that came of it.
+//! The `clusters.clusternet.io/v1beta1` API: registration requests and registered clusters.
 
 use crd::Column;
 use machinery::ApiResource;
 
-/// The API group.
 pub const GROUP: &str = "clusters.clusternet.io";
-/// Its version.
 pub const VERSION: &str = "v1beta1";
-/// ClusterRegistrationRequests.
 pub const REGISTRATION_REQUESTS: ApiResource = ApiResource::cluster(
     GROUP,
     VERSION,
     "clusterregistrationrequests",
     "ClusterRegistrationRequest",
 );
-/// ManagedClusters.
 pub const MANAGED_CLUSTERS: ApiResource =
     ApiResource::namespaced(GROUP, VERSION, "managedclusters", "ManagedCluster");
 
@@ -25,23 +21,22 @@ pub use managed::*;
 pub use request::*;
 
 use crate::annotations::FENCED;
-use crate::definition::Definition;
+use crate::crd_spec::CrdSpec;
 use crate::{labels, reasons};
 use machinery::meta;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The id that a ManagedCluster may be known by: its own word, if that is what the label of its namespace says, which
-/// the parent alone can write.
+/// Returns a ManagedCluster's `spec.clusterId` if it matches the label of its namespace, which only the hub can write.
 pub fn trusted_id<'a>(cluster: &Value, namespace: Option<&'a Value>) -> Option<&'a str> {
     let id = meta::label(namespace?, labels::CLUSTER_ID)?;
     (cluster["spec"]["clusterId"] == id).then_some(id)
 }
 
-/// The labels that say which cluster a ManagedCluster is, from the fields that the approval set for ever: the name, and the
-/// id, which the definition's rule `self == oldSelf` keeps. The labels themselves are the child's to write, so these go before
-/// them wherever clusters are selected. Those of which nothing is known are left out.
+/// Returns the labels that identify a ManagedCluster, derived from fields that are immutable after approval: its name
+/// and its id (which the CRD rule `self == oldSelf` protects). The member can write the stored labels, so these take
+/// precedence in cluster selection. Labels without a known value are omitted.
 pub fn identity_labels(cluster: &Value) -> impl Iterator<Item = (&'static str, &str)> {
     let id = cluster["spec"]["clusterId"].as_str().unwrap_or_default();
     [
@@ -52,54 +47,55 @@ pub fn identity_labels(cluster: &Value) -> impl Iterator<Item = (&'static str, &
     .filter(move |(_, value)| !id.is_empty() && !value.is_empty())
 }
 
-/// Whether a ManagedCluster is heard of, and well.
+/// Returns whether a ManagedCluster's `Ready` condition is `True`.
 pub fn is_ready(cluster: &Value) -> bool {
     let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
     conditions.any(|it| it["type"] == reasons::READY && it["status"] == "True")
 }
 
-/// How the `errorMessage` of a removed cluster's registration request begins.
-pub const REMOVED: &str = "the cluster was removed from the fleet";
+/// The prefix of `errorMessage` in the registration request of a removed cluster.
+pub const REMOVED_PREFIX: &str = "the cluster was removed from the fleet";
 
-/// Whether a registration request is that of a removed cluster. It stays, denied, so that the agent cannot register again.
+/// Returns whether a registration request belongs to a removed cluster. It is kept, denied, so that the agent cannot
+/// register again.
 pub fn is_removed(request: &Value) -> bool {
     let status = &request["status"];
     status["result"] == "Denied"
         && status["errorMessage"]
             .as_str()
-            .is_some_and(|it| it.starts_with(REMOVED))
+            .is_some_and(|it| it.starts_with(REMOVED_PREFIX))
 }
 
-/// Whether a ManagedCluster is cordoned: it keeps what it has and gets nothing new.
+/// Returns whether a ManagedCluster is cordoned: it keeps its workloads and gets no new ones.
 pub fn is_cordoned(cluster: &Value) -> bool {
     machinery::json::items(&cluster["spec"]["taints"]).any(|taint| taint["key"] == reasons::TAINT_CORDONED)
 }
 
-/// Whether a person says that a ManagedCluster, which is not ready, runs nothing any more.
+/// Returns whether a ManagedCluster is not ready and an operator has declared that it no longer runs any workloads.
 pub fn is_fenced(cluster: &Value) -> bool {
     meta::label(cluster, FENCED) == Some("true") && !is_ready(cluster)
 }
 
-/// A label of a ManagedCluster, as selectors are to see it ([`identity_labels`]).
+/// Returns a ManagedCluster's label for selector matching, where [`identity_labels`] take precedence.
 pub fn label<'a>(cluster: &'a Value, key: &str) -> Option<&'a str> {
     identity_labels(cluster)
-        .find_map(|(of, value)| (of == key).then_some(value))
+        .find_map(|(name, value)| (name == key).then_some(value))
         .or_else(|| meta::label(cluster, key))
 }
 
-/// Who brings objects into a cluster.
+/// Which component applies objects to a member cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum SyncMode {
-    /// The parent.
+    /// The hub.
     Push,
     /// The agent.
     Pull,
-    /// The parent if the agent lets it, else the agent.
+    /// The hub if the agent allows it, otherwise the agent.
     Dual,
 }
 
 impl SyncMode {
-    /// The word of the wire.
+    /// Returns the value as the API spells it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Push => "Push",
@@ -108,17 +104,16 @@ impl SyncMode {
         }
     }
 
-    /// From the word of the wire.
-    pub fn parse(word: &str) -> Option<Self> {
+    /// Parses the value as the API spells it.
+    pub fn parse(text: &str) -> Option<Self> {
         [Self::Push, Self::Pull, Self::Dual]
             .into_iter()
-            .find(|mode| mode.as_str() == word)
+            .find(|mode| mode.as_str() == text)
     }
 }
 
-/// What is said about the kinds beside their types.
-pub(crate) const DEFINITIONS: &[Definition] = &[
-    Definition {
+pub(crate) const CRD_SPECS: &[CrdSpec] = &[
+    CrdSpec {
         resource: REGISTRATION_REQUESTS,
         short_names: &["clsrr"],
         categories: &["clusternet"],
@@ -130,7 +125,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         ],
         schema: ClusterRegistrationRequest::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: MANAGED_CLUSTERS,
         short_names: &["mcls"],
         categories: &["clusternet"],
@@ -156,16 +151,16 @@ mod tests {
 
     #[test]
     fn only_a_cluster_that_is_not_ready_is_fenced() {
-        for (place, said, ready, expected) in [
+        for (field, value, ready, expected) in [
             ("labels", "true", "Unknown", true),
             ("labels", "true", "True", false),
             ("labels", "yes", "Unknown", false),
-            // Annotations are the child's to write.
+            // The member can write annotations.
             ("annotations", "true", "Unknown", false),
         ] {
-            let cluster = json!({"metadata": {place: {FENCED: said}},
+            let cluster = json!({"metadata": {field: {FENCED: value}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]}});
-            assert_eq!(is_fenced(&cluster), expected, "{said} {ready} {place}");
+            assert_eq!(is_fenced(&cluster), expected, "{value} {ready} {field}");
         }
     }
 
@@ -180,16 +175,16 @@ mod tests {
         assert_eq!(label(&cluster, labels::CLUSTER_NAME), Some("edge-7"));
         assert_eq!(label(&cluster, "region"), Some("north"));
         assert_eq!(label(&cluster, "zone"), None);
-        let by_hand = json!({"metadata": {"name": "x", "labels": {labels::CLUSTER_NAME: "y"}}});
+        let unregistered = json!({"metadata": {"name": "x", "labels": {labels::CLUSTER_NAME: "y"}}});
         assert_eq!(
-            label(&by_hand, labels::CLUSTER_NAME),
+            label(&unregistered, labels::CLUSTER_NAME),
             Some("y"),
             "nothing to go by"
         );
     }
 
     #[test]
-    fn a_clusters_word_counts_only_if_its_namespace_says_the_same() {
+    fn trusts_a_cluster_id_only_if_its_namespace_agrees() {
         let namespace = |id: Option<&str>| json!({"metadata": {"labels": {labels::CLUSTER_ID: id}}});
         let cluster = json!({"spec": {"clusterId": "a"}, "metadata": {"labels": {labels::CLUSTER_ID: "b"}}});
         for (namespace, expected) in [

@@ -1,5 +1,5 @@
-//! What the built-in kinds and their fields are for, in the words of the library that holds their types. Nothing is
-//! kept: the texts are put together when somebody asks for them.
+//! OpenAPI descriptions of the built-in kinds and their fields, taken from `k8s-openapi`. They are generated on each
+//! request and not cached.
 
 use k8s_openapi::api::{
     admissionregistration::v1 as admissionregistration_v1, apps::v1 as apps_v1,
@@ -16,7 +16,7 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1 as apiregistrat
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-/// A kind by its name in OpenAPI, and how a generator gets to know it and all that it refers to.
+/// Two functions for a kind: one returns its OpenAPI name, the other adds it and its dependencies to a generator.
 type Root = (fn() -> std::borrow::Cow<'static, str>, fn(&mut SchemaGenerator));
 
 macro_rules! roots {
@@ -62,8 +62,7 @@ const ROOTS: &[Root] = &roots! {
     meta_v1 { APIResourceList DeleteOptions ObjectMeta Status }
 };
 
-/// Adds descriptions to the schemas of an OpenAPI document (by their names: `io.k8s.api.core.v1.Pod`), where they have
-/// none.
+/// Adds missing descriptions to the schemas of an OpenAPI document, which are keyed by name (`io.k8s.api.core.v1.Pod`).
 pub fn describe(schemas: &mut Map<String, Value>) {
     let mut generator = SchemaGenerator::default();
     for (name, add) in ROOTS {
@@ -71,13 +70,15 @@ pub fn describe(schemas: &mut Map<String, Value>) {
             add(&mut generator);
         }
     }
-    // Custom kinds have the fields that all objects have, of which a ConfigMap tells as well as any.
+    // Custom kinds take the descriptions of the common fields from ConfigMap; any kind would do.
     generator.subschema_for::<core_v1::ConfigMap>();
-    let mut known = generator.take_definitions(false);
-    let any_object = known["io.k8s.api.core.v1.ConfigMap"].clone();
+    let mut documented = generator.take_definitions(false);
+    let any_object = documented["io.k8s.api.core.v1.ConfigMap"].clone();
     for (name, schema) in schemas {
-        if let (Some(schema), Some(Value::Object(mut known))) = (schema.as_object_mut(), known.remove(name)) {
-            describe_type(schema, &mut known);
+        if let (Some(schema), Some(Value::Object(mut documented))) =
+            (schema.as_object_mut(), documented.remove(name))
+        {
+            describe_type(schema, &mut documented);
         } else {
             for field in ["apiVersion", "kind", "metadata"] {
                 let path = format!("/properties/{field}/description");
@@ -89,16 +90,18 @@ pub fn describe(schemas: &mut Map<String, Value>) {
     }
 }
 
-fn describe_type(schema: &mut Map<String, Value>, known: &mut Map<String, Value>) {
-    let fields = known.remove("properties");
-    take_over(schema, known);
-    let (Some(Value::Object(own)), Some(Value::Object(mut fields))) = (schema.get_mut("properties"), fields)
+fn describe_type(schema: &mut Map<String, Value>, documented: &mut Map<String, Value>) {
+    let fields = documented.remove("properties");
+    copy_description(schema, documented);
+    let (Some(Value::Object(own_fields)), Some(Value::Object(mut fields))) =
+        (schema.get_mut("properties"), fields)
     else {
         return;
     };
-    for (name, field) in own {
-        if let (Some(field), Some(Value::Object(known))) = (field.as_object_mut(), fields.get_mut(name)) {
-            // in OpenAPI v3 nothing may stand beside a reference
+    for (name, field) in own_fields {
+        if let (Some(field), Some(Value::Object(documented))) = (field.as_object_mut(), fields.get_mut(name))
+        {
+            // OpenAPI v3 allows no siblings of a `$ref`.
             let in_v3 = field
                 .get("$ref")
                 .and_then(Value::as_str)
@@ -106,13 +109,13 @@ fn describe_type(schema: &mut Map<String, Value>, known: &mut Map<String, Value>
             if in_v3 && let Some(reference) = field.remove("$ref") {
                 field.insert("allOf".to_owned(), json!([{"$ref": reference}]));
             }
-            take_over(field, known);
+            copy_description(field, documented);
         }
     }
 }
 
-fn take_over(schema: &mut Map<String, Value>, known: &mut Map<String, Value>) {
-    if let Some(description) = known.remove("description") {
+fn copy_description(schema: &mut Map<String, Value>, documented: &mut Map<String, Value>) {
+    if let Some(description) = documented.remove("description") {
         schema.entry("description").or_insert(description);
     }
 }
@@ -124,14 +127,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_what_kinds_and_fields_are_for() {
+    fn describes_kinds_and_fields() {
         let mut document = machinery::openapi::v3("apps", "v1", &[]);
         let schemas = document["components"]["schemas"].as_object_mut().unwrap();
         let before = schemas.clone();
         describe(schemas);
         let deployment = &schemas["io.k8s.api.apps.v1.Deployment"];
-        let words = |value: &Value| value["description"].as_str().unwrap_or_default().len();
-        assert!(words(deployment) > 10 && words(&deployment["properties"]["spec"]) > 10);
+        let length = |value: &Value| value["description"].as_str().unwrap_or_default().len();
+        assert!(length(deployment) > 10 && length(&deployment["properties"]["spec"]) > 10);
         assert_eq!(
             deployment["properties"]["spec"]["allOf"][0],
             before["io.k8s.api.apps.v1.Deployment"]["properties"]["spec"]["$ref"]
@@ -141,18 +144,21 @@ mod tests {
                     |reference| json!({ "$ref": reference })
                 )
         );
-        assert!(words(&schemas["io.k8s.api.core.v1.Container"]["properties"]["image"]) > 10);
+        assert!(length(&schemas["io.k8s.api.core.v1.Container"]["properties"]["image"]) > 10);
         assert!(
-            words(&schemas["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"]["properties"]["labels"]) > 10
+            length(&schemas["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"]["properties"]["labels"]) > 10
         );
     }
 
     #[test]
-    fn knows_every_built_in_kind() {
-        let known: BTreeSet<String> = ROOTS.iter().map(|(name, _)| name().into_owned()).collect();
+    fn covers_every_built_in_kind() {
+        let documented: BTreeSet<String> = ROOTS.iter().map(|(name, _)| name().into_owned()).collect();
         for resource in machinery::builtin::resources() {
             let name = format!(".{}.{}", resource.version, resource.kind);
-            assert!(known.iter().any(|known| known.ends_with(&name)), "{name}");
+            assert!(
+                documented.iter().any(|documented| documented.ends_with(&name)),
+                "{name}"
+            );
         }
     }
 }

@@ -1,9 +1,8 @@
-//! What stands in an entry of a Description's `spec.raw`: an object, or for agents that know more, one of two documents
-//! instead of it.
+//! The entries of a Description's `spec.raw`: an object or, for agents that support them, one of two wrapper documents.
 //!
-//! A [`Reference`] names an object whose JSON is kept elsewhere, by its digest; a [`Sealed`] has it encrypted to the key
-//! of whoever applies it. Both carry which object it is, so that nothing but applying needs its content. Everything that
-//! reads `raw` reads it here.
+//! A [`Reference`] names an object by the digest of its JSON, which is stored elsewhere. A [`Sealed`] holds the object
+//! encrypted to the key of the component that applies it. Both identify the object, so only applying it requires the
+//! content. All code that reads `raw` uses this module.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 use crate::feed::Feed;
 use crate::payloads::{GROUP, VERSION};
 
-/// What an agent says in `ManagedCluster.status.features` if it reads [`Reference`]s.
+/// The value in `ManagedCluster.status.features` of an agent that supports [`Reference`]s.
 pub const PAYLOAD_REFERENCES: &str = "payload-references";
 
 /// Kind of a [`Reference`].
@@ -25,11 +24,11 @@ const REFERENCE: &str = "PayloadReference";
 /// Kind of a [`Sealed`].
 const SEALED: &str = "Sealed";
 
-/// The SHA-256 of a payload: `sha256:` and 64 lower-case hexadecimal digits.
+/// The SHA-256 digest of a payload: `sha256:` and 64 lower-case hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(String);
 
-/// Text that is no digest.
+/// The error for text that is not a valid digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidDigest(String);
 
@@ -46,8 +45,7 @@ impl fmt::Display for InvalidDigest {
 impl std::error::Error for InvalidDigest {}
 
 impl Digest {
-    /// Of some bytes.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_bytes(bytes: &[u8]) -> Self {
         let hex: String = Sha256::digest(bytes)
             .iter()
             .map(|byte| format!("{byte:02x}"))
@@ -55,7 +53,7 @@ impl Digest {
         Self(format!("sha256:{hex}"))
     }
 
-    /// The digits alone.
+    /// Returns the digits without the `sha256:` prefix.
     pub fn hex(&self) -> &str {
         self.0.strip_prefix("sha256:").expect("every digest begins so")
     }
@@ -79,25 +77,23 @@ impl fmt::Display for Digest {
     }
 }
 
-/// An object whose JSON is kept elsewhere.
+/// An object whose JSON is stored elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
     /// The digest of its JSON.
     pub digest: Digest,
-    /// How many bytes its JSON has.
+    /// The size of its JSON in bytes.
     pub size: u64,
-    /// Which object it is.
     pub object: Feed,
 }
 
 /// An object that only its recipient can read (HPKE, RFC 9180).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sealed {
-    /// Which object it is.
     pub object: Feed,
     /// The id of the key that it is encrypted to.
     pub key: String,
-    /// Tells whoever sealed it whether the content is still the same. It says nothing to others.
+    /// Lets the sender detect whether the content has changed. It reveals nothing to others.
     pub fingerprint: String,
     /// The encapsulated key.
     pub enc: Vec<u8>,
@@ -105,46 +101,43 @@ pub struct Sealed {
     pub ciphertext: Vec<u8>,
 }
 
-/// What stands in an entry of `spec.raw`.
+/// An entry of `spec.raw`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Entry {
-    /// The object itself.
     Object(Value),
-    /// It is kept elsewhere.
     Reference(Reference),
-    /// It is encrypted.
     Sealed(Sealed),
 }
 
 impl Entry {
-    /// Reads an entry of `spec.raw`.
+    /// Decodes an entry of `spec.raw`.
     ///
     /// # Errors
-    /// Why it is none, for people.
+    /// A human-readable reason why the entry is invalid.
     pub fn read(raw: &Value) -> Result<Self, String> {
         let text = raw.as_str().ok_or("it is not a string")?;
         let bytes = STANDARD.decode(text).map_err(|error| error.to_string())?;
         let object: Value = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
-        let entry = Self::of(object)?;
+        let entry = Self::from_object(object)?;
         let feed = entry.feed();
-        for (what, value) in [
+        for (field, value) in [
             ("apiVersion", &feed.api_version),
             ("kind", &feed.kind),
             ("metadata.name", &feed.name),
         ] {
             if value.is_empty() {
-                return Err(format!("it has no {what}"));
+                return Err(format!("it has no {field}"));
             }
         }
         Ok(entry)
     }
 
-    /// What an object is that was decoded already.
+    /// Classifies an object that is already decoded.
     ///
     /// # Errors
-    /// Why it is no entry, for people.
-    pub fn of(object: Value) -> Result<Self, String> {
-        if !is_document(&Feed::of_object(&object)) {
+    /// A human-readable reason why the entry is invalid.
+    pub fn from_object(object: Value) -> Result<Self, String> {
+        if !is_document(&Feed::from_object(&object)) {
             return Ok(Self::Object(object));
         }
         let text = |field: &str| {
@@ -162,7 +155,7 @@ impl Entry {
             return Ok(Self::Reference(Reference {
                 digest: text("digest")?
                     .parse()
-                    .map_err(|why: InvalidDigest| why.to_string())?,
+                    .map_err(|error: InvalidDigest| error.to_string())?,
                 size: object["size"].as_u64().ok_or("it has no size")?,
                 object: feed,
             }));
@@ -176,7 +169,7 @@ impl Entry {
         }))
     }
 
-    /// The form that stands in `spec.raw`.
+    /// Encodes the entry for `spec.raw`.
     pub fn to_raw(&self) -> Value {
         let document = |kind: &str, feed: &Feed| json!({"apiVersion": api_version(), "kind": kind, "object": feed.to_value()});
         let value = match self {
@@ -199,18 +192,19 @@ impl Entry {
         json!(STANDARD.encode(value.to_string()))
     }
 
-    /// Which object it is.
+    /// Returns the feed that identifies the object.
     pub fn feed(&self) -> Feed {
         match self {
-            Self::Object(object) => Feed::of_object(object),
+            Self::Object(object) => Feed::from_object(object),
             Self::Reference(reference) => reference.object.clone(),
             Self::Sealed(sealed) => sealed.object.clone(),
         }
     }
 }
 
-/// How every document begins in base64: its fields are sorted, and three bytes are four digits.
-fn beginning() -> String {
+/// Returns the base64 prefix of every wrapper document. Fields are sorted, so `apiVersion` comes first; the text is cut
+/// to a multiple of three bytes, which encode to four characters.
+fn document_prefix() -> String {
     let text = format!("{{\"apiVersion\":\"{}\"", api_version());
     STANDARD.encode(&text[..text.len() / 3 * 3])
 }
@@ -219,19 +213,19 @@ fn api_version() -> String {
     format!("{GROUP}/{VERSION}")
 }
 
-/// Whether an object would be taken for one of the documents: such cannot be distributed.
+/// Returns whether an object would be mistaken for a wrapper document. Such objects cannot be delivered.
 pub fn is_document(object: &Feed) -> bool {
     object.api_version == api_version() && [REFERENCE, SEALED].contains(&object.kind.as_str())
 }
 
-/// The entries of a Description that can be read, in order.
+/// Returns the valid entries of a Description, in order.
 pub fn entries(description: &Value) -> impl Iterator<Item = Entry> {
     raw(description)
         .iter()
         .filter_map(|entry| Entry::read(entry).ok())
 }
 
-/// `spec.raw` of a Description.
+/// Returns `spec.raw` of a Description.
 pub fn raw(description: &Value) -> &[Value] {
     description["spec"]["raw"]
         .as_array()
@@ -239,12 +233,17 @@ pub fn raw(description: &Value) -> &[Value] {
         .unwrap_or_default()
 }
 
-/// The payloads that a Description refers to. Only entries that begin as ours do are looked into: this is asked often.
+/// Returns the digests of the payloads that a Description references. This is a hot path, so only entries with the
+/// prefix of a wrapper document are decoded.
 pub fn digests(description: &Value) -> impl Iterator<Item = Digest> {
-    let beginning = beginning();
-    let ours = move |entry: &&Value| entry.as_str().is_some_and(|text| text.starts_with(&beginning));
-    let ours = raw(description).iter().filter(ours);
-    ours.filter_map(|entry| match Entry::read(entry) {
+    let document_prefix = document_prefix();
+    let documents = move |entry: &&Value| {
+        entry
+            .as_str()
+            .is_some_and(|text| text.starts_with(&document_prefix))
+    };
+    let documents = raw(description).iter().filter(documents);
+    documents.filter_map(|entry| match Entry::read(entry) {
         Ok(Entry::Reference(reference)) => Some(reference.digest),
         Ok(Entry::Object(_) | Entry::Sealed(_)) | Err(_) => None,
     })
@@ -264,10 +263,10 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_it_writes() {
+    fn entries_round_trip() {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big", "namespace": "shop"}});
         let reference = Reference {
-            digest: Digest::of(b"x"),
+            digest: Digest::from_bytes(b"x"),
             size: 1,
             object: feed(),
         };
@@ -289,24 +288,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_entry_is_said() {
-        let document = |kind: &str, more: Value| {
+    fn rejects_an_invalid_entry() {
+        let document = |kind: &str, fields: Value| {
             let mut value = json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": kind,
                 "object": {"apiVersion": "v1", "kind": "Secret", "name": "s"}});
-            for (field, of) in more.as_object().unwrap() {
-                value[field] = of.clone();
+            for (field, content) in fields.as_object().unwrap() {
+                value[field] = content.clone();
             }
             json!(STANDARD.encode(value.to_string()))
         };
-        let named = |object: Value| json!(STANDARD.encode(object.to_string()));
+        let encode = |object: Value| json!(STANDARD.encode(object.to_string()));
         for (raw, expected) in [
             (json!(1), "it is not a string"),
             (json!("%"), "Invalid symbol"),
             (json!("e30"), "Invalid padding"),
             (json!("e30="), "it has no apiVersion"),
-            (named(json!({"apiVersion": "v1"})), "it has no kind"),
+            (encode(json!({"apiVersion": "v1"})), "it has no kind"),
             (
-                named(json!({"apiVersion": "v1", "kind": "Pod"})),
+                encode(json!({"apiVersion": "v1", "kind": "Pod"})),
                 "it has no metadata.name",
             ),
             (document("PayloadReference", json!({})), "it has no digest"),
@@ -315,7 +314,10 @@ mod tests {
                 "is not a digest",
             ),
             (
-                document("PayloadReference", json!({"digest": Digest::of(b"").to_string()})),
+                document(
+                    "PayloadReference",
+                    json!({"digest": Digest::from_bytes(b"").to_string()}),
+                ),
                 "it has no size",
             ),
             (document("Sealed", json!({})), "it has no key"),
@@ -327,14 +329,14 @@ mod tests {
                 "its enc is not valid base64",
             ),
         ] {
-            let why = Entry::read(&raw).unwrap_err();
-            assert!(why.contains(expected), "{raw}: {why}");
+            let error = Entry::read(&raw).unwrap_err();
+            assert!(error.contains(expected), "{raw}: {error}");
         }
     }
 
     #[test]
-    fn tells_digests_from_other_texts() {
-        let empty = Digest::of(b"");
+    fn parses_only_valid_digests() {
+        let empty = Digest::from_bytes(b"");
         assert_eq!(
             empty.to_string(),
             "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
@@ -352,12 +354,12 @@ mod tests {
     }
 
     #[test]
-    fn names_the_payloads_of_a_description() {
+    fn lists_the_payloads_of_a_description() {
         let reference = |name: &str| {
             let mut object = feed();
             object.name = name.to_owned();
             Entry::Reference(Reference {
-                digest: Digest::of(name.as_bytes()),
+                digest: Digest::from_bytes(name.as_bytes()),
                 size: 1,
                 object,
             })
@@ -366,6 +368,9 @@ mod tests {
         let long = "x".repeat(253);
         let description = json!({"spec": {"raw": ["?", reference("a"), Entry::Object(json!({})).to_raw(), reference(&long)]}});
         let found: Vec<Digest> = digests(&description).collect();
-        assert_eq!(found, [Digest::of(b"a"), Digest::of(long.as_bytes())]);
+        assert_eq!(
+            found,
+            [Digest::from_bytes(b"a"), Digest::from_bytes(long.as_bytes())]
+        );
     }
 }

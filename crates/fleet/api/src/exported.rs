@@ -106,7 +106,7 @@ fn was_stored(object: &Value) -> bool {
     !meta::resource_version(object).is_empty() || !meta::creation_timestamp(object).is_empty()
 }
 
-/// What its author applied to the source cluster; null if that is unknown, or was itself an export.
+/// Returns what the author applied to the source cluster, or null if that is unknown or was itself an export.
 fn authored(object: &Value) -> Value {
     meta::annotation(object, KUBECTL_LAST_APPLIED)
         .and_then(|text| serde_json::from_str(text).ok())
@@ -128,7 +128,7 @@ fn strip_service(service: &mut Value) {
     if !is_chosen && service["spec"]["clusterIPs"][0] != "None" {
         remove(service, "/spec", &["clusterIP", "clusterIPs"]);
     }
-    // An allocated node port looks like a chosen one: only the author's configuration tells them apart.
+    // An allocated node port looks like a chosen one; only the last applied configuration distinguishes them.
     let Some(authored_ports) = authored["ports"].as_array() else {
         return;
     };
@@ -194,13 +194,13 @@ fn strip_job(job: &mut Value) {
         }
     }
     remove(job, "/spec/selector/matchLabels", &JOB_UID_LABELS);
-    // Clusternet's hub and earlier releases of ours stored the emptied selector.
+    // Clusternet's hub and earlier Tombolo releases stored the emptied selector.
     if job["spec"]["selector"] == serde_json::json!({"matchLabels": {}}) {
         remove(job, "/spec", &["selector"]);
     }
 }
 
-/// Whether an item's `name` is a prefix and the five random characters of `generateName`.
+/// Returns whether an item's `name` is `prefix` followed by the five random characters of `generateName`.
 fn is_generated(item: &Value, prefix: &str) -> bool {
     let suffix = item["name"].as_str().and_then(|name| name.strip_prefix(prefix));
     suffix.is_some_and(|it| it.len() == 5 && it.chars().all(|c| "bcdfghjklmnpqrstvwxz2456789".contains(c)))

@@ -1,6 +1,6 @@
-//! Feeds: which objects a Subscription refers to.
+//! Feeds: references from a Subscription to the objects that it delivers.
 //!
-//! [`Feed`] reads any value with the four fields, however incomplete; the type in the schemas is for what is written.
+//! [`Feed`] reads any value with the four fields, even an incomplete one. The type in the schemas is used for writing.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,24 +10,21 @@ use serde_json::{Value, json};
 
 use crate::labels;
 
-/// The kind of feed that is a chart; everything else is a Manifest.
+/// The kind of a chart feed. Every other feed is stored as a Manifest.
 pub const HELM_CHART: &str = "HelmChart";
 
 /// A template that a Subscription refers to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Feed {
-    /// `kind`.
     pub kind: String,
-    /// `apiVersion`.
     pub api_version: String,
-    /// `namespace`, empty if cluster-scoped.
+    /// Empty if the object is cluster-scoped.
     pub namespace: String,
-    /// `name`.
     pub name: String,
 }
 
 impl Feed {
-    /// From an element of `spec.feeds`, or anything else with these four fields.
+    /// Reads an element of `spec.feeds`, or any other value with the four fields.
     pub fn from_value(value: &Value) -> Self {
         let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
         Self {
@@ -38,8 +35,8 @@ impl Feed {
         }
     }
 
-    /// The feed that an object is.
-    pub fn of_object(object: &Value) -> Self {
+    /// Returns the feed that refers to an object.
+    pub fn from_object(object: &Value) -> Self {
         Self {
             kind: meta::kind(object).to_owned(),
             api_version: meta::api_version(object).to_owned(),
@@ -48,8 +45,8 @@ impl Feed {
         }
     }
 
-    /// All of an object's `spec.feeds`.
-    pub fn all_of(object: &Value) -> Vec<Self> {
+    /// Returns all of an object's `spec.feeds`.
+    pub fn all_from_spec(object: &Value) -> Vec<Self> {
         object["spec"]["feeds"]
             .as_array()
             .into_iter()
@@ -58,13 +55,13 @@ impl Feed {
             .collect()
     }
 
-    /// The feed that a HelmChart or a Manifest is; `None` for a Manifest without its labels.
-    pub fn of_template(object: &Value) -> Option<Self> {
+    /// Returns the feed that refers to a HelmChart or a Manifest, or `None` if the Manifest lacks its labels.
+    pub fn from_template(object: &Value) -> Option<Self> {
         if meta::kind(object) == HELM_CHART {
-            return Some(Self::of_object(object));
+            return Some(Self::from_object(object));
         }
         let label = |key: &str| meta::label(object, key).unwrap_or_default();
-        // A name that is no valid label value is in the annotation of the same key; the label then holds a digest.
+        // A name that is not a valid label value is in the annotation of the same key; the label then holds a digest.
         let full = |key: &str| meta::annotation(object, key).unwrap_or_else(|| label(key));
         let (kind, name) = (label(labels::CONFIG_KIND), full(labels::CONFIG_NAME));
         if kind.is_empty() || name.is_empty() {
@@ -81,7 +78,7 @@ impl Feed {
         })
     }
 
-    /// Its JSON form; an empty namespace is left out.
+    /// Returns the JSON form, omitting an empty namespace.
     pub fn to_value(&self) -> Value {
         let mut value = json!({"kind": self.kind, "apiVersion": self.api_version, "name": self.name});
         if !self.namespace.is_empty() {
@@ -90,7 +87,7 @@ impl Feed {
         value
     }
 
-    /// The key of `status.replicas`: `<apiVersion>/<Kind>/<namespace>/<name>`, without the namespace if there is none.
+    /// Returns the key in `status.replicas`: `<apiVersion>/<Kind>/<namespace>/<name>`, omitting an empty namespace.
     pub fn key(&self) -> String {
         if self.namespace.is_empty() {
             format!("{}/{}/{}", self.api_version, self.kind, self.name)
@@ -102,13 +99,13 @@ impl Feed {
         }
     }
 
-    /// Whether it is a Clusternet HelmChart. Flux and k3s have kinds of that name too, which are ordinary templates.
+    /// Returns whether this is a Clusternet HelmChart. The Flux and k3s kinds of that name are ordinary templates.
     pub fn is_chart(&self) -> bool {
         self.kind == HELM_CHART && self.distinct_group().is_empty()
     }
 
-    /// The API group, where it tells kinds of one name apart. Groups without a domain (`apps`, `extensions`) cannot be
-    /// those of CRDs and count as one, and so does Clusternet's own.
+    /// Returns the API group if it distinguishes kinds of the same name. Groups without a domain (`apps`, `extensions`)
+    /// cannot belong to CRDs, so they and Clusternet's own group all map to the empty string.
     fn distinct_group(&self) -> &str {
         let (group, _) = resource::split_api_version(&self.api_version);
         if group.contains('.') && group != crate::apps::GROUP {
@@ -118,7 +115,7 @@ impl Feed {
         }
     }
 
-    /// Whether both mean the same object: the version of its API makes no difference, the group does.
+    /// Returns whether both feeds refer to the same object. The API group is compared, the version is not.
     pub fn is_same(&self, other: &Self) -> bool {
         self.identity() == other.identity()
     }
@@ -151,7 +148,7 @@ impl fmt::Display for Feed {
     }
 }
 
-/// Which of the old feeds the new ones no longer name, in their order.
+/// Returns the old feeds that are not among the new ones, in order.
 pub fn obsolete<'a>(old: &'a [Feed], new: &[Feed]) -> Vec<&'a Feed> {
     let kept: BTreeSet<Identity<'_>> = new.iter().map(Feed::identity).collect();
     old.iter()
@@ -163,7 +160,7 @@ pub fn obsolete<'a>(old: &'a [Feed], new: &[Feed]) -> Vec<&'a Feed> {
 mod tests {
     use super::*;
 
-    /// `apiVersion Kind [namespace/]name`.
+    /// Parses `apiVersion Kind [namespace/]name`.
     fn feed(text: &str) -> Feed {
         let words: Vec<&str> = text.split(' ').collect();
         let (namespace, name) = words[2].split_once('/').unwrap_or(("", words[2]));
@@ -176,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn is_written_for_people_and_as_a_key() {
+    fn formats_for_display_and_as_a_key() {
         assert_eq!(feed("v1 Guess what").to_string(), "Guess what");
         assert_eq!(feed("v1 Guess demo/what").to_string(), "Guess demo/what");
         assert_eq!(

@@ -1,9 +1,10 @@
-//! Feature gates as the flag `--feature-gates` has them: `NAME=true|false` separated by commas.
+//! Parses the flag `--feature-gates`: comma-separated `NAME=true|false` pairs.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Every gate of the peers'. A role takes all of them, so that one list serves all roles, and acts on its own.
+/// All of Clusternet's gates. Every role accepts all of them, so that one list serves all roles, and ignores those that
+/// it does not support.
 const KNOWN: [&str; 13] = [
     "AllBeta",
     "AppPusher",
@@ -19,31 +20,30 @@ const KNOWN: [&str; 13] = [
     "ShadowAPI",
     "SocketConnection",
 ];
-/// Sets all gates of a role that are not named.
+/// The gate that sets all of a role's gates that are not listed by name.
 const ALL: &str = "AllAlpha";
 
-/// What is wrong with a list of feature gates.
+/// An error in a list of feature gates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GateError {
-    /// It is no pair.
-    Form(String),
-    /// There is no such gate.
+    /// The item is not `NAME=true` or `NAME=false`.
+    Malformed(String),
+    /// The gate does not exist.
     Unknown {
-        /// What was given.
         name: String,
-        /// What there is.
-        own: String,
+        /// The role's gates, separated by commas.
+        supported: String,
     },
 }
 
 impl fmt::Display for GateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Form(pair) => write!(f, "--feature-gates: {pair:?} is not NAME=true or NAME=false"),
-            Self::Unknown { name, own } => {
+            Self::Malformed(pair) => write!(f, "--feature-gates: {pair:?} is not NAME=true or NAME=false"),
+            Self::Unknown { name, supported } => {
                 write!(
                     f,
-                    "--feature-gates: unknown feature gate {name:?}; this role has {own}"
+                    "--feature-gates: unknown feature gate {name:?}; this role has {supported}"
                 )
             }
         }
@@ -52,26 +52,27 @@ impl fmt::Display for GateError {
 
 impl std::error::Error for GateError {}
 
-/// Reads a list: what it sets of a role's own gates. What is named counts more than `AllAlpha`, wherever it stands.
+/// Parses a list and returns the values that it sets for the supported gates. A named gate overrides `AllAlpha`
+/// regardless of order.
 ///
 /// # Errors
-/// The first pair that makes no sense.
-pub fn parse<'a>(text: &str, own: &[&'a str]) -> Result<BTreeMap<&'a str, bool>, GateError> {
+/// The first invalid pair.
+pub fn parse<'a>(text: &str, supported: &[&'a str]) -> Result<BTreeMap<&'a str, bool>, GateError> {
     let (mut all, mut named) = (BTreeMap::new(), BTreeMap::new());
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
-        let (name, on) = match pair.split_once('=') {
+        let (name, enabled) = match pair.split_once('=') {
             Some((name, "true")) => (name, true),
             Some((name, "false")) => (name, false),
-            Some(_) | None => return Err(GateError::Form(pair.to_owned())),
+            Some(_) | None => return Err(GateError::Malformed(pair.to_owned())),
         };
         if name == ALL {
-            all = own.iter().map(|gate| (*gate, on)).collect();
-        } else if let Some(gate) = own.iter().find(|gate| **gate == name) {
-            named.insert(*gate, on);
+            all = supported.iter().map(|gate| (*gate, enabled)).collect();
+        } else if let Some(gate) = supported.iter().find(|gate| **gate == name) {
+            named.insert(*gate, enabled);
         } else if !KNOWN.contains(&name) {
             return Err(GateError::Unknown {
                 name: name.to_owned(),
-                own: own.join(", "),
+                supported: supported.join(", "),
             });
         }
     }
@@ -84,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_a_roles_own_gates() {
-        let own = ["ClusterInit", "FeedInventory"];
-        let read = |text: &str| {
-            let gates = parse(text, &own).map_err(|error| error.to_string())?;
+    fn parses_the_gates_that_a_role_supports() {
+        let supported = ["ClusterInit", "FeedInventory"];
+        let parse_gates = |text: &str| {
+            let gates = parse(text, &supported).map_err(|error| error.to_string())?;
             Ok(gates.into_iter().collect::<Vec<_>>())
         };
         for (text, expected) in [
@@ -112,7 +113,7 @@ mod tests {
                 ),
             ),
         ] {
-            assert_eq!(read(text), expected, "{text:?}");
+            assert_eq!(parse_gates(text), expected, "{text:?}");
         }
     }
 }

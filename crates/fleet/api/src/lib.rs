@@ -1,15 +1,15 @@
-//! Every custom resource type, and the words of the wire: labels, annotations, finalizers, reasons, names.
+//! The custom resource types and the API's well-known labels, annotations, finalizers, reasons and names.
 //!
-//! One module a group ([`apps`], [`clusters`], [`mcs`], [`payloads`], [`proxies`], [`rollouts`]); the built-in kinds that roles use are in
-//! [`kubernetes`]. [`crds`] gives the CustomResourceDefinitions as [`generate_crds`] made them from the types.
-//! No I/O here, and no rule beyond what a schema can say.
+//! Each API group has a module ([`apps`], [`clusters`], [`mcs`], [`payloads`], [`proxies`], [`rollouts`]), and
+//! [`kubernetes`] lists the built-in kinds that the roles use. [`crds`] returns the CRDs that [`generate_crds`]
+//! generated from the types. This crate does no I/O and enforces no rule that a schema cannot express.
 
 pub mod annotations;
 pub mod apps;
 pub mod change_set;
 pub mod chart_version;
 pub mod clusters;
-mod definition;
+mod crd_spec;
 pub mod descriptions;
 pub mod entry;
 pub mod exported;
@@ -31,35 +31,35 @@ pub mod settle;
 pub mod shadow_url;
 pub mod spec_hash;
 pub mod stateful;
-pub mod turns;
+pub mod transitions;
 
 pub use object::{Condition, ConditionStatus};
 
 use serde_json::Value;
 
-/// Whether a group holds kinds of the fleet itself: these are where they are on the parent, and no templates.
+/// Returns whether an API group is Clusternet's or Tombolo's. Its objects live on the hub and are never templates.
 pub fn is_own_group(group: &str) -> bool {
     group.ends_with(".clusternet.io") || group.ends_with(".tombolo.io")
 }
 
-/// The CustomResourceDefinitions of all our kinds.
+/// Returns the CRDs of all fleet kinds.
 pub fn crds() -> Vec<Value> {
     let parse = |line| serde_json::from_str(line).expect("each line is a definition");
     include_str!("crds.jsonl").lines().map(parse).collect()
 }
 
-/// The same, generated from the types. It takes 5 MB of program text, which is why a running program does without:
-/// `cargo xtask codegen crds` stores what it gives, and a test holds the two together.
+/// Generates the CRDs from the types. This adds 5 MB of code, so the binary uses [`crds`] instead: `cargo xtask codegen
+/// crds` stores the output, and a test checks that it is current.
 pub fn generate_crds() -> Vec<Value> {
     [
-        apps::DEFINITIONS,
-        clusters::DEFINITIONS,
-        mcs::DEFINITIONS,
-        payloads::DEFINITIONS,
-        rollouts::DEFINITIONS,
+        apps::CRD_SPECS,
+        clusters::CRD_SPECS,
+        mcs::CRD_SPECS,
+        payloads::CRD_SPECS,
+        rollouts::CRD_SPECS,
     ]
     .into_iter()
     .flatten()
-    .map(definition::Definition::crd)
+    .map(crd_spec::CrdSpec::crd)
     .collect()
 }

@@ -3,14 +3,10 @@
 use crd::Column;
 use machinery::ApiResource;
 
-/// The API group.
 pub const GROUP: &str = "multicluster.x-k8s.io";
-/// Its version.
 pub const VERSION: &str = "v1alpha1";
-/// ServiceExports.
 pub const SERVICE_EXPORTS: ApiResource =
     ApiResource::namespaced(GROUP, VERSION, "serviceexports", "ServiceExport");
-/// ServiceImports.
 pub const SERVICE_IMPORTS: ApiResource =
     ApiResource::namespaced(GROUP, VERSION, "serviceimports", "ServiceImport");
 
@@ -18,12 +14,11 @@ mod types;
 
 pub use types::*;
 
-use crate::definition::Definition;
+use crate::crd_spec::CrdSpec;
 use schemars::JsonSchema;
 
-/// What is said about the kinds beside their types.
-pub(crate) const DEFINITIONS: &[Definition] = &[
-    Definition {
+pub(crate) const CRD_SPECS: &[CrdSpec] = &[
+    CrdSpec {
         resource: SERVICE_EXPORTS,
         short_names: &["svcex"],
         categories: &[],
@@ -31,7 +26,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         columns: &[Column::age("Age")],
         schema: ServiceExport::json_schema,
     },
-    Definition {
+    CrdSpec {
         resource: SERVICE_IMPORTS,
         short_names: &["svcim"],
         categories: &[],

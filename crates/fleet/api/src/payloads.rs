@@ -1,4 +1,4 @@
-//! `apps.tombolo.io/v1alpha1`: what clusters share of their Descriptions, kept once.
+//! Payloads (`apps.tombolo.io/v1alpha1`): Description content that is stored once and shared by all clusters.
 
 use crd::Column;
 use k8s_openapi::ByteString;
@@ -7,21 +7,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::definition::Definition;
+use crate::crd_spec::CrdSpec;
 use crate::entry::Digest;
 use crate::names::RESERVED_NAMESPACE;
 use crate::secret;
 
-/// The API group.
 pub const GROUP: &str = "apps.tombolo.io";
-/// Its version.
 pub const VERSION: &str = "v1alpha1";
-/// Payloads: pieces of objects' JSON.
 pub const PAYLOADS: ApiResource = ApiResource::namespaced(GROUP, VERSION, "payloads", "Payload");
-/// Where they are.
+/// The namespace of all Payloads.
 pub const NAMESPACE: &str = RESERVED_NAMESPACE;
-/// The bytes of a piece: in base64 and with what is around it, it fits into etcd.
-pub const PIECE: usize = 900 << 10;
+/// The size of a chunk in bytes, chosen so that a Payload fits in etcd with base64 encoding and metadata.
+pub const CHUNK_SIZE: usize = 900 << 10;
 
 crd::kind! {
     /// A Payload is a chunk of a large object's JSON, which Descriptions reference by digest. Created by the
@@ -32,7 +29,7 @@ crd::kind! {
     }
 }
 
-/// A piece of an object's JSON.
+/// A chunk of an object's JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PayloadSpec {
@@ -46,8 +43,7 @@ pub struct PayloadSpec {
     pub data: ByteString,
 }
 
-/// What is said about the kinds beside their types.
-pub(crate) const DEFINITIONS: &[Definition] = &[Definition {
+pub(crate) const CRD_SPECS: &[CrdSpec] = &[CrdSpec {
     resource: PAYLOADS,
     short_names: &[],
     categories: &["clusternet"],
@@ -56,38 +52,38 @@ pub(crate) const DEFINITIONS: &[Definition] = &[Definition {
     schema: Payload::json_schema,
 }];
 
-/// How many pieces so many bytes have.
+/// Returns the number of chunks for `size` bytes.
 pub fn count(size: u64) -> u64 {
-    size.div_ceil(PIECE as u64)
+    size.div_ceil(CHUNK_SIZE as u64)
 }
 
-/// The name of a piece.
+/// Returns the name of a chunk's Payload.
 pub fn name(digest: &Digest, index: u64) -> String {
     format!("sha256-{}-{index}", digest.hex())
 }
 
-/// The digest that a piece's name tells.
-pub fn digest_of_name(name: &str) -> Option<Digest> {
+/// Parses the digest from a Payload's name.
+pub fn digest_from_name(name: &str) -> Option<Digest> {
     let (hex, index) = name.strip_prefix("sha256-")?.split_once('-')?;
     index.parse::<u64>().ok()?;
     format!("sha256:{hex}").parse().ok()
 }
 
-/// The pieces of some bytes, as objects, in order.
-pub fn pieces(digest: &Digest, bytes: &[u8]) -> Vec<Value> {
-    let piece = |(index, data): (usize, &[u8])| {
+/// Splits bytes into Payload objects, in order.
+pub fn chunks(digest: &Digest, bytes: &[u8]) -> Vec<Value> {
+    let chunk = |(index, data): (usize, &[u8])| {
         json!({
             "apiVersion": PAYLOADS.api_version(), "kind": PAYLOADS.kind,
             "metadata": {"namespace": NAMESPACE, "name": name(digest, index as u64)},
             "spec": {"digest": digest.to_string(), "index": index, "data": secret::encode(data)},
         })
     };
-    bytes.chunks(PIECE).enumerate().map(piece).collect()
+    bytes.chunks(CHUNK_SIZE).enumerate().map(chunk).collect()
 }
 
-/// The bytes of a piece.
-pub fn data(piece: &Value) -> Option<Vec<u8>> {
-    secret::decode(&piece["spec"]["data"])
+/// Returns the decoded bytes of a Payload.
+pub fn data(chunk: &Value) -> Option<Vec<u8>> {
+    secret::decode(&chunk["spec"]["data"])
 }
 
 #[cfg(test)]
@@ -95,28 +91,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_fit_and_make_the_whole() {
-        for size in [1, PIECE, PIECE + 1, 3 * PIECE] {
+    fn chunks_fit_in_etcd_and_reassemble() {
+        for size in [1, CHUNK_SIZE, CHUNK_SIZE + 1, 3 * CHUNK_SIZE] {
             let bytes: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
-            let digest = Digest::of(&bytes);
-            let pieces = pieces(&digest, &bytes);
-            assert_eq!(pieces.len() as u64, count(size as u64), "{size}");
-            let whole: Vec<u8> = pieces.iter().flat_map(|piece| data(piece).unwrap()).collect();
-            assert_eq!(whole, bytes);
-            for (index, piece) in pieces.iter().enumerate() {
-                assert!(piece.to_string().len() < 1_400_000);
-                let named = piece["metadata"]["name"].as_str().unwrap();
-                assert_eq!(named, name(&digest, index as u64));
-                assert_eq!(digest_of_name(named).as_ref(), Some(&digest));
+            let digest = Digest::from_bytes(&bytes);
+            let chunks = chunks(&digest, &bytes);
+            assert_eq!(chunks.len() as u64, count(size as u64), "{size}");
+            let joined: Vec<u8> = chunks.iter().flat_map(|chunk| data(chunk).unwrap()).collect();
+            assert_eq!(joined, bytes);
+            for (index, chunk) in chunks.iter().enumerate() {
+                assert!(chunk.to_string().len() < 1_400_000);
+                let chunk_name = chunk["metadata"]["name"].as_str().unwrap();
+                assert_eq!(chunk_name, name(&digest, index as u64));
+                assert_eq!(digest_from_name(chunk_name).as_ref(), Some(&digest));
             }
         }
         for other in [
             "",
             "sha256-1-0",
             "web",
-            &format!("sha256-{}", Digest::of(b"").hex()),
+            &format!("sha256-{}", Digest::from_bytes(b"").hex()),
         ] {
-            assert_eq!(digest_of_name(other), None, "{other}");
+            assert_eq!(digest_from_name(other), None, "{other}");
         }
     }
 }

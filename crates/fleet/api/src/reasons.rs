@@ -1,43 +1,46 @@
 //! Condition types, taints, condition reasons and event reasons. Dashboards match on them.
 
-/// Condition type: the child answers.
+/// Condition type: the member is reachable and healthy.
 pub const READY: &str = "Ready";
-/// Condition type: the child's init workload is there.
+/// Condition type: the member's init workload is deployed.
 pub const CLUSTER_INIT: &str = "ClusterInit";
 
-/// Condition type of a Subscription: every cluster has applied what it gets.
+/// Condition type of a Subscription: every cluster has applied its objects.
 pub const APPLIED: &str = "Applied";
 /// Condition type of a Subscription: every feed is available in every cluster.
 pub const AVAILABLE: &str = "Available";
-/// Condition type of a Subscription: not every detail of its status is said. One of ours; not there otherwise.
+/// Condition type of a Subscription, present only while its status is truncated. A Tombolo extension.
 pub const SHORTENED: &str = "Shortened";
-/// Condition type of a Description and of its Subscription: the member accepted the objects with warnings. One of ours.
+/// Condition type of a Description and its Subscription: the member accepted the objects with warnings. A Tombolo
+/// extension.
 pub const WARNINGS: &str = "Warnings";
-/// Condition type and event (warning) of a Subscription: a JSON patch was dropped for a missing path. One of ours.
+/// Condition type and event (warning) of a Subscription: a JSON patch was dropped for a missing path. A Tombolo
+/// extension.
 pub const OVERRIDES_DROPPED: &str = "OverridesDropped";
 /// Reason of [`APPLIED`] and [`AVAILABLE`] at `False`: the Subscription is being deleted.
 pub const DELETING: &str = "Deleting";
-/// Event (warning) of a Subscription: a Description went before its objects were removed from the member. One of ours.
+/// Event (warning) of a Subscription: a Description was deleted before its objects were removed from the member. A
+/// Tombolo extension.
 pub const OBJECTS_LEFT_BEHIND: &str = "ObjectsLeftBehind";
 
-/// Reason of Ready: the child's API server is well.
+/// Reason of Ready: the member's API server is healthy.
 pub const MANAGED_CLUSTER_READY: &str = "ManagedClusterReady";
-/// Reason of Ready: the child's API server is not well.
+/// Reason of Ready: the member's API server is unhealthy.
 pub const MANAGED_CLUSTER_NOT_READY: &str = "ManagedClusterNotReady";
-/// Reason of Ready: no heartbeat ever.
+/// Reason of Ready: the agent has never sent a heartbeat.
 pub const CLUSTER_STATUS_NEVER_UPDATED: &str = "ClusterStatusNeverUpdated";
-/// Reason of Ready: no heartbeat lately.
+/// Reason of Ready: the agent's heartbeat is overdue.
 pub const CLUSTER_STATUS_UNKNOWN: &str = "ClusterStatusUnknown";
 /// Reason of ClusterInit, and value of its taint.
 pub const CLUSTER_INIT_WAITING: &str = "ClusterInitWaiting";
-/// Reason of ClusterInit: not wanted.
+/// Reason of ClusterInit: initialization is disabled.
 pub const CLUSTER_INIT_DISABLED: &str = "ClusterInitDisabled";
 /// Reason of ClusterInit: done.
 pub const CLUSTER_INIT_DONE: &str = "ClusterInitDone";
 
 /// Taint key (NoSchedule; the value is the reason of Ready).
 pub const TAINT_UNSCHEDULABLE: &str = "clusters.clusternet.io/unschedulable";
-/// Taint key (NoSchedule), Tombolo's own: set by `tombolo clusters cordon`.
+/// Taint key (NoSchedule) that `tombolo clusters cordon` sets. A Tombolo extension.
 pub const TAINT_CORDONED: &str = "clusters.tombolo.io/cordoned";
 /// Taint key (NoSchedule; the value is [`CLUSTER_INIT_WAITING`]).
 pub const TAINT_INITIALIZATION: &str = "clusters.clusternet.io/initialization";
@@ -64,20 +67,20 @@ pub const HELM_RELEASES_CREATED: &str = "HelmReleasesCreated";
 pub const SCHEDULED: &str = "Scheduled";
 /// Event (normal).
 pub const SUCCESSFULLY_DEPLOYED: &str = "SuccessfullyDeployed";
-/// Condition of a Subscription: whether it has a place.
+/// Condition of a Subscription: whether it is bound to clusters.
 pub const SCHEDULED_CONDITION: &str = "Scheduled";
-/// Condition of a Subscription: whether replicas are elsewhere because clusters are not ready. Event (normal, or a warning
-/// where nothing can be moved). One of ours.
+/// Condition of a Subscription: whether replicas were moved away from clusters that are not ready. Also an event
+/// (normal, or a warning if nothing can be moved). A Tombolo extension.
 pub const FAIL_OVER: &str = "FailOver";
 /// Reason of [`SCHEDULED_CONDITION`] at `False`: no cluster fits.
 pub const UNSCHEDULABLE: &str = "Unschedulable";
-/// Reason of [`SCHEDULED_CONDITION`] at `False`: nothing can be decided.
+/// Reason of [`SCHEDULED_CONDITION`] at `False`: the scheduler cannot make a decision.
 pub const UNDECIDED: &str = "Undecided";
-/// Reason of [`SCHEDULED_CONDITION`] at `False`: the spec makes no sense.
+/// Reason of [`SCHEDULED_CONDITION`] at `False`: the spec is invalid.
 pub const INVALID_SPEC: &str = "InvalidSpec";
-/// Event (normal): replicas stay where they are until enough are ready elsewhere. One of ours.
+/// Event (normal): replicas stay in place until enough are ready elsewhere. A Tombolo extension.
 pub const MOVE_HELD: &str = "MoveHeld";
-/// Event (normal): a change set lacks objects, so what it concerns stays as it is. One of ours.
+/// Event (normal): a change set is incomplete, so the Subscriptions that it affects are frozen. A Tombolo extension.
 pub const CHANGE_SET_INCOMPLETE: &str = "ChangeSetIncomplete";
 /// Event (normal).
 pub const SUCCESSFULLY_PRUNING_FEED: &str = "SuccessfullyPruningFeed";
@@ -86,7 +89,7 @@ pub const SYNCED: &str = "Synced";
 
 /// Event (warning).
 pub const BAD_SCHEDULING_RESULT: &str = "BadSchedulingResult";
-/// Event (warning): charts are not installed because there is no `helm` program. One of ours.
+/// Event (warning): charts are not installed because the `helm` binary is missing. A Tombolo extension.
 pub const CHARTS_NOT_EXECUTED: &str = "ChartsNotExecuted";
 /// Event (warning).
 pub const CHART_LOCATE_FAILURE: &str = "ChartLocateFailure";
@@ -94,7 +97,7 @@ pub const CHART_LOCATE_FAILURE: &str = "ChartLocateFailure";
 pub const FAILED_AGGREGATE_STATUS: &str = "FailedAggregateStatus";
 /// Event (warning).
 pub const FAILED_APPLYING_OVERRIDES: &str = "FailedApplyingOverrides";
-/// Event (warning), Tombolo's own: a cluster of Cluster API cannot join.
+/// Event (warning): a Cluster API cluster cannot join. A Tombolo extension.
 pub const FAILED_CLUSTER_DISCOVERY: &str = "FailedClusterDiscovery";
 /// Event (warning).
 pub const FAILED_DELETING_DESCRIPTION: &str = "FailedDeletingDescription";
@@ -120,11 +123,11 @@ pub const FAILED_UPDATING_CLUSTER_STATUS: &str = "FailedUpdatingClusterStatus";
 pub const FEED_INVENTORY_NOT_SYNCED: &str = "FeedInventoryNotSynced";
 /// Event (warning).
 pub const HELM_RELEASE_FAILURE: &str = "HelmReleaseFailure";
-/// Event (warning): the annotation of a change set makes no sense. One of ours.
+/// Event (warning): the change set annotation is invalid. A Tombolo extension.
 pub const INVALID_CHANGE_SET: &str = "InvalidChangeSet";
 /// Event (warning).
 pub const INVALID_OVERRIDE_POLICY: &str = "InvalidOverridePolicy";
-/// Event (warning): the annotation that says how long edits are waited for makes no sense. One of ours.
+/// Event (warning): the settle annotation is invalid. A Tombolo extension.
 pub const INVALID_SETTLE: &str = "InvalidSettle";
 /// Event (warning).
 pub const MANAGED_CLUSTER_NOT_FOUND: &str = "ManagedClusterNotFound";
@@ -145,7 +148,7 @@ pub const UNSUCCESSFULLY_PRUNING_FEED: &str = "UnsuccessfullyPruningFeed";
 /// Event (warning).
 pub const VERIFYING_HELM_CHART: &str = "VerifyingHelmChart";
 
-/// Event (warning) about a feed that is not there: `Nonexistent` and the feed's kind.
+/// Returns the reason of the warning event for a missing feed: `Nonexistent` and the feed's kind.
 pub fn nonexistent(kind: &str) -> String {
     format!("Nonexistent{kind}")
 }
@@ -180,14 +183,14 @@ pub const DERIVED_NAME_TAKEN: &str = "DerivedNameTaken";
 pub const PORTS_NOT_OFFERED: &str = "PortsNotOffered";
 /// Event (warning) of a ServiceImport.
 pub const FAILED_IMPORTING_SERVICE: &str = "FailedImportingService";
-/// Event (warning), Tombolo's own: objects stay in a child that the parent does not know.
+/// Event (warning): objects that the hub does not know are kept in a member. A Tombolo extension.
 pub const ORPHANS_HELD: &str = "OrphansHeld";
-/// An object that is no longer wanted was left in the member instead of being deleted.
+/// An object that is no longer desired was left in the member instead of being deleted.
 pub const OBJECT_KEPT: &str = "ObjectKept";
 
-/// Condition of a Rollout: whether it is on its way.
+/// Condition of a Rollout: whether it is in progress.
 pub const PROGRESSING: &str = "Progressing";
-/// Condition of a Rollout: whether no more clusters failed than may.
+/// Condition of a Rollout: whether the number of failed clusters is within the threshold.
 pub const HEALTHY: &str = "Healthy";
 /// Event (normal) of a Rollout, and reason of [`PROGRESSING`].
 pub const ROLLOUT_STARTED: &str = "RolloutStarted";
@@ -205,11 +208,12 @@ pub const ROLLOUT_FAILED: &str = "RolloutFailed";
 pub const ROLLING_BACK: &str = "RollingBack";
 /// Event (normal) of a Rollout, and reason of [`PROGRESSING`] at `False`.
 pub const ROLLED_BACK: &str = "RolledBack";
-/// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`: what is new cannot be taken yet.
+/// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`: the new content cannot be rolled out yet.
 pub const ROLLOUT_BLOCKED: &str = "RolloutBlocked";
 /// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`.
 pub const INVALID_ROLLOUT: &str = "InvalidRollout";
-/// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`: an older one is for the same Subscription.
+/// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`: an older Rollout targets the same
+/// Subscription.
 pub const ANOTHER_ROLLOUT: &str = "AnotherRollout";
 /// Reason of [`PROGRESSING`] at `False`.
 pub const SUBSCRIPTION_NOT_FOUND: &str = "SubscriptionNotFound";
@@ -217,5 +221,5 @@ pub const SUBSCRIPTION_NOT_FOUND: &str = "SubscriptionNotFound";
 pub const CLUSTERS_FAILED: &str = "ClustersFailed";
 /// Reason of [`HEALTHY`].
 pub const AS_EXPECTED: &str = "AsExpected";
-/// Event (warning): a write about a Rollout failed.
+/// Event (warning): a write for a Rollout failed.
 pub const FAILED_ROLLING_OUT: &str = "FailedRollingOut";

@@ -1,5 +1,5 @@
-//! `apps.tombolo.io/v1alpha1`: a kind of Tombolo's own, beside those that Clusternet has. A Rollout says how new content of
-//! a Subscription goes through its clusters; a Subscription without one gets it everywhere at once.
+//! Rollout (`apps.tombolo.io/v1alpha1`), a kind that Clusternet does not have. A Rollout delivers a Subscription's new
+//! content in waves; without one, all clusters are updated at the same time.
 
 use crd::Column;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
@@ -8,20 +8,16 @@ use machinery::ApiResource;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use crate::definition::Definition;
+use crate::crd_spec::CrdSpec;
 use crate::object::Condition;
 
-/// The API group.
 pub const GROUP: &str = "apps.tombolo.io";
-/// Its version.
 pub const VERSION: &str = "v1alpha1";
-/// Rollouts.
 pub const ROLLOUTS: ApiResource = ApiResource::namespaced(GROUP, VERSION, "rollouts", "Rollout");
-/// The type of the Secrets that hold what versions consist of.
+/// The type of the Secrets that store the content of versions.
 pub const REVISION_TYPE: &str = "apps.tombolo.io/revision.v1";
 
-/// What is said about the kinds beside their types.
-pub(crate) const DEFINITIONS: &[Definition] = &[Definition {
+pub(crate) const CRD_SPECS: &[CrdSpec] = &[CrdSpec {
     resource: ROLLOUTS,
     short_names: &["ro"],
     categories: &["clusternet"],
@@ -48,7 +44,7 @@ crd::kind! {
     }
 }
 
-/// How new content goes through the clusters of a Subscription.
+/// How new content is rolled out to a Subscription's clusters.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutSpec {
@@ -66,11 +62,11 @@ pub struct RolloutSpec {
     pub max_concurrent: Option<IntOrString>,
     /// How long a whole wave must be available before the next starts, such as `2m` or `1h30m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("default" = "0s", "pattern" = DURATION))]
+    #[schemars(extend("default" = "0s", "pattern" = DURATION_PATTERN))]
     pub success_time: Option<String>,
     /// How long an updated cluster may be unavailable before it counts as failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("default" = "10m", "pattern" = DURATION))]
+    #[schemars(extend("default" = "10m", "pattern" = DURATION_PATTERN))]
     pub progress_deadline: Option<String>,
     /// How many clusters may fail: a number, or a percentage (`5%`) of the updated clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,13 +108,13 @@ pub struct Wave {
 /// What happens when too many clusters have failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OnFailure {
-    /// All go back to the last good version.
+    /// All clusters roll back to the stable version.
     RollBack,
-    /// All stay where they are.
+    /// All clusters keep their current version.
     Pause,
 }
 
-/// How far a Rollout is.
+/// The progress of a Rollout.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutStatus {
@@ -164,25 +160,24 @@ pub struct RolloutStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// Where a Rollout stands.
+/// The phase of a Rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RolloutPhase {
-    /// The target version is on its way.
+    /// The target version is being rolled out.
     Progressing,
-    /// Somebody paused it.
+    /// A user paused the Rollout.
     Paused,
-    /// All waves are through.
+    /// All waves have completed.
     Complete,
-    /// Too many failed, and all stay where they are.
+    /// Too many clusters failed, and all keep their current version.
     Failed,
-    /// Too many failed, and all go back.
+    /// Too many clusters failed, and all are rolling back.
     RollingBack,
-    /// All are back.
+    /// All clusters have rolled back.
     RolledBack,
 }
 
 impl RolloutPhase {
-    /// All of them.
     pub const ALL: [Self; 6] = [
         Self::Progressing,
         Self::Paused,
@@ -192,7 +187,7 @@ impl RolloutPhase {
         Self::RolledBack,
     ];
 
-    /// The word of the wire.
+    /// Returns the value as the API spells it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Progressing => "Progressing",
@@ -204,9 +199,9 @@ impl RolloutPhase {
         }
     }
 
-    /// From the word of the wire.
-    pub fn parse(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|phase| phase.as_str() == word)
+    /// Parses the value as the API spells it.
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|phase| phase.as_str() == text)
     }
 }
 
@@ -248,10 +243,9 @@ pub struct ClusterFailure {
     pub reason: String,
 }
 
-/// What a duration looks like.
-const DURATION: &str = "^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$";
+const DURATION_PATTERN: &str = "^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$";
 
-/// A number, or a share of a hundred.
+/// Returns the schema of a number or a percentage.
 fn number_or_share(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({
         "anyOf": [{"type": "integer"}, {"type": "string"}],

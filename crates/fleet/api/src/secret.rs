@@ -1,25 +1,25 @@
-//! Bytes as the wire has them, in Secrets and in statuses that carry credentials: base64.
+//! Base64 encoding of the bytes in Secrets and in statuses that carry credentials.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// The bytes of a value; `None` if it is no base64 text.
+/// Decodes a value, or returns `None` if it is not a base64 string.
 pub fn decode(value: &Value) -> Option<Vec<u8>> {
     STANDARD.decode(value.as_str()?).ok()
 }
 
-/// A text that has something in it, of a Secret's data.
+/// Returns a non-empty UTF-8 value from a Secret's data.
 pub fn text(secret: &Value, key: &str) -> Option<String> {
     String::from_utf8(bytes(secret, key)?).ok()
 }
 
-/// Bytes of a Secret's data, if there are any.
+/// Returns a non-empty value from a Secret's data.
 pub fn bytes(secret: &Value, key: &str) -> Option<Vec<u8>> {
     decode(&secret["data"][key]).filter(|bytes| !bytes.is_empty())
 }
 
-/// Bytes as the wire has them.
+/// Encodes bytes as base64.
 pub fn encode(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)
 }
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_there_and_readable_counts() {
+    fn ignores_missing_empty_and_invalid_values() {
         let secret =
             json!({"data": {"good": encode("word"), "bytes": "//8=", "empty": "", "junk": "?", "number": 1}});
         for (key, as_bytes, as_text) in [

@@ -1,4 +1,4 @@
-//! For how long edits of what belongs together are waited for: the annotation [`SETTLE`] and the flag `--settle`.
+//! The debounce period for related edits, set by the annotation [`SETTLE`] and the flag `--settle`.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,12 +8,10 @@ use serde_json::Value;
 
 use crate::annotations::SETTLE;
 
-/// Where nobody says anything else.
 pub const DEFAULT: Duration = Duration::from_millis(250);
-/// The longest that may be asked for.
-pub const LIMIT: Duration = Duration::from_secs(30);
+pub const MAX: Duration = Duration::from_secs(30);
 
-/// Text that is no such time.
+/// The error for text that is not a valid debounce period.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidSettle(String);
 
@@ -23,45 +21,46 @@ impl fmt::Display for InvalidSettle {
             f,
             "{:?} is not a duration such as 250ms or 2s, from 0 to {}s",
             self.0,
-            LIMIT.as_secs()
+            MAX.as_secs()
         )
     }
 }
 
 impl std::error::Error for InvalidSettle {}
 
-/// Reads `250ms`, `2s`, `0`.
+/// Parses a duration such as `250ms`, `2s` or `0`.
 ///
 /// # Errors
-/// Anything else, and what is above [`LIMIT`].
+/// The text has another format or exceeds [`MAX`].
 pub fn parse(text: &str) -> Result<Duration, InvalidSettle> {
     let number = |digits: &str| {
         let is_plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         is_plain.then(|| digits.parse::<u64>().ok()).flatten()
     };
-    let read = if text == "0" {
+    let parsed = if text == "0" {
         Some(Duration::ZERO)
     } else if let Some(digits) = text.strip_suffix("ms") {
         number(digits).map(Duration::from_millis)
     } else {
         text.strip_suffix('s').and_then(number).map(Duration::from_secs)
     };
-    read.filter(|time| *time <= LIMIT)
+    parsed
+        .filter(|duration| *duration <= MAX)
         .ok_or_else(|| InvalidSettle(text.to_owned()))
 }
 
-/// What a Subscription asks for; without a word of its own, or with one that makes no sense, the default.
-pub fn of(subscription: &Value, default: Duration) -> Duration {
-    asked(subscription).unwrap_or(default)
+/// Returns a Subscription's debounce period, or `default` if its annotation is missing or invalid.
+pub fn for_subscription(subscription: &Value, default: Duration) -> Duration {
+    requested(subscription).unwrap_or(default)
 }
 
-/// What a Subscription asks for, if that makes sense.
-pub fn asked(subscription: &Value) -> Option<Duration> {
+/// Returns the period in a Subscription's annotation, if it is valid.
+pub fn requested(subscription: &Value) -> Option<Duration> {
     parse(meta::annotation(subscription, SETTLE)?).ok()
 }
 
-/// What is wrong with what a Subscription asks for.
-pub fn fault(subscription: &Value) -> Option<String> {
+/// Returns the error message for an invalid annotation.
+pub fn validation_error(subscription: &Value) -> Option<String> {
     let error = parse(meta::annotation(subscription, SETTLE)?).err()?;
     Some(format!("annotation {SETTLE}: {error}; using the default"))
 }
@@ -73,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_times() {
+    fn parses_durations() {
         for (text, expected) in [
             ("0", Some(0)),
             ("0s", Some(0)),
@@ -90,16 +89,23 @@ mod tests {
             ("1m", None),
             ("99999999999999999999s", None),
         ] {
-            let read = parse(text).ok().map(|time| time.as_millis());
-            assert_eq!(read, expected, "{text:?}");
+            let parsed = parse(text).ok().map(|duration| duration.as_millis());
+            assert_eq!(parsed, expected, "{text:?}");
             let object = json!({"metadata": {"annotations": {SETTLE: text}}});
             assert_eq!(
-                of(&object, DEFAULT).as_millis(),
+                for_subscription(&object, DEFAULT).as_millis(),
                 expected.unwrap_or(250),
                 "{text:?}"
             );
-            assert_eq!(fault(&object).is_some(), expected.is_none(), "{text:?}");
+            assert_eq!(
+                validation_error(&object).is_some(),
+                expected.is_none(),
+                "{text:?}"
+            );
         }
-        assert_eq!((of(&json!({}), LIMIT), fault(&json!({}))), (LIMIT, None));
+        assert_eq!(
+            (for_subscription(&json!({}), MAX), validation_error(&json!({}))),
+            (MAX, None)
+        );
     }
 }

@@ -1,11 +1,10 @@
-//! Where a request goes on the hub's shadow API instead of on the parent itself: what `kubectl clusternet` (and our
-//! own commands) do to the URLs that kubectl makes.
+//! Redirects requests to the hub's shadow API by rewriting their URLs, as `kubectl clusternet` and Tombolo's commands
+//! do.
 
 const SHADOW: &str = "/apis/shadow/v1alpha1";
 
-/// Rewrites the path (and query, kept as it is) of a request about objects. `prefix` is the path that the server's own
-/// URL carries, usually empty. Discovery, groups of ours, and what is no API path stay unchanged; so does the shadow
-/// API itself.
+/// Rewrites the path of a resource request and keeps its query. `prefix` is the path in the server's own URL, usually
+/// empty. Discovery, Clusternet's and Tombolo's groups, non-API paths and the shadow API itself are unchanged.
 pub fn rewrite(prefix: &str, path_and_query: &str) -> String {
     let unchanged = || path_and_query.to_owned();
     let (path, query) = match path_and_query.split_once('?') {
@@ -31,7 +30,7 @@ pub fn rewrite(prefix: &str, path_and_query: &str) -> String {
     format!("{prefix}{SHADOW}/{rest}{query}")
 }
 
-/// What follows the version, which is one path part and never looked for further along.
+/// Returns the path after the version, which is always the first segment.
 fn after_version(rest: &str) -> Option<&str> {
     rest.split_once('/')
         .map(|(_, rest)| rest)
@@ -47,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn rewrites_what_is_about_objects() {
+    fn rewrites_resource_requests() {
         let proxy = "/apis/proxies.clusternet.io/v1alpha1/sockets/x/proxy/direct/api/v1/pods";
         for (prefix, from, to) in [
             (
@@ -72,7 +71,7 @@ mod tests {
                 "/apis/far.clusternet.io/v2/foos/abc",
             ),
             (
-                // Our own kinds.
+                // Tombolo's own kinds.
                 "",
                 "/apis/apps.tombolo.io/v1alpha1/rollouts",
                 "/apis/apps.tombolo.io/v1alpha1/rollouts",
@@ -99,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn discovery_and_the_rest_stay() {
+    fn keeps_discovery_and_other_paths() {
         for path in [
             "/api",
             "/apis",

@@ -1,11 +1,11 @@
-//! `status.specHash`: the number that says whether a spec is the one last decided on.
+//! Computes `status.specHash`, which shows whether a spec is the one that was last scheduled.
 
 use serde_json::{Map, Value};
 
 const OFFSET: u32 = 2_166_136_261;
 const PRIME: u32 = 16_777_619;
 
-/// The order in which the peers' scheduler writes known fields. Others follow in the order of their names.
+/// The order in which Clusternet's scheduler serializes known fields. Other fields follow, sorted by name.
 const FIELD_ORDER: [&str; 30] = [
     "schedulerName",
     "schedulingBySubGroup",
@@ -39,11 +39,11 @@ const FIELD_ORDER: [&str; 30] = [
     "minClusters",
 ];
 
-/// A stable hash of a Subscription's spec; absent, null and default-empty fields make no difference.
+/// Returns a stable hash of a Subscription's spec. Absent, null and default-empty fields do not affect it.
 ///
-/// It is 32-bit FNV-1a over the text of the bytes of the spec's JSON, which gives the same number as the peers'
-/// scheduler for ordinary specs, so that a change of scheduler re-schedules nothing.
-pub fn of(spec: &Value) -> u64 {
+/// The hash is 32-bit FNV-1a over the JSON's bytes printed in decimal. For ordinary specs it equals that of
+/// Clusternet's scheduler, so switching schedulers reschedules nothing.
+pub fn compute(spec: &Value) -> u64 {
     let mut json = String::new();
     write(spec, FieldOrder::Known, &mut json);
     let mut hash = Fnv(OFFSET);
@@ -67,7 +67,7 @@ impl Fnv {
         }
     }
 
-    /// Its digits.
+    /// Hashes the decimal digits of a number.
     fn update_number(&mut self, number: u8) {
         let digits = [number / 100, number / 10 % 10, number % 10].map(|digit| b'0' + digit);
         let leading = digits.iter().take(2).take_while(|digit| **digit == b'0').count();
@@ -77,9 +77,9 @@ impl Fnv {
 
 #[derive(Clone, Copy)]
 enum FieldOrder {
-    /// A struct of the API.
+    /// An API struct.
     Known,
-    /// A map of the user's, such as `matchLabels`.
+    /// A user-defined map, such as `matchLabels`.
     Sorted,
 }
 
@@ -132,7 +132,7 @@ fn write_object(map: &Map<String, Value>, order: FieldOrder, out: &mut String) {
     out.push('}');
 }
 
-/// Whether the API's own encoder would leave the field out.
+/// Returns whether Clusternet's JSON encoder would omit the field.
 fn is_default(key: &str, value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -157,19 +157,23 @@ mod tests {
     }
 
     #[test]
-    fn gives_the_peers_number() {
-        assert_eq!(of(&vector()), 2_608_449_479);
+    fn matches_clusternets_hash() {
+        assert_eq!(compute(&vector()), 2_608_449_479);
     }
 
     #[test]
-    fn sees_changes_and_only_changes() {
+    fn changes_only_with_the_spec() {
         let mut same = vector();
         same["clusterTolerations"] = json!([]);
         same["subscribers"][0]["weight"] = json!(0);
         same["priority"] = Value::Null;
-        assert_eq!(of(&same), of(&vector()));
+        assert_eq!(compute(&same), compute(&vector()));
         let mut other = vector();
         other["priority"] = json!(0);
-        assert_ne!(of(&other), of(&vector()), "a given 0 is not an absent one");
+        assert_ne!(
+            compute(&other),
+            compute(&vector()),
+            "a given 0 is not an absent one"
+        );
     }
 }

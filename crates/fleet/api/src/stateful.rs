@@ -1,4 +1,4 @@
-//! Which feeds may not run in two clusters at a time: StatefulSets, and what says so of itself.
+//! Detects feeds that must not run in two clusters at once: StatefulSets and objects annotated as stateful.
 
 use machinery::{meta, resource};
 use serde_json::Value;
@@ -6,23 +6,23 @@ use serde_json::Value;
 use crate::annotations::STATEFUL;
 use crate::feed::Feed;
 
-/// Whether an object says so of itself.
-pub fn says_so(object: &Value) -> bool {
+/// Returns whether an object is annotated as stateful.
+pub fn is_annotated(object: &Value) -> bool {
     meta::annotation(object, STATEFUL) == Some("true")
 }
 
-/// Whether an object is such a one.
-pub fn is_object(object: &Value) -> bool {
-    is_kind(meta::api_version(object), meta::kind(object)) || says_so(object)
+/// Returns whether an object is a StatefulSet or is annotated as stateful.
+pub fn is_stateful_object(object: &Value) -> bool {
+    is_stateful_set(meta::api_version(object), meta::kind(object)) || is_annotated(object)
 }
 
-/// Whether a feed of a FeedInventory is such a one.
-pub fn is(inventory: &Value, feed: &Feed) -> bool {
+/// Returns whether a feed is a StatefulSet or is listed as stateful in a FeedInventory.
+pub fn is_stateful_feed(inventory: &Value, feed: &Feed) -> bool {
     let listed = meta::annotation(inventory, STATEFUL).unwrap_or_default();
-    is_kind(&feed.api_version, &feed.kind) || listed.split(',').any(|key| key == feed.key())
+    is_stateful_set(&feed.api_version, &feed.kind) || listed.split(',').any(|key| key == feed.key())
 }
 
-fn is_kind(api_version: &str, kind: &str) -> bool {
+fn is_stateful_set(api_version: &str, kind: &str) -> bool {
     resource::split_api_version(api_version).0 == "apps" && kind == "StatefulSet"
 }
 
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_what_may_not_run_twice() {
+    fn detects_stateful_feeds() {
         let inventory = json!({"metadata": {"annotations": {STATEFUL: "apps/v1/Deployment/shop/db,x.io/v1/Shard/shop/a"}}});
         for (api_version, kind, name, expected) in [
             ("apps/v1", "StatefulSet", "any", true),
@@ -44,18 +44,22 @@ mod tests {
         ] {
             let feed = json!({"apiVersion": api_version, "kind": kind, "namespace": "shop", "name": name});
             assert_eq!(
-                is(&inventory, &Feed::from_value(&feed)),
+                is_stateful_feed(&inventory, &Feed::from_value(&feed)),
                 expected,
                 "{kind} {name}"
             );
         }
-        assert!(is_object(
+        assert!(is_stateful_object(
             &json!({"apiVersion": "apps/v1", "kind": "StatefulSet"})
         ));
-        assert!(!is_object(
+        assert!(!is_stateful_object(
             &json!({"apiVersion": "apps/v1", "kind": "Deployment"})
         ));
-        assert!(says_so(&json!({"metadata": {"annotations": {STATEFUL: "true"}}})));
-        assert!(!says_so(&json!({"metadata": {"annotations": {STATEFUL: "yes"}}})));
+        assert!(is_annotated(
+            &json!({"metadata": {"annotations": {STATEFUL: "true"}}})
+        ));
+        assert!(!is_annotated(
+            &json!({"metadata": {"annotations": {STATEFUL: "yes"}}})
+        ));
     }
 }

@@ -114,7 +114,7 @@ impl Source {
                 "must be a string; quote it",
             ));
         }
-        let version = chart_version::of(object);
+        let version = chart_version::from_spec(object);
         if !version
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || " .,-+*^~<>=!|".contains(c))

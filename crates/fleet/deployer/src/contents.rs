@@ -116,7 +116,7 @@ impl Contents {
         }
         let fetched = self.source.fetch(description, reference).await;
         let bytes = fetched.map_err(Obstacle::Payload)?;
-        let found = Digest::of(&bytes);
+        let found = Digest::from_bytes(&bytes);
         if found != reference.digest {
             return Err(Obstacle::Wrong(format!(
                 "expected {}, got {found}",
@@ -137,7 +137,7 @@ fn read(bytes: &[u8], asked: &Feed) -> Result<Value, Obstacle> {
     // Of a Secret nothing is repeated, not even what is wrong with it.
     let object: Value =
         serde_json::from_slice(bytes).map_err(|_| Obstacle::Wrong("it is not valid JSON".to_owned()))?;
-    let found = Feed::of_object(&object);
+    let found = Feed::from_object(&object);
     if found == *asked {
         Ok(object)
     } else {
@@ -230,9 +230,9 @@ mod tests {
 
     fn reference(bytes: &[u8], size: u64) -> Entry {
         Entry::Reference(Reference {
-            digest: Digest::of(bytes),
+            digest: Digest::from_bytes(bytes),
             size,
-            object: Feed::of_object(&map("a")),
+            object: Feed::from_object(&map("a")),
         })
     }
 
@@ -300,7 +300,7 @@ mod tests {
         let sealed = |json: &str| {
             let sealed = pair
                 .public()
-                .seal(&Feed::of_object(&secret), json.as_bytes(), &fingerprints);
+                .seal(&Feed::from_object(&secret), json.as_bytes(), &fingerprints);
             Entry::Sealed(sealed.unwrap())
         };
         let (good, wrong) = (sealed(&secret.to_string()), sealed("hunter2"));
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn what_is_kept_is_bounded_and_the_oldest_goes() {
         let mut kept = Kept::default();
-        let digest = |index: usize| Digest::of(&index.to_be_bytes());
+        let digest = |index: usize| Digest::from_bytes(&index.to_be_bytes());
         for index in 0..40 {
             kept.put(digest(index), vec![0; 1 << 20].into());
             kept.get(&digest(0));

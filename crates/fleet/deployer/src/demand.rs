@@ -136,7 +136,7 @@ impl Snapshot {
                             || !matches!(it.scheduler_name.as_str(), "" | "default")
                     }),
                     keep: meta::annotation(object, KEEP) == Some("true"),
-                    objects: Feed::all_of(object)
+                    objects: Feed::all_from_spec(object)
                         .iter()
                         .filter_map(id)
                         .map(|it| it.to_feed())

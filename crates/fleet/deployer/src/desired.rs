@@ -70,7 +70,7 @@ impl Desired {
         }
         meta::ensure_annotations(&mut object)
             .retain(|key, _| key != annotations::KUBECTL_LAST_APPLIED && !MARKS.contains(&key.as_str()));
-        let hash = Digest::of(object.to_string().as_bytes()).hex()[..32].to_owned();
+        let hash = Digest::from_bytes(object.to_string().as_bytes()).hex()[..32].to_owned();
         Self {
             id,
             object,

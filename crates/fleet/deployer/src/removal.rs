@@ -308,7 +308,7 @@ fn served<'a>(discovery: &'a Discovery, kind: &Gvk) -> Option<&'a ApiResource> {
 /// Deletes the very object that was read; that may take its time.
 pub(crate) async fn delete(child: &Client, resource: &ApiResource, live: &Value) -> Result<(), Error> {
     // What may not run twice is there until its last pod is gone: only then does another cluster get it.
-    let propagation = if stateful::is_object(live) {
+    let propagation = if stateful::is_stateful_object(live) {
         Propagation::Foreground
     } else {
         Propagation::Background

@@ -146,7 +146,7 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
 /// Why they are not what is wanted now. That somebody holds them back is no error.
 fn fill(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), String> {
     let base = view.base;
-    let feeds = Feed::all_of(base);
+    let feeds = Feed::all_from_spec(base);
     let found: Vec<(&Feed, Option<Arc<Value>>)> =
         feeds.iter().map(|feed| (feed, (view.template)(feed))).collect();
     if let Some(division) = view.overrides.division {
@@ -433,7 +433,7 @@ fn build(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Built, BuildE
         let (mut items, mut applied) = (Vec::new(), Applied::default());
         for (feed, manifest) in manifests {
             let object = overrides::manifest(view.overrides, feed, manifest, &mut applied)?;
-            let becomes = Feed::of_object(&object);
+            let becomes = Feed::from_object(&object);
             if entry::is_document(&becomes) {
                 return Err(BuildError::Document(becomes));
             }
@@ -441,7 +441,7 @@ fn build(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Built, BuildE
             let is_read = floor::tells_readiness(feed)
                 || feed.kind == "DaemonSet"
                 || object["spec"]["replicas"].is_u64()
-                || stateful::is_object(&object)
+                || stateful::is_stateful_object(&object)
                 || division.is_some_and(|it| it.share(feed).is_some());
             items.push(Item { object, is_read });
         }

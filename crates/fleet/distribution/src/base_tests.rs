@@ -307,7 +307,7 @@ fn large_objects_are_stored_before_they_are_referred_to() {
         .iter()
         .flat_map(|piece| payloads::data(piece).unwrap())
         .collect();
-    assert_eq!(digests, [entry::Digest::of(&whole)]);
+    assert_eq!(digests, [entry::Digest::from_bytes(&whole)]);
     // An agent that does not understand it gets it whole.
     set_features(&mut world, json!([]));
     world.apply(&pass(&world));

@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use api::annotations::{CHANGE_SETS_TAKEN, FROZEN_BY};
-use api::change_set::{UNFINISHED, command_of, count, of, taken};
+use api::change_set::{UNFINISHED, command_of, completed, count, from_object};
 use api::{apps, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -75,8 +75,8 @@ pub fn standing(
     };
     let concerns = |it: &&Value| meta::kind(it) != apps::LOCALIZATIONS.kind || is_bound(meta::namespace(it));
     let concerning = concerning.iter().map(|it| &**it).filter(concerns);
-    let sets: BTreeSet<&str> = concerning.chain([subscription]).filter_map(of).collect();
-    let taken: BTreeSet<&str> = taken(subscription).collect();
+    let sets: BTreeSet<&str> = concerning.chain([subscription]).filter_map(from_object).collect();
+    let taken: BTreeSet<&str> = completed(subscription).collect();
     for set in sets {
         let count = match count(set) {
             Ok(count) => count,
@@ -177,7 +177,12 @@ mod tests {
         standing(
             &subscription,
             &concerning,
-            &|set| all.iter().filter(|it| of(it) == Some(set)).cloned().collect(),
+            &|set| {
+                all.iter()
+                    .filter(|it| from_object(it) == Some(set))
+                    .cloned()
+                    .collect()
+            },
             &|set| set == "done/2",
         )
     }

@@ -29,7 +29,7 @@ fn range_of(item: &Value) -> Option<(String, Value)> {
     let text = text.filter(|_| item["overrideChart"] == true && item["type"] == "Helm")?;
     let changes = codec::yaml::parse_one(text).ok()?;
     changes["spec"].get("version")?;
-    let range = chart_version::of(&changes).to_owned();
+    let range = chart_version::from_spec(&changes).to_owned();
     (!chart_version::is_exact(&range)).then_some((range, changes))
 }
 
@@ -145,7 +145,7 @@ mod tests {
             };
             let (_, rendered) = overrides::chart(&overrides, &web(), chart, &mut Applied::default()).ok()?;
             assert_eq!(rendered.get("status"), None);
-            Some(chart_version::of(&rendered).to_owned())
+            Some(chart_version::from_spec(&rendered).to_owned())
         };
         let subscription = json!({"spec": {"feeds": [web().to_value()]}});
         let version = Version::of(&subscription, &|_| Some(Arc::new(chart.clone())), &globalizations).ok();

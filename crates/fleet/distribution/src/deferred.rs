@@ -286,7 +286,7 @@ impl Pass<'_> {
         let uid = meta::uid(self.view.subscription);
         Pin {
             piece: Some(version::digest(uid, &content_of(policy))),
-            change_set: api::change_set::of(policy).map(str::to_owned),
+            change_set: api::change_set::from_object(policy).map(str::to_owned),
         }
     }
 

@@ -45,7 +45,7 @@ pub(crate) fn trouble(feed: &Feed, template: Option<&Value>) -> Option<Trouble> 
     };
     (feed.is_chart() && crate::chart::is_pending(template)).then(|| Trouble {
         reason: reasons::VERIFYING_HELM_CHART.to_owned(),
-        note: crate::chart::resolving(feed, api::chart_version::of(template)),
+        note: crate::chart::resolving(feed, api::chart_version::from_spec(template)),
     })
 }
 
@@ -73,7 +73,7 @@ type Templates = BTreeMap<(String, String), Arc<Value>>;
 impl FeedIndex {
     /// Adds a template, or a new state of it.
     pub fn insert(&mut self, object: &Arc<Value>) {
-        if let Some(feed) = Feed::of_template(object) {
+        if let Some(feed) = Feed::from_template(object) {
             self.templates
                 .entry(feed)
                 .or_default()
@@ -83,7 +83,7 @@ impl FeedIndex {
 
     /// Takes out a template, in the state it was added in.
     pub fn remove(&mut self, object: &Value) {
-        let Some(feed) = Feed::of_template(object) else {
+        let Some(feed) = Feed::from_template(object) else {
             return;
         };
         if let Some(templates) = self.templates.get_mut(&feed) {

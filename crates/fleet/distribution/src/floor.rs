@@ -143,7 +143,7 @@ pub fn stays(situation: &Situation<'_>, version: &[(&Feed, &Value)], own_kinds: 
     });
     let objects = situation.own.iter().flat_map(|it| moves::objects(it));
     let others = objects.filter_map(|object| {
-        let path = own_kinds.places(&Feed::of_object(&object), &object)?.replicas;
+        let path = own_kinds.places(&Feed::from_object(&object), &object)?.replicas;
         keep_undivided(situation, (&object, &path), version, floor)
     });
     divided.chain(others).collect()
@@ -157,8 +157,8 @@ fn keep_undivided(
     version: &[(&Feed, &Value)],
     floor: Floor,
 ) -> Option<Held> {
-    let feed = &Feed::of_object(object);
-    let feeds = Feed::all_of(situation.subscription);
+    let feed = &Feed::from_object(object);
+    let feeds = Feed::all_from_spec(situation.subscription);
     let listed = feeds.iter().find(|it| it.is_same(feed));
     let counts = match listed {
         Some(feed) => shares(situation, feed).is_none(),
@@ -176,7 +176,7 @@ fn keep_undivided(
     let is_dividing = situation.subscription["spec"]["schedulingStrategy"] == "Dividing";
     let lacks = |home: &str| !tallies(home).any(|it| moves::brings(it.description(), feed));
     // Whoever is to take over what may not run twice waits for this cluster.
-    if stateful::is_object(object) && (is_dividing || situation.bound().any(lacks)) {
+    if stateful::is_stateful_object(object) && (is_dividing || situation.bound().any(lacks)) {
         return None;
     }
     let is_up = |tally: &&Tally| {
@@ -220,7 +220,10 @@ fn shares<'a>(situation: &Situation<'a>, feed: &Feed) -> Option<Vec<(&'a str, u6
 /// What the cluster keeps of a feed of which it is to have `wanted` and has `has`; `None` if it may shrink at once.
 fn keep(situation: &Situation<'_>, feed: &Feed, (wanted, has): (u64, u64), floor: Floor) -> Option<Held> {
     // What may not run twice moves the other way round.
-    if has <= wanted || !can_wait_for(situation, feed) || stateful::is(situation.inventory?, feed) {
+    if has <= wanted
+        || !can_wait_for(situation, feed)
+        || stateful::is_stateful_feed(situation.inventory?, feed)
+    {
         return None;
     }
     let floor = floor.among(situation.desired(feed)?);
@@ -544,7 +547,7 @@ mod tests {
     fn is_kept(strategy: &str, kind: &str, listed: &str, ready: u64, b: Option<Runs<'_>>) -> bool {
         let (api_version, kind) = kind.rsplit_once('/').unwrap();
         let object = |name: &str, replicas: u64| json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": {"replicas": replicas}});
-        let feed = |name: &str| Feed::of_object(&object(name, 0));
+        let feed = |name: &str| Feed::from_object(&object(name, 0));
         let description = |home: &str, (name, given, ready): Runs<'_>| {
             let mut report = feed(name).to_value();
             report["observedStatus"] = json!({"readyReplicas": (ready > 0).then_some(ready)});

@@ -35,7 +35,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         all: &|| descriptions.iter().map(|it| Arc::new(Tally::of(it))).collect(),
         clusters: &|_| clusters.to_vec(),
     };
-    let listed = crate::Feed::all_of(&a_base);
+    let listed = crate::Feed::all_from_spec(&a_base);
     let going: Vec<_> = listed.iter().map(|feed| (feed, &*template)).collect();
     let (division, _) = stateful::delay(&situation, &going, division);
     let (division, _) = floor::hold(&situation, division);

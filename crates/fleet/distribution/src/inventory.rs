@@ -106,7 +106,7 @@ fn object(subscription: &Value, feeds: &Value) -> Value {
 /// The inventory's feeds and the keys of those that may not run twice, or the reason of the event and why there are none.
 fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, String)> {
     let (mut feeds, mut stateful) = (Vec::new(), Vec::new());
-    for feed in Feed::all_of(view.subscription) {
+    for feed in Feed::all_from_spec(view.subscription) {
         if feed.is_chart() {
             return Err((
                 reasons::UNPARSEABLE_FEEDS,
@@ -121,7 +121,7 @@ fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, Stri
         };
         let entry = entry(&feed, &template["template"], view.own_kinds);
         let entry = entry.map_err(|why| (reasons::UNPARSEABLE_FEEDS, why))?;
-        if !entry["desiredReplicas"].is_null() && stateful::says_so(&template["template"]) {
+        if !entry["desiredReplicas"].is_null() && stateful::is_annotated(&template["template"]) {
             stateful.push(feed.key());
         }
         feeds.push(entry);

@@ -123,7 +123,7 @@ impl Tally {
         let read = |object: Value| {
             let replicas = object["spec"]["replicas"].as_i64()?;
             let is_ours = meta::annotation(&object, annotations::IGNORE_FIELDS).is_none();
-            (is_ours && !meta::is_deleting(&self.description)).then(|| (Feed::of_object(&object), replicas))
+            (is_ours && !meta::is_deleting(&self.description)).then(|| (Feed::from_object(&object), replicas))
         };
         let all = self
             .required
@@ -208,7 +208,7 @@ fn asked_for(description: &Value, feed: &Feed, path: &str) -> Option<u64> {
 
 /// A feed as a Description has it.
 pub(crate) fn object(description: &Value, feed: &Feed) -> Option<Value> {
-    objects(description).find(|it| Feed::of_object(it).is_same(feed))
+    objects(description).find(|it| Feed::from_object(it).is_same(feed))
 }
 
 /// The objects that can be read in a Description. No workload is packed otherwise.

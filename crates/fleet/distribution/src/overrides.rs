@@ -200,7 +200,7 @@ pub fn chart(
             ));
         }
         // Ranges are resolved in the chart's own repository only.
-        let range = chart_version::of(&chart).to_owned();
+        let range = chart_version::from_spec(&chart).to_owned();
         if changes["spec"].get("version").is_some()
             && !chart_version::is_exact(&range)
             && chart["spec"]["repo"] == frozen["spec"]["repo"]

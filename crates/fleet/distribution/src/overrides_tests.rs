@@ -457,7 +457,7 @@ fn a_json_patch_reaches_into_defaulted_fields_and_brings_no_defaults() {
 #[test]
 fn absent_replicas_are_divided_as_one() {
     let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "w"}, "spec": {}});
-    let (feed, template) = (Feed::of_object(&web), Arc::new(json!({"template": web})));
+    let (feed, template) = (Feed::from_object(&web), Arc::new(json!({"template": web})));
     let subscription = json!({"spec": {"schedulingStrategy": "Dividing", "feeds": [feed.to_value()]},
         "status": {"bindingClusters": ["a/a", "b/b"], "replicas": {feed.key(): [1, 0]}}});
     let plan = crate::inventory::plan(&crate::inventory::View {

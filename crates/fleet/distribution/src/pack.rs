@@ -149,7 +149,7 @@ fn sealed(
     have: Option<&Value>,
     seal: &dyn Seal,
 ) -> Result<Value, PackError> {
-    let feed = Feed::of_object(object);
+    let feed = Feed::from_object(object);
     let there = have
         .into_iter()
         .flat_map(entry::raw)
@@ -187,7 +187,7 @@ pub(crate) fn pack(
                 Ok(Some(key)) => sealed(object, &text, key, have, *seal)?,
                 Ok(None) => whole(),
                 Err(why) => {
-                    let (object, why) = (Feed::of_object(object), (*why).to_owned());
+                    let (object, why) = (Feed::from_object(object), (*why).to_owned());
                     return Err(PackError { object, why });
                 }
             },
@@ -206,11 +206,11 @@ pub(crate) fn pack(
         if !takes_references || item.is_read || is_secret(&item.object) || !is_large {
             continue;
         }
-        let digest = Digest::of(text.as_bytes());
+        let digest = Digest::from_bytes(text.as_bytes());
         let reference = Entry::Reference(Reference {
             digest: digest.clone(),
             size: text.len() as u64,
-            object: Feed::of_object(&item.object),
+            object: Feed::from_object(&item.object),
         })
         .to_raw();
         if length(&reference) >= length(&raw[index]) {
@@ -220,7 +220,7 @@ pub(crate) fn pack(
             Some(is_stored) => {
                 let count = payloads::count(text.len() as u64);
                 if !(0..count).all(|piece| is_stored(&payloads::name(&digest, piece))) {
-                    let missing = payloads::pieces(&digest, text.as_bytes()).into_iter();
+                    let missing = payloads::chunks(&digest, text.as_bytes()).into_iter();
                     let missing = missing.filter(|it| !is_stored(meta::name(it)));
                     packed.pieces.extend(missing);
                 }
@@ -250,7 +250,7 @@ fn make_room(raw: &mut Vec<Value>, items: &[Item], have: Option<&Value>, refused
     order.sort_by_key(|index| std::cmp::Reverse(length(&raw[*index])));
     let mut left = Vec::new();
     for index in order {
-        let object = Feed::of_object(&items[index].object);
+        let object = Feed::from_object(&items[index].object);
         let (size, old) = (length(&raw[index]), old.get(&object).copied().cloned());
         let kept = old.as_ref().map_or(0, length);
         if total >= refused && kept < size {

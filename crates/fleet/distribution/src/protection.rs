@@ -117,7 +117,7 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
 /// that do so no longer. A Base that is deleted uses it until its cluster has given it back. Of too many users Subscriptions
 /// come first, and then whoever is named already.
 fn labels(view: &View<'_>) -> Map<String, Value> {
-    let own = Feed::of_template(view.template);
+    let own = Feed::from_template(view.template);
     let using = view.bases.iter().filter(|base| uses(base, own.as_ref()));
     let mut users = BTreeMap::new();
     for base in using {
@@ -145,12 +145,12 @@ fn labels(view: &View<'_>) -> Map<String, Value> {
 
 /// Whether an object has the template among its feeds.
 fn uses(object: &Value, template: Option<&Feed>) -> bool {
-    template.is_some_and(|own| Feed::all_of(object).iter().any(|feed| feed.is_same(own)))
+    template.is_some_and(|own| Feed::all_from_spec(object).iter().any(|feed| feed.is_same(own)))
 }
 
 /// The Subscriptions that use the template and stay.
 fn users<'a>(view: &View<'a>) -> Vec<&'a Arc<Value>> {
-    let own = Feed::of_template(view.template);
+    let own = Feed::from_template(view.template);
     let using = |it: &&Arc<Value>| !meta::is_deleting(it) && uses(it, own.as_ref());
     view.subscriptions.iter().filter(using).collect()
 }
@@ -161,7 +161,7 @@ fn name(object: &Value) -> String {
 
 /// Takes a template out of a Subscription's feeds.
 fn without(subscription: &Value, template: &Value) -> Action {
-    let own = Feed::of_template(template);
+    let own = Feed::from_template(template);
     let feeds = subscription["spec"]["feeds"].as_array().into_iter().flatten();
     let others: Vec<&Value> = feeds
         .filter(|feed| {

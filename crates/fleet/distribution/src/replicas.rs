@@ -107,7 +107,7 @@ pub(crate) fn set(object: &mut Value, path: &str, count: u64) {
 fn has_default(object: &Value, path: &str) -> bool {
     path == "/spec/replicas"
         && object["spec"].is_object()
-        && kubernetes(&Feed::of_object(object), object).is_some_and(|it| it.replicas == path)
+        && kubernetes(&Feed::from_object(object), object).is_some_and(|it| it.replicas == path)
 }
 
 /// The kinds of Kubernetes. A DaemonSet is as large as its cluster, so it is never divided.

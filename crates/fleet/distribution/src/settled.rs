@@ -145,7 +145,7 @@ impl Waiting {
         let status = &view.subscription["status"];
         let answer = || ["bindingClusters", "replicas", "specHash"].map(|field| &status[field]);
         let (spec, told) = (
-            spec_hash::of(&view.subscription["spec"]),
+            spec_hash::compute(&view.subscription["spec"]),
             status["specHash"].as_u64(),
         );
         let question = question(spec, view);
@@ -219,7 +219,7 @@ mod tests {
     fn subscription(kind: &str, shares: &Value) -> Value {
         let spec = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": kind},
             "subscribers": [], "feeds": [feed()]});
-        let hash = spec_hash::of(&spec);
+        let hash = spec_hash::compute(&spec);
         json!({"metadata": {"uid": "u"}, "spec": spec, "status": {"specHash": hash,
             "bindingClusters": ["ns-a/a", "ns-b/b"], "replicas": {WEB: shares}}})
     }
@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(look(&edited, 10, Some(10)), unanswered, "the spec was edited");
         edited["spec"]["schedulingStrategy"] = json!("Replication");
         assert_eq!(look(&edited, 10, Some(10)), unanswered, "the strategy was edited");
-        edited["status"]["specHash"] = json!(spec_hash::of(&edited["spec"]));
+        edited["status"]["specHash"] = json!(spec_hash::compute(&edited["spec"]));
         assert_eq!(look(&edited, 7, Some(8)), None, "numbers are of no matter");
         let mut silent = subscription("Static", &json!([5, 5]));
         silent["spec"]["priority"] = json!(7);
@@ -450,7 +450,7 @@ mod tests {
             };
             let mut subscription = subscription("Static", &json!(shares));
             subscription["spec"] = specs[weighted].clone();
-            subscription["status"]["specHash"] = json!(spec_hash::of(&specs[seen]));
+            subscription["status"]["specHash"] = json!(spec_hash::compute(&specs[seen]));
             if look(&subscription, total, Some(template)).is_none() {
                 settled.push((template, weighted, shares));
             }

@@ -77,7 +77,7 @@ pub fn delay(
 }
 
 fn is_stateful(inventory: Option<&Value>, feed: &Feed, object: &Value) -> bool {
-    stateful::is_object(object) || inventory.is_some_and(|it| stateful::is(it, feed))
+    stateful::is_stateful_object(object) || inventory.is_some_and(|it| stateful::is_stateful_feed(it, feed))
 }
 
 /// How many replicas of a feed a cluster may run; an object that names no number is one.
@@ -116,7 +116,7 @@ pub fn left(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed>
     let tally = Tally::of(description);
     let entries = inventory.and_then(|it| it["spec"]["feeds"].as_array());
     moves::objects(description).find_map(|object| {
-        let feed = Feed::of_object(&object);
+        let feed = Feed::from_object(&object);
         let entry = entries
             .into_iter()
             .flatten()

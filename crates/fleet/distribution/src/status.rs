@@ -282,7 +282,7 @@ impl Sum {
         let members = sum.add_clusters(view);
         let mut completed: Vec<bool> = members.iter().map(|it| it.unapplied.is_none()).collect();
         let mut entries = Vec::new();
-        let feeds = Feed::all_of(view.subscription);
+        let feeds = Feed::all_from_spec(view.subscription);
         let objects = objects(&feeds);
         for feed in feeds {
             let rows: Vec<Row> = members.iter().map(|it| it.row(&feed, objects)).collect();

@@ -52,7 +52,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
     }
     view.standing.plan(subscription, &mut plan);
-    if let Some(fault) = settle::fault(subscription) {
+    if let Some(fault) = settle::validation_error(subscription) {
         plan.push(Action::warning(subscription, reasons::INVALID_SETTLE, fault));
     }
     // Without any word from a scheduler there is nothing to do, and nothing to undo.
@@ -96,7 +96,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         ));
     }
     // Bases tell it too, but who looks at those?
-    for feed in Feed::all_of(subscription) {
+    for feed in Feed::all_from_spec(subscription) {
         if let Some(trouble) = feed::trouble(&feed, (view.template)(&feed).as_deref()) {
             plan.push(trouble.event(subscription));
         }

@@ -67,7 +67,9 @@ pub fn deployer_of(cluster: &Value) -> Deployer {
 /// Clusternet never do that themselves. Ours say who they are.
 pub fn parent_prunes(cluster: &Value) -> bool {
     let agent = cluster["status"]["agentVersion"].as_str().unwrap_or_default();
-    deployer_of(cluster) == Deployer::Agent && !agent.is_empty() && !agent.starts_with(names::OWN_AGENT)
+    deployer_of(cluster) == Deployer::Agent
+        && !agent.is_empty()
+        && !agent.starts_with(names::AGENT_VERSION_PREFIX)
 }
 
 #[cfg(test)]

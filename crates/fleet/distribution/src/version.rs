@@ -87,7 +87,7 @@ impl Version {
         template: &dyn Fn(&Feed) -> Option<Arc<Value>>,
         globalizations: &[Arc<Value>],
     ) -> Result<Self, String> {
-        let feeds = Feed::all_of(subscription);
+        let feeds = Feed::all_from_spec(subscription);
         let (mut templates, mut problems) = (Vec::new(), Vec::new());
         for feed in &feeds {
             let found = template(feed);

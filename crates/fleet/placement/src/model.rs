@@ -164,7 +164,7 @@ impl Inventory {
     pub fn from_value(object: &Value) -> Self {
         let feeds = object["spec"]["feeds"].as_array().into_iter().flatten();
         let wanted = |feed: &Value| Wanted {
-            stateful: stateful::is(object, &Feed::from_value(feed)),
+            stateful: stateful::is_stateful_feed(object, &Feed::from_value(feed)),
             feed: Feed::from_value(feed),
             desired: feed["desiredReplicas"]
                 .as_u64()
@@ -333,7 +333,7 @@ impl Subscription {
                 .map(Toleration::from_value)
                 .collect(),
             feeds: array(&spec["feeds"]).map(Feed::from_value).collect(),
-            spec_hash: api::spec_hash::of(spec),
+            spec_hash: api::spec_hash::compute(spec),
             deleting: !metadata["deletionTimestamp"].is_null(),
             bound: Bound::from_value(&object["status"], names),
         })

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use api::annotations::FENCED;
 use api::feed::Feed;
-use api::{clusters, reasons, turns};
+use api::{clusters, reasons, transitions};
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -65,7 +65,7 @@ impl Health {
         Self {
             ready: ready.map(|it| it["status"] == "True"),
             since: ready.and_then(|it| time(it["lastTransitionTime"].as_str())),
-            turns: turns::of(object)
+            turns: transitions::from_cluster(object)
                 .filter_map(|turn| Some((time(Some(turn.at))?, turn.ready)))
                 .collect(),
             fenced: clusters::is_fenced(object),
@@ -85,7 +85,7 @@ impl Health {
         let (last, _) = *self.turns.last()?;
         let begin = last.checked_sub(FLAPPING_SPAN).unwrap_or(Timestamp::MIN);
         // The first thing that is known of a cluster is no turn, unless earlier ones are forgotten.
-        let known = usize::from(self.turns.len() < turns::KEPT);
+        let known = usize::from(self.turns.len() < transitions::MAX_RECORDED);
         let many = self
             .turns
             .iter()

@@ -38,7 +38,7 @@ fn cluster(text: &str) -> Value {
                     format!("{sign}{}", at(seconds.parse().unwrap()))
                 });
                 let turns: Vec<String> = turns.collect();
-                meta::set_annotation(&mut object, api::annotations::READY_TURNS, &turns.join(","));
+                meta::set_annotation(&mut object, api::annotations::READY_TRANSITIONS, &turns.join(","));
             }
             _ if word == "silent" => {
                 object["status"]["conditions"][0]["status"] = json!("Unknown");
@@ -604,9 +604,9 @@ fn a_cluster_that_is_silent_comes_back_and_flaps() {
     for now in 0..12_000 {
         if let Some((_, ready)) = turns.iter().find(|(when, _)| *when == now) {
             let time = at(now).to_string();
-            let turn = turns::noted(&second, *ready, &time).unwrap();
+            let turn = transitions::updated_annotation(&second, *ready, &time).unwrap();
             let mut state = cluster(if *ready { "b" } else { "b silent" });
-            meta::set_annotation(&mut state, api::annotations::READY_TURNS, &turn);
+            meta::set_annotation(&mut state, api::annotations::READY_TRANSITIONS, &turn);
             second = state;
             next = now;
         }

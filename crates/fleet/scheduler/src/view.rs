@@ -46,7 +46,7 @@ impl Kept {
                 .unwrap_or_default()
                 .to_owned(),
             is_frozen: change_set::is_frozen(object),
-            settle: settle::asked(object),
+            settle: settle::requested(object),
             conditions: conditions::own(object),
             read: Subscription::read(object, &mut names.lock().unwrap_or_else(PoisonError::into_inner)),
         }

@@ -587,7 +587,7 @@ impl Fleet {
         wait_for("the hub refuses the agent", LIMIT, || {
             let output = self.member.agent.output().split_off(seen);
             output
-                .contains(api::clusters::REMOVED)
+                .contains(api::clusters::REMOVED_PREFIX)
                 .then_some(())
                 .ok_or(output)
         });

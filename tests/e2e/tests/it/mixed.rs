@@ -109,7 +109,7 @@ fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
     let selector = format!("-l {}={cluster}", api::labels::CLUSTER_NAME);
     admin.run(&format!(
         "annotate mcls -A {selector} {}-",
-        api::annotations::CREDENTIAL_ENDS
+        api::annotations::CREDENTIAL_EXPIRY
     ));
     admin.run(&format!(
         "wait clsrr {selector} --for=jsonpath={{.status.token}} --timeout=60s"

@@ -92,7 +92,7 @@ fn skew(random: &mut SplitMix) -> SignedDuration {
 
 /// What a member begins with: what an agent needs, and what others have there.
 fn child_objects() -> Vec<Value> {
-    let mut objects = api::install::child(&api::install::ChildOptions::default());
+    let mut objects = api::install::member(&api::install::MemberOptions::default());
     let metadata = |name: &str| json!({"name": name, "namespace": FOREIGN});
     let labels = json!({"app": "theirs"});
     objects.push(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": FOREIGN}}));
@@ -194,7 +194,7 @@ impl Drop for Fleet {
 
 fn parent_objects() -> Vec<Value> {
     let mut objects = api::crds();
-    objects.extend(api::install::roles(&api::install::ParentOptions::default()));
+    objects.extend(api::install::roles(&api::install::HubClusterOptions::default()));
     objects.push(bootstrap_token());
     objects
 }

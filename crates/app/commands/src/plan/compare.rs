@@ -110,7 +110,7 @@ enum Content {
 impl Content {
     fn feed(&self) -> Feed {
         match self {
-            Self::Whole(object) => Feed::of_object(object),
+            Self::Whole(object) => Feed::from_object(object),
             Self::Digest(reference) => reference.object.clone(),
             Self::Sealed(feed) => feed.clone(),
         }
@@ -119,7 +119,7 @@ impl Content {
     /// `None` if only its recipient can tell.
     fn digest(&self) -> Option<Digest> {
         match self {
-            Self::Whole(object) => Some(Digest::of(object.to_string().as_bytes())),
+            Self::Whole(object) => Some(Digest::from_bytes(object.to_string().as_bytes())),
             Self::Digest(reference) => Some(reference.digest.clone()),
             Self::Sealed(_) => None,
         }
@@ -320,7 +320,7 @@ fn decoded(description: &Value) -> Result<Vec<Content>, Error> {
     if description["spec"]["deployer"] != "Helm" {
         let entries = list("raw")?
             .into_iter()
-            .map(|document| match Entry::of(document)? {
+            .map(|document| match Entry::from_object(document)? {
                 Entry::Reference(reference) => Ok(Content::Digest(reference)),
                 Entry::Object(object) => Ok(Content::Whole(object)),
                 Entry::Sealed(sealed) => Ok(Content::Sealed(sealed.object)),
@@ -379,9 +379,9 @@ mod tests {
         let digest = |text: &str| {
             let text = map(text).to_string();
             Content::Digest(Reference {
-                digest: Digest::of(text.as_bytes()),
+                digest: Digest::from_bytes(text.as_bytes()),
                 size: text.len() as u64,
-                object: Feed::of_object(&map("")),
+                object: Feed::from_object(&map("")),
             })
         };
         for (old, new, expected) in [

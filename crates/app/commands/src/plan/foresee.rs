@@ -153,7 +153,7 @@ pub(super) fn foresee(
 
 /// Which change sets it would wait for.
 fn awaited(after: &Value, world: &World) -> Vec<String> {
-    let feeds = Feed::all_of(after);
+    let feeds = Feed::all_from_spec(after);
     let policies = || {
         world
             .localizations
@@ -167,7 +167,7 @@ fn awaited(after: &Value, world: &World) -> Vec<String> {
     let carriers = |set: &str| {
         let templates = world.feeds.iter().filter_map(|feed| world.templates.get(feed));
         let all = templates.chain(policies()).chain(&world.subscriptions);
-        all.filter(|it| api::change_set::of(it) == Some(set))
+        all.filter(|it| api::change_set::from_object(it) == Some(set))
             .cloned()
             .collect()
     };
@@ -175,7 +175,7 @@ fn awaited(after: &Value, world: &World) -> Vec<String> {
         let mut taken = world
             .subscriptions
             .iter()
-            .flat_map(|it| api::change_set::taken(it));
+            .flat_map(|it| api::change_set::completed(it));
         taken.any(|it| it == set)
     };
     let sets = change_set::standing(after, &concerning, &carriers, &was_complete).incomplete;
@@ -500,7 +500,7 @@ fn has_waiting_overrides(base: &Value) -> bool {
 
 /// The overrides that a Base would be rendered with: a waiting edit counts only if the planned one releases it.
 fn in_force(base: &Value, after: &Value, overrides: &Overrides<'_>, live: &Live, world: &World) -> InForce {
-    let feeds = Feed::all_of(base);
+    let feeds = Feed::all_from_spec(base);
     let templates = feeds
         .iter()
         .filter_map(|it| Some((it, &**world.templates.get(it)?)));

@@ -17,7 +17,7 @@ fn cluster(name: &str, zone: &str) -> Arc<Value> {
 }
 
 fn manifest(object: &Value) -> Arc<Value> {
-    let feed = Feed::of_object(object);
+    let feed = Feed::from_object(object);
     let (group, version) = resource::split_api_version(&feed.api_version);
     Arc::new(json!({
         "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Manifest",
@@ -93,7 +93,7 @@ impl Fleet {
     }
 
     fn template(&mut self, object: &Value) {
-        if let Some(old) = self.world.templates.get(&Feed::of_object(object)).cloned() {
+        if let Some(old) = self.world.templates.get(&Feed::from_object(object)).cloned() {
             self.world.templates.remove(&old);
         }
         self.world.templates.insert(&manifest(object));
@@ -269,7 +269,7 @@ fn a_missing_feed_holds_everything_back() {
     let gone = fleet
         .world
         .templates
-        .get(&Feed::of_object(&secret("")))
+        .get(&Feed::from_object(&secret("")))
         .cloned()
         .unwrap();
     fleet.world.templates.remove(&gone);
@@ -439,7 +439,7 @@ fn a_change_set_that_would_be_waited_for_is_told() {
     let mut web = deployment("nginx:2", 4);
     meta::set_annotation(&mut web, annotations::CHANGE_SET, "x/2");
     fleet.template(&web);
-    fleet.world.feeds.insert(Feed::of_object(&web));
+    fleet.world.feeds.insert(Feed::from_object(&web));
     let waits =
         "These changes would be held: change set x/2 is missing 1 object(s); it has Deployment shop/web.";
     assert_eq!(fleet.look().notes, [waits]);

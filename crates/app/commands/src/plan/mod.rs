@@ -203,7 +203,7 @@ impl Edit {
         let files: Vec<Feed> = files
             .iter()
             .flatten()
-            .map(|it| Feed::of_object(&it.object))
+            .map(|it| Feed::from_object(&it.object))
             .collect();
         let pruned = applied::exclusive(
             hub,
@@ -268,9 +268,9 @@ impl Edit {
                 return None;
             }
             if self.resource == MANIFESTS {
-                return Feed::of_template(object);
+                return Feed::from_template(object);
             }
-            Some(Feed::of_object(object))
+            Some(Feed::from_object(object))
         };
         self.states().filter_map(of).collect()
     }
@@ -367,7 +367,7 @@ impl Edits {
             if touched.iter().any(|it| same(it, &subscription)) {
                 continue;
             }
-            let feeds = Feed::all_of(&subscription);
+            let feeds = Feed::all_from_spec(&subscription);
             let uses = |(_, changed): &(&Edit, Vec<Feed>)| uses(&feeds, changed);
             if !meta::is_deleting(&subscription) && changes.iter().any(uses) {
                 touched.push(Value::clone(&subscription));
@@ -375,7 +375,7 @@ impl Edits {
         }
         let mut is_new_and_unused = false;
         for (edit, changed) in &changes {
-            if !touched.iter().any(|it| uses(&Feed::all_of(it), changed)) {
+            if !touched.iter().any(|it| uses(&Feed::all_from_spec(it), changed)) {
                 notes.push(format!("No Subscription uses {}.", edit.title));
                 is_new_and_unused |= edit.is_of_template() && edit.before.is_none();
             }
@@ -419,7 +419,7 @@ impl Edits {
                     template = Arc::new(distribution::chart::frozen(&template));
                 }
                 world.templates.insert(&template);
-                world.feeds.extend(Feed::of_template(&template));
+                world.feeds.extend(Feed::from_template(&template));
             }
         }
         for edit in self.0.iter().filter(|edit| edit.resource.group == SHADOW) {
@@ -498,7 +498,7 @@ fn going(object: &Value) -> Value {
 
 /// Puts the Manifest that a template would become in the place of the one that it is.
 fn make_template(edit: &Edit, templates: &mut FeedIndex) {
-    let feeds = edit.states().map(Feed::of_object);
+    let feeds = edit.states().map(Feed::from_object);
     let old = feeds.filter_map(|feed| templates.get(&feed).cloned()).next();
     if let Some(old) = &old {
         templates.remove(old);
@@ -600,7 +600,7 @@ mod tests {
     }
 
     fn feed() -> Feed {
-        Feed::of_object(&config_map(""))
+        Feed::from_object(&config_map(""))
     }
 
     fn subscription() -> Value {
@@ -649,7 +649,7 @@ mod tests {
             make_template(&edits.0[0], &mut world.templates);
             let mut notes = Vec::new();
             let users = edits.let_go(vec![subscription()], &world, &mut notes);
-            assert_eq!(Feed::all_of(&users[0]).len(), feeds, "{finalizer}");
+            assert_eq!(Feed::all_from_spec(&users[0]).len(), feeds, "{finalizer}");
             assert_eq!(notes.join(" "), said);
         }
     }

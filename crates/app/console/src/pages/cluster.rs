@@ -231,7 +231,7 @@ fn applications(
         let own = descriptions
             .iter()
             .filter(|it| meta::label(it, SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
-        let feeds = Feed::all_of(subscription);
+        let feeds = Feed::all_from_spec(subscription);
         let states = matrix::states(subscription, &feeds, member, &own.cloned().collect::<Vec<_>>());
         let causes: Vec<String> = feeds
             .iter()

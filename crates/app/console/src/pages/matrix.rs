@@ -89,7 +89,7 @@ pub(super) fn blocks(
     unavailable: Health,
     location: &Location,
 ) -> Vec<Block> {
-    let feeds = Feed::all_of(subscription);
+    let feeds = Feed::all_from_spec(subscription);
     let mut by_namespace: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
     for description in descriptions {
         by_namespace

@@ -96,7 +96,7 @@ pub(super) fn blocks(
     snapshot: &Snapshot,
     location: &Location,
 ) -> Vec<Block> {
-    let mut feeds = Feed::all_of(subscription);
+    let mut feeds = Feed::all_from_spec(subscription);
     let targets: Vec<Feed> = snapshot
         .globalizations
         .iter()
@@ -191,7 +191,7 @@ mod tests {
 
     fn changed(template: &Value, patches: &[(&str, Value)]) -> String {
         let (feed, cluster) = (
-            Feed::of_object(template),
+            Feed::from_object(template),
             Arc::new(json!({"metadata": {"name": "c"}})),
         );
         let policy = |(kind, value): &(&str, Value)| {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use api::install::ParentOptions;
+use api::install::HubClusterOptions;
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 use jiff::SignedDuration;
@@ -206,14 +206,14 @@ pub(crate) struct InstallArgs {
     pub(crate) cluster: super::HubArgs,
 }
 
-impl From<InstallArgs> for ParentOptions {
+impl From<InstallArgs> for HubClusterOptions {
     fn from(args: InstallArgs) -> Self {
         Self {
             hub_external_name: args.hub_external_name,
             hub_port: args.hub_port,
             image: args.image,
             compat_anonymous_proxy: args.compat_anonymous_proxy,
-            child_label_prefixes: args.children.child_label_prefix,
+            member_label_prefixes: args.children.child_label_prefix,
         }
     }
 }

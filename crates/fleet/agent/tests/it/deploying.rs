@@ -618,11 +618,11 @@ async fn what_a_description_refers_to_is_got_from_the_hub() {
         .await;
     let reference = |object: &Value| {
         let text = object.to_string();
-        let digest = Digest::of(text.as_bytes());
+        let digest = Digest::from_bytes(text.as_bytes());
         let raw = Entry::Reference(Reference {
             digest: digest.clone(),
             size: text.len() as u64,
-            object: api::feed::Feed::of_object(object),
+            object: api::feed::Feed::from_object(object),
         })
         .to_raw();
         (digest.to_string(), text.into_bytes(), raw)
@@ -707,7 +707,7 @@ async fn what_is_sealed_to_the_cluster_is_opened_in_it_alone() {
         let object = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key", "namespace": "shop"},
             "stringData": {"password": value}});
         let key: sealing::PublicKey = key.parse().unwrap();
-        let feed = api::feed::Feed::of_object(&object);
+        let feed = api::feed::Feed::from_object(&object);
         let sealed = key.seal(&feed, object.to_string().as_bytes(), &fingerprints);
         Entry::Sealed(sealed.unwrap()).to_raw()
     };

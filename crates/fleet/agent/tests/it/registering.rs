@@ -346,7 +346,7 @@ async fn a_token_that_never_ends_is_exchanged_and_what_ends_is_renewed() {
         let end = end_kept(&secret).unwrap();
         let said = jiff::Timestamp::from_second(end).unwrap().to_string();
         let says =
-            |it: &Value| meta::annotation(it, api::annotations::CREDENTIAL_ENDS) == Some(said.as_str());
+            |it: &Value| meta::annotation(it, api::annotations::CREDENTIAL_EXPIRY) == Some(said.as_str());
         let clusters = &clusters::MANAGED_CLUSTERS;
         world
             .wait(&world.parent, clusters, Some(NAMESPACE), "edge-7", says)
@@ -436,7 +436,7 @@ async fn a_token_is_kept_where_the_parent_gives_no_other_or_none_is_wanted() {
             .await
             .unwrap();
         assert_eq!(
-            meta::annotation(&cluster, api::annotations::CREDENTIAL_ENDS),
+            meta::annotation(&cluster, api::annotations::CREDENTIAL_EXPIRY),
             None
         );
         agent.stop().await;

@@ -1,4 +1,4 @@
-//! Base, Description and Manifest: what each cluster gets.
+//! Base, Description and Manifest: templates and what is rendered from them for each cluster.
 
 use k8s_openapi::ByteString;
 use schemars::JsonSchema;
@@ -15,7 +15,7 @@ crd::kind! {
     }
 }
 
-/// What one cluster gets.
+/// The feeds to deliver to one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BaseSpec {
@@ -35,7 +35,7 @@ crd::kind! {
     }
 }
 
-/// The final objects for one cluster.
+/// The rendered objects for one cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DescriptionSpec {
@@ -55,12 +55,12 @@ pub struct DescriptionSpec {
     pub chart_raw: Vec<ByteString>,
 }
 
-/// How objects are brought in.
+/// How objects are deployed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Deployer {
-    /// As Helm releases.
+    /// Installs charts as Helm releases.
     Helm,
-    /// As they are.
+    /// Applies manifests.
     Generic,
 }
 
@@ -74,7 +74,7 @@ pub struct ChartReference {
     pub name: String,
 }
 
-/// What has become of a Description.
+/// The observed state of a Description.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DescriptionStatus {
@@ -96,14 +96,14 @@ pub struct DescriptionStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// Where a Description stands.
+/// The phase of a Description.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum DescriptionPhase {
-    /// Not begun.
+    /// Deployment has not started.
     Pending,
-    /// All is applied.
+    /// All objects are applied.
     Success,
-    /// Something is not applied.
+    /// At least one object could not be applied.
     Failure,
     /// A chart is being installed.
     Installing,
@@ -111,9 +111,9 @@ pub enum DescriptionPhase {
     Upgrading,
     /// A chart is being removed.
     Uninstalling,
-    /// A newer one took its place.
+    /// A newer release replaced this one.
     Superseded,
-    /// Nobody knows.
+    /// The state is unknown.
     Unknown,
 }
 

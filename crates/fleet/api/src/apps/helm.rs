@@ -6,8 +6,7 @@ use k8s_openapi::ByteString;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The pattern of a repository's address.
-const REPOSITORY: &str =
+const REPOSITORY_PATTERN: &str =
     "^(http|https|oci)?://(?:[a-zA-Z]|[0-9]|[$-_@.&+]|[!*\\(\\),]|(?:%[0-9a-fA-F][0-9a-fA-F]))+$";
 
 crd::kind! {
@@ -37,7 +36,7 @@ crd::kind! {
 #[serde(rename_all = "camelCase")]
 pub struct HelmOptions {
     /// URL of the repository: `http://`, `https://` or `oci://`.
-    #[schemars(extend("pattern" = REPOSITORY))]
+    #[schemars(extend("pattern" = REPOSITORY_PATTERN))]
     pub repo: String,
     /// Secret with `username` and `password` for the repository, its CA as `ca.crt`, or both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,11 +98,11 @@ pub struct PullSecret {
     pub namespace: Option<String>,
 }
 
-/// A chart.
+/// The desired state of a HelmChart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmChartSpec {
-    /// How it is found and installed.
+    /// The chart's location and install options.
     #[serde(flatten)]
     pub options: HelmOptions,
     /// Namespace of the release in the member cluster.
@@ -134,17 +133,17 @@ pub struct HelmChartStatus {
 /// Whether a chart was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum HelmChartPhase {
-    /// It was.
+    /// The chart was found.
     Found,
-    /// It was not.
+    /// The chart was not found.
     NotFound,
 }
 
-/// A chart in one cluster.
+/// The desired state of a HelmRelease.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmReleaseSpec {
-    /// How it is found and installed.
+    /// The chart's location and install options.
     #[serde(flatten)]
     pub options: HelmOptions,
     /// Name of the release. Defaults to a name derived from those of the Description and the chart.
@@ -158,7 +157,7 @@ pub struct HelmReleaseSpec {
     pub overrides: Option<ByteString>,
 }
 
-/// What has become of a release.
+/// The observed state of a HelmRelease.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmReleaseStatus {

@@ -1,4 +1,4 @@
-//! FeedInventory: what the feeds of a Subscription need.
+//! FeedInventory: the replicas and scheduling requirements of a Subscription's feeds.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ crd::kind! {
     }
 }
 
-/// The needs of feeds.
+/// The requirements of a Subscription's feeds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedInventorySpec {
@@ -43,7 +43,7 @@ pub struct FeedOrder {
     pub replica_json_path: Option<String>,
 }
 
-/// What a replica needs.
+/// The scheduling requirements of one replica.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaRequirements {

@@ -1,4 +1,4 @@
-//! Localization and Globalization: how objects differ from cluster to cluster.
+//! Localization and Globalization: per-cluster overrides of feeds.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use schemars::JsonSchema;
@@ -22,7 +22,7 @@ crd::kind! {
     }
 }
 
-/// Changes for one cluster.
+/// Overrides for one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalizationSpec {
@@ -42,7 +42,7 @@ pub struct LocalizationSpec {
     pub overrides: Vec<Override>,
 }
 
-/// Changes for selected clusters.
+/// Overrides for the selected clusters.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GlobalizationSpec {
@@ -68,7 +68,7 @@ pub struct GlobalizationSpec {
 /// When an override takes effect on objects that are already delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OverridePolicy {
-    /// At once.
+    /// Immediately.
     ApplyNow,
     /// With the next change of the Subscription or the feed.
     ApplyLater,
@@ -97,7 +97,7 @@ pub struct Override {
     pub field_format: Option<FieldFormat>,
 }
 
-/// How a change is applied.
+/// How an override is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OverrideType {
     /// Merged into a chart's values.
@@ -114,7 +114,7 @@ pub enum OverrideType {
     FieldMergePatch,
 }
 
-/// What a field's text is.
+/// The format of the text in a string field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum FieldFormat {
     /// YAML.

@@ -20,7 +20,7 @@ crd::kind! {
     }
 }
 
-/// What is wanted of a Subscription.
+/// The desired state of a Subscription.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionSpec {
@@ -54,7 +54,7 @@ pub struct SubscriptionSpec {
     pub feeds: Vec<Feed>,
 }
 
-/// Whether clusters get whole objects or shares.
+/// Whether each cluster gets a full copy or a share of the replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum SchedulingStrategy {
     /// Each cluster gets each object as it is.
@@ -63,12 +63,12 @@ pub enum SchedulingStrategy {
     Dividing,
 }
 
-/// Whether lower priorities make room.
+/// Whether Subscriptions of lower priority may be preempted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum PreemptionPolicy {
-    /// They do.
+    /// They may be preempted.
     PreemptLowerPriority,
-    /// They do not.
+    /// They are never preempted.
     PreemptNever,
 }
 
@@ -114,12 +114,12 @@ pub struct DynamicDividing {
     pub max_clusters: Option<i32>,
 }
 
-/// How clusters are filled.
+/// How replicas are spread over the clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum DynamicStrategy {
     /// Evenly.
     Spread,
-    /// One after the other.
+    /// Fills one cluster after another.
     Binpack,
 }
 
@@ -138,7 +138,7 @@ pub struct Subscriber {
     pub sub_group_strategy: Option<SubGroupStrategy>,
 }
 
-/// How many clusters of one subscriber.
+/// How many of a subscriber's clusters to select.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubGroupStrategy {
@@ -148,7 +148,7 @@ pub struct SubGroupStrategy {
     pub min_clusters: Option<i32>,
 }
 
-/// What has become of a Subscription.
+/// The observed state of a Subscription.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionStatus {
@@ -225,7 +225,7 @@ pub struct FeedStatusDetail {
     pub replica_status: Option<ReplicaStatus>,
 }
 
-/// Replicas of a workload.
+/// The replica counts of a workload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaStatus {

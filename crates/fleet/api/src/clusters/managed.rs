@@ -1,4 +1,4 @@
-//! ManagedCluster: a child that was taken in.
+//! ManagedCluster: a registered member cluster.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ crd::kind! {
     }
 }
 
-/// What is wanted of a child.
+/// The desired state of a ManagedCluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [{
@@ -55,7 +55,7 @@ pub struct ManagedClusterSpec {
     pub cluster_init_base_name: Option<String>,
 }
 
-/// What a child's agent reports.
+/// The status that a member's agent reports.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ManagedClusterStatus {

@@ -1,4 +1,4 @@
-//! ClusterRegistrationRequest: a child asks to be taken in.
+//! ClusterRegistrationRequest: a cluster's request to join the hub.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ crd::kind! {
     }
 }
 
-/// What a child says about itself.
+/// The identity and requested settings of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRegistrationRequestSpec {
@@ -48,7 +48,7 @@ pub struct ClusterRegistrationRequestSpec {
     pub sync_mode: Option<SyncMode>,
 }
 
-/// The answer to a child.
+/// The result of a registration.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRegistrationRequestStatus {

@@ -8,33 +8,33 @@ use crate::secret;
 
 /// The Secret in the member cluster with the token and the hub's CA.
 pub const BOOTSTRAP_SECRET: &str = "clusternet-agent-bootstrap";
-/// Where it is mounted.
+/// The mount path of the bootstrap Secret.
 const MOUNT: &str = "/var/run/tombolo";
 /// The agent's default port for health and metrics.
 const STATUS_PORT: u16 = 10_650;
 
-/// How an agent is run.
+/// Options of an agent's Deployment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AgentOptions<'a> {
-    /// The image with this program.
+    /// The Tombolo container image.
     pub image: &'a str,
     /// The hub's address as the member cluster sees it.
-    pub parent_url: &'a str,
-    /// The name that the cluster asks for; without one the agent makes one up.
+    pub hub_url: &'a str,
+    /// The requested cluster name. The agent generates one if this is `None`.
     pub name: Option<&'a str>,
-    /// `Pull`, `Push` or `Dual`; the agent's default without.
+    /// `Pull`, `Push` or `Dual`, or `None` for the agent's default.
     pub sync_mode: Option<&'a str>,
-    /// How many run; one of them works.
+    /// The number of replicas, of which only the leader is active.
     pub replicas: u32,
     /// Whether the Secret holds the hub's CA; without it the system's CAs are trusted.
-    pub has_authority: bool,
+    pub has_ca: bool,
 }
 
-/// What the agent registers with. The CA is in PEM.
-pub fn bootstrap_secret(token: &str, authority: Option<&str>) -> Value {
+/// Returns the Secret that the agent registers with. `ca` is in PEM format.
+pub fn bootstrap_secret(token: &str, ca: Option<&str>) -> Value {
     let mut data = json!({"token": secret::encode(token)});
-    if let Some(authority) = authority {
-        data["ca.crt"] = json!(secret::encode(authority));
+    if let Some(ca) = ca {
+        data["ca.crt"] = json!(secret::encode(ca));
     }
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "Opaque",
@@ -42,18 +42,18 @@ pub fn bootstrap_secret(token: &str, authority: Option<&str>) -> Value {
     })
 }
 
-/// The agent's Deployment. Its ServiceAccount and RBAC objects are those of [`child()`](super::child()).
+/// Returns the agent's Deployment. Its ServiceAccount and RBAC objects come from [`member()`](super::member()).
 pub fn agent(options: &AgentOptions<'_>) -> Value {
-    let mut args = vec!["agent", "--v=2", "--cluster-reg-parent-url", options.parent_url];
+    let mut args = vec!["agent", "--v=2", "--cluster-reg-parent-url", options.hub_url];
     if let Some(name) = options.name {
         args.extend(["--cluster-reg-name", name]);
     }
     if let Some(mode) = options.sync_mode {
         args.extend(["--cluster-sync-mode", mode]);
     }
-    let authority = format!("{MOUNT}/ca.crt");
-    if options.has_authority {
-        args.extend(["--cluster-reg-parent-ca", &authority]);
+    let ca = format!("{MOUNT}/ca.crt");
+    if options.has_ca {
+        args.extend(["--cluster-reg-parent-ca", &ca]);
     }
     let mut deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",

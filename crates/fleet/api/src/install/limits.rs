@@ -1,7 +1,9 @@
-//! What a child may not change of its own ManagedCluster although it may write it: who it is, and what is selected by.
-//! Nor the owners of anything of the parent's that it may write but not delete: garbage collection would do that for it.
-//! RBAC knows no fields, so an API server is told twice: a real one by a policy of admission, the embedded one by a
-//! function that says the same.
+//! Admission rules for the objects that a member may update on the hub.
+//!
+//! A member may not change the identity of its ManagedCluster or the fields by which it is selected. Nor may it change
+//! the owner references of objects that it cannot delete, because garbage collection would then delete them for it.
+//! RBAC cannot restrict fields, so the rules exist twice: as a ValidatingAdmissionPolicy for kube-apiserver and as a
+//! function for the embedded API server.
 
 use machinery::ApiResource;
 use serde_json::{Value, json};
@@ -12,43 +14,43 @@ use crate::{apps, clusters};
 pub const POLICY: &str = "tombolo-children";
 const ADMISSION: &str = "admissionregistration.k8s.io/v1";
 
-/// What the parent makes for a child, which may update it but not delete it.
-static KEPT: [ApiResource; 3] = [
+/// The kinds that the hub creates for a member, which may update but not delete them.
+static PROTECTED: [ApiResource; 3] = [
     clusters::MANAGED_CLUSTERS,
     apps::DESCRIPTIONS,
     apps::HELM_RELEASES,
 ];
 
-/// What is said of a change that is refused.
-const SPEC: &str = "a member cluster may not change the spec of its ManagedCluster";
-const LABELS: &str =
+const SPEC_DENIED: &str = "a member cluster may not change the spec of its ManagedCluster";
+const LABELS_DENIED: &str =
     "a member cluster may change only those labels of its ManagedCluster that it aggregates from its nodes";
-const FINALIZERS: &str = "a member cluster may not change the finalizers of its ManagedCluster";
-const OWNERS: &str = "a member cluster may not change the owner references of this object";
+const FINALIZERS_DENIED: &str = "a member cluster may not change the finalizers of its ManagedCluster";
+const OWNERS_DENIED: &str = "a member cluster may not change the owner references of this object";
 
-/// The policy for a real parent, and its binding. `prefixes` are those of the labels that children take over.
+/// Returns the policy and its binding for kube-apiserver. `prefixes` are those of the labels that members aggregate
+/// from their nodes.
 pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
-    let (now, was) = (
+    let (new, old) = (
         "object.metadata.?labels.orValue({})",
         "oldObject.metadata.?labels.orValue({})",
     );
     let list = json!(prefixes);
-    let own = format!("{list}.exists(p, k.startsWith(p))");
+    let is_writable = format!("{list}.exists(p, k.startsWith(p))");
     let labels = format!(
-        "{now}.all(k, {own} || (k in {was} && {was}[k] == {now}[k])) && {was}.all(k, {own} || k in {now})"
+        "{new}.all(k, {is_writable} || (k in {old} && {old}[k] == {new}[k])) && {old}.all(k, {is_writable} || k in {new})"
     );
-    let same =
+    let unchanged =
         |list: &str| format!("object.metadata.?{list}.orValue([]) == oldObject.metadata.?{list}.orValue([])");
-    let of_clusters = |rule: &str| {
+    let for_clusters = |rule: &str| {
         format!(
             "request.resource.resource != '{}' || ({rule})",
             clusters::MANAGED_CLUSTERS.plural
         )
     };
-    let updates = KEPT.each_ref().map(|kept| {
+    let updates = PROTECTED.each_ref().map(|protected| {
         json!({
-            "apiGroups": [&*kept.group], "apiVersions": ["*"],
-            "operations": ["UPDATE"], "resources": [&*kept.plural],
+            "apiGroups": [&*protected.group], "apiVersions": ["*"],
+            "operations": ["UPDATE"], "resources": [&*protected.plural],
         })
     });
     vec![
@@ -62,10 +64,10 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
                     "expression": "request.userInfo.username.startsWith('system:serviceaccount:' + request.namespace + ':')",
                 }],
                 "validations": [
-                    {"expression": of_clusters("object.spec == oldObject.spec"), "message": SPEC, "reason": "Forbidden"},
-                    {"expression": of_clusters(&labels), "message": LABELS, "reason": "Forbidden"},
-                    {"expression": of_clusters(&same("finalizers")), "message": FINALIZERS, "reason": "Forbidden"},
-                    {"expression": same("ownerReferences"), "message": OWNERS, "reason": "Forbidden"},
+                    {"expression": for_clusters("object.spec == oldObject.spec"), "message": SPEC_DENIED, "reason": "Forbidden"},
+                    {"expression": for_clusters(&labels), "message": LABELS_DENIED, "reason": "Forbidden"},
+                    {"expression": for_clusters(&unchanged("finalizers")), "message": FINALIZERS_DENIED, "reason": "Forbidden"},
+                    {"expression": unchanged("ownerReferences"), "message": OWNERS_DENIED, "reason": "Forbidden"},
                 ],
             },
         }),
@@ -76,23 +78,17 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
     ]
 }
 
-/// Why a user may not make `new` of `old`, an object of a kind as `GROUP/PLURAL`; `None` if this says nothing against it.
+/// Returns why `user` may not update `old` to `new`, or `None` if these rules allow it. `kind` is `GROUP/PLURAL`, and
 /// `prefixes` are as for [`policy`].
-pub fn refusal(
-    prefixes: &[String],
-    user: &str,
-    kind: &str,
-    old: &Value,
-    new: &Value,
-) -> Option<&'static str> {
+pub fn denial(prefixes: &[String], user: &str, kind: &str, old: &Value, new: &Value) -> Option<&'static str> {
     let (group, plural) = kind.split_once('/')?;
-    let resource = KEPT
+    let resource = PROTECTED
         .iter()
-        .find(|kept| kept.plural == plural && kept.group == group)?;
-    if !is_child(user, new) {
+        .find(|protected| protected.plural == plural && protected.group == group)?;
+    if !is_member(user, new) {
         return None;
     }
-    let changes = |list: &str| {
+    let has_changed = |list: &str| {
         let [old, new] = [old, new].map(|object| {
             object["metadata"][list]
                 .as_array()
@@ -100,30 +96,30 @@ pub fn refusal(
         });
         old != new
     };
-    if changes("ownerReferences") {
-        return Some(OWNERS);
+    if has_changed("ownerReferences") {
+        return Some(OWNERS_DENIED);
     }
     if *resource != clusters::MANAGED_CLUSTERS {
         return None;
     }
     if old["spec"] != new["spec"] {
-        return Some(SPEC);
+        return Some(SPEC_DENIED);
     }
-    if selected(old, prefixes) != selected(new, prefixes) {
-        return Some(LABELS);
+    if protected_labels(old, prefixes) != protected_labels(new, prefixes) {
+        return Some(LABELS_DENIED);
     }
-    changes("finalizers").then_some(FINALIZERS)
+    has_changed("finalizers").then_some(FINALIZERS_DENIED)
 }
 
-/// Whether a user is an account of the object's own namespace.
-fn is_child(user: &str, object: &Value) -> bool {
+/// Returns whether a user is a ServiceAccount in the object's namespace.
+fn is_member(user: &str, object: &Value) -> bool {
     let account = user.strip_prefix("system:serviceaccount:");
-    let home = account.and_then(|account| account.split_once(':'));
-    home.is_some_and(|(namespace, _)| object["metadata"]["namespace"] == namespace)
+    let parts = account.and_then(|account| account.split_once(':'));
+    parts.is_some_and(|(namespace, _)| object["metadata"]["namespace"] == namespace)
 }
 
-/// The labels that are not taken over from nodes.
-fn selected<'a>(object: &'a Value, prefixes: &[String]) -> Vec<(&'a String, &'a Value)> {
+/// Returns the labels that are not aggregated from nodes.
+fn protected_labels<'a>(object: &'a Value, prefixes: &[String]) -> Vec<(&'a String, &'a Value)> {
     let labels = object["metadata"]["labels"].as_object();
     labels
         .into_iter()
@@ -138,9 +134,9 @@ mod tests {
 
     const KIND: &str = "clusters.clusternet.io/managedclusters";
 
-    /// The changes, by whom, and whether they are refused. The end-to-end tests try the same on a real API server.
+    /// The end-to-end tests run the same cases against kube-apiserver.
     #[test]
-    fn a_child_does_not_say_what_it_is_selected_by() {
+    fn a_member_cannot_change_protected_fields() {
         let cluster = json!({
             "metadata": {
                 "name": "edge-7", "namespace": "clusternet-x", "finalizers": ["f"],
@@ -148,12 +144,12 @@ mod tests {
             },
             "spec": {"clusterId": "id", "syncMode": "Pull", "taints": [{"key": "a", "effect": "NoSchedule"}]},
         });
-        let (child, other) = (
+        let (member, other) = (
             "system:serviceaccount:clusternet-x:clusternet-y",
             "system:serviceaccount:clusternet-system:clusternet-controller-manager",
         );
         let prefixes = ["node.clusternet.io/", "topology/"].map(str::to_owned);
-        for (change, refused) in [
+        for (change, denied) in [
             (json!({}), None),
             (json!({"metadata": {"annotations": {"a": "b"}}}), None),
             (
@@ -165,32 +161,47 @@ mod tests {
                 None,
             ),
             (json!({"metadata": {"labels": {"topology/zone": "b"}}}), None),
-            (json!({"metadata": {"labels": {"site/zone": "b"}}}), Some(LABELS)),
+            (
+                json!({"metadata": {"labels": {"site/zone": "b"}}}),
+                Some(LABELS_DENIED),
+            ),
             (json!({"status": {"platform": "x"}}), None),
-            (json!({"metadata": {"labels": {"env": "prod"}}}), Some(LABELS)),
-            (json!({"metadata": {"labels": {"env": null}}}), Some(LABELS)),
-            (json!({"metadata": {"labels": {"tier": "gold"}}}), Some(LABELS)),
-            (json!({"metadata": {"labels": null}}), Some(LABELS)),
-            (json!({"metadata": {"finalizers": []}}), Some(FINALIZERS)),
-            (json!({"metadata": {"finalizers": ["f", "g"]}}), Some(FINALIZERS)),
+            (
+                json!({"metadata": {"labels": {"env": "prod"}}}),
+                Some(LABELS_DENIED),
+            ),
+            (
+                json!({"metadata": {"labels": {"env": null}}}),
+                Some(LABELS_DENIED),
+            ),
+            (
+                json!({"metadata": {"labels": {"tier": "gold"}}}),
+                Some(LABELS_DENIED),
+            ),
+            (json!({"metadata": {"labels": null}}), Some(LABELS_DENIED)),
+            (json!({"metadata": {"finalizers": []}}), Some(FINALIZERS_DENIED)),
+            (
+                json!({"metadata": {"finalizers": ["f", "g"]}}),
+                Some(FINALIZERS_DENIED),
+            ),
             (
                 json!({"metadata": {"ownerReferences": [{"uid": "gone"}]}}),
-                Some(OWNERS),
+                Some(OWNERS_DENIED),
             ),
-            (json!({"spec": {"taints": null}}), Some(SPEC)),
-            (json!({"spec": {"syncMode": "Push"}}), Some(SPEC)),
+            (json!({"spec": {"taints": null}}), Some(SPEC_DENIED)),
+            (json!({"spec": {"syncMode": "Push"}}), Some(SPEC_DENIED)),
         ] {
             let mut changed = cluster.clone();
             machinery::patch::merge_patch(&mut changed, &change);
-            let refusal = |user: &str, kind: &str| super::refusal(&prefixes, user, kind, &cluster, &changed);
-            assert_eq!(refusal(child, KIND), refused, "{change}");
+            let denial = |user: &str, kind: &str| super::denial(&prefixes, user, kind, &cluster, &changed);
+            assert_eq!(denial(member, KIND), denied, "{change}");
             for kind in [
                 "apps.clusternet.io/descriptions",
                 "apps.clusternet.io/helmreleases",
             ] {
                 assert_eq!(
-                    refusal(child, kind),
-                    refused.filter(|why| *why == OWNERS),
+                    denial(member, kind),
+                    denied.filter(|message| *message == OWNERS_DENIED),
                     "{change}"
                 );
             }
@@ -198,9 +209,9 @@ mod tests {
                 (other, KIND),
                 ("admin", KIND),
                 (other, "apps.clusternet.io/descriptions"),
-                (child, "discovery.k8s.io/endpointslices"),
+                (member, "discovery.k8s.io/endpointslices"),
             ] {
-                assert_eq!(refusal(user, kind), None, "{user} {change}");
+                assert_eq!(denial(user, kind), None, "{user} {change}");
             }
         }
     }

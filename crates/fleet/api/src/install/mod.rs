@@ -1,16 +1,16 @@
-//! The objects that prepare a cluster: [`parent()`] for the hub cluster, [`child()`] for a member cluster,
-//! with its [`agent()`]. They hold no wildcard and bind nobody to cluster-admin.
+//! Installation manifests: [`hub_cluster()`] for the hub, and [`member()`] and [`agent()`] for a member cluster. By
+//! default they grant no wildcard and bind nobody to cluster-admin.
 
 mod agent;
-mod child;
+mod hub_cluster;
 pub mod limits;
-mod parent;
+mod member;
 
 use serde_json::{Value, json};
 
 pub use agent::{AgentOptions, BOOTSTRAP_SECRET, agent, bootstrap_secret};
-pub use child::{ChildOptions, Kinds, child};
-pub use parent::{ParentOptions, join_account, parent, roles};
+pub use hub_cluster::{HubClusterOptions, hub_cluster, join_account, roles};
+pub use member::{GroupResources, MemberOptions, member};
 
 use crate::names::SYSTEM_NAMESPACE;
 
@@ -90,7 +90,7 @@ fn binding(name: &str, namespace: &str, role_kind: &str, role: &str, subjects: V
     })
 }
 
-/// Gives a Deployment with a read-only root file system a `/tmp`, where Helm keeps what it downloads.
+/// Gives a Deployment with a read-only root file system a `/tmp` for Helm's downloads.
 fn add_scratch_volume(deployment: &mut Value) {
     let push =
         |list: &mut Value, item: Value| *list = machinery::json::items(list).cloned().chain([item]).collect();
@@ -106,12 +106,12 @@ fn add_scratch_volume(deployment: &mut Value) {
 mod tests {
     use super::*;
 
-    /// What a ClusterRole lets do with a resource.
+    /// Returns the verbs that a ClusterRole grants on a resource.
     fn verbs(objects: &[Value], role: &str, group: &str, resource: &str) -> String {
-        let of_role = |it: &&Value| it["kind"] == "ClusterRole" && it["metadata"]["name"] == role;
+        let is_role = |it: &&Value| it["kind"] == "ClusterRole" && it["metadata"]["name"] == role;
         let rules = objects
             .iter()
-            .filter(of_role)
+            .filter(is_role)
             .flat_map(|it| it["rules"].as_array());
         let has = |list: &Value, word: &str| list.as_array().is_some_and(|it| it.contains(&json!(word)));
         let granted = rules
@@ -127,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn holds_no_wildcard_and_no_cluster_admin() {
-        let options = ParentOptions {
+    fn grants_no_wildcard_and_no_cluster_admin() {
+        let options = HubClusterOptions {
             compat_anonymous_proxy: true,
-            ..ParentOptions::default()
+            ..HubClusterOptions::default()
         };
-        let objects = parent(&options)
+        let objects = hub_cluster(&options)
             .into_iter()
-            .chain(child(&ChildOptions::default()));
+            .chain(member(&MemberOptions::default()));
         for object in objects.filter(|object| object["apiVersion"] == RBAC) {
             let text = object.to_string();
             assert!(!text.contains("\"*\""), "{text}");
@@ -145,9 +145,9 @@ mod tests {
     #[test]
     fn services_across_clusters_have_the_permissions_that_they_need() {
         use crate::names::CONTROLLERS;
-        let objects: Vec<Value> = parent(&ParentOptions::default())
+        let objects: Vec<Value> = hub_cluster(&HubClusterOptions::default())
             .into_iter()
-            .chain(child(&ChildOptions::default()))
+            .chain(member(&MemberOptions::default()))
             .collect();
         let (read, change) = ("get list watch", "patch update");
         for (role, group, resource, expected) in [
@@ -187,10 +187,10 @@ mod tests {
         }
     }
 
-    /// Whatever `kubectl clusternet --cluster-id` sends, in the names that an API server gives it.
+    /// Covers every user extra that `kubectl clusternet --cluster-id` sends, as the API server names it.
     #[test]
-    fn all_that_a_caller_hands_through_the_proxy_may_be_handed_over() {
-        let objects = parent(&ParentOptions::default());
+    fn every_user_extra_of_the_proxy_may_be_impersonated() {
+        let objects = hub_cluster(&HubClusterOptions::default());
         for key in [
             "token",
             "certificate",
@@ -209,10 +209,10 @@ mod tests {
     #[test]
     fn pods_need_no_privileged_port_and_no_fixed_user() {
         for (hub_port, expected) in [(443, 8_443), (1_023, 8_443), (9_443, 9_443)] {
-            let objects = parent(&ParentOptions {
+            let objects = hub_cluster(&HubClusterOptions {
                 image: Some("tombolo".into()),
                 hub_port,
-                ..ParentOptions::default()
+                ..HubClusterOptions::default()
             });
             let first = |kind: &str| &objects.iter().find(|it| it["kind"] == kind).unwrap()["spec"];
             assert_eq!(
@@ -227,8 +227,8 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_come_before_what_lies_in_them() {
-        let objects = parent(&ParentOptions::default());
+    fn namespaces_precede_their_objects() {
+        let objects = hub_cluster(&HubClusterOptions::default());
         for (index, object) in objects.iter().enumerate() {
             let Some(needed) = object["metadata"]["namespace"]
                 .as_str()
@@ -236,10 +236,10 @@ mod tests {
             else {
                 continue;
             };
-            let made = objects[..index]
+            let is_created = objects[..index]
                 .iter()
                 .any(|earlier| earlier["kind"] == "Namespace" && earlier["metadata"]["name"] == needed);
-            assert!(made, "{object} comes before its namespace");
+            assert!(is_created, "{object} comes before its namespace");
         }
     }
 }

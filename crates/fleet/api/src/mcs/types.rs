@@ -15,7 +15,7 @@ crd::kind! {
     }
 }
 
-/// What has become of an export.
+/// The observed state of a ServiceExport.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceExportStatus {

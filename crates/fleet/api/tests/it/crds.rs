@@ -1,4 +1,4 @@
-//! Our definitions against the facts of those that they must be compatible with.
+//! Checks Tombolo's CRDs against fact tables derived from Clusternet's.
 
 #![expect(
     clippy::disallowed_methods,
@@ -17,35 +17,35 @@ fn name(crd: &Value) -> &str {
     crd["metadata"]["name"].as_str().expect("a definition has a name")
 }
 
-/// Kinds that there are here alone.
-fn is_our_own(crd: &Value) -> bool {
+/// Returns whether a CRD has no counterpart in Clusternet.
+fn is_tombolo_only(crd: &Value) -> bool {
     crd["spec"]["group"] == api::payloads::GROUP
 }
 
-/// What we do otherwise, on purpose: all of it, sorted.
+/// The complete, sorted list of intentional differences.
 const DIFFERENCES: &[&str] = &[
-    // Narrower, and no agent sends anything else: an id is a UUID from end to end, and stays what it was. Wider: names
-    // of 31 to 60 characters pass the agent's flag and were then refused.
+    // Stricter, but compatible with every agent: an id must be exactly a UUID and is immutable. Looser: names of 31 to
+    // 60 characters pass the agent's flag validation, and Clusternet's CRD then rejects them.
     r#"clusterregistrationrequests.clusters.clusternet.io: v1beta1:spec.clusterId pattern: want "[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}", have "^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$""#,
     "clusterregistrationrequests.clusters.clusternet.io: v1beta1:spec.clusterName maxLength: want 30, have 60",
     r#"managedclusters.clusters.clusternet.io: v1beta1:spec.clusterId pattern: want "[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}", have "^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$""#,
     r#"managedclusters.clusters.clusternet.io: v1beta1:spec.clusterId x-kubernetes-validations: want nothing, have ["self == oldSelf"]"#,
-    // Our own columns come before it.
+    // Tombolo's extra columns come before AGE.
     r#"subscriptions.apps.clusternet.io: v1alpha1 column AGE: want "0 date .metadata.creationTimestamp 0", have "3 date .metadata.creationTimestamp 0""#,
     r#"subscriptions.apps.clusternet.io: v1alpha1:status.aggregatedStatuses[].feedStatusDetails[].clusterId pattern: want "[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}", have "^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$""#,
     "subscriptions.apps.clusternet.io: v1alpha1:status.aggregatedStatuses[].feedStatusDetails[].clusterName maxLength: want 30, have 60",
 ];
 
 #[test]
-fn ours_hold_every_fact_of_theirs() {
+fn crds_are_compatible_with_clusternets() {
     let mut problems = Vec::new();
     let crds = api::crds();
     assert_eq!(crds.len(), 15);
-    for crd in crds.iter().filter(|crd| !is_our_own(crd)) {
-        let theirs = std::fs::read_to_string(facts().join(format!("{}.tsv", name(crd))))
+    for crd in crds.iter().filter(|crd| !is_tombolo_only(crd)) {
+        let clusternet = std::fs::read_to_string(facts().join(format!("{}.tsv", name(crd))))
             .expect("a table for each kind");
-        let ours = crd::facts::derive(crd);
-        let found = crd::facts::missing(&theirs, &ours);
+        let tombolo = crd::facts::derive(crd);
+        let found = crd::facts::missing(&clusternet, &tombolo);
         problems.extend(
             found
                 .into_iter()
@@ -57,7 +57,7 @@ fn ours_hold_every_fact_of_theirs() {
 }
 
 #[test]
-fn stored_definitions_are_current() {
+fn stored_crds_are_current() {
     let lines: String = api::generate_crds()
         .iter()
         .map(|crd| format!("{crd}\n"))
@@ -86,12 +86,12 @@ fn tables_are_current() {
         eprintln!("SKIPPED: tables_are_current: {} is not there", folder.display());
         return;
     }
-    for crd in api::crds().into_iter().filter(|crd| !is_our_own(crd)) {
+    for crd in api::crds().into_iter().filter(|crd| !is_tombolo_only(crd)) {
         let (plural, group) = name(&crd).split_once('.').expect("a definition's name has a dot");
         let text =
             std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).expect("a definition");
-        let theirs = codec::yaml::parse(&text).expect("valid YAML");
-        let table = crd::facts::derive(&theirs[0]);
+        let clusternet = codec::yaml::parse(&text).expect("valid YAML");
+        let table = crd::facts::derive(&clusternet[0]);
         let path = facts().join(format!("{}.tsv", name(&crd)));
         if std::env::var_os("UPDATE_FACTS").is_some() {
             std::fs::write(&path, &table).expect("the table can be written");

@@ -154,7 +154,9 @@ fn revision_ties(object: &Value) -> Vec<Tie> {
 }
 
 fn feed_ties(object: &Value) -> impl Iterator<Item = Tie> {
-    Feed::all_of(object).into_iter().map(|feed| feed_tie(&feed))
+    Feed::all_from_spec(object)
+        .into_iter()
+        .map(|feed| feed_tie(&feed))
 }
 
 fn label_ties<'a>(object: &'a Value, keys: &'a [&str]) -> impl Iterator<Item = Tie> + 'a {
@@ -170,7 +172,7 @@ fn subscription_ties(object: &Value) -> Vec<Tie> {
         .flatten();
     let bound = bound.filter_map(|key| key.as_str()?.split_once('/'));
     let mut ties = vec![Tie::Uid(meta::uid(object).to_owned())];
-    ties.extend(api::change_set::taken(object).map(|set| Tie::ChangeSet(set.to_owned())));
+    ties.extend(api::change_set::completed(object).map(|set| Tie::ChangeSet(set.to_owned())));
     ties.extend(bound.map(|(namespace, _)| Tie::Namespace(namespace.to_owned())));
     ties.extend(feed_ties(object));
     ties
@@ -189,7 +191,7 @@ fn description_ties(object: &Value) -> Vec<Tie> {
 }
 
 fn change_set_ties(object: &Value) -> Vec<Tie> {
-    let Some(set) = api::change_set::of(object) else {
+    let Some(set) = api::change_set::from_object(object) else {
         return Vec::new();
     };
     let mut ties = policy_ties(object);
@@ -198,7 +200,7 @@ fn change_set_ties(object: &Value) -> Vec<Tie> {
 }
 
 fn payload_ties(object: &Value) -> Vec<Tie> {
-    let digest = payloads::digest_of_name(meta::name(object));
+    let digest = payloads::digest_from_name(meta::name(object));
     digest.map(Tie::Payload).into_iter().collect()
 }
 

@@ -75,7 +75,10 @@ impl Deployer {
             return Outcome::Done;
         }
         let tie = subscription_tie(&key.namespace, &key.name);
-        let feeds = subscription.as_deref().map(Feed::all_of).unwrap_or_default();
+        let feeds = subscription
+            .as_deref()
+            .map(Feed::all_from_spec)
+            .unwrap_or_default();
         let (found, revisions, bases, descriptions, templates) = {
             let mut indexes = self.indexes();
             let (bases, tallies) = match subscription.as_deref() {

@@ -101,7 +101,8 @@ impl Deployer {
             self.wake_bases(change.object());
         }
         // A template that waits for the last of its users to go.
-        let feeds = |state: &Option<Arc<Value>>| state.as_deref().map(Feed::all_of).unwrap_or_default();
+        let feeds =
+            |state: &Option<Arc<Value>>| state.as_deref().map(Feed::all_from_spec).unwrap_or_default();
         let (old, new) = (feeds(&change.old), feeds(&change.new));
         let leaves = change.new.as_deref().is_none_or(meta::is_deleting);
         let kept = if leaves { &[] } else { &*new };
@@ -141,7 +142,7 @@ impl Deployer {
     /// Looks at the templates that a Base uses, or did, when some of the Bases of its Subscription have come together.
     fn wake_templates(&self, change: &Change) {
         let states = [&change.old, &change.new].into_iter().flatten();
-        let feeds: Vec<Feed> = states.flat_map(|it| Feed::all_of(it)).collect();
+        let feeds: Vec<Feed> = states.flat_map(|it| Feed::all_from_spec(it)).collect();
         let owner = label(change.object(), labels::SUBSCRIPTION_UID);
         let mut indexes = self.indexes();
         let subscription = indexes.subscriptions.find(&owner).pop();
@@ -211,14 +212,14 @@ impl Deployer {
                 it["template"].clone(),
                 it["spec"].clone(),
                 status,
-                Feed::of_template(it),
+                Feed::from_template(it),
                 delivered_metadata(it),
             )
         };
         if differs(change, of) {
             let states = [&change.old, &change.new].into_iter().flatten();
             let feeds: Vec<Tie> = states
-                .filter_map(|it| Feed::of_template(it))
+                .filter_map(|it| Feed::from_template(it))
                 .map(|feed| feed_tie(&feed))
                 .collect();
             self.edited(&feeds);
@@ -413,7 +414,7 @@ impl Deployer {
     }
 
     fn payload(&self, change: &Change) {
-        let Some(digest) = payloads::digest_of_name(&change.key.name) else {
+        let Some(digest) = payloads::digest_from_name(&change.key.name) else {
             return;
         };
         if change.new.is_none() {

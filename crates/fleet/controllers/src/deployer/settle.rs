@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::apps;
-use api::change_set::{count, taken};
+use api::change_set::{completed, count};
 use clock::settle::{Settling, Window};
 use distribution::Feed;
 use distribution::change_set::{self, Standing};
@@ -52,7 +52,7 @@ impl Settle {
 
     /// A Subscription, or what it distributes, was edited.
     pub(super) fn edited(&self, subscription: &Value) {
-        let window = Window::of(api::settle::of(subscription, self.window));
+        let window = Window::of(api::settle::for_subscription(subscription, self.window));
         let uid = meta::uid(subscription).to_owned();
         self.edits().edited(uid, window, self.now());
     }
@@ -115,7 +115,7 @@ impl Deployer {
         }
         // The old feeds with the new templates are half of an edit. The Base of a cluster that is not bound keeps them.
         if found.base["spec"]["feeds"] != subscription["spec"]["feeds"]
-            && Feed::all_of(found.base) != Feed::all_of(subscription)
+            && Feed::all_from_spec(found.base) != Feed::all_from_spec(subscription)
             && is_bound(subscription, meta::namespace(found.base))
         {
             return hold("the Base does not have the new feeds yet", Outcome::Done);
@@ -134,7 +134,7 @@ impl Deployer {
     pub(super) fn standing(&self, subscription: &Value) -> Standing {
         let mut indexes = self.indexes();
         let mut concerning = Vec::new();
-        for feed in Feed::all_of(subscription) {
+        for feed in Feed::all_from_spec(subscription) {
             concerning.extend(indexes.templates().get(&feed).cloned());
             concerning.extend(indexes.policies_in_sets(&feed));
         }
@@ -150,8 +150,12 @@ impl Deployer {
     /// Wakes whom a change set concerns that an object has joined or left, or that is noted as complete when it is so no
     /// more.
     pub(super) fn change_sets(&self, change: &Change) {
-        let of =
-            |state: &Option<Arc<Value>>| state.as_deref().and_then(api::change_set::of).map(str::to_owned);
+        let of = |state: &Option<Arc<Value>>| {
+            state
+                .as_deref()
+                .and_then(api::change_set::from_object)
+                .map(str::to_owned)
+        };
         let (old, new) = (of(&change.old), of(&change.new));
         let mut concerned = Vec::new();
         if old != new {
@@ -160,12 +164,18 @@ impl Deployer {
                 concerned.extend(self.indexes().carriers(&set));
             }
         }
-        let is_news = |set: &&str| change.old.iter().flat_map(|it| taken(it)).all(|it| it != *set);
+        let is_news = |set: &&str| {
+            change
+                .old
+                .iter()
+                .flat_map(|it| completed(it))
+                .all(|it| it != *set)
+        };
         for set in change
             .new
             .iter()
             .filter(|_| change.old.is_some())
-            .flat_map(|it| taken(it))
+            .flat_map(|it| completed(it))
             .filter(is_news)
         {
             let left = self.indexes().carriers(set);
@@ -180,7 +190,7 @@ impl Deployer {
                 continue;
             }
             let feed =
-                Feed::of_template(&object).unwrap_or_else(|| Feed::from_value(&object["spec"]["feed"]));
+                Feed::from_template(&object).unwrap_or_else(|| Feed::from_value(&object["spec"]["feed"]));
             keys.extend(self.indexes().subscriptions.keys(&[feed_tie(&feed)]));
         }
         let all = self.shared.cache(&apps::SUBSCRIPTIONS);

@@ -63,7 +63,7 @@ impl Deployer {
             let mut indexes = self.indexes();
             (
                 indexes.bases.find(&Tie::Uid(uid.to_owned())),
-                indexes.templates_of(&Feed::all_of(&object)),
+                indexes.templates_of(&Feed::all_from_spec(&object)),
             )
         };
         let standing = self.standing(&object);
@@ -167,7 +167,7 @@ impl Deployer {
         let (templates, subscription) = {
             let mut indexes = self.indexes();
             (
-                indexes.templates_of(&Feed::all_of(&object)),
+                indexes.templates_of(&Feed::all_from_spec(&object)),
                 owner.and_then(|uid| indexes.subscriptions.find(&Tie::Uid(uid.to_owned())).pop()),
             )
         };
@@ -251,7 +251,9 @@ impl Deployer {
                 let generation = meta::generation(&subscription);
                 self.rendering.generations().insert(key.clone(), generation);
             }
-            if Feed::all_of(&subscription) == Feed::all_of(&object) && self.rendering.finish(key) {
+            if Feed::all_from_spec(&subscription) == Feed::all_from_spec(&object)
+                && self.rendering.finish(key)
+            {
                 self.gather(&subscription, Job::Status);
             }
         }
@@ -369,7 +371,7 @@ impl Deployer {
         };
         let (tallies, templates) = {
             let mut indexes = self.indexes();
-            let templates = indexes.templates_of(&Feed::all_of(&object));
+            let templates = indexes.templates_of(&Feed::all_from_spec(&object));
             (indexes.tallies(&object), templates)
         };
         let bases = self
@@ -401,7 +403,7 @@ impl Deployer {
         if !self.feed_inventory || self.standing(&object).is_frozen() {
             return Outcome::Done;
         }
-        let templates = self.indexes().templates_of(&Feed::all_of(&object));
+        let templates = self.indexes().templates_of(&Feed::all_from_spec(&object));
         let have = self.shared.cache(&apps::FEED_INVENTORIES).get_key(key);
         let plan = inventory::plan(&inventory::View {
             subscription: &object,
@@ -417,7 +419,7 @@ impl Deployer {
         let Some(object) = self.shared.cache(resource).get_key(key) else {
             return Outcome::Done;
         };
-        let (subscriptions, bases) = match Feed::of_template(&object) {
+        let (subscriptions, bases) = match Feed::from_template(&object) {
             Some(feed) => {
                 let tie = super::indexes::feed_tie(&feed);
                 let indexes = self.indexes();

@@ -2,7 +2,7 @@
 //!
 //! The objects' names, the settings' keys and the agent's mode are Clusternet's, so that a setup of its is taken over.
 
-use api::install::{AgentOptions, ChildOptions, agent, bootstrap_secret, child};
+use api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
 use api::{annotations, kubernetes, labels, secret};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -86,15 +86,15 @@ pub fn label(cluster: &Value) -> Option<Value> {
 
 /// What a namespace with provisioned clusters is to have, in an order in which it can be made.
 pub fn wanted(settings: &Settings, sets: &ApiResource, namespace: &str) -> Vec<(ApiResource, Value)> {
-    let rights = child(&ChildOptions::default());
+    let rights = member(&MemberOptions::default());
     let token = bootstrap_secret(&settings.token, settings.authority.as_deref());
     let deployment = agent(&AgentOptions {
         image: &settings.image,
-        parent_url: &settings.parent_url,
+        hub_url: &settings.parent_url,
         name: None,
         sync_mode: Some("Dual"),
         replicas: 3,
-        has_authority: settings.authority.is_some(),
+        has_ca: settings.authority.is_some(),
     });
     let metadata = |name: &str| {
         json!({

@@ -140,7 +140,7 @@ impl Verifier<'_> {
         let policies = [apps::GLOBALIZATIONS, apps::LOCALIZATIONS]
             .map(|it| self.shared.cache(&it).list())
             .concat();
-        Feed::of_template(object)
+        Feed::from_template(object)
             .map(|feed| chart::override_ranges(&policies, &feed))
             .unwrap_or_default()
     }

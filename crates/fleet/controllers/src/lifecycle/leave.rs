@@ -139,7 +139,7 @@ pub(super) fn disown(objects: [&Option<Value>; 3], plan: &mut Plan) {
     if !clusters::is_removed(request) {
         let why = format!(
             "{}; to add it again, run `tombolo join --name {name}`",
-            clusters::REMOVED
+            clusters::REMOVED_PREFIX
         );
         let status = json!({
             "result": "Denied", "errorMessage": why,

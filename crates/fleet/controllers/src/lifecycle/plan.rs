@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use api::{annotations, clusters, reasons, turns};
+use api::{annotations, clusters, reasons, transitions};
 use distribution::{Action, Next, Plan};
 use jiff::Timestamp;
 use machinery::{conditions, meta};
@@ -183,9 +183,10 @@ fn spec_patch(cluster: &Value, beginning: &Beginning, conditions: &[Value], now:
         }
     }
     if let Some(ready) = conditions.iter().find(|it| it["type"] == reasons::READY)
-        && let Some(turns) = turns::noted(cluster, ready["status"] == "True", &conditions::time(now))
+        && let Some(turns) =
+            transitions::updated_annotation(cluster, ready["status"] == "True", &conditions::time(now))
     {
-        patch["metadata"]["annotations"][annotations::READY_TURNS] = json!(turns);
+        patch["metadata"]["annotations"][annotations::READY_TRANSITIONS] = json!(turns);
     }
     (patch != json!({})).then(|| at_version(cluster, patch))
 }

@@ -247,7 +247,7 @@ async fn snapshot(shared: &Shared, request: &Value, home: Option<&str>) -> Resul
     }
     let system = Some(names::SYSTEM_NAMESPACE);
     let authority = client
-        .get_opt(&kubernetes::CONFIG_MAPS, system, names::ROOT_AUTHORITY)
+        .get_opt(&kubernetes::CONFIG_MAPS, system, names::ROOT_CA_CONFIG_MAP)
         .await;
     view.authority = match authority {
         Ok(found) => found.as_ref().and_then(authority_of),

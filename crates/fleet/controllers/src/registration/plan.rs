@@ -135,7 +135,7 @@ pub fn plan(view: &View) -> Plan {
 /// never ends is nobody's to have. As soon as it is not heard from any more it may come back with nothing but a bootstrap
 /// token.
 pub fn renews_itself(cluster: &Value, now: Timestamp) -> bool {
-    let ends = meta::annotation(cluster, annotations::CREDENTIAL_ENDS);
+    let ends = meta::annotation(cluster, annotations::CREDENTIAL_EXPIRY);
     let holds = ends
         .and_then(|text| text.parse::<Timestamp>().ok())
         .is_some_and(|ends| now < ends);
@@ -621,7 +621,7 @@ mod tests {
                 .collect();
             let cluster = view.cluster.as_mut().unwrap();
             if let Some(ends) = ends {
-                meta::set_annotation(cluster, annotations::CREDENTIAL_ENDS, ends);
+                meta::set_annotation(cluster, annotations::CREDENTIAL_EXPIRY, ends);
             }
             cluster["status"]["conditions"] = json!(conditions);
             assert_eq!(settle_by(keep_up, &mut view), Next::Done, "{what}");

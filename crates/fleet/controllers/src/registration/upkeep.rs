@@ -86,7 +86,7 @@ impl Granted {
             ))
         };
         let authority = CacheOptions {
-            field_selector: format!("metadata.name={}", names::ROOT_AUTHORITY),
+            field_selector: format!("metadata.name={}", names::ROOT_CA_CONFIG_MAP),
             ..CacheOptions::namespace(names::SYSTEM_NAMESPACE)
         };
         Self {

@@ -436,11 +436,11 @@ async fn the_parent_applies_what_a_description_only_refers_to() {
     world.phase("Success").await;
     let object = config_map("big", &"x".repeat(1_000_000));
     let text = object.to_string();
-    let digest = Digest::of(text.as_bytes());
+    let digest = Digest::from_bytes(text.as_bytes());
     let reference = Entry::Reference(Reference {
         digest: digest.clone(),
         size: text.len() as u64,
-        object: api::feed::Feed::of_object(&object),
+        object: api::feed::Feed::from_object(&object),
     });
     let raw = json!({"spec": {"raw": [Entry::Object(shop()).to_raw(), reference.to_raw()]}});
     world
@@ -454,7 +454,7 @@ async fn the_parent_applies_what_a_description_only_refers_to() {
             && reason.contains("not found"),
         "{reason}"
     );
-    for piece in api::payloads::pieces(&digest, text.as_bytes()) {
+    for piece in api::payloads::chunks(&digest, text.as_bytes()) {
         world
             .parent
             .create(&api::payloads::PAYLOADS, Some(api::payloads::NAMESPACE), &piece)
@@ -483,7 +483,7 @@ async fn what_the_parent_applies_is_sealed_to_its_own_key() {
         "stringData": {"password": "hunter2"}});
     let fingerprints = sealing::Fingerprints::new(&[7; 32]).unwrap();
     let sealed = key.seal(
-        &api::feed::Feed::of_object(&object),
+        &api::feed::Feed::from_object(&object),
         object.to_string().as_bytes(),
         &fingerprints,
     );

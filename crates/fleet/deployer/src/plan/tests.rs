@@ -81,7 +81,7 @@ fn what_stands_for_an_object_is_that_object_to_everything_but_applying() {
         name: "big".to_owned(),
     };
     let reference = Entry::Reference(entry::Reference {
-        digest: entry::Digest::of(b"x"),
+        digest: entry::Digest::from_bytes(b"x"),
         size: 1,
         object: feed.clone(),
     });

@@ -28,7 +28,7 @@ pub fn observed_generation(
     let (told, present) = (told.unwrap_or(0), meta::generation(subscription));
     let has_caught_up = told != present
         && scheduled["status"] == "True"
-        && status["specHash"] == spec_hash::of(&subscription["spec"])
+        && status["specHash"] == spec_hash::compute(&subscription["spec"])
         && inventory.is_none_or(|it| have_shares(subscription, it, tallies));
     Some(if has_caught_up { present } else { told })
 }
@@ -60,7 +60,7 @@ mod tests {
                           "replicaJsonPath": "/spec/replicas"});
         let spec = json!({"schedulingStrategy": "Dividing"});
         let inventory = json!({"spec": {"feeds": [feed]}});
-        let answered = spec_hash::of(&spec);
+        let answered = spec_hash::compute(&spec);
         for (case, scheduled, hash, sent, expected) in [
             ("all has followed", Some("True"), answered, 3, Some(2)),
             ("not decided yet", Some("True"), 1, 3, Some(1)),

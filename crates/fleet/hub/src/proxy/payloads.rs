@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn only_what_a_description_refers_to_is_its_own() {
-        let (ours, other) = (Digest::of(b"a"), Digest::of(b"b"));
+        let (ours, other) = (Digest::from_bytes(b"a"), Digest::from_bytes(b"b"));
         let entry = Entry::Reference(Reference {
             digest: ours.clone(),
             size: 1,

@@ -61,7 +61,7 @@ impl Scope {
 
     /// Whether the template has to be added to the feeds, or has changed its `apiVersion`.
     fn lacks(&self, template: &Value) -> bool {
-        let has = |it: &Value| Feed::all_of(it).contains(&Feed::of_object(template));
+        let has = |it: &Value| Feed::all_from_spec(it).contains(&Feed::from_object(template));
         !is_bookkeeping(template) && !self.subscription.iter().any(has)
     }
 }
@@ -81,8 +81,10 @@ pub(super) fn is_namespace(resource: &ApiResource) -> bool {
 }
 
 fn feeds(subscription: &Value, manifest: &Value) -> bool {
-    let feed = Feed::of_object(&manifest["template"]);
-    Feed::all_of(subscription).iter().any(|it| it.is_same(&feed))
+    let feed = Feed::from_object(&manifest["template"]);
+    Feed::all_from_spec(subscription)
+        .iter()
+        .any(|it| it.is_same(&feed))
 }
 
 fn key(subscription: &Value) -> String {
@@ -149,7 +151,7 @@ impl Shadow {
         let Some(subscription) = scope.and_then(|scope| scope.subscription.as_ref()) else {
             return Ok(());
         };
-        let feed = Feed::of_object(template);
+        let feed = Feed::from_object(template);
         self.edit_feeds(call.user, subscription, |feeds| {
             match feeds.iter_mut().find(|it| Feed::from_value(it).is_same(&feed)) {
                 Some(known) => *known = feed.to_value(),
@@ -183,7 +185,7 @@ impl Shadow {
         subscription: &Value,
         manifest: &Value,
     ) -> Result<(), ApiError> {
-        let feed = Feed::of_object(&manifest["template"]);
+        let feed = Feed::from_object(&manifest["template"]);
         self.edit_feeds(user, subscription, |feeds| {
             feeds.retain(|it| !Feed::from_value(it).is_same(&feed));
         })

@@ -603,8 +603,8 @@ async fn a_cluster_gets_what_its_own_descriptions_refer_to_and_nothing_else() {
     let bytes = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big"}, "data":
         {"x": "y".repeat(1_000_000)}})
     .to_string();
-    let digest = Digest::of(bytes.as_bytes());
-    let pieces = api::payloads::pieces(&digest, bytes.as_bytes());
+    let digest = Digest::from_bytes(bytes.as_bytes());
+    let pieces = api::payloads::chunks(&digest, bytes.as_bytes());
     assert_eq!(pieces.len(), 2);
     let describe = |namespace: &str, digest: &Digest| {
         let entry = Entry::Reference(Reference {
@@ -624,7 +624,7 @@ async fn a_cluster_gets_what_its_own_descriptions_refer_to_and_nothing_else() {
     fixture.parent.put(describe("clusternet-x", &digest));
     fixture
         .parent
-        .put(describe("clusternet-y", &Digest::of(b"another's")));
+        .put(describe("clusternet-y", &Digest::from_bytes(b"another's")));
     fixture.parent.put(pieces[0].clone());
     let path = |digest: &str, name: &str| format!("/payloads/{digest}?description={name}");
     let ours = path(&digest.to_string(), "app-generic");
@@ -643,7 +643,7 @@ async fn a_cluster_gets_what_its_own_descriptions_refer_to_and_nothing_else() {
     for (case, path, expected) in [
         (
             "another's",
-            path(&Digest::of(b"another's").to_string(), "app-generic"),
+            path(&Digest::from_bytes(b"another's").to_string(), "app-generic"),
             StatusCode::NOT_FOUND,
         ),
         (

@@ -206,9 +206,9 @@ fn audit_annotations_join_the_distinct_values_of_all_parameters() {
 
 #[test]
 fn the_policy_for_children_is_valid_and_says_the_same_as_its_function() {
-    use api::install::{ParentOptions, limits, parent};
-    let options = ParentOptions::default();
-    let mut policy = parent(&options)
+    use api::install::{HubClusterOptions, hub_cluster, limits};
+    let options = HubClusterOptions::default();
+    let mut policy = hub_cluster(&options)
         .into_iter()
         .find(|object| object["kind"] == "ValidatingAdmissionPolicy")
         .unwrap();
@@ -233,7 +233,7 @@ fn the_policy_for_children_is_valid_and_says_the_same_as_its_function() {
                 ..request("clusters.clusternet.io managedclusters", &old)
             };
             let kind = "clusters.clusternet.io/managedclusters";
-            let words = limits::refusal(&options.child_label_prefixes, user, kind, &old, &new);
+            let words = limits::denial(&options.member_label_prefixes, user, kind, &old, &new);
             check_refusal(
                 judge_object(&policy["spec"], &json!({}), request, &new).denial,
                 words.unwrap_or_default(),

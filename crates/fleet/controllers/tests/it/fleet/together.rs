@@ -43,7 +43,7 @@ async fn subscription(fleet: &Fleet, patch: Value) {
 async fn answer(fleet: &Fleet, shares: [u64; 2]) {
     let object = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     let status = json!({"status": {"replicas": {"apps/v1/Deployment/foo/web": shares},
-        "specHash": api::spec_hash::of(&object["spec"])}});
+        "specHash": api::spec_hash::compute(&object["spec"])}});
     fleet
         .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
         .await;
@@ -308,7 +308,7 @@ async fn what_may_not_run_twice_waits_for_a_silent_cluster_that_is_bound_no_more
         .await;
     let object = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     let status = json!({"status": {"bindingClusters": [format!("{}/edge-8", homes[1])],
-        "replicas": {"apps/v1/Deployment/foo/web": [10]}, "specHash": api::spec_hash::of(&object["spec"])}});
+        "replicas": {"apps/v1/Deployment/foo/web": [10]}, "specHash": api::spec_hash::compute(&object["spec"])}});
     fleet
         .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
         .await;
@@ -362,7 +362,7 @@ async fn a_change_set_that_was_complete_freezes_no_newcomer() {
     divided(&fleet).await;
     let set = |set: &str| json!({"metadata": {"annotations": {annotations::CHANGE_SET: set}}});
     let takes = async |name: &str, set: &str| {
-        let has = |it: &Value| api::change_set::taken(it).any(|it| it == set);
+        let has = |it: &Value| api::change_set::completed(it).any(|it| it == set);
         fleet
             .await_object(&apps::SUBSCRIPTIONS, Some("default"), name, has)
             .await

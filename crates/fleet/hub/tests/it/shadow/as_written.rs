@@ -322,7 +322,7 @@ async fn any_valid_name_is_found_again_by_its_feed() {
         let role =
             json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": name}});
         fixture.apply(&role).await;
-        let feed = api::feed::Feed::of_object(&fixture.apply(&role).await);
+        let feed = api::feed::Feed::from_object(&fixture.apply(&role).await);
         let manifests = fixture
             .client
             .list(&apps::MANIFESTS, None, &kubeio::ListOptions::default())
@@ -331,7 +331,7 @@ async fn any_valid_name_is_found_again_by_its_feed() {
             .expect("a list")
             .items
             .into_iter()
-            .filter_map(|it| api::feed::Feed::of_template(&it));
+            .filter_map(|it| api::feed::Feed::from_template(&it));
         assert!(feeds.any(|it| it == feed), "{name}");
     }
 }

@@ -18,9 +18,8 @@ async fn turns(world: &World, name: &str, ready: bool) {
         .await;
     let taint = json!({"key": reasons::TAINT_UNSCHEDULABLE, "value": "Test", "effect": "NoSchedule"});
     let taints = if ready { json!([]) } else { json!([taint]) };
-    let noted = api::turns::noted(&cluster, ready, &now);
-    let patch =
-        json!({"spec": {"taints": taints}, "metadata": {"annotations": {annotations::READY_TURNS: noted}}});
+    let noted = api::transitions::updated_annotation(&cluster, ready, &now);
+    let patch = json!({"spec": {"taints": taints}, "metadata": {"annotations": {annotations::READY_TRANSITIONS: noted}}});
     world.plane.change(resource, Some(&home), name, &patch).await;
 }
 

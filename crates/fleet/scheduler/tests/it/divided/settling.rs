@@ -103,7 +103,7 @@ async fn what_is_frozen_is_not_decided_but_for_who_leaves() {
     world
         .subscription(json!({"metadata": {"annotations": {annotations::FROZEN_BY: null}}}))
         .await;
-    let taken = |it: &Value| it["status"]["specHash"] == json!(api::spec_hash::of(&it["spec"]));
+    let taken = |it: &Value| it["status"]["specHash"] == json!(api::spec_hash::compute(&it["spec"]));
     world
         .plane
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", taken)

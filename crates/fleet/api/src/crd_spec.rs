@@ -1,12 +1,12 @@
-//! The CRD of a fleet kind. Each has one version.
+//! Generates the CRD of a fleet kind. Each kind has one version.
 
 use crd::{Column, Conversion, Crd, Scope, Version};
 use machinery::ApiResource;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::Value;
 
-/// What a CRD says about a kind beside its type.
-pub(crate) struct Definition {
+/// The inputs from which a kind's CRD is generated.
+pub(crate) struct CrdSpec {
     pub(crate) resource: ApiResource,
     pub(crate) short_names: &'static [&'static str],
     pub(crate) categories: &'static [&'static str],
@@ -15,7 +15,7 @@ pub(crate) struct Definition {
     pub(crate) schema: fn(&mut SchemaGenerator) -> Schema,
 }
 
-impl Definition {
+impl CrdSpec {
     pub(crate) fn crd(&self) -> Value {
         let resource = &self.resource;
         let crd = Crd {

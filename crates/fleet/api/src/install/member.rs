@@ -13,25 +13,25 @@ const WRITE: &[&str] = &["get", "list", "watch", "create", "update", "patch", "d
 
 /// Resources of one group that the agent may apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kinds {
+pub struct GroupResources {
     /// The group, empty for core.
     pub group: String,
     /// Plural names.
     pub resources: Vec<String>,
 }
 
-impl Kinds {
-    fn of(group: &str, resources: &[&str]) -> Self {
+impl GroupResources {
+    fn new(group: &str, resources: &[&str]) -> Self {
         Self {
             group: group.to_owned(),
             resources: resources.iter().map(|name| (*name).to_owned()).collect(),
         }
     }
 
-    /// Namespaces and the namespaced built-in kinds, without RBAC and webhooks.
-    pub fn usual() -> Vec<Self> {
+    /// Returns namespaces and the namespaced built-in kinds, excluding RBAC and webhooks.
+    pub fn defaults() -> Vec<Self> {
         vec![
-            Self::of(
+            Self::new(
                 "",
                 &[
                     "namespaces",
@@ -48,7 +48,7 @@ impl Kinds {
                     "replicationcontrollers",
                 ],
             ),
-            Self::of(
+            Self::new(
                 "apps",
                 &[
                     "deployments",
@@ -58,30 +58,30 @@ impl Kinds {
                     "controllerrevisions",
                 ],
             ),
-            Self::of("batch", &["jobs", "cronjobs"]),
-            Self::of("autoscaling", &["horizontalpodautoscalers"]),
-            Self::of("networking.k8s.io", &["ingresses", "networkpolicies"]),
-            Self::of("policy", &["poddisruptionbudgets"]),
-            Self::of("discovery.k8s.io", &["endpointslices"]),
-            Self::of("coordination.k8s.io", &["leases"]),
+            Self::new("batch", &["jobs", "cronjobs"]),
+            Self::new("autoscaling", &["horizontalpodautoscalers"]),
+            Self::new("networking.k8s.io", &["ingresses", "networkpolicies"]),
+            Self::new("policy", &["poddisruptionbudgets"]),
+            Self::new("discovery.k8s.io", &["endpointslices"]),
+            Self::new("coordination.k8s.io", &["leases"]),
         ]
     }
 }
 
 /// Options of a member cluster's manifests.
 #[derive(Debug, Clone)]
-pub struct ChildOptions {
-    /// What the hub may deliver to it.
-    pub allow: Vec<Kinds>,
+pub struct MemberOptions {
+    /// The resources that the hub may deliver to the cluster.
+    pub allow: Vec<GroupResources>,
     /// Gives the deployer every verb (`escalate` and `bind` too) on every resource and non-resource URL. RBAC lets it
     /// grant only what it holds, so installing an operator's roles takes all of that.
     pub allow_all: bool,
 }
 
-impl Default for ChildOptions {
+impl Default for MemberOptions {
     fn default() -> Self {
         Self {
-            allow: Kinds::usual(),
+            allow: GroupResources::defaults(),
             allow_all: false,
         }
     }
@@ -91,8 +91,8 @@ const DEPLOYER: &str = "clusternet:app-deployer";
 const OBSERVER: &str = "clusternet:agent";
 const VISITOR: &str = "clusternet:visitor";
 
-/// The agent's namespace, ServiceAccounts and RBAC objects, in an order in which they can be made.
-pub fn child(options: &ChildOptions) -> Vec<Value> {
+/// Returns the agent's namespace, ServiceAccounts and RBAC objects, in creation order.
+pub fn member(options: &MemberOptions) -> Vec<Value> {
     let mut manifests = vec![
         namespace(SYSTEM_NAMESPACE),
         service_account(AGENT),
@@ -120,12 +120,12 @@ pub fn child(options: &ChildOptions) -> Vec<Value> {
         ),
     ]);
     manifests.extend(search_reader());
-    manifests.extend(own_namespace());
+    manifests.extend(system_namespace_roles());
     manifests
 }
 
-/// What the parent may send.
-fn deployer(options: &ChildOptions) -> Value {
+/// Returns the ClusterRole for applying the objects that the hub delivers.
+fn deployer(options: &MemberOptions) -> Value {
     if options.allow_all {
         let urls = serde_json::json!({"nonResourceURLs": ["*"], "verbs": ["*"]});
         return cluster_role(DEPLOYER, vec![rule(&["*"], &["*"], &["*"]), urls]);
@@ -133,15 +133,15 @@ fn deployer(options: &ChildOptions) -> Value {
     let rules = options
         .allow
         .iter()
-        .map(|kinds| {
-            let resources: Vec<&str> = kinds.resources.iter().map(String::as_str).collect();
-            rule(&[kinds.group.as_str()], &resources, WRITE)
+        .map(|allowed| {
+            let resources: Vec<&str> = allowed.resources.iter().map(String::as_str).collect();
+            rule(&[allowed.group.as_str()], &resources, WRITE)
         })
         .collect();
     cluster_role(DEPLOYER, rules)
 }
 
-/// What the agent reports of.
+/// Returns the ClusterRole with which the agent collects the cluster's status.
 fn observer() -> Value {
     let mut health = serde_json::json!({"verbs": ["get"]});
     health["nonResourceURLs"] = serde_json::json!(["/healthz", "/livez", "/readyz", "/version"]);
@@ -160,7 +160,7 @@ fn observer() -> Value {
                 &["serviceexports/status"],
                 &["update", "patch"],
             ),
-            // What is exported.
+            // Exported Services and their endpoints.
             rule(&[""], &["services"], READ),
             rule(&["discovery.k8s.io"], &["endpointslices"], READ),
             rule(
@@ -168,16 +168,16 @@ fn observer() -> Value {
                 &["events"],
                 &["create", "patch", "update"],
             ),
-            // Who may read the agent's own metrics.
+            // Authorizes requests for the agent's metrics.
             reviews(),
             health,
         ],
     )
 }
 
-/// What a person wants who comes through the hub; whoever may make pods could do all of it anyway, and whoever may
-/// write a workload may scale it.
-fn visitor(allow: &[Kinds]) -> Value {
+/// Returns the ClusterRole for users who connect through the hub's proxy. Permission to create pods already implies all
+/// of it, and permission to write a workload implies scaling it.
+fn visitor(allow: &[GroupResources]) -> Value {
     const SCALABLE: &[&str] = &["deployments", "replicasets", "statefulsets"];
     let mut rules = vec![
         rule(&["", "events.k8s.io"], &["nodes", "events"], READ),
@@ -188,15 +188,15 @@ fn visitor(allow: &[Kinds]) -> Value {
             &["pods/exec", "pods/attach", "pods/portforward"],
             &["get", "create"],
         ),
-        // What the console shows of an edge cluster.
+        // The OpenYurt resources that the console shows.
         rule(&["apps.openyurt.io"], &["nodepools", "yurtappsets"], READ),
         rule(&["raven.openyurt.io"], &["gateways"], READ),
         rule(&["iot.openyurt.io"], &["devices"], READ),
     ];
     let scales: Vec<String> = allow
         .iter()
-        .filter(|kinds| kinds.group == "apps")
-        .flat_map(|kinds| &kinds.resources)
+        .filter(|allowed| allowed.group == "apps")
+        .flat_map(|allowed| &allowed.resources)
         .filter(|resource| SCALABLE.contains(&resource.as_str()))
         .map(|resource| format!("{resource}/scale"))
         .collect();
@@ -207,7 +207,7 @@ fn visitor(allow: &[Kinds]) -> Value {
     cluster_role(VISITOR, rules)
 }
 
-/// The account that search reads with: what it synchronizes by default.
+/// Returns the ServiceAccount and RBAC objects with which search reads the resources that it syncs by default.
 fn search_reader() -> [Value; 3] {
     let rules = vec![
         rule(&[""], &["namespaces", "nodes", "pods", "services"], READ),
@@ -217,7 +217,7 @@ fn search_reader() -> [Value; 3] {
             READ,
         ),
         rule(&["batch"], &["cronjobs", "jobs"], READ),
-        // Tells whether the versions of a synchronized custom resource have one shape.
+        // Search checks whether all versions of a synced custom resource have the same schema.
         rule(
             &["apiextensions.k8s.io"],
             &["customresourcedefinitions"],
@@ -231,8 +231,8 @@ fn search_reader() -> [Value; 3] {
     ]
 }
 
-/// What the agent keeps in its own namespace.
-fn own_namespace() -> Vec<Value> {
+/// Returns the Roles and RoleBindings for the agent's state in its own namespace.
+fn system_namespace_roles() -> Vec<Value> {
     vec![
         role(
             "clusternet-agent-state",
@@ -243,7 +243,7 @@ fn own_namespace() -> Vec<Value> {
                 rule(&[""], &["serviceaccounts/token"], &["create"]),
             ],
         ),
-        // The parent may exchange the published token for one that expires soon, or that only reads.
+        // The hub may exchange the published token for a short-lived or read-only one.
         role(
             "clusternet-app-deployer-token",
             SYSTEM_NAMESPACE,
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_may_write_a_workload_may_scale_it() {
+    fn grants_scale_for_writable_workloads() {
         let table: [(&[&str], &str, &[&str]); 3] = [
             (
                 &["deployments", "daemonsets", "statefulsets", "replicasets"],
@@ -287,8 +287,8 @@ mod tests {
             (&["deployments"], "x.io", &[]),
         ];
         for (resources, group, expected) in table {
-            let allow = vec![Kinds::of(group, resources)];
-            let manifests = child(&ChildOptions {
+            let allow = vec![GroupResources::new(group, resources)];
+            let manifests = member(&MemberOptions {
                 allow,
                 allow_all: false,
             });
@@ -298,9 +298,9 @@ mod tests {
                 .unwrap();
             let rules = visitor["rules"].as_array().unwrap();
             let scale = rules.iter().find(|rule| rule["apiGroups"][0] == "apps");
-            let got = scale.map(|rule| rule["resources"].clone());
+            let actual = scale.map(|rule| rule["resources"].clone());
             assert_eq!(
-                got.unwrap_or_else(|| serde_json::json!([])),
+                actual.unwrap_or_else(|| serde_json::json!([])),
                 serde_json::json!(expected)
             );
             if let Some(rule) = scale {

@@ -9,7 +9,7 @@ use super::{
 use crate::labels::NODE_PREFIX;
 use crate::names::{
     BOOTSTRAP_GROUP, CHILD_DEPLOYER_SECRET, CONTROLLERS, HUB, HUB_PROXY, JOIN_GROUP, RESERVED_NAMESPACE,
-    ROOT_AUTHORITY, SCHEDULER, SYSTEM_NAMESPACE,
+    ROOT_CA_CONFIG_MAP, SCHEDULER, SYSTEM_NAMESPACE,
 };
 
 const APPS: &str = "apps.clusternet.io";
@@ -20,40 +20,39 @@ const PROXIES: &str = "proxies.clusternet.io";
 const ROLLOUTS: &str = "apps.tombolo.io";
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 const JOINING: &str = "clusternet:system:joining";
-/// Where the hub listens in its pod instead of on a port below 1024, which would need a capability.
+/// The hub's container port if its Service port is below 1024, which would require a capability.
 const UNPRIVILEGED_HUB_PORT: u16 = 8_443;
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["get", "list", "watch", "create", "update", "patch", "delete"];
 
 /// Options of a hub cluster's manifests.
 #[derive(Debug, Clone)]
-pub struct ParentOptions {
-    /// The hub runs outside the cluster, at this DNS name that the cluster's API server can resolve.
+pub struct HubClusterOptions {
+    /// For a hub that runs outside the cluster: a DNS name that the cluster's API server can resolve.
     pub hub_external_name: Option<String>,
-    /// The hub's port.
     pub hub_port: u16,
-    /// The image with this program; with it Deployments of the three roles are part of the result.
+    /// The Tombolo container image. If set, the manifests include Deployments of the three roles.
     pub image: Option<String>,
     /// Allows anonymous requests to the cluster proxy, as Clusternet does for its kubeconfigs without a hub credential.
-    /// The member's own credential still decides what is allowed there.
+    /// The member still authorizes each request by its own credential.
     pub compat_anonymous_proxy: bool,
-    /// Prefixes of the labels of its ManagedCluster that a member may change: those that agents take over from nodes.
-    pub child_label_prefixes: Vec<String>,
+    /// The prefixes of the ManagedCluster labels that a member may change: those that agents aggregate from nodes.
+    pub member_label_prefixes: Vec<String>,
 }
 
-impl Default for ParentOptions {
+impl Default for HubClusterOptions {
     fn default() -> Self {
         Self {
             hub_external_name: None,
             hub_port: 443,
             image: None,
             compat_anonymous_proxy: false,
-            child_label_prefixes: vec![NODE_PREFIX.to_owned()],
+            member_label_prefixes: vec![NODE_PREFIX.to_owned()],
         }
     }
 }
 
-impl ParentOptions {
+impl HubClusterOptions {
     fn container_port(&self) -> u16 {
         if self.image.is_some() && self.hub_port < 1_024 {
             UNPRIVILEGED_HUB_PORT
@@ -63,11 +62,11 @@ impl ParentOptions {
     }
 }
 
-/// All objects that a hub cluster needs, in an order in which they can be made.
-pub fn parent(options: &ParentOptions) -> Vec<Value> {
+/// Returns all objects that a hub cluster needs, in creation order.
+pub fn hub_cluster(options: &HubClusterOptions) -> Vec<Value> {
     let mut objects = crate::crds();
     objects.extend(roles(options));
-    objects.extend(limits::policy(&options.child_label_prefixes));
+    objects.extend(limits::policy(&options.member_label_prefixes));
     objects.extend(hub_service(options));
     if let Some(image) = &options.image {
         objects.extend(deployments(image, options.container_port()));
@@ -75,8 +74,8 @@ pub fn parent(options: &ParentOptions) -> Vec<Value> {
     objects
 }
 
-/// Namespaces, ServiceAccounts and RBAC objects: what the embedded control plane needs besides the CRDs.
-pub fn roles(options: &ParentOptions) -> Vec<Value> {
+/// Returns the namespaces, ServiceAccounts and RBAC objects, which the embedded control plane needs besides the CRDs.
+pub fn roles(options: &HubClusterOptions) -> Vec<Value> {
     let mut objects = vec![namespace(SYSTEM_NAMESPACE), namespace(RESERVED_NAMESPACE)];
     objects.extend([HUB, SCHEDULER, CONTROLLERS, HUB_PROXY].map(service_account));
     objects.extend(registration());
@@ -111,8 +110,8 @@ fn leases(account: &str) -> Value {
     )
 }
 
-/// Who may ask to be taken in. With a token that anybody may have, the answer to any request can be read by whoever
-/// knows its name; one that was made for a cluster reads that cluster's, which the controllers see to.
+/// Returns the RBAC objects for registration. A shared token can read the result of any request whose name is known. A
+/// per-cluster token can read only that cluster's request, a permission that the controllers grant.
 fn registration() -> Vec<Value> {
     const REQUESTS: &[&str] = &["clusterregistrationrequests"];
     const SHARED: &str = "clusternet:system:bootstrapping";
@@ -124,7 +123,8 @@ fn registration() -> Vec<Value> {
     ]
 }
 
-/// The ServiceAccount with which one cluster registers at a hub without bootstrap tokens, and its ClusterRoleBinding.
+/// Returns the ServiceAccount and ClusterRoleBinding with which one cluster registers at a hub without bootstrap
+/// tokens.
 pub fn join_account(cluster_name: &str) -> [Value; 2] {
     let name = crate::names::join_account(cluster_name);
     [
@@ -148,17 +148,17 @@ fn scheduler() -> Vec<Value> {
             rule(&[APPS], &["subscriptions", "feedinventories"], READ),
             rule(&[APPS], &["subscriptions/status"], &["get", "update", "patch"]),
             rule(&[CLUSTERS], &["managedclusters"], READ),
-            // Predictors are asked through the tunnels.
+            // Predictors are queried through the tunnels.
             rule(&[PROXIES], &["sockets/proxy"], &["create"]),
-            // Who may read its metrics.
+            // Authorizes requests for its metrics.
             reviews(),
             events(),
         ],
     )]
 }
 
-/// What the controllers do themselves, and what they hand on to each child's account (nobody may grant what he
-/// does not have).
+/// Returns the controllers' permissions, including those that they grant to each member's ServiceAccount, because RBAC
+/// lets a user grant only what it holds.
 fn controllers() -> Vec<Value> {
     let apps = [
         "subscriptions",
@@ -210,9 +210,9 @@ fn controllers() -> Vec<Value> {
                 &["update"],
             ),
             rule(&[""], &["namespaces", "serviceaccounts", "secrets"], WRITE),
-            // Which authority children are to trust.
-            named_rule(&[""], &["configmaps"], &[ROOT_AUTHORITY], READ),
-            // Handed on: each child renews its own.
+            // The CA that members must trust.
+            named_rule(&[""], &["configmaps"], &[ROOT_CA_CONFIG_MAP], READ),
+            // Granted to members, each of which renews its own token.
             rule(&[""], &["serviceaccounts/token"], &["create"]),
             rule(
                 &[RBAC_GROUP],
@@ -224,14 +224,14 @@ fn controllers() -> Vec<Value> {
             rule(&[""], &["services"], WRITE),
             rule(&["discovery.k8s.io"], &["endpointslices"], WRITE),
             rule(&["discovery.k8s.io"], &["endpointslices"], &["deletecollection"]),
-            // What an expelled child holds up.
+            // Cleans up the Events that an expelled member leaves behind.
             rule(&[""], &["events"], &["list", "delete"]),
             rule(
                 &[PROXIES],
                 &["sockets", "sockets/proxy", "sockets/payloads", "sockets/demand"],
                 WRITE,
             ),
-            // Who may read its metrics.
+            // Authorizes requests for their metrics.
             reviews(),
             events(),
         ],
@@ -273,16 +273,16 @@ fn hub() -> Vec<Value> {
                 rule(&[APPS], &["manifests"], &["deletecollection"]),
                 rule(&[APPS], &["subscriptions"], &["get", "list"]),
                 rule(&[CLUSTERS], &["managedclusters"], READ),
-                // A child gets the payloads that its Descriptions name.
+                // Serves a member the payloads that its Descriptions reference.
                 rule(&[APPS], &["descriptions"], &["get"]),
                 rule(&[PAYLOADS], &["payloads"], &["get"]),
-                // A member asks what is still wanted in it before it deletes anything.
+                // A member checks what is still desired before it deletes anything.
                 rule(&[APPS], &["bases", "helmcharts"], &["list"]),
-                // Their labels say which cluster they were made for.
+                // A namespace's labels identify the cluster that it was created for.
                 rule(&[""], &["namespaces"], READ),
                 rule(&["apiextensions.k8s.io"], &["customresourcedefinitions"], READ),
                 named_rule(&[""], &["secrets"], &[CHILD_DEPLOYER_SECRET], &["get"]),
-                // Templates are tried on the parent as the user who wrote them, never with rights of the hub's own.
+                // Dry runs of templates impersonate their author and never use the hub's own permissions.
                 rule(&[""], &["users", "groups", "serviceaccounts"], &["impersonate"]),
                 rule(&["authentication.k8s.io"], &["uids"], &["impersonate"]),
                 rule(&["authentication.k8s.io"], USER_EXTRAS, &["impersonate"]),
@@ -301,7 +301,7 @@ fn hub() -> Vec<Value> {
             SYSTEM_NAMESPACE,
             vec![
                 rule(&[""], &["secrets"], &["get", "create", "update", "patch"]),
-                // Its own Lease among those of several hubs, and those that ended without a word.
+                // Deletes its own peer Lease, and those of hub replicas that exited without doing so.
                 rule(&["coordination.k8s.io"], &["leases"], &["delete"]),
             ],
         ),
@@ -322,24 +322,24 @@ fn hub() -> Vec<Value> {
     ]
 }
 
-/// Who may knock at the proxy's door with a child's credential: whoever may become the user `clusternet`, and that
-/// user itself. What is allowed behind the door is decided by the child.
-fn proxy_users(options: &ParentOptions) -> Vec<Value> {
-    const DOOR: &str = "clusternet:system:socketsproxy";
-    const DISGUISE: &str = "clusternet:system:socketsproxy-impersonator";
+/// Returns the RBAC objects for using the cluster proxy with a member's credential. They admit the user `clusternet`
+/// and the users that may impersonate it. The member authorizes the proxied request.
+fn proxy_users(options: &HubClusterOptions) -> Vec<Value> {
+    const PROXY_ROLE: &str = "clusternet:system:socketsproxy";
+    const IMPERSONATOR_ROLE: &str = "clusternet:system:socketsproxy-impersonator";
     let verbs = &["create", "delete", "get", "list", "patch", "update", "watch"];
-    // The controllers push through it.
+    // The controllers push through the proxy.
     let mut callers = vec![account_subject(HUB_PROXY), account_subject(CONTROLLERS)];
     if options.compat_anonymous_proxy {
         callers.extend(["system:unauthenticated", "system:authenticated"].map(group_subject));
     }
-    let mut visitors = callers.clone();
-    visitors.push(json!({"apiGroup": RBAC_GROUP, "kind": "User", "name": "clusternet"}));
+    let mut subjects = callers.clone();
+    subjects.push(json!({"apiGroup": RBAC_GROUP, "kind": "User", "name": "clusternet"}));
     vec![
-        cluster_role(DOOR, vec![rule(&[PROXIES], &["sockets/proxy"], verbs)]),
-        cluster_binding(DOOR, DOOR, visitors),
+        cluster_role(PROXY_ROLE, vec![rule(&[PROXIES], &["sockets/proxy"], verbs)]),
+        cluster_binding(PROXY_ROLE, PROXY_ROLE, subjects),
         cluster_role(
-            DISGUISE,
+            IMPERSONATOR_ROLE,
             vec![
                 named_rule(&[""], &["users"], &["clusternet"], &["impersonate"]),
                 rule(
@@ -348,7 +348,8 @@ fn proxy_users(options: &ParentOptions) -> Vec<Value> {
                         "userextras/clusternet-token",
                         "userextras/clusternet-certificate",
                         "userextras/clusternet-privatekey",
-                        // `kubectl clusternet --clusternet-as`: whether the credential may become them the child decides.
+                        // For `kubectl clusternet --clusternet-as`. The member decides whether to allow the
+                        // impersonation.
                         "userextras/clusternet-impersonate-user",
                         "userextras/clusternet-impersonate-uid",
                         "userextras/clusternet-impersonate-group",
@@ -357,12 +358,12 @@ fn proxy_users(options: &ParentOptions) -> Vec<Value> {
                 ),
             ],
         ),
-        cluster_binding(DISGUISE, DISGUISE, callers),
+        cluster_binding(IMPERSONATOR_ROLE, IMPERSONATOR_ROLE, callers),
     ]
 }
 
-/// The Service and the two APIServices. The hub puts its certificate authority into them when it starts.
-fn hub_service(options: &ParentOptions) -> Vec<Value> {
+/// Returns the Service and the two APIServices. The hub injects its CA bundle when it starts.
+fn hub_service(options: &HubClusterOptions) -> Vec<Value> {
     let spec = options.hub_external_name.as_ref().map_or_else(
         || json!({"selector": {"app": HUB}, "ports": [{"port": options.hub_port, "targetPort": options.container_port()}]}),
         |name| json!({"type": "ExternalName", "externalName": name, "ports": [{"port": options.hub_port}]}),
@@ -425,7 +426,7 @@ fn deployments(image: &str, hub_port: u16) -> Vec<Value> {
         json!(["hub", "--secure-port", hub_port.to_string(), "--v=2"]),
         hub_port,
     );
-    // So that it can be scaled: each hub says where the others reach it.
+    // Each hub replica advertises its address to the others, so that the Deployment can be scaled.
     hub["spec"]["template"]["spec"]["containers"][0]["env"] = json!([{
         "name": "TOMBOLO_PEER_ADVERTISE_ADDRESS", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}},
     }]);
