@@ -12,9 +12,9 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::model::{ClusterCounts, Problem, SearchStatus, Severity};
-use crate::{Members, condition, count, qualified, since, text};
+use crate::{Members, condition, pluralize, qualified_name, text, transition_time};
 
-/// How many objects of a group are named with their message.
+/// The number of distinct messages, and of names per message, that a problem lists.
 const EXAMPLES: usize = 3;
 
 /// Objects that have the same problem.
@@ -28,14 +28,14 @@ struct Group {
 
 impl Group {
     fn add(&mut self, object: &Value, name: &str, message: &str, since: Option<Timestamp>) {
-        self.objects.push(qualified(object));
+        self.objects.push(qualified_name(object));
         let names = self.messages.entry(message.to_owned()).or_default();
         names.push(name.to_owned());
         self.since = self.since.into_iter().chain(since).min();
     }
 
-    /// `summary` follows the count: its forms for one object and for several.
-    fn problem(
+    /// Converts the group to a problem. `summary` holds the singular and plural text that follows the count.
+    fn into_problem(
         self,
         severity: Severity,
         reason: &'static str,
@@ -45,7 +45,7 @@ impl Group {
         if self.objects.is_empty() {
             return None;
         }
-        let summary = count(self.objects.len(), summary.0, summary.1);
+        let summary = pluralize(self.objects.len(), summary.0, summary.1);
         let mut messages: Vec<(String, Vec<String>)> = self.messages.into_iter().collect();
         messages.sort_by_key(|(_, names)| std::cmp::Reverse(names.len()));
         let others: usize = messages.iter().skip(EXAMPLES).map(|(_, names)| names.len()).sum();
@@ -62,7 +62,7 @@ impl Group {
     }
 }
 
-/// The first few names in order, and how many others there are.
+/// Formats the first few names in sorted order, followed by the number of remaining ones.
 pub fn examples(names: &[String]) -> String {
     let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
     names.sort_unstable();
@@ -73,7 +73,7 @@ pub fn examples(names: &[String]) -> String {
 }
 
 /// Whether a cluster uses a tunnel that is known not to be connected.
-pub fn lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> bool {
+pub fn has_lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> bool {
     cluster["status"]["useSocket"] == true
         && tunnels.is_some_and(|ids| !ids.contains(text(&cluster["spec"]["clusterId"])))
 }
@@ -90,9 +90,9 @@ pub(crate) fn members(
             let message = ready["message"]
                 .as_str()
                 .unwrap_or("its agent has not reported yet");
-            unready.add(cluster, name, message, since(ready));
-        } else if lost_tunnel(cluster, tunnels) {
-            // Ready follows heartbeats, which take minutes to be missed.
+            unready.add(cluster, name, message, transition_time(ready));
+        } else if has_lost_tunnel(cluster, tunnels) {
+            // The Ready condition depends on heartbeats, which take minutes to time out.
             lost.add(cluster, name, "the agent is down or cannot reach the hub", None);
         }
     }
@@ -110,7 +110,7 @@ pub(crate) fn members(
         ),
     ];
     for (group, reason, summary) in groups {
-        if let Some(mut problem) = group.problem(Severity::Error, reason, "ManagedCluster", summary) {
+        if let Some(mut problem) = group.into_problem(Severity::Error, reason, "ManagedCluster", summary) {
             let logs = format!(
                 "kubectl logs -n {} deployment/{}",
                 api::names::SYSTEM_NAMESPACE,
@@ -126,8 +126,8 @@ pub(crate) fn members(
     }
 }
 
-/// Clusters that run, but get or lose less than the Subscriptions say.
-pub(crate) fn notices(members: &Members<'_>, problems: &mut Vec<Problem>) {
+/// Warns about running clusters that are cordoned or hold back orphaned objects.
+pub(crate) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>) {
     let (mut cordoned, mut holding) = (Group::default(), Group::default());
     for cluster in members.values() {
         let name = meta::name(cluster);
@@ -139,12 +139,14 @@ pub(crate) fn notices(members: &Members<'_>, problems: &mut Vec<Problem>) {
                 None,
             );
         }
-        if let Some(why) = meta::annotation(cluster, HOLD_ORPHANS).filter(|_| !meta::is_deleting(cluster)) {
-            holding.add(cluster, name, why, None);
+        if let Some(reason) = meta::annotation(cluster, HOLD_ORPHANS).filter(|_| !meta::is_deleting(cluster))
+        {
+            holding.add(cluster, name, reason, None);
         }
     }
     let summary = ("cluster is cordoned", "clusters are cordoned");
-    if let Some(mut problem) = cordoned.problem(Severity::Warning, "Cordoned", "ManagedCluster", summary) {
+    if let Some(mut problem) = cordoned.into_problem(Severity::Warning, "Cordoned", "ManagedCluster", summary)
+    {
         problem.hint(
             "Uncordon",
             format!("tombolo clusters uncordon {}", problem.objects[0]),
@@ -155,7 +157,7 @@ pub(crate) fn notices(members: &Members<'_>, problems: &mut Vec<Problem>) {
         "cluster holds back objects that the hub does not know, if it has any",
         "clusters hold back objects that the hub does not know, if they have any",
     );
-    if let Some(mut problem) = holding.problem(
+    if let Some(mut problem) = holding.into_problem(
         Severity::Warning,
         reasons::ORPHANS_HELD,
         "ManagedCluster",
@@ -188,7 +190,7 @@ pub(crate) fn requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
         group.add(request, text(&request["spec"]["clusterName"]), message, created);
     }
     let summary = ("cluster has not joined", "clusters have not joined");
-    problems.extend(group.problem(
+    problems.extend(group.into_problem(
         Severity::Warning,
         "NotJoined",
         "ClusterRegistrationRequest",
@@ -196,32 +198,32 @@ pub(crate) fn requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
     ));
 }
 
-/// Why a PediaCluster is not in sync, and since when; `None` if it is.
+/// Returns why and since when a PediaCluster is out of sync, or `None` if it is in sync.
 pub fn search_lag(cluster: &Value) -> Option<(String, Option<Timestamp>)> {
     let synced = condition(cluster, "ResourcesSynced");
-    // Clusterpedia writes no ResourcesSynced.
-    let verdict = if synced.is_null() {
+    // Clusterpedia does not set the ResourcesSynced condition.
+    let decisive = if synced.is_null() {
         condition(cluster, "Ready")
     } else {
         synced
     };
-    if verdict["status"] == "True" {
+    if decisive["status"] == "True" {
         return None;
     }
     let conditions = ["Validated", "ClusterHealthy", "SynchroRunning"].map(|kind| condition(cluster, kind));
     let cause = conditions
         .into_iter()
         .find(|it| it["status"] == "False")
-        .unwrap_or(verdict);
+        .unwrap_or(decisive);
     let message = match (text(&cause["reason"]), text(&cause["message"])) {
         ("", _) => "synchronization has not started".to_owned(),
         (reason, "") => reason.to_owned(),
         (reason, message) => format!("{reason}: {message}"),
     };
-    Some((message, since(verdict)))
+    Some((message, transition_time(decisive)))
 }
 
-pub(crate) fn search(clusters: &[Arc<Value>], problems: &mut Vec<Problem>) -> Option<SearchStatus> {
+pub(crate) fn check_search(clusters: &[Arc<Value>], problems: &mut Vec<Problem>) -> Option<SearchStatus> {
     let mut group = Group::default();
     for cluster in clusters {
         if let Some((message, since)) = search_lag(cluster) {
@@ -237,6 +239,6 @@ pub(crate) fn search(clusters: &[Arc<Value>], problems: &mut Vec<Problem>) -> Op
         "cluster is not in sync for search",
         "clusters are not in sync for search",
     );
-    problems.extend(group.problem(Severity::Warning, "SearchNotSynced", "PediaCluster", summary));
+    problems.extend(group.into_problem(Severity::Warning, "SearchNotSynced", "PediaCluster", summary));
     (!clusters.is_empty()).then_some(status)
 }

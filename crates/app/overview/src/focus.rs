@@ -8,16 +8,16 @@ use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::{Scope, Snapshot, condition, qualified};
+use crate::{Scope, Snapshot, condition, qualified_name};
 
-/// Leaves one cluster in a snapshot, and the Subscriptions that are bound to it as if it were their only one. Their
-/// status is computed from the cluster's `descriptions`, since the stored one has only examples in a large fleet.
+/// Narrows a snapshot to one cluster and the Subscriptions bound to it, as if it were their only cluster. Their status
+/// is computed from the cluster's `descriptions`, since in a large fleet the stored status lists only examples.
 pub fn focus(snapshot: &mut Snapshot, cluster: Arc<Value>, descriptions: &[Arc<Value>]) {
-    let key = qualified(&cluster);
+    let key = qualified_name(&cluster);
     let subscriptions = &mut snapshot.subscriptions;
     subscriptions.retain(|it| items(&it["status"]["bindingClusters"]).any(|bound| *bound == key));
     for subscription in subscriptions {
-        *subscription = Arc::new(narrowed(subscription, &cluster, descriptions));
+        *subscription = Arc::new(narrow_subscription(subscription, &cluster, descriptions));
     }
     let reference = json!({"namespace": meta::namespace(&cluster), "name": meta::name(&cluster)});
     snapshot
@@ -29,11 +29,11 @@ pub fn focus(snapshot: &mut Snapshot, cluster: Arc<Value>, descriptions: &[Arc<V
     (snapshot.scope, snapshot.clusters) = (Scope::Cluster, Some(vec![cluster]));
 }
 
-fn narrowed(subscription: &Value, cluster: &Arc<Value>, descriptions: &[Arc<Value>]) -> Value {
-    let mut own = descriptions.to_vec();
-    own.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
+fn narrow_subscription(subscription: &Value, cluster: &Arc<Value>, descriptions: &[Arc<Value>]) -> Value {
+    let mut own_descriptions = descriptions.to_vec();
+    own_descriptions.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
     let feeds = Feed::all_from_spec(subscription);
-    let states = distribution::status::in_cluster(subscription, &feeds, cluster, &own);
+    let states = distribution::status::in_cluster(subscription, &feeds, cluster, &own_descriptions);
     let (mut statuses, mut causes) = (Vec::new(), Vec::new());
     for (feed, state) in feeds.iter().zip(states) {
         let (mut status, available) = (feed.to_value(), state.cause.is_none());
@@ -44,11 +44,11 @@ fn narrowed(subscription: &Value, cluster: &Arc<Value>, descriptions: &[Arc<Valu
         status["feedStatusDetails"] =
             json!([{"clusterId": cluster["spec"]["clusterId"], "available": available}]);
         statuses.push(status);
-        // As the controllers word their causes.
+        // This matches the format of the controllers' condition messages.
         causes.extend(
             state
                 .cause
-                .map(|why| format!("1 of 1 cluster(s): {feed}: {why} ({})", meta::name(cluster))),
+                .map(|cause| format!("1 of 1 cluster(s): {feed}: {cause} ({})", meta::name(cluster))),
         );
     }
     let mut available = condition(subscription, reasons::AVAILABLE).clone();
@@ -57,11 +57,11 @@ fn narrowed(subscription: &Value, cluster: &Arc<Value>, descriptions: &[Arc<Valu
         available["status"] = json!(if causes.is_empty() { "True" } else { "False" });
         available["message"] = json!(causes.join("; "));
     }
-    let mut narrowed = subscription.clone();
-    narrowed["status"] = json!({
-        "bindingClusters": [qualified(cluster)], "completedReleases": u8::from(causes.is_empty()),
+    let mut narrow_subscription = subscription.clone();
+    narrow_subscription["status"] = json!({
+        "bindingClusters": [qualified_name(cluster)], "completedReleases": u8::from(causes.is_empty()),
         "aggregatedStatuses": statuses,
         "conditions": [condition(subscription, reasons::SCHEDULED_CONDITION), available],
     });
-    narrowed
+    narrow_subscription
 }

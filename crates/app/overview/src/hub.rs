@@ -2,12 +2,12 @@
 
 use crate::model::{Problem, Severity};
 
-/// What the hub says of itself. What it cannot say, or the user may not ask, counts as healthy.
+/// The state that the hub reports. Anything that it cannot report, or that the user may not read, counts as healthy.
 #[derive(Debug, Clone, Default)]
 pub struct HubState {
-    /// Whether the embedded control plane refuses writes for lack of space.
+    /// Whether the embedded control plane rejects writes for lack of space.
     pub is_disk_full: bool,
-    /// Why a search fails.
+    /// The error with which searches fail.
     pub search_error: Option<String>,
 }
 

@@ -25,37 +25,35 @@ pub struct Report {
     pub skipped: Vec<String>,
 }
 
-/// How bad a problem is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Severity {
-    /// Something that should run does not.
+    /// Something that should be running is not.
     Error,
     /// Everything runs, but perhaps not as intended.
     Warning,
 }
 
-/// One thing that is wrong, with all objects that share it.
+/// A problem, with all objects that share it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Problem {
-    /// How bad it is.
     pub severity: Severity,
-    /// A CamelCase word to match on.
+    /// A machine-readable CamelCase reason.
     pub reason: &'static str,
     /// The kind of the objects.
     pub kind: String,
     /// The objects, as `NAMESPACE/NAME` or `NAME`.
     pub objects: Vec<String>,
-    /// One line.
+    /// A one-line summary.
     pub summary: String,
     /// When it began, if that is known.
     #[serde(serialize_with = "time")]
     pub since: Option<Timestamp>,
-    /// What the hub reports.
+    /// The causes that the hub reports.
     pub causes: Vec<String>,
-    /// What a sample of the member clusters reports.
+    /// The causes found in a sample of the member clusters.
     pub pods: Vec<PodCause>,
-    /// What to run next.
+    /// Commands to run next.
     pub hints: Vec<Hint>,
 }
 
@@ -93,11 +91,10 @@ pub struct PodCause {
     pub feed: String,
     /// The inspected clusters that have this cause.
     pub clusters: Vec<String>,
-    /// The namespace of the pod.
     pub namespace: String,
     /// The pod in the first of the clusters.
     pub pod: String,
-    /// The container, unless the cause is the whole pod's.
+    /// The failing container; `None` if the cause applies to the whole pod.
     pub container: Option<String>,
     /// Kubernetes' reason, such as `ImagePullBackOff`.
     pub reason: String,
@@ -108,79 +105,73 @@ pub struct PodCause {
 /// A command that helps with a problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Hint {
-    /// What it does, such as `Roll back`.
+    /// What the command does, such as `Roll back`.
     pub purpose: &'static str,
-    /// The command line.
     pub command: String,
 }
 
 /// The member clusters that the report covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct ClusterCounts {
-    /// All of them.
     pub total: usize,
-    /// Those that are Ready and, if they use a tunnel, connected.
+    /// The clusters that are Ready and, if they use a tunnel, connected.
     pub ready: usize,
 }
 
-/// One Subscription.
+/// The health of one Subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionStatus {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
     /// Whether it is scheduled, applied and available.
     pub healthy: bool,
     /// `Available`, or the reason of its problem.
     pub state: &'static str,
-    /// How many clusters it is bound to.
+    /// The number of clusters that it is bound to.
     pub clusters: usize,
-    /// In how many of them everything is available.
+    /// The number of clusters in which all its feeds are available.
     pub available_clusters: usize,
-    /// Its feeds, as far as its status lists them.
+    /// The feeds that its status lists.
     pub feeds: Vec<FeedStatus>,
-    /// The Rollout in charge of it.
+    /// The Rollout that controls it.
     pub rollout: Option<RolloutStatus>,
 }
 
-/// One feed, over all clusters.
+/// The status of one feed across all clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedStatus {
-    /// Such as `Deployment shop/web`.
+    /// The feed, such as `Deployment shop/web`.
     pub feed: String,
     /// Whether it is available everywhere.
     pub available: bool,
-    /// Its replicas, if it is a workload.
+    /// The number of replicas, if the feed is a workload.
     pub replicas: Option<u64>,
-    /// How many of them are ready.
     pub ready_replicas: u64,
 }
 
 /// The progress of a Rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RolloutStatus {
-    /// Its name.
     pub name: String,
     /// `status.phase`.
     pub phase: String,
-    /// The current wave of all waves, such as `2/3`.
+    /// The current wave and the number of waves, such as `2/3`.
     pub wave: String,
-    /// The updated clusters of all clusters, such as `40/300`.
+    /// The number of updated clusters and of all clusters, such as `40/300`.
     pub updated: String,
 }
 
-/// How current search is.
+/// The synchronization state of search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SearchStatus {
-    /// How many PediaClusters there are.
+    /// The number of PediaClusters.
     pub total: usize,
-    /// How many of them are watched.
+    /// The number of PediaClusters that are in sync.
     pub synced: usize,
-    /// When the one that lags most stopped being in sync.
+    /// When the cluster that lags most fell out of sync.
     #[serde(serialize_with = "time")]
     pub stale_since: Option<Timestamp>,
 }

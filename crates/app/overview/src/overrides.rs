@@ -12,10 +12,10 @@ use serde_json::Value;
 
 use crate::clusters::examples;
 use crate::model::{Problem, Severity};
-use crate::{Scope, Snapshot, arguments, count, qualified};
+use crate::{Scope, Snapshot, cli_args, pluralize, qualified_name};
 
-/// The overrides that users wrote.
-fn policies(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Value>> {
+/// Returns the overrides that users created.
+fn user_overrides(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Value>> {
     let all = snapshot.globalizations.iter().chain(&snapshot.localizations);
     all.filter(|it| !meta::is_deleting(it) && !division::is_made_here(it))
 }
@@ -26,32 +26,34 @@ fn feed_of(policy: &Value) -> Feed {
 
 pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     if let Some(templates) = &snapshot.templates {
-        unmatched(snapshot, templates, problems);
+        check_unmatched(snapshot, templates, problems);
     }
     for subscription in snapshot.subscriptions.iter().filter(|it| !meta::is_deleting(it)) {
-        problems.extend(waiting(subscription));
+        problems.extend(waiting_problems(subscription));
     }
 }
 
-/// What the controllers report as waiting in a Subscription, by kind and feed.
-fn waiting(subscription: &Value) -> Vec<Problem> {
+/// Returns the overrides that the controllers report as waiting in a Subscription, grouped by kind and feed.
+fn waiting_problems(subscription: &Value) -> Vec<Problem> {
     let reports = deferred::reported(subscription);
     let mut groups: BTreeMap<_, Vec<(&str, &Report)>> = BTreeMap::new();
     for report in &reports {
-        let waiting = &report.waiting;
-        let (kind, name) = waiting.name.split_once(' ').unwrap_or_default();
-        let group = groups.entry((kind, &*waiting.feed, waiting.deleted)).or_default();
+        let waiting_problems = &report.waiting;
+        let (kind, name) = waiting_problems.name.split_once(' ').unwrap_or_default();
+        let group = groups
+            .entry((kind, &*waiting_problems.feed, waiting_problems.deleted))
+            .or_default();
         group.push((name, report));
     }
     let mut problems = Vec::new();
     for ((kind, feed, deleted), group) in groups {
-        let what = if deleted {
+        let phrase = if deleted {
             ("was removed but still applies", "were removed but still apply")
         } else {
             ("is waiting", "are waiting")
         };
         let names = group.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let mut problem = warning("OverrideWaiting", kind, names, what);
+        let mut problem = warning("OverrideWaiting", kind, names, phrase);
         let clusters: BTreeSet<&String> = group.iter().flat_map(|(_, it)| &it.clusters).collect();
         let total = group.iter().map(|(_, it)| it.total).max().unwrap_or(0);
         let clusters = if total > clusters.len() {
@@ -61,7 +63,7 @@ fn waiting(subscription: &Value) -> Vec<Problem> {
         };
         problem.causes.push(format!(
             "overridePolicy is ApplyLater, so it takes effect with the next change of {feed} or of Subscription {} ({clusters})",
-            qualified(subscription)
+            qualified_name(subscription)
         ));
         let (key, value) = (
             annotations::OVERRIDES_REVISION,
@@ -69,7 +71,7 @@ fn waiting(subscription: &Value) -> Vec<Problem> {
         );
         let command = format!(
             "kubectl annotate subscription {} {key}={value} --overwrite",
-            arguments(subscription)
+            cli_args(subscription)
         );
         problem.hint("Apply now", command);
         problems.push(problem);
@@ -77,39 +79,39 @@ fn waiting(subscription: &Value) -> Vec<Problem> {
     problems
 }
 
-fn warning(reason: &'static str, kind: &str, objects: Vec<String>, what: (&str, &str)) -> Problem {
+fn warning(reason: &'static str, kind: &str, objects: Vec<String>, phrase: (&str, &str)) -> Problem {
     let summary = match &objects[..] {
-        [one] => format!("{kind} {one} {}", what.0),
+        [one] => format!("{kind} {one} {}", phrase.0),
         all => format!(
             "{} {}: {}",
-            count(all.len(), kind, &format!("{kind}s")),
-            what.1,
+            pluralize(all.len(), kind, &format!("{kind}s")),
+            phrase.1,
             examples(all)
         ),
     };
     Problem::new(Severity::Warning, reason, kind, objects, summary)
 }
 
-fn unmatched(snapshot: &Snapshot, templates: &FeedIndex, problems: &mut Vec<Problem>) {
+fn check_unmatched(snapshot: &Snapshot, templates: &FeedIndex, problems: &mut Vec<Problem>) {
     let used: BTreeSet<Feed> = snapshot
         .subscriptions
         .iter()
         .flat_map(|it| Feed::all_from_spec(it))
         .collect();
     let mut groups: BTreeMap<(&str, Feed), Vec<String>> = BTreeMap::new();
-    for policy in policies(snapshot) {
+    for policy in user_overrides(snapshot) {
         groups
             .entry((meta::kind(policy), feed_of(policy)))
             .or_default()
-            .push(qualified(policy));
+            .push(qualified_name(policy));
     }
     for ((kind, feed), names) in groups {
-        // An override applies whatever version of the API its feed names.
+        // An override applies regardless of the API version that its feed names.
         let versions = used.iter().filter(|it| it.is_same(&feed));
         if versions.chain([&feed]).any(|it| templates.get(it).is_some()) {
             continue;
         }
-        let likeness = |it: &Feed| {
+        let similarity = |it: &Feed| {
             [
                 it.name == feed.name,
                 it.kind == feed.kind,
@@ -118,8 +120,8 @@ fn unmatched(snapshot: &Snapshot, templates: &FeedIndex, problems: &mut Vec<Prob
         };
         let similar = used
             .iter()
-            .filter(|it| likeness(it).iter().filter(|same| **same).count() >= 2);
-        let similar = similar.max_by_key(|it| likeness(it));
+            .filter(|it| similarity(it).iter().filter(|same| **same).count() >= 2);
+        let similar = similar.max_by_key(|it| similarity(it));
         if snapshot.scope == Scope::Subscriptions && similar.is_none() {
             continue;
         }
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_what_waits_in_a_subscription() {
+    fn reports_waiting_overrides() {
         let entry = |name: &str, deleted: bool, clusters: &[&str], total: usize| json!({"name": name, "feed": "Deployment shop/web", "deleted": deleted, "clusters": clusters, "total": total});
         let reports = json!([
             entry("Globalization g", true, &["a"], 40),
@@ -161,13 +163,13 @@ mod tests {
         ]);
         let mut subscription =
             json!({"metadata": {"namespace": "shop", "name": "app", "resourceVersion": "7"}});
-        assert_eq!(waiting(&subscription).len(), 0);
+        assert_eq!(waiting_problems(&subscription).len(), 0);
         meta::set_annotation(
             &mut subscription,
             annotations::WAITING_OVERRIDES,
             &reports.to_string(),
         );
-        let [global, local] = &waiting(&subscription)[..] else {
+        let [global, local] = &waiting_problems(&subscription)[..] else {
             panic!("expected two problems");
         };
         assert_eq!(global.summary, "Globalization g was removed but still applies");

@@ -1,4 +1,4 @@
-//! Why the pods of an unavailable feed do not run: which members to ask, and what their answers mean.
+//! Diagnoses the pods of an unavailable feed: picks the members to query and interprets their responses.
 
 use std::collections::BTreeSet;
 
@@ -7,56 +7,52 @@ use machinery::json::items;
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 
-use crate::clusters::lost_tunnel;
+use crate::clusters::has_lost_tunnel;
 use crate::model::PodCause;
-use crate::{Members, Snapshot, bound, condition, text};
+use crate::{Members, Snapshot, bound_clusters, condition, text};
 
-/// How many clusters are asked about one feed.
+/// The maximum number of clusters that are probed for one feed.
 const CLUSTERS_PER_FEED: usize = 3;
-/// How many probes one report makes.
+/// The maximum number of probes for one report.
 const MAX_PROBES: usize = 60;
-/// The longest message of a member that is kept, in characters.
+/// The length, in characters, at which a message from a member is truncated.
 const MAX_MESSAGE: usize = 400;
-/// Reasons that every pod has for a while.
-const STARTING: [&str; 4] = ["ContainerCreating", "PodInitializing", "Pending", "NotReady"];
+/// Reasons that every pod reports while it starts.
+const STARTING_REASONS: [&str; 4] = ["ContainerCreating", "PodInitializing", "Pending", "NotReady"];
 
-/// A feed that is not available in a cluster that can be asked why.
+/// A request to inspect an unavailable feed in a reachable cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Probe {
     /// The UID of the Subscription.
     pub subscription: String,
-    /// The feed.
     pub feed: Feed,
-    /// The cluster's name.
     pub cluster: String,
     /// The cluster's namespace on the hub.
     pub cluster_namespace: String,
-    /// The cluster's id.
     pub cluster_id: String,
 }
 
 /// A pod that is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailingPod {
-    /// The pod.
     pub pod: Value,
     /// The Events about it.
     pub events: Vec<Value>,
 }
 
-/// What to ask the members: at most three clusters for each unavailable workload, and 60 questions in all. Every feed
+/// Returns the probes to run: at most three clusters for each unavailable workload, and 60 probes in total. Every feed
 /// gets its first cluster before any gets a second.
 pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
     let members = snapshot.members();
     let mut ranked = Vec::new();
     for subscription in snapshot.subscriptions.iter().filter(|it| !meta::is_deleting(it)) {
-        for (feed, clusters) in unavailable(subscription, &members) {
+        for (feed, clusters) in unavailable_feeds(subscription, &members) {
             if !feed.is_chart() && resource_of(&feed).is_none() {
                 continue;
             }
             let reachable = clusters
                 .into_iter()
-                .filter(|it| !lost_tunnel(it, snapshot.tunnels.as_ref()));
+                .filter(|it| !has_lost_tunnel(it, snapshot.tunnels.as_ref()));
             ranked.extend(
                 reachable
                     .take(CLUSTERS_PER_FEED)
@@ -82,14 +78,17 @@ pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
         .collect()
 }
 
-/// The feeds that are not available everywhere, each with the ready clusters that its status gives as examples.
-fn unavailable<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Feed, Vec<&'a Value>)> {
+/// Returns the feeds that are not available everywhere, each with the ready clusters that its status lists as examples.
+fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Feed, Vec<&'a Value>)> {
     let statuses = items(&subscription["status"]["aggregatedStatuses"]);
     let broken = statuses.filter(|it| it["feedStatusSummary"]["available"] != true);
     let with_clusters = |status: &Value| {
         let details = items(&status["feedStatusDetails"]).filter(|it| it["available"] != true);
         let ids: BTreeSet<&str> = details.map(|it| text(&it["clusterId"])).collect();
-        let mut clusters: Vec<&Value> = bound(subscription, members).into_iter().map(|it| &**it).collect();
+        let mut clusters: Vec<&Value> = bound_clusters(subscription, members)
+            .into_iter()
+            .map(|it| &**it)
+            .collect();
         clusters.retain(|it| ids.contains(text(&it["spec"]["clusterId"])) && api::clusters::is_ready(it));
         clusters.sort_by_key(|it| meta::name(it));
         (Feed::from_value(status), clusters)
@@ -106,19 +105,20 @@ fn resource_of(feed: &Feed) -> Option<ApiResource> {
         ApiResource::namespaced("batch", "v1", "jobs", "Job"),
         ApiResource::namespaced("", "v1", "pods", "Pod"),
     ];
-    let is_it = |it: &ApiResource| it.kind == feed.kind && it.api_version() == feed.api_version;
-    WORKLOADS.into_iter().find(is_it)
+    let matches_feed = |it: &ApiResource| it.kind == feed.kind && it.api_version() == feed.api_version;
+    WORKLOADS.into_iter().find(matches_feed)
 }
 
-/// The workloads in a member that a feed stands for: itself, or those of a chart's release. `descriptions` are the
-/// Subscription's in that cluster's namespace, and are only needed for a chart.
+/// Returns the workloads that a feed creates in a member: the feed itself, or the workloads of a chart's release.
+/// `descriptions` are the Subscription's Descriptions in the cluster namespace, and are needed only for a chart.
 pub fn workloads(feed: &Feed, descriptions: &[Value]) -> Vec<(ApiResource, Feed)> {
     let feeds: Vec<Feed> = if feed.is_chart() {
         let statuses = descriptions
             .iter()
             .flat_map(|it| items(&it["status"]["manifestStatuses"]));
-        let own = statuses.filter(|it| Feed::from_value(it).is_same(feed));
-        own.flat_map(|it| items(&it["observedStatus"]["workloads"]))
+        let matching = statuses.filter(|it| Feed::from_value(it).is_same(feed));
+        matching
+            .flat_map(|it| items(&it["observedStatus"]["workloads"]))
             .map(Feed::from_value)
             .collect()
     } else {
@@ -130,10 +130,11 @@ pub fn workloads(feed: &Feed, descriptions: &[Value]) -> Vec<(ApiResource, Feed)
         .collect()
 }
 
-/// The pod that best explains why a workload is not available: a failing one before one that is starting, the newest first.
+/// Returns the pod that best explains why a workload is unavailable. Failing pods win over starting ones, then the
+/// newest.
 pub fn failing_pod(pods: Vec<Value>) -> Option<Value> {
     let ranked = pods.into_iter().filter_map(|pod| {
-        let is_failing = !STARTING.contains(&&*diagnose(&pod)?.reason);
+        let is_failing = !STARTING_REASONS.contains(&&*diagnose(&pod)?.reason);
         Some(((is_failing, meta::creation_timestamp(&pod).to_owned()), pod))
     });
     ranked.max_by(|a, b| a.0.cmp(&b.0)).map(|(_, pod)| pod)
@@ -145,36 +146,36 @@ struct Diagnosis {
     message: String,
 }
 
-/// `None` for a pod that is ready, has succeeded or is being deleted.
+/// Returns `None` for a pod that is ready, has succeeded or is being deleted.
 fn diagnose(pod: &Value) -> Option<Diagnosis> {
     let status = &pod["status"];
     if meta::is_deleting(pod) || status["phase"] == "Succeeded" || condition(pod, "Ready")["status"] == "True"
     {
         return None;
     }
-    let of_pod = |reason: &str, source: &Value| Diagnosis {
+    let pod_diagnosis = |reason: &str, source: &Value| Diagnosis {
         container: None,
         reason: reason.to_owned(),
         message: text(&source["message"]).to_owned(),
     };
     let scheduled = condition(pod, "PodScheduled");
     if scheduled["status"] == "False" {
-        return Some(of_pod(
+        return Some(pod_diagnosis(
             scheduled["reason"].as_str().unwrap_or("Unschedulable"),
             scheduled,
         ));
     }
     if let Some(reason) = status["reason"].as_str() {
-        return Some(of_pod(reason, status));
+        return Some(pod_diagnosis(reason, status));
     }
     let containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
     let found = containers
         .filter_map(diagnose_container)
-        .min_by_key(|it| STARTING.contains(&&*it.reason));
+        .min_by_key(|it| STARTING_REASONS.contains(&&*it.reason));
     Some(found.unwrap_or_else(|| match text(&status["phase"]) {
-        "Running" => of_pod("NotReady", condition(pod, "Ready")),
-        "" => of_pod("Pending", status),
-        phase => of_pod(phase, status),
+        "Running" => pod_diagnosis("NotReady", condition(pod, "Ready")),
+        "" => pod_diagnosis("Pending", status),
+        phase => pod_diagnosis(phase, status),
     }))
 }
 
@@ -209,8 +210,8 @@ fn diagnose_container(container: &Value) -> Option<Diagnosis> {
     })
 }
 
-/// The cause that a probe found. A pod that only seems to be starting is explained by its last Warning event, which is
-/// the only place for a missing volume or a failing probe.
+/// Returns the cause that a probe found. A pod that only seems to be starting is explained by its last Warning event,
+/// since only events report a missing volume or a failing probe.
 pub(crate) fn cause(probe: &Probe, failing: &FailingPod) -> Option<PodCause> {
     let mut found = diagnose(&failing.pod)?;
     let warnings = failing
@@ -218,7 +219,7 @@ pub(crate) fn cause(probe: &Probe, failing: &FailingPod) -> Option<PodCause> {
         .iter()
         .filter(|it| it["type"] == "Warning" && it["reason"] != "FailedScheduling");
     if let Some(event) = warnings.max_by_key(|it| text(&it["lastTimestamp"]))
-        && STARTING.contains(&&*found.reason)
+        && STARTING_REASONS.contains(&&*found.reason)
     {
         (found.reason, found.message) = (
             text(&event["reason"]).to_owned(),
@@ -237,13 +238,13 @@ pub(crate) fn cause(probe: &Probe, failing: &FailingPod) -> Option<PodCause> {
 }
 
 impl PodCause {
-    /// Whether the pod is merely starting, as far as can be told.
+    /// Whether the pod appears to be merely starting.
     pub fn is_starting(&self) -> bool {
-        STARTING.contains(&&*self.reason)
+        STARTING_REASONS.contains(&&*self.reason)
     }
 
-    /// The command that prints the container's log, if it has run. The names come from a member and the command will be
-    /// pasted into a shell, so they must be valid names.
+    /// Returns the command that prints the container's log, if it has run. The names come from a member and the command
+    /// will be pasted into a shell, so they must be valid names.
     pub(crate) fn logs_command(&self) -> Option<String> {
         let previous = match &*self.reason {
             "Restarting" => " --previous",

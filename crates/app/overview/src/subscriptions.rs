@@ -13,49 +13,51 @@ use serde_json::Value;
 use crate::clusters::examples;
 use crate::model::{FeedStatus, Problem, RolloutStatus, Severity, SubscriptionStatus};
 use crate::{
-    Members, Scope, Snapshot, arguments, bound, condition, count, is_rollout_of, permissions, pods,
-    qualified, since, text,
+    Members, Scope, Snapshot, bound_clusters, cli_args, condition, is_rollout_of, permissions, pluralize,
+    pods, qualified_name, text, transition_time,
 };
 
 const KIND: &str = "Subscription";
 /// The state of a Subscription that is available in every cluster that is ready, but not in all.
 const CLUSTERS_NOT_READY: &str = "ClustersNotReady";
 /// A rollback is suggested after this long, or as soon as a pod fails.
-const GRACE: SignedDuration = SignedDuration::from_secs(60);
+const ROLLBACK_HINT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
-pub(crate) fn all(
+pub(crate) fn check_all(
     snapshot: &Snapshot,
     members: &Members<'_>,
     problems: &mut Vec<Problem>,
 ) -> Vec<SubscriptionStatus> {
-    let (mut all, mut collateral) = (Vec::new(), Vec::new());
+    let (mut statuses, mut collateral) = (Vec::new(), Vec::new());
     for subscription in &snapshot.subscriptions {
         let problem = problem(snapshot, subscription, members);
-        all.push(status(snapshot, subscription, problem.as_ref()));
+        statuses.push(status(snapshot, subscription, problem.as_ref()));
         match problem {
             // One cluster that is down must not fill the screen with every Subscription that is bound to it.
-            Some(problem) if problem.reason == CLUSTERS_NOT_READY => collateral.push(qualified(subscription)),
+            Some(problem) if problem.reason == CLUSTERS_NOT_READY => {
+                collateral.push(qualified_name(subscription))
+            }
             problem => problems.extend(problem),
         }
-        problems.extend(notices(subscription));
+        problems.extend(warnings(subscription));
     }
     if !collateral.is_empty() {
-        let subject = count(collateral.len(), "Subscription is", "Subscriptions are");
+        let subject = pluralize(collateral.len(), "Subscription is", "Subscriptions are");
         let summary = format!("{subject} available except in clusters that are not ready");
         problems.push(Problem {
             causes: vec![examples(&collateral)],
             ..Problem::new(Severity::Error, CLUSTERS_NOT_READY, KIND, collateral, summary)
         });
     }
-    all.sort_by(|a, b| {
+    statuses.sort_by(|a, b| {
         let rank = |it: &SubscriptionStatus| (it.healthy, it.state == CLUSTERS_NOT_READY);
         (rank(a), &a.namespace, &a.name).cmp(&(rank(b), &b.namespace, &b.name))
     });
-    all
+    statuses
 }
 
-/// How many clusters it is bound to, and in how many everything is available.
-fn counts(subscription: &Value) -> (usize, usize) {
+/// Returns the number of bound clusters, and the number in which all feeds are available.
+fn cluster_counts(subscription: &Value) -> (usize, usize) {
     let status = &subscription["status"];
     let completed = status["completedReleases"]
         .as_u64()
@@ -73,7 +75,7 @@ fn status(snapshot: &Snapshot, subscription: &Value, problem: Option<&Problem>) 
             ready_replicas: summary["replicaStatus"]["readyReplicas"].as_u64().unwrap_or(0),
         }
     };
-    let (clusters, available_clusters) = counts(subscription);
+    let (clusters, available_clusters) = cluster_counts(subscription);
     SubscriptionStatus {
         namespace: meta::namespace(subscription).to_owned(),
         name: meta::name(subscription).to_owned(),
@@ -93,41 +95,49 @@ fn status(snapshot: &Snapshot, subscription: &Value, problem: Option<&Problem>) 
     }
 }
 
-fn new(severity: Severity, reason: &'static str, object: &Value, what: &str, condition: &Value) -> Problem {
-    let (kind, name) = (meta::kind(object), qualified(object));
-    let summary = format!("{kind} {name} {what}");
+fn condition_problem(
+    severity: Severity,
+    reason: &'static str,
+    object: &Value,
+    phrase: &str,
+    condition: &Value,
+) -> Problem {
+    let (kind, name) = (meta::kind(object), qualified_name(object));
+    let summary = format!("{kind} {name} {phrase}");
     Problem {
-        since: since(condition),
-        causes: lines(text(&condition["message"])),
+        since: transition_time(condition),
+        causes: split_causes(text(&condition["message"])),
         ..Problem::new(severity, reason, kind, vec![name], summary)
     }
 }
 
-/// A condition's message with a line for each cause. Causes are joined by `; ` and begin with a count.
-fn lines(message: &str) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
+/// Splits a condition's message into one line per cause. Causes are joined by `; ` and begin with a count.
+fn split_causes(message: &str) -> Vec<String> {
+    let mut split_causes: Vec<String> = Vec::new();
     for part in message.split("; ").filter(|part| !part.is_empty()) {
-        match lines.last_mut() {
+        match split_causes.last_mut() {
             Some(last) if !part.starts_with(|c: char| c.is_ascii_digit()) => {
                 *last = format!("{last}; {part}")
             }
-            Some(_) | None => lines.push(part.to_owned()),
+            Some(_) | None => split_causes.push(part.to_owned()),
         }
     }
-    lines
+    split_causes
 }
 
-/// What keeps a Subscription from being healthy.
+/// Returns the problem that makes a Subscription unhealthy, if any.
 fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> Option<Problem> {
     let [scheduled, applied, available] =
         [reasons::SCHEDULED_CONDITION, reasons::APPLIED, reasons::AVAILABLE]
             .map(|it| condition(subscription, it));
-    let error = |reason, what, condition| new(Severity::Error, reason, subscription, what, condition);
-    let (total, completed) = counts(subscription);
+    let error = |reason, phrase, condition| {
+        condition_problem(Severity::Error, reason, subscription, phrase, condition)
+    };
+    let (total, completed) = cluster_counts(subscription);
     if meta::is_deleting(subscription) {
         return Some(Problem {
             since: meta::deletion_timestamp(subscription).and_then(|it| it.parse().ok()),
-            ..new(
+            ..condition_problem(
                 Severity::Warning,
                 "Deleting",
                 subscription,
@@ -136,16 +146,16 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
             )
         });
     }
-    if let Some(why) = api::change_set::interrupted(subscription) {
+    if let Some(cause) = api::change_set::interrupted(subscription) {
         return Some(Problem {
-            causes: vec![why.to_owned()],
+            causes: vec![cause.to_owned()],
             ..error("Unfinished", "has an unfinished change", &Value::Null)
         });
     }
     if list(&subscription["spec"]["feeds"]).is_empty() {
-        let what = "has no feeds, so it delivers nothing";
-        let mut problem = new(Severity::Warning, "NoFeeds", subscription, what, &Value::Null);
-        let command = format!("tombolo delete subscription {}", arguments(subscription));
+        let phrase = "has no feeds, so it delivers nothing";
+        let mut problem = condition_problem(Severity::Warning, "NoFeeds", subscription, phrase, &Value::Null);
+        let command = format!("tombolo delete subscription {}", cli_args(subscription));
         problem.hint("Remove it", command);
         return Some(problem);
     }
@@ -156,9 +166,9 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
                 .causes
                 .push("no scheduler has processed it yet".to_owned());
         }
-        problem.hint("Explain", format!("tombolo explain {}", arguments(subscription)));
+        problem.hint("Explain", format!("tombolo explain {}", cli_args(subscription)));
         if scheduled["reason"] == reasons::UNSCHEDULABLE && total > 0 {
-            add_kept(snapshot, subscription, members, &mut problem);
+            add_retained_clusters(snapshot, subscription, members, &mut problem);
         }
         return Some(problem);
     }
@@ -175,31 +185,37 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
         }
         return (applied["status"] == "False").then(|| error("NotApplied", "is not fully applied", applied));
     }
-    let bound = bound(subscription, members);
+    let bound = bound_clusters(subscription, members);
     let unready = bound.iter().filter(|it| !api::clusters::is_ready(it)).count();
     if unready > 0 && completed + unready >= total {
         return Some(error(CLUSTERS_NOT_READY, "", available));
     }
-    let what = format!(
+    let phrase = format!(
         "is not available in {} of {}",
         total.saturating_sub(completed),
-        count(total, "cluster", "clusters")
+        pluralize(total, "cluster", "clusters")
     );
-    let mut problem = error("NotAvailable", &what, available);
+    let mut problem = error("NotAvailable", &phrase, available);
     permissions::add_hints(&mut problem, &bound);
-    add_pods(snapshot, subscription, &mut problem);
+    add_pod_causes(snapshot, subscription, &mut problem);
     let is_overdue = problem
         .since
-        .is_some_and(|it| snapshot.now.duration_since(it) > GRACE);
+        .is_some_and(|it| snapshot.now.duration_since(it) > ROLLBACK_HINT_DELAY);
     let is_frozen = meta::annotation(subscription, annotations::FROZEN_BY).is_some_and(|it| !it.is_empty());
     if !is_frozen && (is_overdue || problem.pods.iter().any(|it| !it.is_starting())) {
-        add_rollback(snapshot, subscription, &mut problem);
+        add_rollback_hint(snapshot, subscription, &mut problem);
     }
     Some(problem)
 }
 
-/// A Subscription that no cluster fits stays in those that it had, so that a wrong label deletes nothing.
-fn add_kept(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>, problem: &mut Problem) {
+/// Reports the clusters that an unschedulable Subscription stays in. It keeps them so that a wrong label deletes
+/// nothing.
+fn add_retained_clusters(
+    snapshot: &Snapshot,
+    subscription: &Value,
+    members: &Members<'_>,
+    problem: &mut Problem,
+) {
     let feeds = Feed::all_from_spec(subscription);
     let shares_a_feed = |other: &Value| {
         Feed::all_from_spec(other)
@@ -216,11 +232,11 @@ fn add_kept(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>, pr
             .find(|it| list(&it["status"]["bindingClusters"]).contains(key));
         let name = members.get(text(key)).map_or(text(key), |it| meta::name(it));
         by_successor
-            .entry(successor.map(|it| qualified(it)))
+            .entry(successor.map(|it| qualified_name(it)))
             .or_default()
             .push(name.to_owned());
     }
-    let clusters = count(counts(subscription).0, "cluster", "clusters");
+    let clusters = pluralize(cluster_counts(subscription).0, "cluster", "clusters");
     problem.summary = format!(
         "{}, and keeps its application in the {clusters} that it had",
         problem.summary
@@ -239,7 +255,7 @@ fn add_kept(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>, pr
         }));
 }
 
-fn add_pods(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
+fn add_pod_causes(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
     let own = snapshot
         .pods
         .iter()
@@ -248,8 +264,9 @@ fn add_pods(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
     for (probe, outcome) in own {
         let cause = match outcome {
             Ok(failing) => failing.as_ref().and_then(|it| pods::cause(probe, it)),
-            Err(why) => {
-                failure.get_or_insert_with(|| format!("cannot inspect the pods in {}: {why}", probe.cluster));
+            Err(cause) => {
+                failure
+                    .get_or_insert_with(|| format!("cannot inspect the pods in {}: {cause}", probe.cluster));
                 None
             }
         };
@@ -268,13 +285,13 @@ fn add_pods(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
     }
 }
 
-fn add_rollback(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
+fn add_rollback_hint(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
     let target = match snapshot.rollout_of(subscription) {
-        Some(rollout) => can_undo(&rollout).then(|| arguments(&rollout)),
+        Some(rollout) => can_undo(&rollout).then(|| cli_args(&rollout)),
         None => snapshot
             .revertible
             .contains(meta::uid(subscription))
-            .then(|| arguments(subscription)),
+            .then(|| cli_args(subscription)),
     };
     if let Some(target) = target {
         problem.hint("Roll back", format!("tombolo rollout undo {target}"));
@@ -299,19 +316,20 @@ fn can_undo(rollout: &Value) -> bool {
         )
 }
 
-/// Conditions that are worth knowing about a Subscription that may well be healthy.
-fn notices(subscription: &Value) -> impl Iterator<Item = Problem> {
-    let notices = [
+/// Returns warnings for noteworthy conditions of a Subscription, which may be healthy otherwise.
+fn warnings(subscription: &Value) -> impl Iterator<Item = Problem> {
+    let warnings = [
         (reasons::WARNINGS, "was accepted with warnings"),
         (reasons::FAIL_OVER, "is affected by fail-over"),
     ];
-    notices.into_iter().filter_map(|(kind, what)| {
+    warnings.into_iter().filter_map(|(kind, phrase)| {
         let condition = condition(subscription, kind);
-        (condition["status"] == "True").then(|| new(Severity::Warning, kind, subscription, what, condition))
+        (condition["status"] == "True")
+            .then(|| condition_problem(Severity::Warning, kind, subscription, phrase, condition))
     })
 }
 
-pub(crate) fn rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
+pub(crate) fn check_rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     let is_covered = |rollout: &Value| {
         snapshot.scope == Scope::Fleet || snapshot.subscriptions.iter().any(|it| is_rollout_of(rollout, it))
     };
@@ -325,7 +343,7 @@ pub(crate) fn rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
 fn rollout(rollout: &Value) -> Option<Problem> {
     use {RolloutPhase as Phase, Severity::Error, Severity::Warning};
     let progressing = condition(rollout, reasons::PROGRESSING);
-    let (severity, reason, what) = match (text(&progressing["reason"]), phase(rollout)) {
+    let (severity, reason, phrase) = match (text(&progressing["reason"]), phase(rollout)) {
         (reasons::ROLLOUT_BLOCKED, _) => (Error, reasons::ROLLOUT_BLOCKED, "is blocked"),
         (reasons::INVALID_ROLLOUT, _) => (Error, reasons::INVALID_ROLLOUT, "is invalid"),
         (reasons::ANOTHER_ROLLOUT, _) => (Warning, reasons::ANOTHER_ROLLOUT, "has no effect"),
@@ -340,7 +358,7 @@ fn rollout(rollout: &Value) -> Option<Problem> {
         (_, Some(Phase::Paused)) => (Warning, reasons::ROLLOUT_PAUSED, "is paused"),
         (_, Some(Phase::Progressing | Phase::Complete) | None) => return None,
     };
-    let mut problem = new(severity, reason, rollout, what, progressing);
+    let mut problem = condition_problem(severity, reason, rollout, phrase, progressing);
     let failures = list(&rollout["status"]["failures"]);
     let names: Vec<String> = failures
         .iter()
@@ -354,7 +372,7 @@ fn rollout(rollout: &Value) -> Option<Problem> {
             text(&first["reason"])
         ));
     }
-    let command = |verb: &str| format!("tombolo rollout {verb} {}", arguments(rollout));
+    let command = |verb: &str| format!("tombolo rollout {verb} {}", cli_args(rollout));
     if reason == reasons::ROLLOUT_FAILED && can_undo(rollout) {
         problem.hint("Roll back", command("undo"));
     }

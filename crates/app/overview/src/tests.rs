@@ -27,9 +27,9 @@ fn web() -> Value {
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web"})
 }
 
-/// Subscription `default/web` on clusters `a` and `b`, not available in those named.
+/// Returns Subscription `default/web` on clusters `a` and `b`, unavailable in the `broken` ones.
 fn fleet(broken: &[&str]) -> Snapshot {
-    let verdict = if broken.is_empty() { "True" } else { "False" };
+    let available = if broken.is_empty() { "True" } else { "False" };
     let mut feed = web();
     feed["feedStatusSummary"] = json!({"available": broken.is_empty()});
     feed["feedStatusDetails"] =
@@ -39,7 +39,7 @@ fn fleet(broken: &[&str]) -> Snapshot {
         "spec": {"feeds": [web()]},
         "status": {
             "bindingClusters": ["ns-a/a", "ns-b/b"], "completedReleases": 2 - broken.len(), "aggregatedStatuses": [feed],
-            "conditions": [cond("Applied", "True", ""), cond("Available", verdict, "1 of 2: x; y (a); 1 of 2: z (b)")],
+            "conditions": [cond("Applied", "True", ""), cond("Available", available, "1 of 2: x; y (a); 1 of 2: z (b)")],
         },
     });
     Snapshot {
@@ -71,8 +71,8 @@ fn waiting(reason: &str) -> Value {
     json!({"containerStatuses": [{"name": "app", "state": {"waiting": {"reason": reason, "message": "m"}}}]})
 }
 
-/// Answers every probe with this pod.
-fn answer(snapshot: &mut Snapshot, pod: &Value, events: &[Value]) {
+/// Sets this pod as the result of every probe.
+fn set_probe_results(snapshot: &mut Snapshot, pod: &Value, events: &[Value]) {
     let failing = FailingPod {
         pod: pod.clone(),
         events: events.to_vec(),
@@ -118,7 +118,7 @@ fn a_subscription_is_judged_by_its_conditions() {
             &["Deleting"],
             true,
         ),
-        // Clusternet's controllers only count.
+        // Clusternet's controllers report only counts.
         (conditions(Value::Null), &[], true),
         (
             json!({"status": {"conditions": null, "completedReleases": 1}}),
@@ -229,12 +229,12 @@ fn a_rollback_is_suggested_once_a_pod_fails_or_a_minute_has_passed() {
     let undo = ["tombolo rollout undo web -n default"];
     let mut snapshot = fleet(&["a", "b"]);
     snapshot.revertible.insert("u".to_owned());
-    answer(&mut snapshot, &pod("p", waiting("ContainerCreating")), &[]);
+    set_probe_results(&mut snapshot, &pod("p", waiting("ContainerCreating")), &[]);
     assert!(commands(&snapshot).is_empty());
     snapshot.now = at(61);
     assert_eq!(commands(&snapshot), undo);
     snapshot.now = at(5);
-    answer(&mut snapshot, &pod("p", waiting("ImagePullBackOff")), &[]);
+    set_probe_results(&mut snapshot, &pod("p", waiting("ImagePullBackOff")), &[]);
     assert_eq!(commands(&snapshot), undo);
     assert_eq!(
         serde_json::to_value(&report(&snapshot).problems).unwrap(),
@@ -252,7 +252,7 @@ fn a_rollback_is_suggested_once_a_pod_fails_or_a_minute_has_passed() {
 }
 
 #[test]
-fn says_why_a_pod_does_not_run() {
+fn reports_why_a_pod_does_not_run() {
     let container =
         |it: Value| json!({"phase": "Running", "containerStatuses": [{"name": "ok", "ready": true}, it]});
     let killed = json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}});
@@ -316,7 +316,7 @@ fn says_why_a_pod_does_not_run() {
         (json!({}), vec![], " Pending "),
     ] {
         let mut snapshot = fleet(&["a"]);
-        answer(&mut snapshot, &pod("p", status), &events);
+        set_probe_results(&mut snapshot, &pod("p", status), &events);
         let found = report(&snapshot).problems.remove(0).pods.remove(0);
         assert_eq!(
             [found.container.unwrap_or_default(), found.reason, found.message].join(" "),
@@ -340,19 +340,19 @@ fn the_newest_failing_pod_explains_a_workload() {
 }
 
 #[test]
-fn a_command_holds_only_valid_names() {
+fn hints_contain_only_valid_names() {
     for (name, expected) in [
         ("p", &["tombolo logs --cluster a -n shop p -c app"][..]),
         ("p; id", &[]),
     ] {
         let mut snapshot = fleet(&["a"]);
-        answer(&mut snapshot, &pod(name, waiting("CrashLoopBackOff")), &[]);
+        set_probe_results(&mut snapshot, &pod(name, waiting("CrashLoopBackOff")), &[]);
         assert_eq!(commands(&snapshot), expected);
     }
 }
 
 #[test]
-fn a_member_that_cannot_be_asked_is_named() {
+fn reports_a_member_that_cannot_be_probed() {
     let mut snapshot = fleet(&["b"]);
     snapshot.pods = probes(&snapshot)
         .into_iter()
@@ -374,12 +374,12 @@ fn probes_are_limited_and_spread_over_the_subscriptions() {
     };
     snapshot.subscriptions = (0..50).map(copy).collect();
     let probes = probes(&snapshot);
-    let asked: BTreeSet<&String> = probes.iter().map(|it| &it.subscription).collect();
-    assert_eq!((probes.len(), asked.len()), (60, 50));
+    let probed: BTreeSet<&String> = probes.iter().map(|it| &it.subscription).collect();
+    assert_eq!((probes.len(), probed.len()), (60, 50));
 }
 
 #[test]
-fn a_chart_stands_for_the_workloads_of_its_release() {
+fn a_chart_resolves_to_the_workloads_of_its_release() {
     let mut status = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "n", "name": "c"});
     status["observedStatus"] = json!({"workloads": [web()]});
     let found = workloads(
@@ -393,7 +393,7 @@ fn a_chart_stands_for_the_workloads_of_its_release() {
 }
 
 #[test]
-fn a_rollout_says_what_to_run_next() {
+fn suggests_the_next_rollout_command() {
     for (status, expected, verbs) in [
         (json!({"phase": "Complete"}), &[][..], &[][..]),
         (json!({"phase": "Progressing"}), &[], &[]),
@@ -419,13 +419,13 @@ fn a_rollout_says_what_to_run_next() {
         snapshot.rollouts = vec![Arc::new(json!({
             "kind": "Rollout", "metadata": {"namespace": "default", "name": "r"}, "spec": {"subscription": "web"}, "status": status,
         }))];
-        let wanted: Vec<String> = verbs
+        let expected_commands: Vec<String> = verbs
             .iter()
             .map(|it| format!("tombolo rollout {it} r -n default"))
             .collect();
         assert_eq!(
             (&reasons(&snapshot)[..], commands(&snapshot)),
-            (expected, wanted),
+            (expected, expected_commands),
             "{status}"
         );
     }
@@ -483,7 +483,7 @@ fn an_override_without_a_template_is_reported_with_the_likely_feed() {
 }
 
 #[test]
-fn search_lag_and_refused_registrations_are_warnings() {
+fn search_lag_and_denied_registrations_are_warnings() {
     let pedia = |name: &str, conditions: Value| {
         Arc::new(json!({"metadata": {"name": name}, "status": {"conditions": conditions}}))
     };
@@ -551,16 +551,16 @@ fn an_interrupted_command_is_an_error() {
 }
 
 #[test]
-fn a_subscription_that_no_cluster_fits_says_where_it_stays_and_who_takes_over() {
+fn reports_retained_clusters_and_successors_when_unschedulable() {
     let mut snapshot = fleet(&[]);
     let mut other = Value::clone(&snapshot.subscriptions[0]);
     other["metadata"]["name"] = json!("next");
     other["status"] = json!({"bindingClusters": ["ns-b/b"], "completedReleases": 1,
         "conditions": [cond("Scheduled", "True", "")]});
     snapshot.subscriptions.push(Arc::new(other));
-    let mut unfit = cond("Scheduled", "False", "0/2 clusters are available");
-    unfit["reason"] = json!("Unschedulable");
-    edit(&mut snapshot, json!({"status": {"conditions": [unfit]}}));
+    let mut unschedulable = cond("Scheduled", "False", "0/2 clusters are available");
+    unschedulable["reason"] = json!("Unschedulable");
+    edit(&mut snapshot, json!({"status": {"conditions": [unschedulable]}}));
     let problem = report(&snapshot).problems.remove(0);
     assert!(
         problem

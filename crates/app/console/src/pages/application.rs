@@ -119,7 +119,10 @@ async fn history(source: &Source, subscription: &Arc<Value>, snapshot: &Snapshot
     let Some(revision) = target.and_then(|it| it.ok()?.as_u64()) else {
         return Section::default();
     };
-    let command = format!("tombolo rollout history {}", overview::qualified(subscription));
+    let command = format!(
+        "tombolo rollout history {}",
+        overview::qualified_name(subscription)
+    );
     let hint = Block::hint(
         "Without a Rollout, a change reaches all clusters at once. The revisions:",
         command,

@@ -13,7 +13,7 @@ use kubeio::query_string;
 use machinery::json::items;
 use machinery::quantity::Quantity;
 use machinery::{ApiError, meta};
-use overview::{condition, lost_tunnel, qualified, search_lag, text};
+use overview::{condition, has_lost_tunnel, qualified_name, search_lag, text};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
@@ -61,7 +61,7 @@ pub(super) async fn load(
             Section::new("Applications", applications),
         ]);
         edge = match source.member(member).await {
-            _ if lost_tunnel(member, tunnels.as_ref()) => vec![Section::new(
+            _ if has_lost_tunnel(member, tunnels.as_ref()) => vec![Section::new(
                 "Node pools",
                 [Block::text(
                     "Node pools, gateways and devices cannot be read while the tunnel is down.",
@@ -139,7 +139,7 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Block
                 None => Health::Neutral
                     .says("Unknown")
                     .noting("the hub's sockets cannot be listed"),
-                Some(_) if lost_tunnel(member, tunnels) => Health::Error
+                Some(_) if has_lost_tunnel(member, tunnels) => Health::Error
                     .says("Lost")
                     .noting("the agent is down or cannot reach the hub"),
                 Some(_) => Health::Ok.says("Connected"),
@@ -223,7 +223,7 @@ fn applications(
     descriptions: &[Arc<Value>],
     location: &Location,
 ) -> Vec<Block> {
-    let key = qualified(member);
+    let key = qualified_name(member);
     let bound = subscriptions
         .iter()
         .filter(|it| items(&it["status"]["bindingClusters"]).any(|it| *it == key));
@@ -259,7 +259,7 @@ fn applications(
     all.sort_by_key(|(_, (status, ..))| status.health);
     let (shown, pager) = location.part("applications", &all, ROWS);
     let rows = shown.iter().map(|(subscription, (status, ready, all))| {
-        let name = link(qualified(subscription), href::application(subscription));
+        let name = link(qualified_name(subscription), href::application(subscription));
         [
             name.into(),
             status.clone().into(),

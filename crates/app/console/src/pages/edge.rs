@@ -13,7 +13,7 @@ use edge_api::{NODE_POOLS, YURT_APP_SETS};
 use kubeio::CacheOptions;
 use machinery::json::items;
 use machinery::{ApiError, ApiResource, meta};
-use overview::{condition, examples, qualified, text};
+use overview::{condition, examples, qualified_name, text};
 use serde_json::Value;
 
 use super::{Location, ROWS, href, network, number};
@@ -155,8 +155,8 @@ fn refusal(error: &ApiError, cluster: Option<&str>) -> Vec<Block> {
 /// The name of an object, as a link if it is in a member.
 fn named(object: &Value, cluster: Option<&str>) -> Cell {
     match cluster {
-        Some(cluster) => link(qualified(object), href::Object::of(cluster, object).href()).into(),
-        None => qualified(object).into(),
+        Some(cluster) => link(qualified_name(object), href::Object::of(cluster, object).href()).into(),
+        None => qualified_name(object).into(),
     }
 }
 

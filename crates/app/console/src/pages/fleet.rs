@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api::reasons::READY;
 use machinery::meta;
 use machinery::selector::LabelSelector;
-use overview::{condition, count, lost_tunnel, search_lag, text};
+use overview::{condition, has_lost_tunnel, pluralize, search_lag, text};
 use serde_json::Value;
 
 use super::{href, number};
@@ -112,10 +112,10 @@ impl<'a> Cluster<'a> {
         let (ready, nodes) = self.nodes();
         let status = if condition(member, READY)["status"] != "True" {
             Health::Error.says("Not ready")
-        } else if lost_tunnel(member, tunnels) {
+        } else if has_lost_tunnel(member, tunnels) {
             Health::Error.says("Tunnel lost")
         } else if ready < nodes {
-            Health::Warning.says(count(
+            Health::Warning.says(pluralize(
                 usize::try_from(nodes - ready).unwrap_or(0),
                 "node not ready",
                 "nodes not ready",
@@ -125,7 +125,7 @@ impl<'a> Cluster<'a> {
         } else {
             Health::Ok.says("Ready")
         };
-        let nodes = count(usize::try_from(nodes).unwrap_or(0), "node", "nodes");
+        let nodes = pluralize(usize::try_from(nodes).unwrap_or(0), "node", "nodes");
         let facts = [text(&member["status"]["k8sVersion"]), &nodes];
         status.noting(
             facts

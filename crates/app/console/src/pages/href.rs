@@ -6,11 +6,11 @@ use serde_json::Value;
 
 /// Of a ManagedCluster or a PediaCluster.
 pub(crate) fn cluster(cluster: &Value) -> String {
-    format!("/clusters/{}", overview::qualified(cluster))
+    format!("/clusters/{}", overview::qualified_name(cluster))
 }
 
 pub(crate) fn application(subscription: &Value) -> String {
-    format!("/applications/{}", overview::qualified(subscription))
+    format!("/applications/{}", overview::qualified_name(subscription))
 }
 
 pub(crate) fn search(query: &str) -> String {

@@ -10,7 +10,7 @@ use edge_api::raven::TUNNEL;
 use machinery::meta;
 use netplan::diagnosis::{Endpoints, elected_agent};
 use netplan::report::{Path, PathKind, Report};
-use overview::count;
+use overview::pluralize;
 use serde_json::Value;
 
 use super::{Location, ROWS};
@@ -193,7 +193,7 @@ pub(super) fn blocks(
             state(it).into(),
             elected(it).unwrap_or_default().into(),
             reached.into(),
-            count(it.nodes().len(), "node", "nodes").into(),
+            pluralize(it.nodes().len(), "node", "nodes").into(),
         ]
     });
     blocks.extend(

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use machinery::meta;
-use overview::{PodCause, Report, Severity, Snapshot, SubscriptionStatus, count, qualified, text};
+use overview::{PodCause, Report, Severity, Snapshot, SubscriptionStatus, pluralize, qualified_name, text};
 
 use super::{Location, href};
 use crate::view::{Block, Cell, Health, Problem, Section, Status, link};
@@ -42,8 +42,8 @@ pub(super) fn overall(report: &Report, now: Timestamp) -> Status {
         .filter(|it| Some(health(it, report, now)) == worst)
         .count();
     match worst {
-        Some(Health::Error) => Health::Error.says(count(number, "error", "errors")),
-        Some(Health::Warning) => Health::Warning.says(count(number, "warning", "warnings")),
+        Some(Health::Error) => Health::Error.says(pluralize(number, "error", "errors")),
+        Some(Health::Warning) => Health::Warning.says(pluralize(number, "warning", "warnings")),
         Some(_) => Health::Busy.says("Changes in progress"),
         None if report.skipped.is_empty() => Health::Ok.says("No problems"),
         None => Health::Ok.says("No problems in what you may see"),
@@ -86,7 +86,10 @@ fn page_of(problem: &overview::Problem, snapshot: &Snapshot) -> Option<String> {
         "Subscription" => Some(format!("/applications/{object}")),
         "ManagedCluster" | "PediaCluster" => Some(format!("/clusters/{object}")),
         "Rollout" => {
-            let rollout = snapshot.rollouts.iter().find(|it| qualified(it) == *object)?;
+            let rollout = snapshot
+                .rollouts
+                .iter()
+                .find(|it| qualified_name(it) == *object)?;
             Some(format!(
                 "/applications/{}/{}",
                 meta::namespace(rollout),

@@ -2,7 +2,7 @@
 
 use commands::{Lister as _, cluster_of, short_status};
 use machinery::meta;
-use overview::count;
+use overview::pluralize;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
@@ -145,7 +145,7 @@ fn results(found: &Found, location: &Location) -> Section {
     let more = if next.is_some() { ", and more" } else { "" };
     let links: Vec<_> = first.into_iter().chain(next).collect();
     blocks.extend((!links.is_empty()).then(|| Block::Pager(String::new(), links)));
-    Section::new("Results", blocks).subtitled(count(found.objects.len(), "object", "objects") + more)
+    Section::new("Results", blocks).subtitled(pluralize(found.objects.len(), "object", "objects") + more)
 }
 
 fn help() -> Section {
