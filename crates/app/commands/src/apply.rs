@@ -1,4 +1,5 @@
-//! `apply` and `create`. An apply tries every write before it makes the first, and makes them under a [`Hold`].
+//! The `apply` and `create` commands. An apply dry-runs every write before making the first, and writes under a
+//! [`Hold`].
 
 use std::io::Write;
 
@@ -11,25 +12,25 @@ use machinery::meta;
 use machinery::patch::merge_diff;
 use serde_json::Value;
 
-use crate::applied::{self, qualified};
-use crate::dangling::Feeds;
+use crate::applied::{self, qualified_name};
+use crate::dangling::KnownFeeds;
+use crate::data_loss::DataLoss;
+use crate::desired::{DesiredObject, read_desired, reject_null_selectors};
 use crate::error::Failures;
-use crate::history::Recorder;
-use crate::hold::{self, Hold, Intent};
-use crate::losses::Losses;
-use crate::output::Results;
-use crate::resolve::{Named, SHADOW, Served, by_kind};
-use crate::subscription::Subscribe;
-use crate::three_way::{Merge, annotated};
-use crate::wanted::{Wanted, refuse_null_selectors, wanted};
-use crate::{Confirm, Error, Format, Hub, Source, Trial};
+use crate::history::HistoryRecorder;
+use crate::hold::{self, Hold, PlannedWrites};
+use crate::output::ResultPrinter;
+use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind};
+use crate::subscription::SubscriptionArgs;
+use crate::three_way::{Merge, with_last_applied};
+use crate::{Confirm, DryRunMode, Error, Format, Hub, Source};
 
-/// Who keeps track of what was applied.
+/// How the applied fields are tracked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tracking {
-    /// An annotation of the object, as with `kubectl apply`.
+    /// In an annotation on the object, as with `kubectl apply`.
     Annotation,
-    /// The hub (server-side apply).
+    /// By the hub (server-side apply).
     FieldManager {
         /// The name under which the fields are owned.
         manager: String,
@@ -38,21 +39,21 @@ pub enum Tracking {
     },
 }
 
-/// What `apply` and `create` have in common.
+/// The options that `apply` and `create` share.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WriteOptions {
     /// `--dry-run`.
-    pub trial: Trial,
+    pub dry_run: DryRunMode,
     /// Prints the resulting objects in this form, instead of a line for each.
     pub output: Option<Format>,
 }
 
-/// What `apply --subscription` does with the Subscription's objects that are not in the files (`--prune`).
+/// Whether `apply --subscription` removes the Subscription's objects that are not in the files (`--prune`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prune {
     /// Their feeds and the overrides are removed.
     Yes,
-    /// They stay.
+    /// They are kept.
     No,
 }
 
@@ -62,7 +63,7 @@ pub struct ApplyOptions {
     /// `--server-side`.
     pub tracking: Tracking,
     /// `--subscription`.
-    pub subscribe: Option<Subscribe>,
+    pub subscribe: Option<SubscriptionArgs>,
     /// `--prune`.
     pub prune: Prune,
     /// `--yes`.
@@ -71,199 +72,202 @@ pub struct ApplyOptions {
     pub write: WriteOptions,
 }
 
-/// An object as a write left it, or would leave it, and the word for what happened.
-pub(crate) struct Written {
+/// The object that a real or dry-run write returned, and the action to print, such as `created`.
+pub(crate) struct WriteResult {
     pub(crate) object: Value,
-    pub(crate) verdict: &'static str,
+    pub(crate) action: &'static str,
 }
 
-/// Creates or updates the objects of the files, and the Subscription that feeds them, if one is asked for.
+/// Creates or updates the objects in the files and, if requested, the Subscription that feeds them.
 ///
 /// # Errors
-/// [`Error`] of every object that would be refused; nothing is written then. If a write fails all the same, the
-/// Subscriptions stay frozen until the command succeeds.
+/// Returns an [`Error`] for every object that would be rejected, and writes nothing. If a write fails despite its dry
+/// run, the Subscriptions stay frozen until the command succeeds.
 pub async fn apply(
     hub: &Hub,
     sources: &[Source],
     options: &ApplyOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let all = wanted(hub, sources).await?;
-    let mut report = Report::new(hub, &options.write, out);
+    let all = read_desired(hub, sources).await?;
+    let mut reporter = Reporter::new(hub, &options.write, out);
     let name = options.subscribe.as_ref().map(|it| &it.name);
     let subscriptions = applied::subscriptions(hub, name).await?;
     let owner = name.and_then(|it| it.find(&subscriptions));
-    let mut checked = Checked::new(hub, all, options, &subscriptions, owner, &mut report.failures).await?;
-    if options.write.trial != Trial::No {
-        for Step { wanted, tried, .. } in checked.steps {
-            report.take(&wanted.title(), Ok(tried))?;
+    let mut plan = ApplyPlan::new(hub, all, options, &subscriptions, owner, &mut reporter.failures).await?;
+    if options.write.dry_run != DryRunMode::No {
+        for Step {
+            desired,
+            dry_run_result,
+            ..
+        } in plan.steps
+        {
+            reporter.record(&desired.title(), Ok(dry_run_result))?;
         }
-        report.subscription(
-            options.subscribe.as_ref().zip(checked.subscription),
-            &checked.pruned,
-        )?;
-        return report.end();
+        reporter.subscription(options.subscribe.as_ref().zip(plan.subscription), &plan.pruned)?;
+        return reporter.finish();
     }
-    if let Err(error) = std::mem::take(&mut report.failures).end() {
+    if let Err(error) = std::mem::take(&mut reporter.failures).finish() {
         return Err(Error::Several(vec![
             error,
             Error::Failed("nothing was changed".into()),
         ]));
     }
-    checked
-        .losses(&subscriptions)
-        .confirm(hub, options.confirm)
-        .await?;
-    // Listed before they are written, so that an undo knows of them if this command is killed.
+    plan.losses(&subscriptions).confirm(hub, options.confirm).await?;
+    // The objects are listed before they are written, so that an undo finds them if this command is killed.
     let owner = match owner {
-        Some(owner) => Some(hold::list_applied(hub, owner, &checked.objects, &[]).await?),
+        Some(owner) => Some(hold::record_applied(hub, owner, &plan.objects, &[]).await?),
         None => None,
     };
-    let history = Recorder::start(hub, name, &subscriptions, &checked.objects).await;
-    let hold = Hold::begin(
-        hub,
-        &subscriptions,
-        &checked.intent(owner.as_ref(), options.prune),
-    )
-    .await?;
-    let writes = checked.write(hub, options, &mut report).await;
-    hold.end(hub, writes).await?;
+    let history = HistoryRecorder::start(hub, name, &subscriptions, &plan.objects).await;
+    let hold = Hold::begin(hub, &subscriptions, &plan.intent(owner.as_ref(), options.prune)).await?;
+    let writes = plan.write(hub, options, &mut reporter).await;
+    hold.release(hub, writes).await?;
     history.record(hub).await;
-    report.end()
+    reporter.finish()
 }
 
-/// One object of the files, and what its dry run gave.
+/// One object from the files, and the result of its dry run.
 struct Step {
-    wanted: Wanted,
+    desired: DesiredObject,
     live: Option<Value>,
-    tried: Written,
+    dry_run_result: WriteResult,
 }
 
 impl Step {
     fn is_change(&self) -> bool {
         self.live
             .as_ref()
-            .is_none_or(|live| content(live) != content(&self.tried.object))
+            .is_none_or(|live| comparable_content(live) != comparable_content(&self.dry_run_result.object))
     }
 }
 
-/// The writes of an apply, each of which was tried.
+/// The writes of an apply, each checked by a dry run.
 #[derive(Default)]
-struct Checked {
+struct ApplyPlan {
     /// In the order of the files, but with Subscriptions last.
     steps: Vec<Step>,
     /// The objects of the files.
     objects: Vec<Feed>,
-    /// With `--subscription`: its feeds, and its dry run.
+    /// With `--subscription`, the Subscription's feeds and the result of its dry run.
     feeds: Vec<Value>,
-    subscription: Option<Written>,
-    /// Its overrides that are not in the files, and those of them that are deleted.
+    subscription: Option<WriteResult>,
+    /// The Subscription's overrides that are not in the files, and the subset that will be deleted.
     dropped: Vec<Feed>,
-    pruned: Vec<(Named, Value)>,
+    pruned: Vec<(ObjectRef, Value)>,
 }
 
-impl Checked {
-    /// Adds to `failures` whatever would be refused.
+impl ApplyPlan {
+    /// Dry-runs every write and adds the rejections to `failures`.
     async fn new(
         hub: &Hub,
-        all: Vec<Result<Wanted, Error>>,
+        all: Vec<Result<DesiredObject, Error>>,
         options: &ApplyOptions,
         subscriptions: &[Value],
         owner: Option<&Value>,
         failures: &mut Failures,
     ) -> Result<Self, Error> {
-        let trial = if options.write.trial == Trial::Client {
-            Trial::Client
+        let dry_run = if options.write.dry_run == DryRunMode::Client {
+            DryRunMode::Client
         } else {
-            Trial::Server
+            DryRunMode::Server
         };
-        let (mut checked, mut known) = (Self::default(), Vec::new());
-        for wanted in all {
-            failures.take(wanted.map(|it| known.push(it)))?;
+        let (mut plan, mut known) = (Self::default(), Vec::new());
+        for desired in all {
+            failures.record(desired.map(|it| known.push(it)))?;
         }
         known.sort_by_key(|it| it.resource == SUBSCRIPTIONS);
-        checked.objects = known.iter().map(|it| Feed::from_object(&it.object)).collect();
+        plan.objects = known.iter().map(|it| Feed::from_object(&it.object)).collect();
         if let Some(subscribe) = options.subscribe.as_ref().filter(|_| failures.is_empty()) {
-            checked.feeds = subscribe.feeds(known.iter())?;
+            plan.feeds = subscribe.feeds(known.iter())?;
             match (owner, options.prune) {
-                (Some(owner), Prune::No) => checked.feeds = with_live_feeds(owner, &checked.feeds),
+                (Some(owner), Prune::No) => plan.feeds = with_live_feeds(owner, &plan.feeds),
                 (Some(owner), Prune::Yes) => {
-                    checked.dropped = applied::dropped_overrides(owner, &checked.objects);
-                    checked.pruned =
-                        applied::exclusive(hub, subscriptions, owner, &checked.dropped, &checked.objects)
+                    plan.dropped = applied::dropped_overrides(owner, &plan.objects);
+                    plan.pruned =
+                        applied::exclusive_overrides(hub, subscriptions, owner, &plan.dropped, &plan.objects)
                             .await?;
-                    failures.take(hold::prune(hub, &checked.pruned, trial).await)?;
+                    failures.record(hold::prune(hub, &plan.pruned, dry_run).await)?;
                 }
                 (None, _) => {}
             }
-            checked.subscription = Some(subscribe.write(hub, &checked.feeds, trial).await?);
+            plan.subscription = Some(subscribe.write(hub, &plan.feeds, dry_run).await?);
         }
-        for wanted in known {
-            let step = checked.try_step(hub, wanted, &options.tracking, trial).await;
-            failures.take(step.map(|it| checked.steps.push(it)))?;
+        for desired in known {
+            let step = plan.dry_run_step(hub, desired, &options.tracking, dry_run).await;
+            failures.record(step.map(|it| plan.steps.push(it)))?;
         }
-        let after = checked.losses(subscriptions).after;
-        let in_files = checked.steps.iter().map(|it| applied::feed_of(&it.wanted.object));
-        let feeds = Feeds {
+        let after = plan.losses(subscriptions).after;
+        let in_files = plan.steps.iter().map(|it| applied::feed_of(&it.desired.object));
+        let feeds = KnownFeeds {
             known: (after.iter().flat_map(Feed::all_from_spec).chain(in_files))
-                .chain(checked.objects.iter().cloned())
+                .chain(plan.objects.iter().cloned())
                 .collect(),
             is_application: options.subscribe.is_some(),
         };
-        for step in &checked.steps {
-            failures.take(feeds.check(hub, step.live.as_ref(), &step.tried.object).await)?;
+        for step in &plan.steps {
+            failures.record(
+                feeds
+                    .check(hub, step.live.as_ref(), &step.dry_run_result.object)
+                    .await,
+            )?;
         }
-        Ok(checked)
+        Ok(plan)
     }
 
-    async fn try_step(
+    async fn dry_run_step(
         &self,
         hub: &Hub,
-        mut wanted: Wanted,
+        mut desired: DesiredObject,
         tracking: &Tracking,
-        trial: Trial,
+        dry_run: DryRunMode,
     ) -> Result<Step, Error> {
-        warn_if_managed(hub, &wanted);
+        warn_if_managed(hub, &desired);
         let earlier = |kind: &str, name: &str| {
             let mut steps = self.steps.iter();
-            steps.rfind(|it| meta::kind(&it.wanted.object) == kind && it.wanted.name() == name)
+            steps.rfind(|it| meta::kind(&it.desired.object) == kind && it.desired.name() == name)
         };
-        // The hub knows more than a local validation, such as the user's permissions, if it has this very CRD.
-        let crd = wanted
+        // If the hub already has this exact CRD, its dry run checks more than local validation, such as the user's
+        // permissions.
+        let crd = desired
             .crd
             .as_deref()
             .and_then(|it| earlier(meta::kind(it), meta::name(it)));
         if crd.is_some_and(|it| !it.is_change()) {
-            wanted.crd = None;
+            desired.crd = None;
         }
-        let live = match wanted.live(hub).await {
+        let live = match desired.live(hub).await {
             // Server-side apply needs no permission to read.
             Err(_) if *tracking != Tracking::Annotation => None,
             live => live?,
         };
-        let role = &wanted.object["roleRef"];
+        let role = &desired.object["roleRef"];
         let own_role = self
             .objects
             .iter()
             .find(|it| role["kind"] == it.kind && role["name"] == it.name);
         let binds_own_role =
             own_role.is_some_and(|it| earlier(&it.kind, &it.name).is_none_or(Step::is_change));
-        let tried = match write(hub, &wanted, live.as_ref(), Some(tracking), trial).await {
-            // Whether the user may bind a role can be told only once the role is stored.
+        let dry_run_result = match write(hub, &desired, live.as_ref(), Some(tracking), dry_run).await {
+            // The hub can check whether the user may bind a role only once the role is stored.
             Err(Error::Hub { source, .. })
                 if binds_own_role && (source.is_forbidden() || source.is_not_found()) =>
             {
-                write(hub, &wanted, live.as_ref(), Some(tracking), Trial::Client).await?
+                write(hub, &desired, live.as_ref(), Some(tracking), DryRunMode::Client).await?
             }
-            tried => tried?,
+            dry_run_result => dry_run_result?,
         };
-        Ok(Step { wanted, live, tried })
+        Ok(Step {
+            desired,
+            live,
+            dry_run_result,
+        })
     }
 
-    fn losses<'a>(&self, subscriptions: &'a [Value]) -> Losses<'a> {
-        let mut losses = Losses::new(subscriptions);
+    fn losses<'a>(&self, subscriptions: &'a [Value]) -> DataLoss<'a> {
+        let mut losses = DataLoss::new(subscriptions);
         for step in &self.steps {
-            losses.write(step.live.as_ref(), &step.tried.object);
+            losses.write(step.live.as_ref(), &step.dry_run_result.object);
         }
         if let Some(subscription) = &self.subscription {
             losses.write(None, &subscription.object);
@@ -271,63 +275,75 @@ impl Checked {
         losses
     }
 
-    fn intent<'a>(&'a self, owner: Option<&'a Value>, prune: Prune) -> Intent<'a> {
-        let steps = self.steps.iter().filter(|it| it.is_change()).map(|it| &it.tried);
-        let subscription = self.subscription.iter().filter(|it| it.verdict != "unchanged");
+    fn intent<'a>(&'a self, owner: Option<&'a Value>, prune: Prune) -> PlannedWrites<'a> {
+        let steps = self
+            .steps
+            .iter()
+            .filter(|it| it.is_change())
+            .map(|it| &it.dry_run_result);
+        let subscription = self.subscription.iter().filter(|it| it.action != "unchanged");
         let written = steps.chain(subscription).map(|it| &it.object);
-        let in_files = self.steps.iter().map(|it| &it.wanted);
+        let in_files = self.steps.iter().map(|it| &it.desired);
         let exempt = in_files
             .filter(|it| it.resource == SUBSCRIPTIONS && change_set::from_object(&it.object).is_some());
-        Intent {
-            command: hold::command("apply", self.objects.iter().map(Feed::to_string)),
+        PlannedWrites {
+            command: hold::command_id("apply", self.objects.iter().map(Feed::to_string)),
             changes: written.chain(self.pruned.iter().map(|it| &it.1)).collect(),
             owner,
-            is_whole: prune == Prune::Yes,
-            exempt: exempt.map(|it| qualified(&it.object)).collect(),
+            is_full_apply: prune == Prune::Yes,
+            exempt: exempt.map(|it| qualified_name(&it.object)).collect(),
         }
     }
 
-    /// Makes the writes, up to the first that fails.
+    /// Performs the writes, stopping at the first failure.
     async fn write(
         &mut self,
         hub: &Hub,
         options: &ApplyOptions,
-        report: &mut Report<'_>,
+        reporter: &mut Reporter<'_>,
     ) -> Result<(), Error> {
-        let (mut served, mut written) = (None, Vec::new());
+        let (mut discovery, mut written) = (None, Vec::new());
         for step in std::mem::take(&mut self.steps) {
-            let feed = Feed::from_object(&step.wanted.object);
-            let is_done =
-                step.tried.verdict == "unchanged" && !step.is_change() && !applied::has(&written, &feed);
+            let feed = Feed::from_object(&step.desired.object);
+            let is_done = step.dry_run_result.action == "unchanged"
+                && !step.is_change()
+                && !applied::contains_feed(&written, &feed);
             let Step {
-                mut wanted,
-                mut tried,
+                mut desired,
+                mut dry_run_result,
                 ..
             } = step;
             if !is_done {
-                use_served_name(hub, &mut wanted, &mut served).await?;
+                use_served_name(hub, &mut desired, &mut discovery).await?;
                 let is_client_side = options.tracking == Tracking::Annotation;
                 let live = if is_client_side {
-                    wanted.live(hub).await?
+                    desired.live(hub).await?
                 } else {
                     None
                 };
-                tried = write(hub, &wanted, live.as_ref(), Some(&options.tracking), Trial::No).await?;
+                dry_run_result = write(
+                    hub,
+                    &desired,
+                    live.as_ref(),
+                    Some(&options.tracking),
+                    DryRunMode::No,
+                )
+                .await?;
                 written.push(feed);
             }
-            report.take(&wanted.title(), Ok(tried))?;
+            reporter.record(&desired.title(), Ok(dry_run_result))?;
         }
         let Some(subscribe) = &options.subscribe else {
             return Ok(());
         };
-        hold::prune(hub, &self.pruned, Trial::No).await?;
-        let mut written = subscribe.write(hub, &self.feeds, Trial::No).await?;
-        written.object = hold::list_applied(hub, &written.object, &self.objects, &self.dropped).await?;
-        report.subscription(Some((subscribe, written)), &self.pruned)
+        hold::prune(hub, &self.pruned, DryRunMode::No).await?;
+        let mut written = subscribe.write(hub, &self.feeds, DryRunMode::No).await?;
+        written.object = hold::record_applied(hub, &written.object, &self.objects, &self.dropped).await?;
+        reporter.subscription(Some((subscribe, written)), &self.pruned)
     }
 }
 
-/// A Subscription's feeds in their order, updated and extended by `feeds`.
+/// Returns a Subscription's feeds in their order, updated and extended by `feeds`.
 fn with_live_feeds(subscription: &Value, feeds: &[Value]) -> Vec<Value> {
     let mut all = machinery::json::list(&subscription["spec"]["feeds"]).to_vec();
     for feed in feeds {
@@ -342,24 +358,28 @@ fn with_live_feeds(subscription: &Value, feeds: &[Value]) -> Vec<Value> {
     all
 }
 
-fn warn_if_managed(hub: &Hub, wanted: &Wanted) {
-    if let Some(owner) = meta::controller(&wanted.object).filter(|_| wanted.resource.group == SHADOW) {
-        let (title, kind, name) = (wanted.title(), owner.kind, owner.name);
+fn warn_if_managed(hub: &Hub, desired: &DesiredObject) {
+    if let Some(owner) = meta::controller(&desired.object).filter(|_| desired.resource.group == SHADOW) {
+        let (title, kind, name) = (desired.title(), owner.kind, owner.name);
         hub.warn(&format!(
             "{title} is managed by {kind} {name:?}; deliver only the {kind}"
         ));
     }
 }
 
-/// Once the CRDs are stored, uses the name that the hub gave a kind, which is the one that RBAC rules have.
-async fn use_served_name(hub: &Hub, wanted: &mut Wanted, served: &mut Option<Served>) -> Result<(), Error> {
-    if wanted.crd.is_some() {
-        let served = match served {
-            Some(served) => served,
-            None => served.insert(hub.discover().await?),
+/// Switches to the resource name that the hub gave a kind once its CRD is stored. RBAC rules refer to that name.
+async fn use_served_name(
+    hub: &Hub,
+    desired: &mut DesiredObject,
+    discovery: &mut Option<ApiDiscovery>,
+) -> Result<(), Error> {
+    if desired.crd.is_some() {
+        let discovery = match discovery {
+            Some(discovery) => discovery,
+            None => discovery.insert(hub.discover().await?),
         };
-        if let Ok(resource) = by_kind(served, &meta::gvk(&wanted.object)) {
-            wanted.resource = resource;
+        if let Ok(resource) = by_kind(discovery, &meta::gvk(&desired.object)) {
+            desired.resource = resource;
         }
     }
     Ok(())
@@ -368,44 +388,44 @@ async fn use_served_name(hub: &Hub, wanted: &mut Wanted, served: &mut Option<Ser
 /// Creates objects that must not exist yet.
 ///
 /// # Errors
-/// [`Error`] of the objects that fail; the others are created.
+/// Returns an [`Error`] for the objects that fail; the others are created.
 pub async fn create(
     hub: &Hub,
     sources: &[Source],
     options: &WriteOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let (mut report, mut served) = (Report::new(hub, options, out), None);
-    for wanted in wanted(hub, sources).await? {
-        let mut wanted = match wanted {
-            Ok(wanted) => wanted,
+    let (mut reporter, mut discovery) = (Reporter::new(hub, options, out), None);
+    for desired in read_desired(hub, sources).await? {
+        let mut desired = match desired {
+            Ok(desired) => desired,
             Err(error) => {
-                report.failures.take(Err(error))?;
+                reporter.failures.record(Err(error))?;
                 continue;
             }
         };
-        warn_if_managed(hub, &wanted);
-        if options.trial == Trial::No {
-            use_served_name(hub, &mut wanted, &mut served).await?;
+        warn_if_managed(hub, &desired);
+        if options.dry_run == DryRunMode::No {
+            use_served_name(hub, &mut desired, &mut discovery).await?;
         }
-        report.take(
-            &wanted.title(),
-            write(hub, &wanted, None, None, options.trial).await,
+        reporter.record(
+            &desired.title(),
+            write(hub, &desired, None, None, options.dry_run).await,
         )?;
     }
-    report.end()
+    reporter.finish()
 }
 
-/// Collects and prints what became of each object.
-struct Report<'a> {
+/// Collects and prints the result for each object.
+struct Reporter<'a> {
     hub: &'a Hub,
     options: &'a WriteOptions,
     out: &'a mut (dyn Write + Send),
     failures: Failures,
-    results: Results<'a>,
+    results: ResultPrinter<'a>,
 }
 
-impl<'a> Report<'a> {
+impl<'a> Reporter<'a> {
     fn new(hub: &'a Hub, options: &'a WriteOptions, out: &'a mut (dyn Write + Send)) -> Self {
         if let Some(subscription) = &hub.scoped_to {
             hub.warn(&format!(
@@ -418,15 +438,15 @@ impl<'a> Report<'a> {
             options,
             out,
             failures: Failures::default(),
-            results: Results::new(options.output.as_ref()),
+            results: ResultPrinter::new(options.output.as_ref()),
         }
     }
 
-    /// Reports the Subscription of `--subscription`, and the overrides that it loses.
+    /// Reports the Subscription of `--subscription` and its pruned overrides.
     fn subscription(
         &mut self,
-        written: Option<(&Subscribe, Written)>,
-        pruned: &[(Named, Value)],
+        written: Option<(&SubscriptionArgs, WriteResult)>,
+        pruned: &[(ObjectRef, Value)],
     ) -> Result<(), Error> {
         for (_, object) in pruned {
             let feed = Feed::from_object(object);
@@ -435,100 +455,101 @@ impl<'a> Report<'a> {
             ));
         }
         written.map_or(Ok(()), |(subscribe, written)| {
-            self.take(&subscribe.title(), Ok(written))
+            self.record(&subscribe.title(), Ok(written))
         })
     }
 
-    fn take(&mut self, title: &str, outcome: Result<Written, Error>) -> Result<(), Error> {
-        let Written { mut object, verdict } = match outcome {
+    fn record(&mut self, title: &str, outcome: Result<WriteResult, Error>) -> Result<(), Error> {
+        let WriteResult { mut object, action } = match outcome {
             Ok(written) => written,
-            Err(error) => return self.failures.take(Err(error)),
+            Err(error) => return self.failures.record(Err(error)),
         };
         if meta::is_deleting(&object) {
             self.hub.warn(&format!(
                 "{title} is being deleted, and applying it does not cancel that: apply it again once it is gone"
             ));
         }
-        // Applied again, printed output must not freeze the Subscription.
+        // Applying the printed output must not freeze the Subscription.
         if change_set::held_by(&object).is_some() {
             meta::ensure_annotations(&mut object).retain(|key, _| key != CHANGE_SET && key != FROZEN_BY);
         }
-        let line = format!("{title} {verdict}{}", self.options.trial.suffix());
+        let line = format!("{title} {action}{}", self.options.dry_run.suffix());
         self.results.add(self.out, &line, object)
     }
 
-    fn end(self) -> Result<(), Error> {
-        self.results.end(self.out)?;
-        self.failures.end()
+    fn finish(self) -> Result<(), Error> {
+        self.results.finish(self.out)?;
+        self.failures.finish()
     }
 }
 
 /// Applies an object; without `tracking`, creates it. Only a client-side apply needs the `live` one.
 async fn write(
     hub: &Hub,
-    wanted: &Wanted,
+    desired: &DesiredObject,
     live: Option<&Value>,
     tracking: Option<&Tracking>,
-    trial: Trial,
-) -> Result<Written, Error> {
-    let (object, verdict) = match tracking {
+    dry_run: DryRunMode,
+) -> Result<WriteResult, Error> {
+    let (object, action) = match tracking {
         None => {
-            let trial = effective(hub, wanted, trial)?;
-            let created = post(&hub.client, wanted, &wanted.object, trial).await;
-            let failed = Error::hub(format!("cannot create {}", wanted.title()));
+            let dry_run = effective_dry_run(hub, desired, dry_run)?;
+            let created = post(&hub.client, desired, &desired.object, dry_run).await;
+            let failed = Error::hub(format!("cannot create {}", desired.title()));
             (created.map_err(failed)?, "created")
         }
-        Some(Tracking::Annotation) => return apply_client_side(hub, wanted, live, trial).await,
+        Some(Tracking::Annotation) => return apply_client_side(hub, desired, live, dry_run).await,
         Some(Tracking::FieldManager { manager, force }) => {
             let apply = Patch::Apply {
                 manager: manager.clone(),
                 force: *force,
             };
-            let object = match effective(hub, wanted, trial)? {
-                Trial::Client => Ok(wanted.object.clone()),
-                trial @ (Trial::No | Trial::Server) => {
-                    patch(&hub.client, wanted, apply, &wanted.object, trial).await
+            let object = match effective_dry_run(hub, desired, dry_run)? {
+                DryRunMode::Client => Ok(desired.object.clone()),
+                dry_run @ (DryRunMode::No | DryRunMode::Server) => {
+                    patch(&hub.client, desired, apply, &desired.object, dry_run).await
                 }
             };
-            (object.map_err(not_applied(wanted))?, "serverside-applied")
+            (object.map_err(apply_error(desired))?, "serverside-applied")
         }
     };
-    Ok(Written { object, verdict })
+    Ok(WriteResult { object, action })
 }
 
 /// Applies one object over the `live` one, as `kubectl apply` does.
 pub(crate) async fn apply_client_side(
     hub: &Hub,
-    wanted: &Wanted,
+    desired: &DesiredObject,
     live: Option<&Value>,
-    trial: Trial,
-) -> Result<Written, Error> {
-    let trial = effective(hub, wanted, trial)?;
+    dry_run: DryRunMode,
+) -> Result<WriteResult, Error> {
+    let dry_run = effective_dry_run(hub, desired, dry_run)?;
     let Some(live) = live else {
-        let created = post(&hub.client, wanted, &annotated(&wanted.object), trial).await;
-        return Ok(Written {
-            object: created.map_err(not_applied(wanted))?,
-            verdict: "created",
+        let created = post(&hub.client, desired, &with_last_applied(&desired.object), dry_run).await;
+        return Ok(WriteResult {
+            object: created.map_err(apply_error(desired))?,
+            action: "created",
         });
     };
-    let merge = Merge::new(&wanted.object, live)
-        .map_err(|error| Error::Missing(format!("cannot compute a patch for {}: {error}", wanted.title())))?;
-    let object = if merge.is_empty() || trial == Trial::Client {
+    let merge = Merge::new(&desired.object, live).map_err(|error| {
+        Error::Missing(format!("cannot compute a patch for {}: {error}", desired.title()))
+    })?;
+    let object = if merge.is_empty() || dry_run == DryRunMode::Client {
         merge.merged
     } else {
-        send(&hub.client, wanted, live, &merge, trial)
+        send_merge(&hub.client, desired, live, &merge, dry_run)
             .await
-            .map_err(not_applied(wanted))?
+            .map_err(apply_error(desired))?
     };
-    let same = content(&object) == content(live);
-    Ok(Written {
+    let same = comparable_content(&object) == comparable_content(live);
+    Ok(WriteResult {
         object,
-        verdict: if same { "unchanged" } else { "configured" },
+        action: if same { "unchanged" } else { "configured" },
     })
 }
 
-/// An object without the fields that change as a side effect of a write, or beside it.
-pub(crate) fn content(object: &Value) -> Value {
+/// Returns an object without its status and the metadata that changes as a side effect of a write.
+pub(crate) fn comparable_content(object: &Value) -> Value {
     let mut object = object.clone();
     let metadata = meta::ensure_metadata(&mut object);
     for field in ["generation", "managedFields", "resourceVersion"] {
@@ -538,50 +559,50 @@ pub(crate) fn content(object: &Value) -> Value {
     object
 }
 
-/// Validates what the hub cannot: selectors, and an object whose CRD is only tried in the same run. Returns the trial that
-/// is left to do.
-fn effective(hub: &Hub, wanted: &Wanted, trial: Trial) -> Result<Trial, Error> {
-    refuse_null_selectors(&wanted.object)?;
-    if trial == Trial::Server && wanted.crd.is_some() {
-        wanted.validate_locally(hub)?;
-        return Ok(Trial::Client);
+/// Validates what the hub cannot: selectors, and an object whose CRD is only dry-run in the same command. Returns the
+/// dry-run mode to use for the write.
+fn effective_dry_run(hub: &Hub, desired: &DesiredObject, dry_run: DryRunMode) -> Result<DryRunMode, Error> {
+    reject_null_selectors(&desired.object)?;
+    if dry_run == DryRunMode::Server && desired.crd.is_some() {
+        desired.validate_locally(hub)?;
+        return Ok(DryRunMode::Client);
     }
-    Ok(trial)
+    Ok(dry_run)
 }
 
-fn not_applied(wanted: &Wanted) -> impl FnOnce(kubeio::Error) -> Error {
-    Error::hub(format!("cannot apply {}", wanted.title()))
+fn apply_error(desired: &DesiredObject) -> impl FnOnce(kubeio::Error) -> Error {
+    Error::hub(format!("cannot apply {}", desired.title()))
 }
 
 pub(crate) async fn post(
     client: &Client,
-    wanted: &Wanted,
+    desired: &DesiredObject,
     object: &Value,
-    trial: Trial,
+    dry_run: DryRunMode,
 ) -> Result<Value, kubeio::Error> {
-    let (resource, namespace) = (&wanted.resource, wanted.namespace.as_deref());
-    match trial {
-        Trial::No => client.create(resource, namespace, object).await,
-        Trial::Server => client.try_create(resource, namespace, object).await,
-        Trial::Client => Ok(object.clone()),
+    let (resource, namespace) = (&desired.resource, desired.namespace.as_deref());
+    match dry_run {
+        DryRunMode::No => client.create(resource, namespace, object).await,
+        DryRunMode::Server => client.try_create(resource, namespace, object).await,
+        DryRunMode::Client => Ok(object.clone()),
     }
 }
 
 pub(crate) async fn patch(
     client: &Client,
-    wanted: &Wanted,
+    desired: &DesiredObject,
     patch_type: Patch,
     body: &Value,
-    trial: Trial,
+    dry_run: DryRunMode,
 ) -> Result<Value, kubeio::Error> {
-    let (resource, namespace, name) = (&wanted.resource, wanted.namespace.as_deref(), wanted.name());
-    match trial {
-        Trial::No => {
+    let (resource, namespace, name) = (&desired.resource, desired.namespace.as_deref(), desired.name());
+    match dry_run {
+        DryRunMode::No => {
             client
                 .patch(resource, namespace, name, None, patch_type, body)
                 .await
         }
-        Trial::Client | Trial::Server => {
+        DryRunMode::Client | DryRunMode::Server => {
             client
                 .try_patch(resource, namespace, name, patch_type, body)
                 .await
@@ -589,25 +610,26 @@ pub(crate) async fn patch(
     }
 }
 
-/// Sends a merge. Clusternet's hub has no types for templates and refuses strategic patches: it gets a JSON merge patch.
-async fn send(
+/// Sends a merge. Clusternet's hub has no types for templates and rejects strategic patches, so it gets a JSON merge
+/// patch.
+async fn send_merge(
     client: &Client,
-    wanted: &Wanted,
+    desired: &DesiredObject,
     live: &Value,
     merge: &Merge,
-    trial: Trial,
+    dry_run: DryRunMode,
 ) -> Result<Value, kubeio::Error> {
-    let sent = patch(client, wanted, merge.patch_type.clone(), &merge.patch, trial).await;
+    let sent = patch(client, desired, merge.patch_type.clone(), &merge.patch, dry_run).await;
     match &sent {
         Err(kubeio::Error::Api(error))
             if merge.patch_type == Patch::Strategic && matches!(error.code, 400 | 415) =>
         {
             patch(
                 client,
-                wanted,
+                desired,
                 Patch::Merge,
                 &merge_diff(live, &merge.merged),
-                trial,
+                dry_run,
             )
             .await
         }
@@ -627,25 +649,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_hub_that_takes_no_strategic_patches_gets_another() {
+    async fn falls_back_to_merge_patch_if_strategic_is_rejected() {
         let deployment = |image: &str| {
             json!({
                 "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default"},
                 "spec": {"template": {"spec": {"containers": [{"name": "web", "image": image}]}}},
             })
         };
-        let wanted = |image: &str| Wanted {
+        let desired = |image: &str| DesiredObject {
             resource: ApiResource::namespaced("shadow", "v1alpha1", "deployments", "Deployment"),
             namespace: Some("default".into()),
             object: deployment(image),
             crd: None,
         };
-        let mut live = annotated(&deployment("old"));
+        let mut live = with_last_applied(&deployment("old"));
         live["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
-        let wanted = wanted("new");
-        for (refusal, tried) in [(400, 2), (415, 2), (403, 1), (409, 1)] {
-            let seen = Arc::new(Mutex::new(Vec::new()));
-            let (requests, before) = (Arc::clone(&seen), live.clone());
+        let desired = desired("new");
+        for (status_code, attempts) in [(400, 2), (415, 2), (403, 1), (409, 1)] {
+            let content_types = Arc::new(Mutex::new(Vec::new()));
+            let (requests, before) = (Arc::clone(&content_types), live.clone());
             let client = Client::from_service(tower::service_fn(
                 move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
                     let (requests, before) = (Arc::clone(&requests), before.clone());
@@ -656,21 +678,21 @@ mod tests {
                         requests.lock().unwrap().push(kind);
                         let mut after = before;
                         merge_patch(&mut after, &serde_json::from_slice(&body).unwrap());
-                        let answer = http::Response::builder().header("content-type", "application/json");
+                        let response = http::Response::builder().header("content-type", "application/json");
                         Ok::<_, std::convert::Infallible>(if strategic {
-                            let status = json!({"kind": "Status", "apiVersion": "v1", "code": refusal,
+                            let status = json!({"kind": "Status", "apiVersion": "v1", "code": status_code,
                                 "message": "strategic merge patch format is not supported"});
-                            answer.status(refusal).body(status.to_string()).unwrap()
+                            response.status(status_code).body(status.to_string()).unwrap()
                         } else {
-                            answer.body(after.to_string()).unwrap()
+                            response.body(after.to_string()).unwrap()
                         })
                     }
                 },
             ));
-            let merge = Merge::new(&wanted.object, &live).unwrap();
-            let sent = send(&client, &wanted, &live, &merge, Trial::No).await;
-            assert_eq!(seen.lock().unwrap().len(), tried, "{refusal}");
-            assert_eq!(sent.is_ok(), tried == 2, "{refusal}");
+            let merge = Merge::new(&desired.object, &live).unwrap();
+            let sent = send_merge(&client, &desired, &live, &merge, DryRunMode::No).await;
+            assert_eq!(content_types.lock().unwrap().len(), attempts, "{status_code}");
+            assert_eq!(sent.is_ok(), attempts == 2, "{status_code}");
             if let Ok(stored) = sent {
                 let container = &stored["spec"]["template"]["spec"]["containers"][0];
                 let expected = json!({"name": "web", "image": "new", "imagePullPolicy": "Always"});

@@ -1,4 +1,4 @@
-//! `clusters`: the fleet at a glance.
+//! The `clusters` command: lists and labels member clusters.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -14,17 +14,16 @@ use serde_json::Value;
 
 use crate::error::Failures;
 use crate::output::{print_objects, print_table};
-use crate::resolve::Named;
-use crate::{Confirm, Error, Existing, Format, Hub, Lister, Words, words};
+use crate::resolve::ObjectRef;
+use crate::{Confirm, Error, ExistingValues, Format, Hub, Lister, MetadataChanges, metadata};
 
 /// Which clusters are printed, and how.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterListing {
+pub struct ClusterListOptions {
     /// A label selector; empty for all.
     pub selector: String,
     /// Whether a table has a last column with the labels.
     pub show_labels: bool,
-    /// The output format.
     pub format: Format,
 }
 
@@ -34,22 +33,22 @@ pub(crate) async fn list(hub: &Hub, selector: &str) -> Result<Vec<Value>, Error>
     let options = ListOptions::labels(selector);
     let listed = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
     let mut clusters = listed.map_err(Error::hub("cannot list the clusters"))?.items;
-    // The server's order is that of the generated namespaces.
+    // The server sorts by the generated cluster namespaces.
     clusters.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
     Ok(clusters)
 }
 
-/// Prints the member clusters; `now` is what their last heartbeat is compared with.
+/// Prints the member clusters. Heartbeat ages are relative to `now`.
 ///
 /// # Errors
-/// [`Error`] if the selector is invalid or the hub does not respond.
+/// Returns an [`Error`] if the selector is invalid or the hub does not respond.
 pub async fn clusters(
     hub: &Hub,
-    listing: &ClusterListing,
+    list_options: &ClusterListOptions,
     now: Timestamp,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let (clusters, format) = (list(hub, &listing.selector).await?, &listing.format);
+    let (clusters, format) = (list(hub, &list_options.selector).await?, &list_options.format);
     match format {
         Format::Json | Format::Yaml | Format::Name | Format::JsonPath(_) | Format::Columns(_) => {
             return print_objects(out, format, clusters, false);
@@ -57,7 +56,7 @@ pub async fn clusters(
         Format::Table | Format::Wide => {}
     }
     if clusters.is_empty() {
-        return Ok(match &*listing.selector {
+        return Ok(match &*list_options.selector {
             "" => writeln!(out, "No clusters yet: add one with `tombolo join`"),
             selector => writeln!(out, "No clusters match {selector}"),
         }?);
@@ -84,7 +83,7 @@ pub async fn clusters(
         .iter()
         .map(|it| row(it, connected.as_ref(), now))
         .collect();
-    if listing.show_labels {
+    if list_options.show_labels {
         header.push("LABELS".to_owned());
         for (row, cluster) in rows.iter_mut().zip(&clusters) {
             let labels = meta::labels(cluster).into_iter().flatten();
@@ -98,13 +97,14 @@ pub async fn clusters(
 /// Sets and removes labels of the named clusters, or of those that match a selector.
 ///
 /// # Errors
-/// [`Error`] before anything is changed if a name is unknown or the user declines; else those of the clusters that refuse the change.
+/// Fails before changing anything if a name is unknown or the user declines. Otherwise returns the errors of the
+/// rejected updates.
 pub async fn label_clusters(
     hub: &Hub,
     names: &[String],
     selector: Option<&str>,
-    changes: &Words,
-    existing: Existing,
+    changes: &MetadataChanges,
+    existing: ExistingValues,
     confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
@@ -114,38 +114,38 @@ pub async fn label_clusters(
         ));
     }
     let all = list(hub, selector.unwrap_or_default()).await?;
-    let chosen: Vec<&Value> = match selector {
+    let selected: Vec<&Value> = match selector {
         Some(selector) if all.is_empty() => {
             return Err(Error::Missing(format!("no clusters match {selector}")));
         }
         Some(_) => all.iter().collect(),
         None => names
             .iter()
-            .map(|name| named(&all, name))
+            .map(|name| find_by_name(&all, name))
             .collect::<Result<_, _>>()?,
     };
-    changes.confirm_labels(hub, &chosen, existing, confirm).await?;
+    changes.confirm_labels(hub, &selected, existing, confirm).await?;
     let mut failures = Failures::default();
-    for cluster in chosen {
-        let object = Named {
+    for cluster in selected {
+        let object = ObjectRef {
             resource: MANAGED_CLUSTERS,
             namespace: Some(meta::namespace(cluster).to_owned()),
             name: meta::name(cluster).to_owned(),
         };
-        let outcome = words::change_one(hub, &object, changes, existing, ("labels", "labeled")).await;
-        failures.take(outcome.and_then(|(verdict, _)| Ok(writeln!(out, "{} {verdict}", object.title())?)))?;
+        let outcome = metadata::change_one(hub, &object, changes, existing, ("labels", "labeled")).await;
+        failures.record(outcome.and_then(|(action, _)| Ok(writeln!(out, "{} {action}", object.title())?)))?;
     }
-    failures.end()
+    failures.finish()
 }
 
 pub(crate) fn uses_tunnel(cluster: &Value) -> bool {
     cluster["status"]["useSocket"] == true
 }
 
-/// The ids of the clusters that have a tunnel to any replica of the hub now.
+/// Returns the IDs of the clusters that currently have a tunnel to any replica of the hub.
 ///
 /// # Errors
-/// If the hub does not list them.
+/// Fails if the hub cannot list them.
 pub async fn tunnels(hub: &dyn Lister) -> Result<BTreeSet<String>, kubeio::Error> {
     let sockets = hub.objects(&SOCKETS, None, "").await?;
     Ok(sockets.iter().map(|it| meta::name(it).to_owned()).collect())
@@ -166,7 +166,7 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
         .flatten()
         .find(|condition| condition["type"] == "Ready")
         .and_then(|condition| condition["status"].as_str())
-        // The condition follows heartbeats, which take minutes to be missed.
+        // The condition depends on heartbeats, which take minutes to time out.
         .filter(|ready| *ready != "True" || tunnel != "Lost")
         .unwrap_or("Unknown");
     let nodes = &status["nodeStatistics"];
@@ -195,24 +195,24 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
     ]
 }
 
-/// The one cluster of a name, `NAMESPACE/NAME` or cluster id.
-pub(crate) async fn find(hub: &Hub, wanted: &str) -> Result<Value, Error> {
-    named(&list(hub, "").await?, wanted).cloned()
+/// Returns the only cluster that matches a name, `NAMESPACE/NAME` or cluster ID.
+pub(crate) async fn find(hub: &Hub, name: &str) -> Result<Value, Error> {
+    find_by_name(&list(hub, "").await?, name).cloned()
 }
 
-pub(crate) fn named<'a>(clusters: &'a [Value], wanted: &str) -> Result<&'a Value, Error> {
-    let fits = |cluster: &&Value| {
+pub(crate) fn find_by_name<'a>(clusters: &'a [Value], name: &str) -> Result<&'a Value, Error> {
+    let is_match = |cluster: &&Value| {
         let qualified = format!("{}/{}", meta::namespace(cluster), meta::name(cluster));
-        meta::name(cluster) == wanted || qualified == wanted || cluster["spec"]["clusterId"] == wanted
+        meta::name(cluster) == name || qualified == name || cluster["spec"]["clusterId"] == name
     };
-    let mut found = clusters.iter().filter(fits);
+    let mut found = clusters.iter().filter(is_match);
     let first = found
         .next()
-        .ok_or_else(|| Error::UnknownCluster(wanted.to_owned()))?;
+        .ok_or_else(|| Error::UnknownCluster(name.to_owned()))?;
     match found.next() {
         None => Ok(first),
         Some(second) => Err(Error::Usage(format!(
-            "several clusters are named {wanted:?}: use {}/{wanted} or {}/{wanted}",
+            "several clusters are named {name:?}: use {}/{name} or {}/{name}",
             meta::namespace(first),
             meta::namespace(second)
         ))),

@@ -1,27 +1,28 @@
-//! The prompt before a command deletes data in member clusters. What would be deleted is the caller's to find out.
+//! Prompts before a command deletes data in member clusters. The caller determines what would be deleted.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal as _, Write, stderr, stdin, stdout};
 
 use api::feed::Feed;
 
-use crate::output::plain;
+use crate::output::sanitize;
 use crate::{Error, Source};
 
 /// Whether a command asks before it deletes data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Confirm {
-    /// It does not: `--yes`, or a script.
+    /// No prompt: `--yes` was given, or the command runs in a script.
     #[default]
     Skip,
-    /// It asks on the terminal.
+    /// Prompt on the terminal.
     Ask,
 }
 
 impl Confirm {
-    /// [`Self::Ask`] if a person can answer. With `-f -`, standard input is the file and says nothing about that.
+    /// Returns [`Self::Ask`] if a user can answer. With `-f -`, standard input is the file, so other streams are
+    /// checked.
     pub fn on_terminal(sources: &[Source]) -> Self {
-        let can_answer = if sources.contains(&Source::Input) {
+        let can_answer = if sources.contains(&Source::Stdin) {
             stdout().is_terminal() && File::open("/dev/tty").is_ok()
         } else {
             stdin().is_terminal()
@@ -44,7 +45,7 @@ impl Confirm {
         if stdin().is_terminal() {
             return prompt(heading, items, &mut stdin().lock(), &mut stderr());
         }
-        let terminal = File::open("/dev/tty").map_err(crate::objects::unreadable("/dev/tty".as_ref()))?;
+        let terminal = File::open("/dev/tty").map_err(crate::objects::read_error("/dev/tty".as_ref()))?;
         prompt(heading, items, &mut BufReader::new(terminal), &mut stderr())
     }
 }
@@ -57,7 +58,7 @@ fn prompt(
 ) -> Result<(), Error> {
     writeln!(out, "{heading}")?;
     for item in items {
-        writeln!(out, "  {}", plain(item))?;
+        writeln!(out, "  {}", sanitize(item))?;
     }
     write!(out, "Continue? [y/N] ")?;
     out.flush()?;
@@ -79,7 +80,7 @@ pub(crate) fn holds_data(feed: &Feed) -> bool {
     feed.is_chart() || kinds.contains(&feed.kind.as_str())
 }
 
-/// What a feed is in a member cluster.
+/// Describes what a feed creates in a member cluster.
 pub(crate) fn describe(feed: &Feed) -> String {
     if feed.is_chart() {
         format!("the Helm release of {feed}")

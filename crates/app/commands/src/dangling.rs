@@ -1,37 +1,39 @@
-//! Overrides that would change nothing because of their `spec.feed`. With a typo there, a chart runs without its values.
+//! Detects overrides that have no effect because of their `spec.feed`. With a typo there, a chart runs without its
+//! values.
 
 use api::feed::Feed;
 use serde_json::Value;
 
-use crate::applied::{self, has};
+use crate::applied::{self, contains_feed};
 use crate::{Error, Hub};
 
-/// What an apply knows about the feeds that its overrides may name.
-pub(crate) struct Feeds {
-    /// Those in its files, and those of all Subscriptions afterwards.
+/// The feeds that the overrides of an apply may name.
+pub(crate) struct KnownFeeds {
+    /// The feeds in the files, and those of all Subscriptions after the apply.
     pub(crate) known: Vec<Feed>,
     /// Whether the files are a Subscription's application (`--subscription`).
     pub(crate) is_application: bool,
 }
 
-impl Feeds {
-    /// Warns of an override whose feed is not known. Other kinds pass.
+impl KnownFeeds {
+    /// Warns about an override whose feed is not known. Other kinds pass.
     ///
     /// # Errors
-    /// [`Error::Failed`] if the feed does not exist and replaces another, or is new in an application. An override that
-    /// is applied by itself may come before its template.
+    /// Returns [`Error::Failed`] if the feed does not exist and either replaces another or is new in an application. An
+    /// override that is applied alone may precede its template.
     pub(crate) async fn check(&self, hub: &Hub, live: Option<&Value>, object: &Value) -> Result<(), Error> {
         let feed_of = |it: &Value| Feed::from_value(&it["spec"]["feed"]);
-        let (own, feed) = (Feed::from_object(object), feed_of(object));
-        if !applied::is_override(&own) || has(&self.known, &feed) {
+        let (policy, feed) = (Feed::from_object(object), feed_of(object));
+        if !applied::is_override(&policy) || contains_feed(&self.known, &feed) {
             return Ok(());
         }
         let exists = match applied::locate(&hub.discover().await?, &feed) {
-            // A user who may not read it cannot tell.
+            // If the user may not read the template, assume that it exists.
             Ok(template) => !matches!(applied::read(hub, &template).await, Ok(None)),
             Err(_) => false,
         };
-        let missing = format!("{own}: spec.feed names {feed}, which is neither in the files nor on the hub");
+        let missing =
+            format!("{policy}: spec.feed names {feed}, which is neither in the files nor on the hub");
         if !exists && live.map_or(self.is_application, |it| !feed_of(it).is_same(&feed)) {
             return Err(Error::Failed(missing));
         }
@@ -39,7 +41,7 @@ impl Feeds {
             hub.warn(&missing);
         } else if self.is_application {
             hub.warn(&format!(
-                "{own} has no effect: spec.feed names {feed}, which no Subscription feeds"
+                "{policy} has no effect: spec.feed names {feed}, which no Subscription feeds"
             ));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! `delete`: checks every deletion, makes them, and waits until the objects are gone.
+//! The `delete` command: checks every deletion, performs them, and waits until the objects are gone.
 
 use std::io::Write;
 use std::time::Duration;
@@ -16,35 +16,35 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::applied::{self, feed_of, has, qualified};
+use crate::applied::{self, contains_feed, feed_of, qualified_name};
 use crate::confirm::holds_data;
+use crate::data_loss::{DataLoss, is_kept};
+use crate::desired::resolve;
 use crate::error::Failures;
-use crate::hold::{self, Hold, Intent};
-use crate::losses::{Losses, is_kept};
-use crate::output::plain;
-use crate::resolve::{Named, SHADOW, Served};
-use crate::wanted::resolve;
-use crate::{Confirm, Error, Hub, Selection, Source, SubscriptionName, kept};
+use crate::hold::{self, Hold, PlannedWrites};
+use crate::output::sanitize;
+use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW};
+use crate::{Confirm, Error, Hub, Selection, Source, SubscriptionName, kept_objects};
 
-/// The pause between two checks of what is left starts at the first and doubles up to the second.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
-/// A wait that ends sooner needs no explanation.
-const QUIET: Duration = Duration::from_secs(1);
+/// The initial and maximum interval between two polls of terminating objects. The interval doubles each time.
+const POLL_BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+/// How long to wait before printing what blocks a deletion.
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
-/// Whether something is done.
+/// The value of `--dry-run`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Trial {
-    /// It is.
+pub enum DryRunMode {
+    /// The change is made.
     #[default]
     No,
-    /// It is only said what would be done (`--dry-run=client`).
+    /// The change is only printed (`--dry-run=client`).
     Client,
-    /// The hub tries it, and changes nothing (`--dry-run=server`).
+    /// The hub checks the change without storing it (`--dry-run=server`).
     Server,
 }
 
-impl Trial {
-    /// What follows each line of output, as with kubectl.
+impl DryRunMode {
+    /// Returns the suffix of each line of output, as in kubectl.
     pub(crate) fn suffix(self) -> &'static str {
         match self {
             Self::No => "",
@@ -54,7 +54,7 @@ impl Trial {
     }
 }
 
-/// What becomes of a deleted Subscription's objects in the member clusters (`--cascade`).
+/// What happens to a deleted Subscription's objects in the member clusters (`--cascade`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Cascade {
     /// They are deleted.
@@ -64,20 +64,21 @@ pub enum Cascade {
     Orphan,
 }
 
-/// How objects are deleted.
+/// The flags of `delete`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Deletion {
-    /// What is not there is no error.
+pub struct DeleteFlags {
+    /// Whether a missing object is not an error.
     pub ignore_not_found: bool,
-    /// Whether they are deleted, or it is only tried.
-    pub trial: Trial,
+    /// `--dry-run`.
+    pub dry_run: DryRunMode,
     /// How long to wait until they are gone; `None` does not wait.
     pub wait: Option<Duration>,
     /// `--cascade`.
     pub cascade: Cascade,
     /// `--yes`.
     pub confirm: Confirm,
-    /// Is deleted with the objects that came with it. Those that another Subscription uses are kept.
+    /// A Subscription to delete with the objects that were applied with it. Those that another Subscription uses are
+    /// kept.
     pub subscription: Option<SubscriptionName>,
     /// Prints only the names of the deleted objects (`--output name`).
     pub names_only: bool,
@@ -86,13 +87,13 @@ pub struct Deletion {
 /// Deletes the objects that are named in files or selected, and waits until they are gone.
 ///
 /// # Errors
-/// [`Error`] of every object that would be refused or is in use; nothing is deleted then. One that does not exist is an
-/// error too, but holds up no other, so that an interrupted command can run again.
+/// Returns an [`Error`] for every object that would be rejected or is in use, and deletes nothing. A missing object is
+/// an error too, but does not block the others, so that an interrupted command can run again.
 pub async fn delete(
     hub: &Hub,
     sources: &[Source],
     selection: &Selection,
-    deletion: &Deletion,
+    flags: &DeleteFlags,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let objects = if sources.is_empty() {
@@ -101,10 +102,10 @@ pub async fn delete(
         hub.read(sources)?
     };
     let discovery = hub.discover().await?;
-    let (mut refusals, mut missing, mut named) = (Failures::default(), Failures::default(), Vec::new());
-    for wanted in resolve(&discovery, &hub.scope, objects) {
-        refusals.take(wanted.map(|it| {
-            named.push(Named {
+    let (mut rejections, mut missing, mut named) = (Failures::default(), Failures::default(), Vec::new());
+    for desired in resolve(&discovery, &hub.scope, objects) {
+        rejections.record(desired.map(|it| {
+            named.push(ObjectRef {
                 name: it.name().to_owned(),
                 resource: it.resource,
                 namespace: it.namespace,
@@ -112,106 +113,107 @@ pub async fn delete(
         }))?;
     }
     let mut silent = std::io::sink();
-    let notes: &mut (dyn Write + Send) = if deletion.names_only { &mut silent } else { out };
-    named.extend(Named::find(hub, &discovery, selection, notes).await?);
-    let command = hold::command("delete", named.iter().map(Named::title));
-    let mut doomed = Doomed::new(hub, deletion).await?;
+    let notes: &mut (dyn Write + Send) = if flags.names_only { &mut silent } else { out };
+    named.extend(ObjectRef::find(hub, &discovery, selection, notes).await?);
+    let command = hold::command_id("delete", named.iter().map(ObjectRef::title));
+    let mut plan = DeletePlan::new(hub, flags).await?;
     for object in named {
         match hub
             .client
             .get(&object.resource, object.namespace.as_deref(), &object.name)
             .await
         {
-            Ok(live) => doomed.add(object, live),
-            Err(error) if error.is_not_found() && deletion.ignore_not_found => {}
-            Err(error) if error.is_not_found() => missing.take(Err(not_deleted(&object)(error)))?,
-            Err(error) => refusals.take(Err(not_deleted(&object)(error)))?,
+            Ok(live) => plan.add(object, live),
+            Err(error) if error.is_not_found() && flags.ignore_not_found => {}
+            Err(error) if error.is_not_found() => missing.record(Err(delete_error(&object)(error)))?,
+            Err(error) => rejections.record(Err(delete_error(&object)(error)))?,
         }
     }
-    if let Some(name) = &deletion.subscription {
-        doomed.add_application(&discovery, name, notes).await?;
+    if let Some(name) = &flags.subscription {
+        plan.add_application(&discovery, name, notes).await?;
     }
-    doomed.check(&mut refusals).await?;
-    if let Err(error) = refusals.end() {
+    plan.check(&mut rejections).await?;
+    if let Err(error) = rejections.finish() {
         return Err(Error::Several(vec![
             error,
             Error::Failed("nothing was deleted".into()),
         ]));
     }
-    if deletion.trial == Trial::No {
-        doomed.losses().confirm(hub, deletion.confirm).await?;
+    if flags.dry_run == DryRunMode::No {
+        plan.losses().confirm(hub, flags.confirm).await?;
     }
-    missing.take(doomed.delete(&discovery, command, out).await)?;
-    missing.end()
+    missing.record(plan.delete(&discovery, command, out).await)?;
+    missing.finish()
 }
 
 /// The objects that a command deletes.
-struct Doomed<'a> {
+struct DeletePlan<'a> {
     hub: &'a Hub,
-    deletion: &'a Deletion,
-    /// Those of the hub, before the command.
+    flags: &'a DeleteFlags,
+    /// The hub's Subscriptions before the command.
     subscriptions: Vec<Value>,
-    objects: Vec<(Named, Value)>,
-    /// Templates that were dropped from the files. They go first, because only the Subscription knows of them.
-    leftovers: Vec<(Named, Value)>,
+    objects: Vec<(ObjectRef, Value)>,
+    /// Templates that were dropped from the files. They are deleted first, because only the Subscription records them.
+    leftovers: Vec<(ObjectRef, Value)>,
 }
 
-impl<'a> Doomed<'a> {
-    async fn new(hub: &'a Hub, deletion: &'a Deletion) -> Result<Self, Error> {
+impl<'a> DeletePlan<'a> {
+    async fn new(hub: &'a Hub, flags: &'a DeleteFlags) -> Result<Self, Error> {
         Ok(Self {
             hub,
-            deletion,
-            subscriptions: applied::subscriptions(hub, deletion.subscription.as_ref()).await?,
+            flags,
+            subscriptions: applied::subscriptions(hub, flags.subscription.as_ref()).await?,
             objects: Vec::new(),
             leftovers: Vec::new(),
         })
     }
 
-    fn has(&self, feed: &Feed) -> bool {
+    fn contains(&self, feed: &Feed) -> bool {
         self.objects.iter().any(|(_, it)| feed_of(it).is_same(feed))
     }
 
-    fn add(&mut self, object: Named, live: Value) {
-        if !self.has(&feed_of(&live)) {
+    fn add(&mut self, object: ObjectRef, live: Value) {
+        if !self.contains(&feed_of(&live)) {
             self.objects.push((object, live));
         }
     }
 
-    fn staying(&self) -> Vec<Value> {
-        let stays = |it: &&Value| !self.has(&Feed::from_object(it));
-        self.subscriptions.iter().filter(stays).cloned().collect()
+    fn remaining(&self) -> Vec<Value> {
+        let remains = |it: &&Value| !self.contains(&Feed::from_object(it));
+        self.subscriptions.iter().filter(remains).cloned().collect()
     }
 
-    fn leaving(&self) -> impl Iterator<Item = &Value> {
+    fn deleted_subscriptions(&self) -> impl Iterator<Item = &Value> {
         let subscriptions = self.objects.iter().filter(|it| it.0.resource == SUBSCRIPTIONS);
         subscriptions.map(|it| &it.1)
     }
 
-    /// Adds the Subscription of `--subscription` and what came with it, and spares what other Subscriptions use.
+    /// Adds the Subscription of `--subscription` and the objects applied with it, except those that other Subscriptions
+    /// use.
     async fn add_application(
         &mut self,
-        served: &Served,
+        discovery: &ApiDiscovery,
         name: &SubscriptionName,
         notes: &mut (dyn Write + Send),
     ) -> Result<(), Error> {
-        let subscription = applied::read(self.hub, &name.named()).await?;
+        let subscription = applied::read(self.hub, &name.object_ref()).await?;
         if let Some(subscription) = &subscription {
-            self.add(name.named(), subscription.clone());
+            self.add(name.object_ref(), subscription.clone());
         }
-        let staying = self.staying();
-        let user = |feed: &Feed| applied::user(staying.iter(), feed);
+        let remaining = self.remaining();
+        let user = |feed: &Feed| applied::find_user(remaining.iter(), feed);
         match &subscription {
             Some(subscription) => {
                 let feeds = Feed::all_from_spec(subscription);
-                for feed in applied::of(subscription) {
-                    // No template is left of a kind that is not served.
-                    let Ok(object) = applied::locate(served, &feed) else {
+                for feed in applied::objects_of(subscription) {
+                    // A kind that is not served has no templates left.
+                    let Ok(object) = applied::locate(discovery, &feed) else {
                         continue;
                     };
-                    if self.has(&feed) || user(&feed).is_some() {
+                    if self.contains(&feed) || user(&feed).is_some() {
                         continue;
                     }
-                    let is_leftover = applied::is_template(&object.resource) && !has(&feeds, &feed);
+                    let is_leftover = applied::is_template(&object.resource) && !contains_feed(&feeds, &feed);
                     let list = if is_leftover {
                         &mut self.leftovers
                     } else {
@@ -220,8 +222,8 @@ impl<'a> Doomed<'a> {
                     list.extend(applied::read(self.hub, &object).await?.map(|live| (object, live)));
                 }
             }
-            None if self.deletion.ignore_not_found => {}
-            // Its name may be mistyped. Otherwise an interrupted command has deleted it.
+            None if self.flags.ignore_not_found => {}
+            // The name may be mistyped. Otherwise an interrupted command has deleted the Subscription.
             None if self
                 .objects
                 .iter()
@@ -237,12 +239,12 @@ impl<'a> Doomed<'a> {
                 .warn(&format!("subscription {:?} not found", name.to_string())),
         }
         for (object, live) in std::mem::take(&mut self.objects) {
-            let user = user(&feed_of(&live)).or_else(|| applied::user_of_override(staying.iter(), &live));
-            match user.map(qualified) {
+            let user = user(&feed_of(&live)).or_else(|| applied::find_override_user(remaining.iter(), &live));
+            match user.map(qualified_name) {
                 Some(user) => writeln!(
                     notes,
                     "{} kept: subscription {user:?} uses it",
-                    served.name_of(&object)
+                    discovery.name_of(&object)
                 )?,
                 None => self.objects.push((object, live)),
             }
@@ -250,21 +252,22 @@ impl<'a> Doomed<'a> {
         Ok(())
     }
 
-    /// Adds to `refusals` whatever the hub would refuse, or hold because it is in use.
-    async fn check(&self, refusals: &mut Failures) -> Result<(), Error> {
-        let (hub, staying) = (self.hub, self.staying());
-        let is_orphaning = self.deletion.cascade == Cascade::Orphan;
-        if is_orphaning && self.deletion.subscription.is_none() && self.leaving().next().is_none() {
+    /// Adds to `rejections` each deletion that the hub would reject, or block because the object is in use.
+    async fn check(&self, rejections: &mut Failures) -> Result<(), Error> {
+        let (hub, remaining) = (self.hub, self.remaining());
+        let is_orphaning = self.flags.cascade == Cascade::Orphan;
+        if is_orphaning && self.flags.subscription.is_none() && self.deleted_subscriptions().next().is_none()
+        {
             return Err(Error::Usage(
                 "--cascade=orphan needs a Subscription to delete; to keep one object in the member clusters, annotate \
                  its template with apps.tombolo.io/keep=true"
                     .into(),
             ));
         }
-        for subscription in self.leaving() {
-            let key = qualified(subscription);
+        for subscription in self.deleted_subscriptions() {
+            let key = qualified_name(subscription);
             if is_orphaning {
-                refusals.take(check_orphaning(hub, subscription).await)?;
+                rejections.record(check_orphaning(hub, subscription).await)?;
             } else if is_kept(subscription) {
                 hub.warn(&format!(
                     "subscription {key:?} is annotated {KEEP}: its objects stay in the member clusters"
@@ -272,38 +275,38 @@ impl<'a> Doomed<'a> {
             }
         }
         for (object, live) in self.objects.iter().chain(&self.leftovers) {
-            if self.deletion.trial == Trial::Client {
+            if self.flags.dry_run == DryRunMode::Client {
                 break;
             }
             let feed = feed_of(live);
-            let user = applied::user(staying.iter(), &feed).filter(|_| !applied::is_override(&feed));
+            let user = applied::find_user(remaining.iter(), &feed).filter(|_| !applied::is_override(&feed));
             if let Some(user) = user
                 && is_protected(hub, object, live).await
             {
-                refusals.take(Err(Error::Failed(format!(
+                rejections.record(Err(Error::Failed(format!(
                     "cannot delete {}: subscription {:?} uses it; remove it from the feeds first, or delete the \
                      Subscription too with --subscription",
                     title(object),
-                    qualified(user)
+                    qualified_name(user)
                 ))))?;
             }
-            match request(hub, object, Trial::Server).await {
+            match send_delete(hub, object, DryRunMode::Server).await {
                 Err(error) if error.is_not_found() => {}
-                tried => refusals.take(tried.map_err(not_deleted(object)))?,
+                result => rejections.record(result.map_err(delete_error(object)))?,
             }
         }
         Ok(())
     }
 
-    fn losses(&self) -> Losses<'_> {
-        let (mut losses, staying) = (Losses::new(&self.subscriptions), self.staying());
+    fn losses(&self) -> DataLoss<'_> {
+        let (mut losses, remaining) = (DataLoss::new(&self.subscriptions), self.remaining());
         for (object, live) in &self.objects {
             let feed = feed_of(live);
-            // A template that only deleted Subscriptions feed shares their fate.
+            // A template that only deleted Subscriptions use is accounted for with those Subscriptions.
             let is_lost = if object.resource == SUBSCRIPTIONS {
-                self.deletion.cascade != Cascade::Orphan
+                self.flags.cascade != Cascade::Orphan
             } else {
-                !holds_data(&feed) || applied::user(staying.iter(), &feed).is_some()
+                !holds_data(&feed) || applied::find_user(remaining.iter(), &feed).is_some()
             };
             if is_lost {
                 losses.delete(live);
@@ -312,21 +315,22 @@ impl<'a> Doomed<'a> {
         losses
     }
 
-    /// Subscriptions are gone before their overrides go, which would otherwise change what the members run.
+    /// Deletes Subscriptions before their overrides, since deleting an override first would change what the members
+    /// run.
     async fn delete(
         self,
-        served: &Served,
+        discovery: &ApiDiscovery,
         command: String,
         out: &mut (dyn Write + Send),
     ) -> Result<(), Error> {
-        let (hub, deletion, started) = (self.hub, self.deletion, Instant::now());
-        let is_real = deletion.trial == Trial::No;
+        let (hub, flags, started) = (self.hub, self.flags, Instant::now());
+        let is_real = flags.dry_run == DryRunMode::No;
         let mut descriptions = Vec::new();
-        let (leaving, rest): (Vec<_>, Vec<_>) =
+        let (deleted_subscriptions, rest): (Vec<_>, Vec<_>) =
             self.objects.iter().partition(|it| it.0.resource == SUBSCRIPTIONS);
-        for (object, _) in leaving.iter().filter(|_| is_real) {
-            descriptions.extend(kept::descriptions(hub, object).await);
-            if deletion.cascade == Cascade::Orphan {
+        for (object, _) in deleted_subscriptions.iter().filter(|_| is_real) {
+            descriptions.extend(kept_objects::description_uids(hub, object).await);
+            if flags.cascade == Cascade::Orphan {
                 let namespace = object.namespace.as_deref();
                 let keep = json!({"metadata": {"annotations": {KEEP: "true"}}});
                 let patched = hub.client.patch(
@@ -343,10 +347,10 @@ impl<'a> Doomed<'a> {
                 )))?;
             }
         }
-        let first: Vec<_> = leaving.into_iter().chain(&self.leftovers).collect();
-        request_all(hub, &first, deletion).await?;
-        let gone = await_all(hub, served, &first, deletion, started, out).await;
-        kept::warn(hub, &descriptions).await;
+        let first: Vec<_> = deleted_subscriptions.into_iter().chain(&self.leftovers).collect();
+        send_deletes(hub, &first, flags).await?;
+        let gone = wait_until_deleted(hub, discovery, &first, flags, started, out).await;
+        kept_objects::warn(hub, &descriptions).await;
         if let Err(error) = gone {
             let note = Error::Failed("no other object was deleted; run the command again".into());
             return Err(if rest.is_empty() {
@@ -355,19 +359,19 @@ impl<'a> Doomed<'a> {
                 Error::Several(vec![error, note])
             });
         }
-        let intent = Intent {
+        let intent = PlannedWrites {
             command,
             changes: rest.iter().map(|it| &it.1).collect(),
-            ..Intent::default()
+            ..PlannedWrites::default()
         };
-        let staying = if is_real { self.staying() } else { Vec::new() };
-        let hold = Hold::begin(hub, &staying, &intent).await?;
-        hold.end(hub, request_all(hub, &rest, deletion).await).await?;
-        await_all(hub, served, &rest, deletion, started, out).await
+        let remaining = if is_real { self.remaining() } else { Vec::new() };
+        let hold = Hold::begin(hub, &remaining, &intent).await?;
+        hold.release(hub, send_deletes(hub, &rest, flags).await).await?;
+        wait_until_deleted(hub, discovery, &rest, flags, started, out).await
     }
 }
 
-/// Refuses to promise that objects stay where they would be deleted.
+/// Rejects `--cascade=orphan` if the objects would be deleted anyway.
 async fn check_orphaning(hub: &Hub, subscription: &Value) -> Result<(), Error> {
     let clusters = hub
         .client
@@ -382,13 +386,13 @@ async fn check_orphaning(hub: &Hub, subscription: &Value) -> Result<(), Error> {
 fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
     let bound = list(&subscription["status"]["bindingClusters"]);
     let would_delete = |cluster: &&Value| {
-        bound.contains(&json!(qualified(cluster)))
+        bound.contains(&json!(qualified_name(cluster)))
             && sync::deployer_of(cluster) != sync::Deployer::Parent
             && !list(&cluster["status"]["features"]).contains(&json!(DEMAND_FEATURE))
     };
-    let why = if meta::is_deleting(subscription) && !is_kept(subscription) {
+    let reason = if meta::is_deleting(subscription) && !is_kept(subscription) {
         "it is being deleted already".to_owned()
-    } else if !bound.is_empty() && !hold::has_our_controllers(subscription) {
+    } else if !bound.is_empty() && !hold::has_tombolo_controllers(subscription) {
         "it has no condition Applied yet, and only Tombolo's controllers, which set that, can orphan"
             .to_owned()
     } else if let Some(cluster) = clusters.iter().find(would_delete) {
@@ -399,21 +403,22 @@ fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
     } else {
         return Ok(());
     };
-    let key = qualified(subscription);
+    let key = qualified_name(subscription);
     Err(Error::Failed(format!(
-        "cannot orphan the objects of subscription {key:?}: {why}"
+        "cannot orphan the objects of subscription {key:?}: {reason}"
     )))
 }
 
-/// Whether the hub holds a template that is in use. Without the gate `FeedInUseProtection` it leaves the feeds instead.
-async fn is_protected(hub: &Hub, object: &Named, live: &Value) -> bool {
+/// Whether the hub blocks the deletion of a template that is in use. Without the feature gate `FeedInUseProtection`,
+/// the template is removed from the feeds instead.
+async fn is_protected(hub: &Hub, object: &ObjectRef, live: &Value) -> bool {
     let is_dropped = |it: &Value| {
         meta::has_finalizer(it, finalizers::APP) && !meta::has_finalizer(it, finalizers::FEED_PROTECTION)
     };
     if object.resource.group != SHADOW {
         return !is_dropped(live);
     }
-    // A template does not show its Manifest's finalizers. The gate is the same for all.
+    // A template does not show its Manifest's finalizers. The gate applies to all Manifests, so any one will do.
     let one = ListOptions {
         limit: 1,
         ..ListOptions::default()
@@ -422,60 +427,60 @@ async fn is_protected(hub: &Hub, object: &Named, live: &Value) -> bool {
     !manifests.is_ok_and(|it| it.items.iter().any(is_dropped))
 }
 
-fn not_deleted(object: &Named) -> impl FnOnce(kubeio::Error) -> Error {
+fn delete_error(object: &ObjectRef) -> impl FnOnce(kubeio::Error) -> Error {
     Error::hub(format!("cannot delete {}", title(object)))
 }
 
 /// An object whose deletion was accepted.
 struct Pending<'a> {
-    object: &'a Named,
-    /// What it was last reported to wait for.
+    object: &'a ObjectRef,
+    /// The blocker that was last printed.
     reported: String,
 }
 
-fn title(object: &Named) -> String {
+fn title(object: &ObjectRef) -> String {
     format!("{} {:?}", object.resource.kind.to_lowercase(), object.name)
 }
 
-/// What was created last goes first.
-async fn request_all(hub: &Hub, objects: &[&(Named, Value)], deletion: &Deletion) -> Result<(), Error> {
-    for (object, _) in objects.iter().rev().filter(|_| deletion.trial == Trial::No) {
-        match request(hub, object, Trial::No).await {
+/// Sends the delete requests in reverse order of creation.
+async fn send_deletes(hub: &Hub, objects: &[&(ObjectRef, Value)], flags: &DeleteFlags) -> Result<(), Error> {
+    for (object, _) in objects.iter().rev().filter(|_| flags.dry_run == DryRunMode::No) {
+        match send_delete(hub, object, DryRunMode::No).await {
             Err(error) if error.is_not_found() => {}
-            outcome => outcome.map_err(not_deleted(object))?,
+            outcome => outcome.map_err(delete_error(object))?,
         }
     }
     Ok(())
 }
 
-/// Reports each object once it is gone, or what it waits for.
-async fn await_all(
+/// Polls the objects, and reports each once it is gone or what blocks it.
+async fn wait_until_deleted(
     hub: &Hub,
-    discovery: &Served,
-    objects: &[&(Named, Value)],
-    deletion: &Deletion,
+    discovery: &ApiDiscovery,
+    objects: &[&(ObjectRef, Value)],
+    flags: &DeleteFlags,
     started: Instant,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let (mut failures, mut pending) = (Failures::default(), Vec::new());
-    let deleted = |object: &Named| {
-        if deletion.names_only {
+    let deleted = |object: &ObjectRef| {
+        if flags.names_only {
             discovery.name_of(object)
         } else {
-            format!("{} deleted{}", title(object), deletion.trial.suffix())
+            format!("{} deleted{}", title(object), flags.dry_run.suffix())
         }
     };
     for (object, _) in objects.iter().rev() {
-        if deletion.trial == Trial::No {
+        if flags.dry_run == DryRunMode::No {
             let reported = String::new();
             pending.push(Pending { object, reported });
         } else {
             writeln!(out, "{}", deleted(object))?;
         }
     }
-    let (waiting_since, mut pause) = (Instant::now(), PAUSES.0);
+    let (waiting_since, mut pause) = (Instant::now(), POLL_BACKOFF.0);
     while !pending.is_empty() {
-        let is_last = deletion.wait.is_none_or(|limit| started.elapsed() >= limit);
+        let is_last = flags.wait.is_none_or(|limit| started.elapsed() >= limit);
         for Pending { object, mut reported } in std::mem::take(&mut pending) {
             let title = title(object);
             let live = hub
@@ -485,29 +490,29 @@ async fn await_all(
             let live = match live {
                 Ok(live) => live.filter(meta::is_deleting),
                 Err(error) => {
-                    failures.take(Err(Error::hub(format!("cannot get {title} after deleting it"))(
+                    failures.record(Err(Error::hub(format!("cannot get {title} after deleting it"))(
                         error,
                     )))?;
                     continue;
                 }
             };
-            // One of that name that is not terminating was created since.
+            // An object of that name that is not terminating was recreated in the meantime.
             let Some(live) = live else {
                 writeln!(out, "{}", deleted(object))?;
                 continue;
             };
-            let reason = waits_for(object, &live);
-            if let Some(limit) = deletion.wait.filter(|_| is_last) {
-                failures.take(Err(Error::Failed(format!(
+            let reason = blocked_by(object, &live);
+            if let Some(limit) = flags.wait.filter(|_| is_last) {
+                failures.record(Err(Error::Failed(format!(
                     "{title} is still terminating after {limit:?} (--timeout), and waits for {reason}"
                 ))))?;
                 continue;
             }
-            if deletion.names_only && is_last {
+            if flags.names_only && is_last {
                 writeln!(out, "{}", deleted(object))?;
-            } else if !deletion.names_only
+            } else if !flags.names_only
                 && reason != reported
-                && (is_last || waiting_since.elapsed() >= QUIET)
+                && (is_last || waiting_since.elapsed() >= PROGRESS_DELAY)
             {
                 writeln!(out, "{title} is terminating, and waits for {reason}")?;
                 reported = reason;
@@ -518,18 +523,22 @@ async fn await_all(
         }
         if !pending.is_empty() {
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSES.1);
+            pause = (pause * 2).min(POLL_BACKOFF.1);
         }
     }
-    failures.end()
+    failures.finish()
 }
 
-pub(crate) async fn request(hub: &Hub, object: &Named, trial: Trial) -> Result<(), kubeio::Error> {
+pub(crate) async fn send_delete(
+    hub: &Hub,
+    object: &ObjectRef,
+    mode: DryRunMode,
+) -> Result<(), kubeio::Error> {
     let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
-    let dry_run = match trial {
-        Trial::Client => return hub.client.get(resource, namespace, name).await.map(drop),
-        Trial::No => DryRun::No,
-        Trial::Server => DryRun::All,
+    let dry_run = match mode {
+        DryRunMode::Client => return hub.client.get(resource, namespace, name).await.map(drop),
+        DryRunMode::No => DryRun::No,
+        DryRunMode::Server => DryRun::All,
     };
     let options = DeleteOptions {
         dry_run,
@@ -538,22 +547,22 @@ pub(crate) async fn request(hub: &Hub, object: &Named, trial: Trial) -> Result<(
     hub.client.delete(resource, namespace, name, &options).await
 }
 
-/// What keeps a terminating object.
-fn waits_for(object: &Named, live: &Value) -> String {
-    if let Some(why) = meta::annotation(live, FEED_PROTECTION) {
-        return format!("the Subscriptions that use it: {}", plain(why));
+/// Describes what blocks the deletion of a terminating object.
+fn blocked_by(object: &ObjectRef, live: &Value) -> String {
+    if let Some(users) = meta::annotation(live, FEED_PROTECTION) {
+        return format!("the Subscriptions that use it: {}", sanitize(users));
     }
-    // A template's own finalizers are for the members; those that keep it are its Manifest's.
+    // A template's own finalizers are for the members. Its Manifest's finalizers block the deletion.
     if object.resource.group == SHADOW {
         return "the finalizers of its Manifest".to_owned();
     }
     let finalizers: Vec<&str> = meta::finalizers(live).collect();
-    let mut reason = format!("its finalizers ({})", plain(&finalizers.join(", ")));
+    let mut reason = format!("its finalizers ({})", sanitize(&finalizers.join(", ")));
     let conditions = live["status"]["conditions"].as_array().into_iter().flatten();
     let unmet = conditions.filter(|condition| condition["status"] != "True");
     for message in unmet
         .filter_map(|condition| condition["message"].as_str())
-        .map(plain)
+        .map(sanitize)
     {
         if !reason.contains(&*message) {
             reason = format!("{reason}; {message}");
@@ -567,14 +576,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orphaning_is_refused_where_the_objects_would_be_deleted() {
+    fn rejects_orphaning_if_the_objects_would_be_deleted() {
         let cluster = |name: &str, features: &[&str]| {
             json!({"metadata": {"namespace": "n", "name": name}, "spec": {"syncMode": "Pull"},
                 "status": {"features": features}})
         };
         let clusters = [cluster("new", &[DEMAND_FEATURE]), cluster("old", &[])];
         let (applied, deleting) = (json!([{"type": "Applied"}]), json!("2026-01-01T00:00:00Z"));
-        for (bound, conditions, deletion, refusal) in [
+        for (bound, conditions, deleted_at, expected) in [
             ("n/new", &applied, &Value::Null, ""),
             (
                 "n/old",
@@ -585,14 +594,14 @@ mod tests {
             ("n/new", &Value::Null, &Value::Null, "no condition Applied"),
             ("n/new", &applied, &deleting, "being deleted already"),
         ] {
-            let subscription = json!({"metadata": {"deletionTimestamp": deletion},
+            let subscription = json!({"metadata": {"deletionTimestamp": deleted_at},
                 "status": {"bindingClusters": [bound], "conditions": conditions}});
             let found = can_orphan(&subscription, &clusters)
                 .err()
                 .map(|it| it.to_string())
                 .unwrap_or_default();
             assert!(
-                found.contains(refusal) && found.is_empty() == refusal.is_empty(),
+                found.contains(expected) && found.is_empty() == expected.is_empty(),
                 "{found}"
             );
         }

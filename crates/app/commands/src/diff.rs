@@ -1,4 +1,4 @@
-//! `diff`: what `apply` would change, by way of a dry run on the hub.
+//! The `diff` command: shows what `apply` would change, using a dry run on the hub.
 
 use std::io::Write;
 
@@ -6,38 +6,42 @@ use machinery::meta;
 use serde_json::{Value, json};
 use similar::{Algorithm, ChangeTag, capture_diff_slices};
 
-use crate::apply::{apply_client_side, content};
+use crate::apply::{apply_client_side, comparable_content};
+use crate::desired::read_desired;
 use crate::three_way::remove_last_applied;
-use crate::wanted::wanted;
-use crate::{Error, Hub, Source, Trial};
+use crate::{DryRunMode, Error, Hub, Source};
 
-/// Shows what [`apply`](crate::apply()) would change, as YAML before and after, line by line. Secrets are masked.
+/// Shows what [`apply`](crate::apply()) would change, as a line diff of the YAML. Secrets are masked.
 ///
 /// # Errors
-/// [`Error::Differs`] if there is anything; [`Error`] if it cannot be told, or the hub would refuse an object.
+/// Returns [`Error::Differs`] if there are differences, and another [`Error`] if the diff fails or the hub would reject
+/// an object.
 pub async fn diff(hub: &Hub, sources: &[Source], out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let mut differs = false;
-    for wanted in wanted(hub, sources).await? {
-        let wanted = wanted?;
-        let live = wanted.live(hub).await?;
-        let written = apply_client_side(hub, &wanted, live.as_ref(), Trial::Server).await?;
-        // The dry run of a new object adds an identity that it will not have.
+    for desired in read_desired(hub, sources).await? {
+        let desired = desired?;
+        let live = desired.live(hub).await?;
+        let written = apply_client_side(hub, &desired, live.as_ref(), DryRunMode::Server).await?;
+        // The dry run of a new object generates an identity that the real object will not have.
         let after = if live.is_some() {
             &written.object
         } else {
-            &wanted.object
+            &desired.object
         };
         let lines = changes(live.as_ref(), after);
         if !lines.is_empty() {
             differs = true;
-            writeln!(out, "{}\n{}", wanted.title(), lines.join("\n"))?;
+            writeln!(out, "{}\n{}", desired.title(), lines.join("\n"))?;
         }
     }
     if differs { Err(Error::Differs) } else { Ok(()) }
 }
 
 fn changes(before: Option<&Value>, after: &Value) -> Vec<String> {
-    let (mut old, mut new) = (before.map(content).unwrap_or_default(), content(after));
+    let (mut old, mut new) = (
+        before.map(comparable_content).unwrap_or_default(),
+        comparable_content(after),
+    );
     mask(&mut old, &mut new);
     let old = before.map(|_| codec::yaml::to_string(&old)).unwrap_or_default();
     changed_lines(&old, &codec::yaml::to_string(&new))
@@ -76,7 +80,8 @@ fn mask(old: &mut Value, new: &mut Value) {
     }
 }
 
-/// Lines that only one of two texts has, in order, marked `-` and `+`. Myers' algorithm takes linear memory.
+/// Returns the lines that only one of two texts has, in order, marked `-` and `+`. Myers' algorithm takes linear
+/// memory.
 fn changed_lines(before: &str, after: &str) -> Vec<String> {
     let (old, new): (Vec<&str>, Vec<&str>) = (before.lines().collect(), after.lines().collect());
     let operations = capture_diff_slices(Algorithm::Myers, &old, &new);
@@ -95,7 +100,7 @@ fn changed_lines(before: &str, after: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::three_way::annotated;
+    use crate::three_way::with_last_applied;
 
     #[test]
     fn shows_changed_lines_only() {
@@ -112,13 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn says_which_keys_of_a_secret_change_and_never_their_values() {
+    fn shows_changed_secret_keys_but_no_values() {
         let secret = |field: &str, values: Value| {
-            annotated(
+            with_last_applied(
                 &json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, field: values}),
             )
         };
-        let manifest = |template: &Value| annotated(&json!({"kind": "Manifest", "template": template}));
+        let manifest =
+            |template: &Value| with_last_applied(&json!({"kind": "Manifest", "template": template}));
         for field in ["data", "stringData"] {
             let old = secret(
                 field,

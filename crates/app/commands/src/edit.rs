@@ -1,4 +1,4 @@
-//! `edit`: templates in a person's editor.
+//! The `edit` command: opens templates in the user's editor.
 
 use std::io::Write;
 use std::path::Path;
@@ -7,15 +7,16 @@ use std::process::{Command, Stdio};
 use machinery::meta;
 use serde_json::Value;
 
-use crate::objects::{parse, unreadable};
-use crate::resolve::Named;
+use crate::objects::{parse, read_error};
+use crate::resolve::ObjectRef;
 use crate::{Error, Hub, Selection};
 
-/// Opens each template in an editor, one after the other, and stores what comes out of it. `editor` is a shell command
-/// that takes a file's name as its last word.
+/// Opens each template in an editor in turn, and stores the result. `editor` is a shell command that takes a file name
+/// as its last argument.
 ///
 /// # Errors
-/// [`Error`] if one is not there or is not taken; what was typed is kept, and the error names the file.
+/// Returns an [`Error`] if a template is missing or the update is rejected. The edits are saved, and the error names
+/// the file.
 pub async fn edit(
     hub: &Hub,
     selection: &Selection,
@@ -23,7 +24,7 @@ pub async fn edit(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
-    for object in Named::find(hub, &discovery, selection, out).await? {
+    for object in ObjectRef::find(hub, &discovery, selection, out).await? {
         let title = object.title();
         let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
         let live = hub
@@ -31,28 +32,28 @@ pub async fn edit(
             .get(resource, namespace, name)
             .await
             .map_err(Error::hub(format!("cannot get {title}")))?;
-        let Some(edited) = ask(editor, &live, &|warning| hub.warn(warning))? else {
+        let Some(edited) = run_editor(editor, &live, &|warning| hub.warn(warning))? else {
             writeln!(out, "{title} unchanged")?;
             continue;
         };
-        // It names the version that was read, so that nobody's change in the meantime is lost.
+        // The object has the resource version that was read, so concurrent changes are not overwritten.
         let stored = hub
             .client
             .replace(resource, namespace, name, &edited.object)
             .await;
         if let Err(source) = stored {
-            let doing = format!(
+            let context = format!(
                 "cannot update {title}; your changes are saved in {}",
                 edited.keep()?
             );
-            return Err(Error::Hub { doing, source });
+            return Err(Error::Hub { context, source });
         }
         writeln!(out, "{title} edited")?;
     }
     Ok(())
 }
 
-/// What came out of an editor.
+/// An edited object and its temporary file.
 struct Edited {
     object: Value,
     file: tempfile::NamedTempFile,
@@ -65,8 +66,8 @@ impl Edited {
     }
 }
 
-/// Lets a person edit an object; `None` if nothing was changed.
-fn ask(editor: &str, live: &Value, warn: &dyn Fn(&str)) -> Result<Option<Edited>, Error> {
+/// Lets the user edit an object. Returns `None` if nothing was changed.
+fn run_editor(editor: &str, live: &Value, warn: &dyn Fn(&str)) -> Result<Option<Edited>, Error> {
     let mut shown = live.clone();
     meta::ensure_metadata(&mut shown).remove("managedFields");
     let before = codec::yaml::to_string(&shown);
@@ -81,7 +82,7 @@ fn ask(editor: &str, live: &Value, warn: &dyn Fn(&str)) -> Result<Option<Edited>
         .args(["-c", &format!("{editor} \"$1\""), "sh"])
         .arg(file.path());
     let status = command.stdin(Stdio::inherit()).status()?;
-    match outcome(editor, status, file.path(), &before, warn) {
+    match read_edited(editor, status, file.path(), &before, warn) {
         Ok(None) => Ok(None),
         Ok(Some(object)) => Ok(Some(Edited { object, file })),
         Err(error) => {
@@ -90,14 +91,14 @@ fn ask(editor: &str, live: &Value, warn: &dyn Fn(&str)) -> Result<Option<Edited>
                 return Err(error);
             }
             let (_, path) = file.keep().map_err(|error| Error::Output(error.error))?;
-            let what = format!("{error}; your changes are saved in {}", path.display());
-            Err(Error::Missing(what))
+            let message = format!("{error}; your changes are saved in {}", path.display());
+            Err(Error::Missing(message))
         }
     }
 }
 
-/// What an editor left behind.
-fn outcome(
+/// Parses the file after the editor has exited.
+fn read_edited(
     editor: &str,
     status: std::process::ExitStatus,
     file: &Path,
@@ -109,15 +110,15 @@ fn outcome(
             "the editor {editor:?} failed ({status}); nothing was changed"
         )));
     }
-    let after = std::fs::read(file).map_err(unreadable(file))?;
+    let after = std::fs::read(file).map_err(read_error(file))?;
     if after == before.as_bytes() || after.trim_ascii().is_empty() {
         return Ok(None);
     }
     let mut objects = parse(&file.display().to_string(), &after, warn)?;
     match objects.len() {
-        1 => crate::wanted::refuse_null_selectors(&objects[0]).map(|()| objects.pop()),
-        several => Err(Error::Missing(format!(
-            "expected one object in the edited file, found {several}"
+        1 => crate::desired::reject_null_selectors(&objects[0]).map(|()| objects.pop()),
+        count => Err(Error::Missing(format!(
+            "expected one object in the edited file, found {count}"
         ))),
     }
 }
@@ -129,42 +130,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_editor_changes_what_it_is_shown() {
+    fn returns_the_edited_object() {
         let live = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "managedFields": []},
             "data": {"colour": "red"}});
-        let blue = ask("sed -i s/red/blue/", &live, &|_| {})
+        let blue = run_editor("sed -i s/red/blue/", &live, &|_| {})
             .expect("an editor")
             .expect("a change");
         assert_eq!(
             blue.object,
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"colour": "blue"}})
         );
-        assert!(ask("true", &live, &|_| {}).expect("an editor").is_none());
-        assert!(ask("truncate -s 0", &live, &|_| {}).expect("an editor").is_none());
-        let complaint = ask("false", &live, &|_| {})
+        assert!(run_editor("true", &live, &|_| {}).expect("an editor").is_none());
+        assert!(
+            run_editor("truncate -s 0", &live, &|_| {})
+                .expect("an editor")
+                .is_none()
+        );
+        let message = run_editor("false", &live, &|_| {})
             .err()
             .expect("the editor failed")
             .to_string();
-        assert!(!complaint.contains("your changes"), "{complaint}");
+        assert!(!message.contains("your changes"), "{message}");
     }
 
     #[test]
-    fn what_was_typed_is_kept() {
+    fn saves_the_edits_on_failure() {
         let live = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
         for editor in [
             "f() { echo '# mine' >> \"$1\"; false; }; f",
             "f() { echo '--- # mine\n{kind: Other}' >> \"$1\"; }; f",
             "f() { echo '{ # mine' >> \"$1\"; }; f",
         ] {
-            let complaint = ask(editor, &live, &|_| {})
+            let message = run_editor(editor, &live, &|_| {})
                 .err()
                 .expect("it cannot be stored")
                 .to_string();
-            let (_, path) = complaint
-                .rsplit_once("your changes are saved in ")
-                .expect(&complaint);
-            let kept = std::fs::read_to_string(path).expect("the file is there");
-            assert!(kept.contains("# mine"), "{kept}");
+            let (_, path) = message.rsplit_once("your changes are saved in ").expect(&message);
+            let saved = std::fs::read_to_string(path).expect("the file is there");
+            assert!(saved.contains("# mine"), "{saved}");
             std::fs::remove_file(path).expect("it was ours");
         }
     }

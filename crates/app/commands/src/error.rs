@@ -1,29 +1,26 @@
-//! What goes wrong with a command, in words for the person who typed it.
+//! The errors of commands, worded for the user.
 
 use std::path::PathBuf;
 
-/// Why a command did not do what was asked.
+/// The reason that a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The command line makes no sense; exit code 2.
+    /// The command line is invalid; exit code 2.
     #[error("{0}")]
     Usage(String),
-    /// No hub is known.
+    /// No hub is configured.
     #[error("no hub is configured: start one with `tombolo up`, or set --kubeconfig or KUBECONFIG")]
     NoHub,
     /// A file cannot be read.
     #[error("cannot read {path:?}")]
     Read {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
     /// A file is not the YAML or JSON of Kubernetes objects.
     #[error("{path}: {problem}")]
     Parse {
-        /// Which file.
         path: String,
         /// What is wrong, with line and column where known.
         problem: String,
@@ -31,14 +28,13 @@ pub enum Error {
     /// The hub does not know the kind.
     #[error("the hub has no resource type {0:?}: `tombolo api-resources` lists them")]
     UnknownType(String),
-    /// The hub knows the kind, and keeps another group's templates under its plural.
+    /// The hub knows the kind, but stores another group's templates under its plural.
     #[error("cannot create templates of {word:?}: the hub stores {plural} of only one API group, {group:?}")]
     PluralTaken {
-        /// What was asked for.
+        /// The requested resource type.
         word: String,
-        /// Its plural.
         plural: String,
-        /// Who has that.
+        /// The API group that owns the plural.
         group: String,
     },
     /// The hub serves no templates.
@@ -51,48 +47,47 @@ pub enum Error {
     /// There is no such cluster.
     #[error("cluster {0:?} not found: `tombolo clusters` lists them")]
     UnknownCluster(String),
-    /// Something that a command needs is not there (yet).
+    /// Something that a command needs does not exist (yet).
     #[error("{0}")]
     Missing(String),
-    /// What a command was to follow came to a bad end.
+    /// The operation that a command ran or followed failed.
     #[error("{0}")]
     Failed(String),
-    /// The hub refused, or cannot be reached.
-    #[error("{doing}")]
+    /// The hub rejected a request, or is unreachable.
+    #[error("{context}")]
     Hub {
-        /// What was tried.
-        doing: String,
-        /// What the hub said.
+        /// The operation that failed.
+        context: String,
         #[source]
         source: kubeio::Error,
     },
-    /// What a command prints cannot be written.
+    /// The output cannot be written.
     #[error("cannot write the output")]
     Output(#[from] std::io::Error),
-    /// More than one object failed; each is told of in a line of its own.
+    /// Several objects failed; each is reported on its own line.
     #[error("{}", lines(.0))]
     Several(Vec<Self>),
-    /// `diff` found differences; exit code 1, nothing more to say.
+    /// `diff` found differences; exit code 1, with no message.
     #[error("there are differences")]
     Differs,
 }
 
-/// One line for each error, with all its causes; the first is left for the caller to begin.
+/// Formats each error with its causes on its own line. The caller prints the prefix of the first line.
 fn lines(errors: &[Error]) -> String {
     let line = |error: &Error| runtime::Chain(error).to_string();
     errors.iter().map(line).collect::<Vec<_>>().join("\nerror: ")
 }
 
-/// What failed while a command went through many objects: as with kubectl, one that fails holds up no other.
+/// Collects the errors of a command over many objects. As with kubectl, one failure does not block the other objects.
 #[derive(Default)]
 pub(crate) struct Failures(Vec<Error>);
 
 impl Failures {
-    /// Takes what became of one object.
+    /// Records the result for one object.
     ///
     /// # Errors
-    /// [`Error::Output`]: where nobody reads the output there is no use in going on.
-    pub(crate) fn take(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
+    /// Returns [`Error::Output`] immediately, since there is no point in continuing if nobody reads the output.
+    pub(crate) fn record(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
         match outcome {
             Ok(()) => {}
             Err(error @ Error::Output(_)) => return Err(error),
@@ -105,8 +100,8 @@ impl Failures {
         self.0.is_empty()
     }
 
-    /// What became of all.
-    pub(crate) fn end(mut self) -> Result<(), Error> {
+    /// Returns the combined result.
+    pub(crate) fn finish(mut self) -> Result<(), Error> {
         match self.0.len() {
             0 => Ok(()),
             1 => Err(self.0.remove(0)),
@@ -116,9 +111,9 @@ impl Failures {
 }
 
 impl Error {
-    pub(crate) fn hub(doing: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
-        let doing = doing.into();
-        move |source| Self::Hub { doing, source }
+    pub(crate) fn hub(context: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
+        let context = context.into();
+        move |source| Self::Hub { context, source }
     }
 }
 
@@ -127,28 +122,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_fails_holds_up_no_other_and_is_told_of() {
+    fn collects_failures_and_continues() {
         let missing = |name: &str| Err(Error::Missing(format!("{name} is not there")));
         let mut failures = Failures::default();
         for outcome in [missing("a"), Ok(()), missing("b")] {
-            failures.take(outcome).expect("it goes on");
+            failures.record(outcome).expect("it goes on");
         }
-        let told = failures.end().expect_err("two failed").to_string();
-        assert_eq!(told, "a is not there\nerror: b is not there");
+        let message = failures.finish().expect_err("two failed").to_string();
+        assert_eq!(message, "a is not there\nerror: b is not there");
 
         let mut failures = Failures::default();
-        failures.take(missing("a")).expect("it goes on");
+        failures.record(missing("a")).expect("it goes on");
         assert_eq!(
-            failures.end().expect_err("one failed").to_string(),
+            failures.finish().expect_err("one failed").to_string(),
             "a is not there"
         );
-        Failures::default().end().expect("nothing failed");
+        Failures::default().finish().expect("nothing failed");
     }
 
     #[test]
-    fn nothing_goes_on_for_nobody() {
+    fn stops_when_the_output_is_closed() {
         let closed = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-        let outcome = Failures::default().take(Err(Error::Output(closed)));
+        let outcome = Failures::default().record(Err(Error::Output(closed)));
         assert!(matches!(outcome, Err(Error::Output(_))));
     }
 }

@@ -1,6 +1,6 @@
-//! `explain`: why a Subscription goes where it goes, and what would have to change.
+//! The `explain` command: shows why a Subscription is scheduled to its clusters, and what would change that.
 //!
-//! The scheduler's own decision, made once more over what the hub has now; nothing is written.
+//! It reruns the scheduler's decision on the hub's current state, and writes nothing.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -21,14 +21,14 @@ use placement::{
 };
 use serde_json::{Value, json};
 
-use crate::output::{plain, print_objects, print_table};
+use crate::output::{print_objects, print_table, sanitize};
 use crate::{Error, Format, Hub, Lister};
 
-/// Prints for each cluster whether a Subscription goes there, why, and what would change that, as a scheduler of this
-/// configuration decides it.
+/// Prints for each cluster whether a scheduler with this configuration selects it for a Subscription, why, and what
+/// would change that.
 ///
 /// # Errors
-/// [`Error`] if the hub does not answer, or has no such Subscription.
+/// Returns an [`Error`] if the hub does not respond or has no such Subscription.
 pub async fn explain(
     hub: &Hub,
     name: &str,
@@ -41,15 +41,15 @@ pub async fn explain(
     let Explanation {
         subscription,
         rows,
-        parts,
+        rollout_states,
         conclusion,
         clusters,
     } = Explanation::read(hub, &hub.client, &object, config, now).await?;
     if !matches!(format, Format::Table | Format::Wide) {
-        let document = document(&subscription, &rows, &parts, &conclusion);
+        let document = document(&subscription, &rows, &rollout_states, &conclusion);
         return print_objects(out, format, vec![document], true);
     }
-    table(out, &subscription, &rows, &parts, clusters)?;
+    print_text(out, &subscription, &rows, &rollout_states, clusters)?;
     writeln!(out, "{conclusion}")?;
     Ok(())
 }
@@ -57,20 +57,20 @@ pub async fn explain(
 /// Why a Subscription is or is not scheduled to each cluster.
 #[derive(Debug)]
 pub struct Explanation {
-    /// A row for each cluster that the scheduler looked at.
+    /// A row for each cluster that the scheduler considered.
     pub rows: Vec<Row>,
-    /// What comes of it, and what else is wrong: a sentence on each line.
+    /// The outcome and any other problems, one sentence per line.
     pub conclusion: String,
     subscription: Subscription,
-    parts: BTreeMap<String, Part>,
+    rollout_states: BTreeMap<String, RolloutState>,
     clusters: usize,
 }
 
 impl Explanation {
-    /// Decides as a scheduler of this configuration would.
+    /// Computes the decision that a scheduler with this configuration would make.
     ///
     /// # Errors
-    /// [`Error`] if the hub cannot be read, or the Subscription is invalid.
+    /// Returns an [`Error`] if the hub cannot be read or the Subscription is invalid.
     pub async fn read(
         hub: &Hub,
         lister: &dyn Lister,
@@ -88,11 +88,11 @@ impl Explanation {
             .objects(&MANAGED_CLUSTERS, None, "")
             .await
             .map_err(Error::hub("cannot list the clusters"))?;
-        let parts = parts(lister, object, &members).await?;
-        let unfit = |why: String| Error::Usage(format!("Subscription {name:?}: {why}"));
-        let subscription = Subscription::from_value(object).map_err(|error| unfit(error.to_string()))?;
+        let rollout_states = rollout_states(lister, object, &members).await?;
+        let invalid = |reason: String| Error::Usage(format!("Subscription {name:?}: {reason}"));
+        let subscription = Subscription::from_value(object).map_err(|error| invalid(error.to_string()))?;
         let profile = config.profile(&subscription.scheduler_name).ok_or_else(|| {
-        unfit(format!(
+        invalid(format!(
             "spec.schedulerName {:?} is not a profile of the default scheduler configuration: pass --scheduler-config",
             subscription.scheduler_name
         ))
@@ -107,9 +107,10 @@ impl Explanation {
             ..Snapshot::of(&subscription, &clusters, profile)
         };
         let predictions = match (decide(&snapshot).decision, &inventory) {
-            (Decision::Predict(asked), Some(inventory)) => {
-                let asked: Vec<Arc<Cluster>> = asked.iter().filter_map(|key| clusters.shared(key)).collect();
-                scheduler::predict(&hub.client, &profile.predictor, inventory, &asked).await
+            (Decision::Predict(candidates), Some(inventory)) => {
+                let candidates: Vec<Arc<Cluster>> =
+                    candidates.iter().filter_map(|key| clusters.shared(key)).collect();
+                scheduler::predict(&hub.client, &profile.predictor, inventory, &candidates).await
             }
             _ => BTreeMap::new(),
         };
@@ -118,40 +119,40 @@ impl Explanation {
         let rows = rows(&snapshot, &placement);
         let conclusion = [conclusion(object, &placement.decision)]
             .into_iter()
-            .chain(troubles(object))
+            .chain(content_problems(object))
             .collect::<Vec<_>>()
             .join("\n");
         Ok(Self {
             rows,
             conclusion,
-            parts,
+            rollout_states,
             clusters: clusters.len(),
             subscription,
         })
     }
 
-    /// Its strategy, in words.
+    /// Describes the scheduling strategy.
     pub fn strategy(&self) -> &'static str {
         strategy(self.subscription.strategy)
     }
 
     /// A cluster's share of the divided feeds, such as `3 of web`; `-` for none.
     pub fn share(&self, cluster: &ClusterKey) -> String {
-        counts(&replicas(&self.subscription, cluster))
+        format_counts(&replicas(&self.subscription, cluster))
     }
 
     /// The wave of the cluster with this namespace, under a Rollout.
     pub fn wave(&self, namespace: &str) -> Option<&str> {
-        self.parts.get(namespace)?.wave.as_deref()
+        self.rollout_states.get(namespace)?.wave.as_deref()
     }
 
     /// The version of the cluster with this namespace, under a Rollout.
     pub fn version(&self, namespace: &str) -> Option<&str> {
-        self.parts.get(namespace)?.version.as_deref()
+        self.rollout_states.get(namespace)?.version.as_deref()
     }
 }
 
-/// Whether the scheduler moves replicas away from clusters that are not ready, as it says itself.
+/// Returns whether the scheduler moves replicas away from clusters that are not ready, according to its condition.
 fn fail_over(subscription: &Value) -> FailOver {
     let mut conditions = subscription["status"]["conditions"]
         .as_array()
@@ -164,55 +165,57 @@ fn fail_over(subscription: &Value) -> FailOver {
     }
 }
 
-/// What a cluster is to have of a Subscription where a Rollout has a say.
+/// A cluster's version and wave under a Rollout.
 #[derive(Debug, Default)]
-struct Part {
+struct RolloutState {
     /// The short form of its version.
     version: Option<String>,
     wave: Option<String>,
 }
 
-/// The parts of the clusters, by their dedicated namespaces.
-async fn parts(
+/// Returns the rollout state of each cluster, by cluster namespace.
+async fn rollout_states(
     lister: &dyn Lister,
     subscription: &Value,
     members: &[Arc<Value>],
-) -> Result<BTreeMap<String, Part>, Error> {
-    let own = format!("{}={}", labels::SUBSCRIPTION_UID, meta::uid(subscription));
-    let bases = lister.objects(&BASES, None, &own).await;
+) -> Result<BTreeMap<String, RolloutState>, Error> {
+    let selector = format!("{}={}", labels::SUBSCRIPTION_UID, meta::uid(subscription));
+    let bases = lister.objects(&BASES, None, &selector).await;
     let bases = bases.map_err(Error::hub("cannot list its Bases"))?;
     let rollouts = match lister
         .objects(&ROLLOUTS, Some(meta::namespace(subscription)), "")
         .await
     {
-        // The hub was prepared by a version without them.
+        // The hub was installed by a version without the Rollout CRD.
         Err(error) if error.is_not_found() => Vec::new(),
         rollouts => rollouts.map_err(Error::hub("cannot list its Rollouts"))?,
     };
-    let names = |it: &Arc<Value>| it["spec"]["subscription"] == meta::name(subscription);
-    let rollouts: Vec<Arc<Value>> = rollouts.into_iter().filter(names).collect();
+    let targets_subscription = |it: &Arc<Value>| it["spec"]["subscription"] == meta::name(subscription);
+    let rollouts: Vec<Arc<Value>> = rollouts.into_iter().filter(targets_subscription).collect();
     let members: BTreeMap<(&str, &str), &Arc<Value>> = members
         .iter()
         .map(|it| ((meta::namespace(it), meta::name(it)), it))
         .collect();
     let member = |namespace: &str, name: &str| members.get(&(namespace, name)).map(|it| Arc::clone(it));
-    let mut parts: BTreeMap<String, Part> = BTreeMap::new();
+    let mut rollout_states: BTreeMap<String, RolloutState> = BTreeMap::new();
     for base in &bases {
         if let Some(version) = meta::annotation(base, annotations::VERSION) {
-            let part = parts.entry(meta::namespace(base).to_owned()).or_default();
-            part.version = Some(rollout::short(version).to_owned());
+            let state = rollout_states
+                .entry(meta::namespace(base).to_owned())
+                .or_default();
+            state.version = Some(rollout::short(version).to_owned());
         }
     }
-    for (home, wave) in rollout::waves(&rollouts, subscription, &bases, &member) {
-        parts.entry(home).or_default().wave = Some(wave);
+    for (cluster_namespace, wave) in rollout::waves(&rollouts, subscription, &bases, &member) {
+        rollout_states.entry(cluster_namespace).or_default().wave = Some(wave);
     }
-    Ok(parts)
+    Ok(rollout_states)
 }
 
-/// The Subscription that `NAME`, `NAMESPACE/NAME` or `subscription/NAME` names.
+/// Gets the Subscription that `NAME`, `NAMESPACE/NAME` or `subscription/NAME` names.
 pub(crate) async fn subscription(hub: &Hub, text: &str) -> Result<Value, Error> {
-    let (own, name) = subscription_name(text)?;
-    let namespace = hub.scope.of(&SUBSCRIPTIONS, own)?;
+    let (explicit_namespace, name) = subscription_name(text)?;
+    let namespace = hub.scope.namespace_for(&SUBSCRIPTIONS, explicit_namespace)?;
     let title = format!("Subscription {}/{name}", namespace.unwrap_or_default());
     let found = hub.client.get_opt(&SUBSCRIPTIONS, namespace, name).await;
     let found = found.map_err(Error::hub(format!("cannot get {title}")))?;
@@ -223,7 +226,7 @@ pub(crate) async fn subscription(hub: &Hub, text: &str) -> Result<Value, Error> 
     })
 }
 
-/// The namespace, which may be empty, and the name in `NAME`, `NAMESPACE/NAME` or `subscription/NAME`.
+/// Parses `NAME`, `NAMESPACE/NAME` or `subscription/NAME` into a namespace, which may be empty, and a name.
 pub(crate) fn subscription_name(text: &str) -> Result<(&str, &str), Error> {
     const TYPES: [&str; 6] = [
         "sub",
@@ -243,11 +246,11 @@ pub(crate) fn subscription_name(text: &str) -> Result<(&str, &str), Error> {
     Ok((if is_type { "" } else { namespace }, name))
 }
 
-fn table(
+fn print_text(
     out: &mut (dyn Write + Send),
     subscription: &Subscription,
     rows: &[Row],
-    parts: &BTreeMap<String, Part>,
+    rollout_states: &BTreeMap<String, RolloutState>,
     clusters: usize,
 ) -> Result<(), Error> {
     let bound = subscription.bound.clusters.len();
@@ -262,11 +265,11 @@ fn table(
         return Ok(());
     }
     let mut header = vec!["CLUSTER", "BOUND", "VERDICT", "SCORE", "REPLICAS"];
-    let has_room = rows.iter().any(|row| !row.room.is_empty());
-    if has_room {
+    let has_capacity = rows.iter().any(|row| !row.room.is_empty());
+    if has_capacity {
         header.push("CAPACITY");
     }
-    if !parts.is_empty() {
+    if !rollout_states.is_empty() {
         header.extend(["VERSION", "WAVE"]);
     }
     let header: Vec<String> = header.into_iter().map(ToOwned::to_owned).collect();
@@ -279,15 +282,16 @@ fn table(
                 row.verdict.to_owned(),
                 row.total
                     .map_or_else(|| "-".to_owned(), |total| total.to_string()),
-                counts(&replicas(subscription, &row.cluster)),
+                format_counts(&replicas(subscription, &row.cluster)),
             ];
-            if has_room {
-                cells.push(counts(&row.room));
+            if has_capacity {
+                cells.push(format_counts(&row.room));
             }
-            if !parts.is_empty() {
-                let part = parts.get(&row.cluster.namespace);
-                let text =
-                    |of: fn(&Part) -> &Option<String>| part.and_then(|it| of(it).as_deref()).unwrap_or("-");
+            if !rollout_states.is_empty() {
+                let state = rollout_states.get(&row.cluster.namespace);
+                let text = |field: fn(&RolloutState) -> &Option<String>| {
+                    state.and_then(|it| field(it).as_deref()).unwrap_or("-")
+                };
                 cells.extend([text(|it| &it.version), text(|it| &it.wave)].map(str::to_owned));
             }
             cells
@@ -295,9 +299,9 @@ fn table(
         .collect();
     print_table(out, &header, &cells)?;
     for row in rows.iter().filter(|row| !row.why.is_empty()) {
-        writeln!(out, "\n{}: {}", row.cluster, plain(&row.why))?;
+        writeln!(out, "\n{}: {}", row.cluster, sanitize(&row.why))?;
         if !row.remedy.is_empty() {
-            writeln!(out, "  to change that: {}", plain(&row.remedy))?;
+            writeln!(out, "  to change that: {}", sanitize(&row.remedy))?;
         }
     }
     writeln!(out)?;
@@ -312,20 +316,20 @@ pub(crate) fn strategy(strategy: Strategy) -> &'static str {
     }
 }
 
-/// How many replicas of each divided feed a cluster has.
+/// Returns a cluster's number of replicas for each divided feed.
 fn replicas<'a>(subscription: &'a Subscription, cluster: &ClusterKey) -> BTreeMap<&'a str, i64> {
     let bound = &subscription.bound;
-    let Some(place) = bound.clusters.iter().position(|key| **key == *cluster) else {
+    let Some(index) = bound.clusters.iter().position(|key| **key == *cluster) else {
         return BTreeMap::new();
     };
-    let of = |(feed, list): (&'a String, &'a Vec<i64>)| Some((feed.as_str(), *list.get(place)?));
-    bound.replicas.iter().filter_map(of).collect()
+    let entry = |(feed, list): (&'a String, &'a Vec<i64>)| Some((feed.as_str(), *list.get(index)?));
+    bound.replicas.iter().filter_map(entry).collect()
 }
 
-/// `3 of web, 1 of api`.
-fn counts(of: &BTreeMap<impl AsRef<str>, impl Display>) -> String {
+/// Formats counts as `3 of web, 1 of api`.
+fn format_counts(by_feed: &BTreeMap<impl AsRef<str>, impl Display>) -> String {
     let name = |feed: &str| feed.rsplit('/').next().unwrap_or(feed).to_owned();
-    let text: Vec<String> = of
+    let text: Vec<String> = by_feed
         .iter()
         .map(|(feed, count)| format!("{count} of {}", name(feed.as_ref())))
         .collect();
@@ -336,7 +340,7 @@ fn counts(of: &BTreeMap<impl AsRef<str>, impl Display>) -> String {
     }
 }
 
-/// What comes of it.
+/// Describes the outcome of a scheduling decision.
 fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
     if meta::is_deleting(object) {
         return "It is being deleted.".to_owned();
@@ -384,8 +388,8 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
     }
 }
 
-/// What is wrong with the content of a Subscription, whatever is decided about its place.
-fn troubles(object: &Value) -> Vec<String> {
+/// Returns the problems of a Subscription's content, which are independent of its placement.
+fn content_problems(object: &Value) -> Vec<String> {
     let frozen = meta::annotation(object, annotations::FROZEN_BY).filter(|sets| !sets.is_empty());
     let frozen = frozen.map(|sets| format!("Edits are held until these change sets are complete: {sets}."));
     let message = |kind: &str, status: &str| {
@@ -405,20 +409,20 @@ fn troubles(object: &Value) -> Vec<String> {
     ];
     let lines = lines
         .into_iter()
-        .filter_map(|(title, message)| Some(format!("{title}: {}", plain(message?))));
+        .filter_map(|(title, message)| Some(format!("{title}: {}", sanitize(message?))));
     frozen.into_iter().chain(lines).collect()
 }
 
 fn document(
     subscription: &Subscription,
     rows: &[Row],
-    parts: &BTreeMap<String, Part>,
+    rollout_states: &BTreeMap<String, RolloutState>,
     conclusion: &str,
 ) -> Value {
     let clusters: Vec<Value> = rows
         .iter()
         .map(|row| {
-            let part = parts.get(&row.cluster.namespace);
+            let state = rollout_states.get(&row.cluster.namespace);
             let scores: BTreeMap<&str, i64> = row
                 .scores
                 .iter()
@@ -428,7 +432,7 @@ fn document(
                 "namespace": row.cluster.namespace, "name": row.cluster.name, "bound": row.bound,
                 "verdict": row.verdict, "why": row.why, "remedy": row.remedy, "scores": scores, "total": row.total,
                 "replicas": replicas(subscription, &row.cluster), "room": row.room,
-                "version": part.and_then(|it| it.version.as_ref()), "wave": part.and_then(|it| it.wave.as_ref()),
+                "version": state.and_then(|it| it.version.as_ref()), "wave": state.and_then(|it| it.wave.as_ref()),
             })
         })
         .collect();
@@ -451,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_is_named_alone_or_with_its_type() {
+    fn parses_subscription_names() {
         for (text, expected) in [
             ("app", Some(("", "app"))),
             ("subs/app", Some(("", "app"))),
@@ -465,9 +469,9 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_content_back_is_told() {
+    fn reports_frozen_and_unapplied_content() {
         let mut object = subscription();
-        assert_eq!(troubles(&object), Vec::<String>::new());
+        assert_eq!(content_problems(&object), Vec::<String>::new());
         meta::set_annotation(&mut object, annotations::FROZEN_BY, "r9/2");
         let decision = Decision::Bind {
             binding: placement::Binding::default(),
@@ -478,7 +482,7 @@ mod tests {
         assert!(conclusion(&object, &decision).contains("without fail-over"));
         object["status"]["conditions"] =
             json!([{"type": "Applied", "status": "False", "message": "1 of 2 cluster(s): no (a)"}]);
-        let [frozen, unapplied] = &troubles(&object)[..] else {
+        let [frozen, unapplied] = &content_problems(&object)[..] else {
             panic!()
         };
         assert!(frozen.contains("r9/2"), "{frozen}");
@@ -486,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_overrides_warnings_and_unavailable_objects_are_told() {
+    fn reports_dropped_overrides_warnings_and_unavailable_objects() {
         let mut object = subscription();
         object["status"]["conditions"] = json!([
             {"type": "Available", "status": "False", "message": "a"},
@@ -494,7 +498,7 @@ mod tests {
             {"type": "Warnings", "status": "True", "message": "c"},
         ]);
         assert_eq!(
-            troubles(&object),
+            content_problems(&object),
             [
                 "Not available: a",
                 "Overrides dropped because a path is missing: b",
@@ -504,13 +508,13 @@ mod tests {
     }
 
     #[test]
-    fn a_person_reads_who_gets_what_and_why() {
+    fn prints_each_cluster_with_its_share_and_reason() {
         let subscription = Subscription::from_value(&subscription()).expect("a good one");
-        let row = |name: &str, bound, verdict, why: &str, remedy: &str| Row {
+        let row = |name: &str, bound, verdict, reason: &str, remedy: &str| Row {
             cluster: ClusterKey::new("ns", name),
             bound,
             verdict,
-            why: why.to_owned(),
+            why: reason.to_owned(),
             remedy: remedy.to_owned(),
             scores: Vec::new(),
             total: bound.then_some(100),
@@ -522,7 +526,7 @@ mod tests {
         ];
         let mut out = Vec::new();
         let none = BTreeMap::new();
-        table(&mut out, &subscription, &rows, &none, 2).expect("it is written");
+        print_text(&mut out, &subscription, &rows, &none, 2).expect("it is written");
         assert_eq!(
             String::from_utf8_lossy(&out),
             "Subscription default/app: replicated, bound to 1 of 2 cluster(s)\n\
@@ -531,13 +535,13 @@ mod tests {
              ns/y      no      unmatched   -       -\n\
              \nns/y: it has no a\n  to change that: label it\n\n"
         );
-        let part = Part {
+        let state = RolloutState {
             version: Some("0d9e42c7".to_owned()),
             wave: Some("canary".to_owned()),
         };
-        let parts = BTreeMap::from([("ns".to_owned(), part)]);
+        let rollout_states = BTreeMap::from([("ns".to_owned(), state)]);
         let mut out = Vec::new();
-        table(&mut out, &subscription, &rows, &parts, 2).expect("it is written");
+        print_text(&mut out, &subscription, &rows, &rollout_states, 2).expect("it is written");
         let text = String::from_utf8_lossy(&out);
         assert!(
             text.contains("REPLICAS   VERSION    WAVE\n") && text.contains("3 of web   0d9e42c7   canary\n"),
@@ -546,13 +550,13 @@ mod tests {
         let mut rows = rows;
         rows[1].room.insert("apps/v1/Deployment/shop/web".to_owned(), 7);
         let mut out = Vec::new();
-        table(&mut out, &subscription, &rows, &none, 2).expect("it is written");
+        print_text(&mut out, &subscription, &rows, &none, 2).expect("it is written");
         let text = String::from_utf8_lossy(&out);
         assert!(
             text.contains("CAPACITY\n") && text.contains("7 of web\n"),
             "{text}"
         );
-        let document = document(&subscription, &rows, &parts, "Nothing.");
+        let document = document(&subscription, &rows, &rollout_states, "Nothing.");
         assert_eq!(document["clusters"][0]["version"], "0d9e42c7");
         assert_eq!(document["clusters"][0]["wave"], "canary");
         assert_eq!(

@@ -1,4 +1,4 @@
-//! `get` and `api-resources`.
+//! The `get` and `api-resources` commands.
 
 use std::io::Write;
 use std::time::Duration;
@@ -8,21 +8,20 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::error::Failures;
-use crate::output::{Columns, View, custom_rows, print_objects, print_table};
-use crate::resolve::{SHADOW, Type, types};
+use crate::output::{Columns, TableView, custom_rows, print_objects, print_table};
+use crate::resolve::{ResourceType, SHADOW, resolve_types};
 use crate::{Error, Format, Hub, Target};
 
-/// Before a watch that the hub ended is begun again.
-const WATCH_PAUSE: Duration = Duration::from_secs(1);
+/// The delay before restarting a watch that the hub closed.
+const WATCH_RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// How objects are chosen and printed.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Listing {
-    /// Only objects with these labels; empty for all.
+pub struct GetOptions {
+    /// A label selector; empty for all objects.
     pub selector: String,
-    /// How they are printed.
     pub format: Format,
-    /// Whether changes are printed too, until somebody ends it.
+    /// Whether changes are printed too, until the command is interrupted.
     pub watch: bool,
     /// Whether tables end in a column of labels.
     pub show_labels: bool,
@@ -30,28 +29,28 @@ pub struct Listing {
 
 /// Objects of one type: all, or those named.
 struct Query {
-    kind: Type,
+    kind: ResourceType,
     names: Vec<String>,
 }
 
-/// Prints templates (or the fleet's own objects).
+/// Prints templates, or the fleet's own objects.
 ///
 /// # Errors
-/// [`Error`] if a type is unknown; [`Error`] of the objects that are not there, after the others are printed.
+/// Returns an [`Error`] if a type is unknown. Missing objects are reported after the others are printed.
 pub async fn get(
     hub: &Hub,
     targets: &[Target],
-    listing: &Listing,
+    flags: &GetOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     if let Some(name) = targets.iter().find_map(|target| target.name.as_ref())
-        && !listing.selector.is_empty()
+        && !flags.selector.is_empty()
     {
         return Err(Error::Usage(format!(
             "the name {name:?} cannot be combined with --selector"
         )));
     }
-    if listing.show_labels && !matches!(listing.format, Format::Table | Format::Wide) {
+    if flags.show_labels && !matches!(flags.format, Format::Table | Format::Wide) {
         return Err(Error::Usage(
             "--show-labels works only with --output table or wide".into(),
         ));
@@ -59,7 +58,7 @@ pub async fn get(
     let discovery = hub.discover().await?;
     let mut queries: Vec<Query> = Vec::new();
     for target in targets {
-        for kind in types(&discovery, &target.kind)? {
+        for kind in resolve_types(&discovery, &target.kind)? {
             match queries.iter_mut().find(|query| query.kind == kind) {
                 Some(query) => query.names.extend(target.name.clone()),
                 None => queries.push(Query {
@@ -69,18 +68,18 @@ pub async fn get(
             }
         }
     }
-    if listing.watch {
+    if flags.watch {
         return match &queries[..] {
-            [query] if query.names.len() < 2 => watch(hub, query, listing, out).await,
+            [query] if query.names.len() < 2 => watch(hub, query, flags, out).await,
             _ => Err(Error::Usage(
                 "--watch takes a single resource type, or a single object".into(),
             )),
         };
     }
-    match listing.format {
-        Format::Table | Format::Wide => tables(hub, &queries, listing, out).await,
+    match flags.format {
+        Format::Table | Format::Wide => print_tables(hub, &queries, flags, out).await,
         Format::Json | Format::Yaml | Format::Name | Format::JsonPath(_) | Format::Columns(_) => {
-            objects(hub, &queries, listing, out).await
+            objects(hub, &queries, flags, out).await
         }
     }
 }
@@ -88,7 +87,7 @@ pub async fn get(
 async fn objects(
     hub: &Hub,
     queries: &[Query],
-    listing: &Listing,
+    flags: &GetOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
@@ -97,49 +96,52 @@ async fn objects(
         let resource = &kind.resource;
         let failed = || Error::hub(format!("cannot get {}", resource.plural));
         if names.is_empty() {
-            let options = ListOptions::labels(&listing.selector);
+            let options = ListOptions::labels(&flags.selector);
             let listed = hub
                 .client
-                .list_all(resource, hub.scope.listed(resource), &options)
+                .list_all(resource, hub.scope.list_namespace(resource), &options)
                 .await;
-            failures.take(
+            failures.record(
                 listed
                     .map_err(failed())
                     .map(|listed| objects.extend(listed.items)),
             )?;
         }
         for name in names {
-            let object = hub.client.get(resource, hub.scope.of(resource, "")?, name).await;
-            failures.take(object.map_err(failed()).map(|object| objects.push(object)))?;
+            let object = hub
+                .client
+                .get(resource, hub.scope.namespace_for(resource, "")?, name)
+                .await;
+            failures.record(object.map_err(failed()).map(|object| objects.push(object)))?;
         }
     }
-    let alone = matches!(queries, [Query { names, .. }] if names.len() == 1);
-    if !(alone && objects.is_empty()) {
-        print_objects(out, &listing.format, objects, alone)?;
+    let is_single = matches!(queries, [Query { names, .. }] if names.len() == 1);
+    if !(is_single && objects.is_empty()) {
+        print_objects(out, &flags.format, objects, is_single)?;
     }
-    failures.end()
+    failures.finish()
 }
 
-async fn tables(
+async fn print_tables(
     hub: &Hub,
     queries: &[Query],
-    listing: &Listing,
+    flags: &GetOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
     let mut printed = false;
     for query in queries {
-        let mut whole: Option<Value> = None;
-        for answer in answers(hub, query, listing).await? {
-            failures.take(answer.map(|table| append(&mut whole, table)))?;
+        let mut merged: Option<Value> = None;
+        for response in get_tables(hub, query, flags).await? {
+            failures.record(response.map(|table| append(&mut merged, table)))?;
         }
-        let Some(table) = whole.filter(has_rows) else {
+        let Some(table) = merged.filter(has_rows) else {
             continue;
         };
         if printed {
             writeln!(out)?;
         }
-        let mut printer = Printer::new(hub, query, listing);
+        let mut printer = Printer::new(hub, query, flags);
         if queries.len() > 1 {
             printer.view.prefix = format!("{}/", query.kind.title);
         }
@@ -149,7 +151,7 @@ async fn tables(
     if !printed && failures.is_empty() {
         let namespace = queries
             .iter()
-            .find_map(|query| hub.scope.listed(&query.kind.resource));
+            .find_map(|query| hub.scope.list_namespace(&query.kind.resource));
         match namespace {
             Some(name) => writeln!(
                 out,
@@ -164,20 +166,24 @@ async fn tables(
             )?;
         }
     }
-    failures.end()
+    failures.finish()
 }
 
-/// The tables that the hub answers a query with: one of all objects, or one for each name.
-async fn answers(hub: &Hub, query: &Query, listing: &Listing) -> Result<Vec<Result<Value, Error>>, Error> {
+/// Gets the tables for a query: one for all objects, or one for each name.
+async fn get_tables(
+    hub: &Hub,
+    query: &Query,
+    flags: &GetOptions,
+) -> Result<Vec<Result<Value, Error>>, Error> {
     let resource = &query.kind.resource;
     let failed = || Error::hub(format!("cannot get {}", resource.plural));
-    let options = ListOptions::labels(&listing.selector);
+    let options = ListOptions::labels(&flags.selector);
     if query.names.is_empty() {
-        let namespace = hub.scope.listed(resource);
+        let namespace = hub.scope.list_namespace(resource);
         let table = hub.client.table(resource, namespace, None, &options).await;
         return Ok(vec![table.map(as_table).map_err(failed())]);
     }
-    let namespace = hub.scope.of(resource, "")?;
+    let namespace = hub.scope.namespace_for(resource, "")?;
     let mut tables = Vec::new();
     for name in &query.names {
         let table = hub.client.table(resource, namespace, Some(name), &options).await;
@@ -191,27 +197,27 @@ fn has_rows(table: &Value) -> bool {
 }
 
 /// Adds a table's rows to those before it.
-fn append(whole: &mut Option<Value>, mut table: Value) {
-    match whole.as_mut().and_then(|whole| whole["rows"].as_array_mut()) {
+fn append(merged: &mut Option<Value>, mut table: Value) {
+    match merged.as_mut().and_then(|merged| merged["rows"].as_array_mut()) {
         Some(rows) => rows.append(
             &mut table["rows"]
                 .as_array_mut()
                 .map(std::mem::take)
                 .unwrap_or_default(),
         ),
-        None => *whole = Some(table),
+        None => *merged = Some(table),
     }
 }
 
-/// A server that knows no tables sends objects: names and ages are always there.
-fn as_table(answer: Value) -> Value {
-    if answer["kind"] == "Table" {
-        return answer;
+/// Converts the response of a server without table support to a table of names and creation times.
+fn as_table(response: Value) -> Value {
+    if response["kind"] == "Table" {
+        return response;
     }
-    let metadata = answer["metadata"].clone();
-    let items = match answer["items"].as_array() {
+    let metadata = response["metadata"].clone();
+    let items = match response["items"].as_array() {
         Some(items) => items.clone(),
-        None => vec![answer],
+        None => vec![response],
     };
     let rows: Vec<Value> = items
         .iter()
@@ -222,43 +228,43 @@ fn as_table(answer: Value) -> Value {
     })
 }
 
-/// Prints objects as they come.
+/// Prints objects as they arrive.
 struct Printer<'a> {
     format: &'a Format,
-    view: View,
+    view: TableView,
     columns: Columns,
-    /// The places of a table's columns that are shown; those of the first table count.
-    places: Option<Vec<usize>>,
+    /// The indexes of the columns to show, taken from the first table.
+    indexes: Option<Vec<usize>>,
 }
 
 impl<'a> Printer<'a> {
-    fn new(hub: &Hub, query: &Query, listing: &'a Listing) -> Self {
+    fn new(hub: &Hub, query: &Query, flags: &'a GetOptions) -> Self {
         let resource = &query.kind.resource;
-        let one = !query.names.is_empty();
+        let has_names = !query.names.is_empty();
         Self {
-            format: &listing.format,
-            view: View {
-                wide: listing.format == Format::Wide,
-                namespaces: resource.namespaced && !one && hub.scope.listed(resource).is_none(),
+            format: &flags.format,
+            view: TableView {
+                wide: flags.format == Format::Wide,
+                namespaces: resource.namespaced && !has_names && hub.scope.list_namespace(resource).is_none(),
                 prefix: String::new(),
-                labels: listing.show_labels,
+                labels: flags.show_labels,
             },
             columns: Columns::default(),
-            places: None,
+            indexes: None,
         }
     }
 
     fn table(&mut self, table: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
         let mut rows = Vec::new();
-        let places = match &self.places {
-            Some(places) => places,
+        let indexes = match &self.indexes {
+            Some(indexes) => indexes,
             None => {
-                let (places, header) = self.view.header(table);
+                let (indexes, header) = self.view.header(table);
                 rows.push(header);
-                self.places.insert(places)
+                self.indexes.insert(indexes)
             }
         };
-        rows.extend(self.view.rows(table, places));
+        rows.extend(self.view.rows(table, indexes));
         self.columns.print(out, &rows)
     }
 
@@ -267,8 +273,8 @@ impl<'a> Printer<'a> {
             Format::Table | Format::Wide => self.table(&as_table(object), out),
             Format::Columns(columns) => {
                 let mut rows = Vec::new();
-                if self.places.is_none() {
-                    self.places = Some(Vec::new());
+                if self.indexes.is_none() {
+                    self.indexes = Some(Vec::new());
                     rows.push(columns.iter().map(|(header, _)| header.clone()).collect());
                 }
                 rows.extend(custom_rows(columns, &[object]));
@@ -284,19 +290,19 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// Prints objects and then every change of them, until the output is closed or the hub goes.
+/// Prints objects and then every change to them, until the output is closed or the hub is unreachable.
 async fn watch(
     hub: &Hub,
     query: &Query,
-    listing: &Listing,
+    flags: &GetOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let resource = &query.kind.resource;
     let failed = || Error::hub(format!("cannot watch {}", resource.plural));
     let name = query.names.first();
     let namespace = match name {
-        Some(_) => hub.scope.of(resource, "")?,
-        None => hub.scope.listed(resource),
+        Some(_) => hub.scope.namespace_for(resource, "")?,
+        None => hub.scope.list_namespace(resource),
     };
     if let Some(name) = name {
         let found = hub.client.get(resource, namespace, name).await;
@@ -305,14 +311,14 @@ async fn watch(
     let field_selector = name
         .map(|name| format!("metadata.name={name}"))
         .unwrap_or_default();
-    let choice = ListOptions {
+    let list_options = ListOptions {
         field_selector: field_selector.clone(),
-        ..ListOptions::labels(&listing.selector)
+        ..ListOptions::labels(&flags.selector)
     };
-    let mut printer = Printer::new(hub, query, listing);
-    let (form, mut from) = match listing.format {
+    let mut printer = Printer::new(hub, query, flags);
+    let (form, mut from) = match flags.format {
         Format::Table | Format::Wide => {
-            let table = hub.client.table(resource, namespace, None, &choice).await;
+            let table = hub.client.table(resource, namespace, None, &list_options).await;
             let table = as_table(table.map_err(failed())?);
             if has_rows(&table) {
                 printer.table(&table, out)?;
@@ -320,7 +326,7 @@ async fn watch(
             (Form::Tables, meta::resource_version(&table).to_owned())
         }
         Format::Json | Format::Yaml | Format::Name | Format::JsonPath(_) | Format::Columns(_) => {
-            let listed = hub.client.list_all(resource, namespace, &choice).await;
+            let listed = hub.client.list_all(resource, namespace, &list_options).await;
             let listed = listed.map_err(failed())?;
             for object in listed.items {
                 printer.object(object, out)?;
@@ -330,7 +336,7 @@ async fn watch(
     };
     loop {
         let options = WatchOptions {
-            label_selector: listing.selector.clone(),
+            label_selector: flags.selector.clone(),
             field_selector: field_selector.clone(),
             resource_version: from.clone(),
             form,
@@ -351,14 +357,14 @@ async fn watch(
                 WatchEvent::Bookmark(_) => {}
             }
         }
-        tokio::time::sleep(WATCH_PAUSE).await;
+        tokio::time::sleep(WATCH_RESTART_DELAY).await;
     }
 }
 
-/// Prints what templates the hub takes.
+/// Prints the resource types that the hub accepts as templates.
 ///
 /// # Errors
-/// [`Error`] if the hub does not answer.
+/// Returns an [`Error`] if the hub does not respond.
 pub async fn api_resources(hub: &Hub, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let discovery = hub.discover().await?;
     let rows: Vec<Vec<String>> = discovery
@@ -384,27 +390,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_of_several_answers_become_one_table() {
+    fn merges_several_responses_into_one_table() {
         let table = |name: &str| {
             as_table(json!({"kind": "Deployment", "metadata": {"name": name, "creationTimestamp": "then"}}))
         };
-        let mut whole = None;
-        append(&mut whole, table("a"));
-        append(&mut whole, table("b"));
-        let whole = whole.expect("two were added");
-        let cells: Vec<&Value> = whole["rows"]
+        let mut merged = None;
+        append(&mut merged, table("a"));
+        append(&mut merged, table("b"));
+        let merged = merged.expect("two were added");
+        let cells: Vec<&Value> = merged["rows"]
             .as_array()
             .expect("rows")
             .iter()
             .map(|row| &row["cells"])
             .collect();
         assert_eq!(cells, [&json!(["a", "then"]), &json!(["b", "then"])]);
-        assert!(has_rows(&whole));
+        assert!(has_rows(&merged));
         assert!(!has_rows(&as_table(json!({"items": []}))));
     }
 
     #[test]
-    fn what_comes_later_stands_under_the_first_header() {
+    fn later_events_use_the_first_header() {
         let table = |columns: Value, name: &str| {
             json!({"kind": "Table", "columnDefinitions": columns,
                 "rows": [{"cells": ["wide", name], "object": {"metadata": {}}}]})
@@ -413,15 +419,15 @@ mod tests {
         let custom: Format = "custom-columns=NAME:.metadata.name".parse().expect("fine");
         let object = |name: &str| json!({"metadata": {"name": name}});
         for (format, events) in [
-            // Servers name the columns in the first event alone.
+            // Servers define the columns only in the first event.
             (&Format::Table, [table(columns, "a"), table(json!([]), "b")]),
             (&custom, [object("a"), object("b")]),
         ] {
             let mut printer = Printer {
                 format,
-                view: View::default(),
+                view: TableView::default(),
                 columns: Columns::default(),
-                places: None,
+                indexes: None,
             };
             let mut out = Vec::new();
             for event in events {

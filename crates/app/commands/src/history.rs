@@ -1,8 +1,9 @@
-//! The revision history of a Subscription that `apply --subscription` manages, and rolling back to an earlier revision.
+//! Keeps the revision history of a Subscription that `apply --subscription` manages, and rolls back to earlier
+//! revisions.
 //!
-//! A revision is the Subscription's feeds with their templates, and the overrides that [came with it](applied). As Helm
-//! does, each is kept in a Secret, here one that the Subscription owns.
-//! A Rollout keeps its own versions and does not use these.
+//! A revision holds the Subscription's feeds with their templates, and the overrides that were [applied with
+//! it](applied). As in Helm, each revision is stored in a Secret, which here the Subscription owns. A Rollout keeps its
+//! own versions and does not use this history.
 
 use std::io::{Read as _, Write};
 
@@ -24,29 +25,30 @@ use machinery::patch::merge_diff;
 use runtime::Chain;
 use serde_json::{Value, json};
 
-use crate::applied::{self, has, is_override};
-use crate::hold::{self, Hold, Intent};
-use crate::losses::Losses;
+use crate::applied::{self, contains_feed, is_override};
+use crate::data_loss::DataLoss;
+use crate::desired::DesiredObject;
+use crate::hold::{self, Hold, PlannedWrites};
 use crate::output::{print_objects, print_table};
-use crate::resolve::Served;
-use crate::wanted::Wanted;
-use crate::{Confirm, Error, Format, Hub, SubscriptionName, Trial, apply};
+use crate::resolve::ApiDiscovery;
+use crate::{Confirm, DryRunMode, Error, Format, Hub, SubscriptionName, apply};
 
-/// The type of the Secrets, which names the format: gzipped JSON with `feeds`, `templates` and `overrides` under
-/// [`KEY`]. Revisions of earlier releases have no `overrides`, and say nothing about them.
+/// The type of the Secrets, which identifies the format: gzipped JSON with `feeds`, `templates` and `overrides` under
+/// [`KEY`]. Revisions written by earlier releases have no `overrides`, and match any.
 const SECRET_TYPE: &str = "apps.tombolo.io/history.v1";
 const KEY: &str = "content";
 /// Labels of the Secrets: the Subscription's UID, and the number of the revision.
 const OWNER: &str = "apps.tombolo.io/history-of";
 const NUMBER: &str = "apps.tombolo.io/history-revision";
-/// Annotation of a revision that a rollback made: the number of the one that it restored.
+/// On a revision that a rollback created, the annotation with the number of the restored revision.
 const RESTORED: &str = "apps.tombolo.io/history-restored";
-/// Annotation of a revision: its [`resolutions`]. They arrive after the apply, so the next command notes them.
+/// The annotation with a revision's [`resolutions`]. They are known only after the apply, so the next command records
+/// them.
 const RESOLVED: &str = "apps.tombolo.io/history-resolved";
 /// How many revisions are kept.
-const KEPT: usize = 10;
-/// The largest revision before compression, in bytes.
-const MAX_CONTENT: u64 = 256 << 20;
+const MAX_REVISIONS: usize = 10;
+/// The maximum size of a revision before compression.
+const MAX_CONTENT_BYTES: u64 = 256 << 20;
 /// How many templates are read at a time.
 const CONCURRENCY: usize = 8;
 
@@ -69,21 +71,22 @@ impl Revision {
         meta::annotation(&self.secret, RESTORED)?.parse().ok()
     }
 
-    fn holds(&self, content: &Value) -> bool {
-        let is_same = |own: &Value, field: &str| own.get(field).is_none_or(|it| *it == content[field]);
-        decode(&self.secret).is_some_and(|own| {
+    fn matches(&self, content: &Value) -> bool {
+        let is_same =
+            |decoded: &Value, field: &str| decoded.get(field).is_none_or(|it| *it == content[field]);
+        decode(&self.secret).is_some_and(|decoded| {
             ["feeds", "templates", "overrides"]
                 .iter()
-                .all(|it| is_same(&own, it))
+                .all(|it| is_same(&decoded, it))
         })
     }
 }
 
 fn encode(content: &Value) -> String {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    let written = encoder.write_all(content.to_string().as_bytes());
+    let result = encoder.write_all(content.to_string().as_bytes());
     api::secret::encode(
-        written
+        result
             .and_then(|()| encoder.finish())
             .expect("writing to memory does not fail"),
     )
@@ -92,18 +95,18 @@ fn encode(content: &Value) -> String {
 fn decode(secret: &Value) -> Option<Value> {
     let (packed, mut text) = (api::secret::bytes(secret, KEY)?, String::new());
     GzDecoder::new(&packed[..])
-        .take(MAX_CONTENT)
+        .take(MAX_CONTENT_BYTES)
         .read_to_string(&mut text)
         .ok()?;
     serde_json::from_str(&text).ok()
 }
 
-/// Oldest first.
+/// Lists a Subscription's revisions, oldest first.
 async fn revisions(hub: &Hub, subscription: &Value) -> Result<Vec<Revision>, Error> {
-    let own = ListOptions::labels(format!("{OWNER}={}", meta::uid(subscription)));
+    let selector = ListOptions::labels(format!("{OWNER}={}", meta::uid(subscription)));
     let listed = hub
         .client
-        .list_all(&SECRETS, Some(meta::namespace(subscription)), &own)
+        .list_all(&SECRETS, Some(meta::namespace(subscription)), &selector)
         .await;
     let secrets = listed
         .map_err(Error::hub("cannot list the Secrets of the revision history"))?
@@ -117,15 +120,15 @@ async fn revisions(hub: &Hub, subscription: &Value) -> Result<Vec<Revision>, Err
     Ok(revisions)
 }
 
-/// A template or override without what servers and controllers add to it.
-fn stored(mut template: Value) -> Value {
+/// Returns a template or override without the fields that servers and controllers add.
+fn normalize(mut template: Value) -> Value {
     let feed = Feed::from_object(&template);
-    let is_own = feed.is_chart() || is_override(&feed);
+    let is_fleet_kind = feed.is_chart() || is_override(&feed);
     let overridden = template["spec"]["feed"]["kind"].clone();
     let metadata = meta::ensure_metadata(&mut template);
     metadata.retain(|field, _| match &**field {
         "name" | "namespace" | "labels" | "annotations" => true,
-        "finalizers" | "ownerReferences" => !is_own,
+        "finalizers" | "ownerReferences" => !is_fleet_kind,
         _ => false,
     });
     if let Some(Value::Object(labels)) = metadata.get_mut("labels") {
@@ -144,18 +147,18 @@ fn stored(mut template: Value) -> Value {
     template
 }
 
-/// An object as a revision has it. An override that is being deleted has no effect any more.
-async fn template(hub: &Hub, served: &Served, feed: Feed) -> Result<Option<Value>, Error> {
-    let found = applied::get(hub, served, &feed).await?;
+/// Gets an object in the form that a revision stores. An override that is being deleted has no effect, and is left out.
+async fn template(hub: &Hub, discovery: &ApiDiscovery, feed: Feed) -> Result<Option<Value>, Error> {
+    let found = applied::get(hub, discovery, &feed).await?;
     Ok(found
         .filter(|it| !(is_override(&feed) && meta::is_deleting(it)))
-        .map(stored))
+        .map(normalize))
 }
 
-async fn templates(hub: &Hub, served: &Served, feeds: Vec<Feed>) -> Result<Vec<Value>, Error> {
+async fn templates(hub: &Hub, discovery: &ApiDiscovery, feeds: Vec<Feed>) -> Result<Vec<Value>, Error> {
     let reads: Vec<_> = feeds
         .into_iter()
-        .map(|feed| template(hub, served, feed))
+        .map(|feed| template(hub, discovery, feed))
         .collect();
     let found: Vec<Option<Value>> = futures::stream::iter(reads)
         .buffered(CONCURRENCY)
@@ -164,17 +167,17 @@ async fn templates(hub: &Hub, served: &Served, feeds: Vec<Feed>) -> Result<Vec<V
     Ok(found.into_iter().flatten().collect())
 }
 
-/// What a Subscription delivers now.
-async fn current(hub: &Hub, served: &Served, subscription: &Value) -> Result<Value, Error> {
-    let mut overrides = applied::of(subscription);
+/// Reads what a Subscription currently delivers, as the content of a revision.
+async fn read_content(hub: &Hub, discovery: &ApiDiscovery, subscription: &Value) -> Result<Value, Error> {
+    let mut overrides = applied::objects_of(subscription);
     overrides.retain(is_override);
     overrides.sort();
-    let overrides = templates(hub, served, overrides).await?;
-    let templates = templates(hub, served, Feed::all_from_spec(subscription)).await?;
+    let overrides = templates(hub, discovery, overrides).await?;
+    let templates = templates(hub, discovery, Feed::all_from_spec(subscription)).await?;
     Ok(json!({"feeds": subscription["spec"]["feeds"], "templates": templates, "overrides": overrides}))
 }
 
-/// The outlines of a Subscription's HelmCharts that say what version ranges have resolved to.
+/// Returns the parts of a Subscription's HelmCharts that record what their version ranges resolved to.
 async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value, Error> {
     let mut charts = Vec::new();
     for feed in Feed::all_from_spec(subscription)
@@ -198,16 +201,16 @@ async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value, Error> {
     Ok(charts.into())
 }
 
-/// A HelmChart or an override, with exact versions in place of its ranges.
+/// Returns a HelmChart or an override with exact versions in place of its ranges.
 fn pinned(object: &Value, resolutions: &Value) -> Value {
-    let (own, mut object) = (Feed::from_object(object), object.clone());
-    let feed = if is_override(&own) {
+    let (id, mut object) = (Feed::from_object(object), object.clone());
+    let feed = if is_override(&id) {
         Feed::from_value(&object["spec"]["feed"])
     } else {
-        own.clone()
+        id.clone()
     };
     match items(resolutions).find(|it| Feed::from_value(&it["feed"]).is_same(&feed)) {
-        Some(resolved) if is_override(&own) => object = chart::pin_ranges(&object, resolved),
+        Some(resolved) if is_override(&id) => object = chart::pin_ranges(&object, resolved),
         Some(resolved) => {
             if let Some(version) = api::chart_version::resolved(resolved) {
                 object["spec"]["version"] = json!(version);
@@ -218,20 +221,20 @@ fn pinned(object: &Value, resolutions: &Value) -> Value {
     object
 }
 
-/// Pins the ranges of a revision to what ran `then`, since they may resolve to the bad version by now. An object that
-/// needs no write keeps its range.
-fn pin(content: &mut Value, then: &Value, present: &Value, now: &Value) {
+/// Pins the version ranges of a revision to the `recorded` resolutions, since by now they may resolve to the bad
+/// version. An object that needs no write keeps its range.
+fn pin(content: &mut Value, recorded: &Value, live_content: &Value, latest: &Value) {
     for field in ["templates", "overrides"] {
         for object in content[field].as_array_mut().into_iter().flatten() {
-            let exact = pinned(object, then);
-            if find(present, object) != Some(object) || pinned(object, now) != exact {
+            let exact = pinned(object, recorded);
+            if find(live_content, object) != Some(object) || pinned(object, latest) != exact {
                 *object = exact;
             }
         }
     }
 }
 
-/// The overrides and templates of a revision.
+/// Returns the overrides and templates of a revision.
 fn objects(content: &Value) -> impl Iterator<Item = &Value> {
     items(&content["overrides"]).chain(items(&content["templates"]))
 }
@@ -241,7 +244,7 @@ fn find<'a>(content: &'a Value, object: &Value) -> Option<&'a Value> {
     objects(content).find(|it| meta::name(it) == feed.name && Feed::from_object(it).is_same(&feed))
 }
 
-/// Adds what a Subscription delivers now to its revisions, unless that is the newest one, and deletes the oldest.
+/// Stores `content` as a new revision, unless it equals the newest one, and deletes the oldest revisions.
 async fn append(
     hub: &Hub,
     subscription: &Value,
@@ -292,7 +295,7 @@ async fn append(
     let created = hub.client.create(&SECRETS, Some(namespace), &secret).await;
     let secret = created.map_err(Error::hub(format!("cannot store revision {number}")))?;
     all.push(Revision { number, secret });
-    for old in &all[..all.len().saturating_sub(KEPT)] {
+    for old in &all[..all.len().saturating_sub(MAX_REVISIONS)] {
         let (name, options) = (meta::name(&old.secret), DeleteOptions::background());
         match hub.client.delete(&SECRETS, Some(namespace), name, &options).await {
             Err(error) if !error.is_not_found() => {
@@ -311,11 +314,12 @@ async fn get(hub: &Hub, namespace: &str, name: &str) -> Result<Option<Value>, Er
     found.map_err(Error::hub(format!("cannot get Subscription {namespace}/{name}")))
 }
 
-/// The Subscriptions whose history an `apply` extends: the one that it names, and those with a history that use its objects.
+/// Records revisions for the Subscriptions that an `apply` affects: the one that it names, and those that have a
+/// history and use its objects.
 #[derive(Default)]
-pub(crate) struct Recorder(Vec<(String, String)>);
+pub(crate) struct HistoryRecorder(Vec<(String, String)>);
 
-impl Recorder {
+impl HistoryRecorder {
     /// Records the state before an apply, which may have been edited since the last one.
     pub(crate) async fn start(
         hub: &Hub,
@@ -329,10 +333,10 @@ impl Recorder {
                 meta::namespace(subscription).to_owned(),
                 meta::name(subscription).to_owned(),
             );
-            let overrides = applied::of(subscription).into_iter().filter(is_override);
-            let mut own = overrides.chain(Feed::all_from_spec(subscription));
-            // Whoever may not list Secrets may still apply.
-            if own.any(|it| has(objects, &it))
+            let overrides = applied::objects_of(subscription).into_iter().filter(is_override);
+            let mut feeds = overrides.chain(Feed::all_from_spec(subscription));
+            // A user who may not list Secrets may still apply.
+            if feeds.any(|it| contains_feed(objects, &it))
                 && !names.contains(&key)
                 && revisions(hub, subscription).await.is_ok_and(|it| !it.is_empty())
             {
@@ -344,7 +348,7 @@ impl Recorder {
         recorder
     }
 
-    /// Records the present state, unless it is half written. A failure is a warning: the apply itself is not affected.
+    /// Records the current state, unless it is half written. A failure is only a warning and does not affect the apply.
     pub(crate) async fn record(&self, hub: &Hub) {
         for (namespace, name) in &self.0 {
             let recorded = async {
@@ -355,7 +359,7 @@ impl Recorder {
                     return Ok(());
                 };
                 let mut all = revisions(hub, &subscription).await?;
-                let content = current(hub, &hub.discover().await?, &subscription).await?;
+                let content = read_content(hub, &hub.discover().await?, &subscription).await?;
                 append(hub, &subscription, &content, None, &mut all).await
             };
             if let Err(error) = recorded.await {
@@ -368,38 +372,38 @@ impl Recorder {
     }
 }
 
-/// Whether a rollback is worth suggesting: there is a revision before the present state, and that state is not itself the
-/// result of a rollback, which another would revert.
+/// Whether a rollback is worth suggesting: there is a revision before the current state, and that state is not itself
+/// the result of a rollback, which another one would revert.
 pub(crate) async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Error> {
     Ok(match &revisions(hub, subscription).await?[..] {
         [] => false,
         [_, .., newest] if newest.restored().is_none() => true,
-        [.., newest] => !newest.holds(&current(hub, &hub.discover().await?, subscription).await?),
+        [.., newest] => !newest.matches(&read_content(hub, &hub.discover().await?, subscription).await?),
     })
 }
 
-/// The revision that [`undo`] would restore, unless the present state is itself the result of a rollback.
+/// Returns the revision that [`undo`] would restore, unless the current state is itself the result of a rollback.
 ///
 /// # Errors
-/// [`Error`] if the history or the templates cannot be read.
+/// Returns an [`Error`] if the history or the templates cannot be read.
 pub async fn undo_target(hub: &Hub, subscription: &Value) -> Result<Option<u64>, Error> {
     let all = revisions(hub, subscription).await?;
     let Some(newest) = all.last() else {
         return Ok(None);
     };
-    let present = current(hub, &hub.discover().await?, subscription).await?;
+    let live_content = read_content(hub, &hub.discover().await?, subscription).await?;
     let is_rollback =
-        held_by(subscription).is_none() && newest.restored().is_some() && newest.holds(&present);
-    Ok(previous(&all, subscription, &present)
+        held_by(subscription).is_none() && newest.restored().is_some() && newest.matches(&live_content);
+    Ok(previous(&all, subscription, &live_content)
         .filter(|_| !is_rollback)
         .map(|it| it.number))
 }
 
-/// The revision that an undo restores by default. An interrupted undo is resumed, and any other interrupted command is
-/// taken back.
-fn previous<'a>(all: &'a [Revision], subscription: &Value, present: &Value) -> Option<&'a Revision> {
+/// Returns the revision that an undo restores by default. An interrupted undo is resumed, and any other interrupted
+/// command is reverted.
+fn previous<'a>(all: &'a [Revision], subscription: &Value, live_content: &Value) -> Option<&'a Revision> {
     let Some(command) = held_by(subscription) else {
-        return all.iter().rev().find(|it| !it.holds(present));
+        return all.iter().rev().find(|it| !it.matches(live_content));
     };
     let resumed = all
         .iter()
@@ -408,13 +412,13 @@ fn previous<'a>(all: &'a [Revision], subscription: &Value, present: &Value) -> O
 }
 
 fn undo_command(subscription: &Value, number: u64) -> String {
-    hold::command(
+    hold::command_id(
         "undo",
         [format!("{} {number}", meta::uid(subscription))].into_iter(),
     )
 }
 
-fn no_history(subscription: &Value) -> Error {
+fn no_history_error(subscription: &Value) -> Error {
     Error::Missing(format!(
         "Subscription {}/{} has no revision history, which only `tombolo apply --subscription` starts. To roll back what \
          kubectl delivered, apply the previous files again; for a Helm release, run `helm rollback RELEASE -n NAMESPACE`. \
@@ -424,7 +428,7 @@ fn no_history(subscription: &Value) -> Error {
     ))
 }
 
-/// What one revision changes of another, such as `changed Deployment shop/web (nginx:1.29)`.
+/// Describes the changes between two revisions, such as `changed Deployment shop/web (nginx:1.29)`.
 fn changes(before: &Value, after: &Value) -> Vec<String> {
     fn images(template: &Value) -> Vec<&str> {
         let containers = items(&template["spec"]["template"]["spec"]["containers"]);
@@ -461,7 +465,7 @@ pub(crate) async fn print(
 ) -> Result<(), Error> {
     let all = revisions(hub, subscription).await?;
     if all.is_empty() {
-        return Err(no_history(subscription));
+        return Err(no_history_error(subscription));
     }
     let (mut before, mut rows, mut documents) = (Value::Null, Vec::new(), Vec::new());
     for revision in &all {
@@ -469,7 +473,7 @@ pub(crate) async fn print(
         let mut changes = changes(&before, &content);
         documents
             .push(json!({"revision": revision.number, "creationTimestamp": created, "changes": changes, "restored": revision.restored()}));
-        // Those with images say most.
+        // Changes that name images are the most informative, so they come first.
         changes.sort_by_key(|it| !it.ends_with(')'));
         if *format != Format::Wide && changes.len() > 3 {
             let more = changes.split_off(2).len();
@@ -489,10 +493,11 @@ pub(crate) async fn print(
     print_table(out, &["REVISION", "AGE", "CHANGES"].map(str::to_owned), &rows)
 }
 
-/// Restores the templates, overrides and feeds of a revision, by default the one before the present state, as a new revision.
+/// Restores the templates, overrides and feeds of a revision as a new revision. The default is the revision before the
+/// current state.
 ///
 /// # Errors
-/// [`Error`] if there is no such revision, or the hub refuses a write.
+/// Returns an [`Error`] if there is no such revision or the hub rejects a write.
 pub async fn undo(
     hub: &Hub,
     subscription: &Value,
@@ -502,7 +507,7 @@ pub async fn undo(
     undo_confirmed(hub, subscription, to, Confirm::Skip, out).await
 }
 
-/// [`undo`], which asks first if it would delete data.
+/// Like [`undo`], but prompts first if the rollback would delete data.
 pub(crate) async fn undo_confirmed(
     hub: &Hub,
     subscription: &Value,
@@ -513,64 +518,64 @@ pub(crate) async fn undo_confirmed(
     let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
     let mut all = revisions(hub, subscription).await?;
     let (Some(oldest), Some(newest)) = (all.first(), all.last()) else {
-        return Err(no_history(subscription));
+        return Err(no_history_error(subscription));
     };
-    let served = hub.discover().await?;
-    let present = current(hub, &served, subscription).await?;
-    let (target, wanted) = match to {
+    let discovery = hub.discover().await?;
+    let live_content = read_content(hub, &discovery, subscription).await?;
+    let (target, missing) = match to {
         Some(number) => (
             all.iter().find(|it| it.number == number),
             format!("revision {number}"),
         ),
         None => (
-            previous(&all, subscription, &present),
+            previous(&all, subscription, &live_content),
             "earlier revision".to_owned(),
         ),
     };
     let target = target.ok_or_else(|| {
         let (oldest, newest) = (oldest.number, newest.number);
-        let kept = if oldest == newest {
+        let available = if oldest == newest {
             format!("only revision {oldest}")
         } else {
             format!("revisions {oldest} to {newest}")
         };
         Error::Missing(format!(
-            "Subscription {namespace}/{name} has no {wanted}: its history holds {kept}"
+            "Subscription {namespace}/{name} has no {missing}: its history holds {available}"
         ))
     })?;
     let (number, mut content) = (target.number, target.content()?);
     if !content["overrides"].is_array() {
-        if present["overrides"] != json!([]) {
+        if live_content["overrides"] != json!([]) {
             hub.warn(&format!(
                 "revision {number} was stored without overrides: they stay as they are"
             ));
         }
-        content = json!({"feeds": content["feeds"], "templates": content["templates"], "overrides": present["overrides"]});
+        content = json!({"feeds": content["feeds"], "templates": content["templates"], "overrides": live_content["overrides"]});
     }
-    let then = meta::annotation(&target.secret, RESOLVED).and_then(|it| serde_json::from_str(it).ok());
+    let recorded = meta::annotation(&target.secret, RESOLVED).and_then(|it| serde_json::from_str(it).ok());
     pin(
         &mut content,
-        &then.unwrap_or_default(),
-        &present,
+        &recorded.unwrap_or_default(),
+        &live_content,
         &resolutions(hub, subscription).await?,
     );
     let rollback = Rollback {
         hub,
-        served: &served,
+        discovery: &discovery,
         subscription,
-        present: &present,
+        live_content: &live_content,
         content: &content,
     };
     let after = rollback.run(number, confirm, &mut all).await?;
-    let restored = current(hub, &served, &after).await?;
+    let restored = read_content(hub, &discovery, &after).await?;
     if let Err(error) = append(hub, subscription, &restored, Some(number), &mut all).await {
         hub.warn(&format!(
             "the rollback is not recorded in the history: {}",
             Chain(&error)
         ));
     }
-    for change in changes(&present, &restored) {
-        writeln!(out, "{}", crate::output::plain(&change))?;
+    for change in changes(&live_content, &restored) {
+        writeln!(out, "{}", crate::output::sanitize(&change))?;
     }
     Ok(writeln!(
         out,
@@ -579,17 +584,17 @@ pub(crate) async fn undo_confirmed(
     )?)
 }
 
-/// The way from a Subscription's `present` state to the `content` of a revision.
+/// A rollback of a Subscription from its `live_content` to the `content` of a revision.
 struct Rollback<'a> {
     hub: &'a Hub,
-    served: &'a Served,
+    discovery: &'a ApiDiscovery,
     subscription: &'a Value,
-    present: &'a Value,
+    live_content: &'a Value,
     content: &'a Value,
 }
 
 impl Rollback<'_> {
-    /// Tries every write, then makes them under a hold. Returns the Subscription as it is afterwards.
+    /// Dry-runs every write, then performs them under a hold. Returns the updated Subscription.
     async fn run(
         &self,
         number: u64,
@@ -599,115 +604,123 @@ impl Rollback<'_> {
         let Self {
             hub,
             subscription,
-            present,
+            live_content,
             content,
             ..
         } = *self;
-        let name: SubscriptionName = applied::qualified(subscription).parse()?;
+        let name: SubscriptionName = applied::qualified_name(subscription).parse()?;
         let all = applied::subscriptions(hub, Some(&name)).await?;
-        let wanted: Vec<Feed> = objects(content).map(Feed::from_object).collect();
-        let dropped = applied::dropped_overrides(subscription, &wanted);
-        let pruned = applied::exclusive(hub, &all, subscription, &dropped, &wanted).await?;
-        hold::prune(hub, &pruned, Trial::Server).await?;
-        let after = self.restore(Trial::Server).await?;
-        let changed = objects(content).filter(|it| find(present, it) != Some(it));
+        let desired: Vec<Feed> = objects(content).map(Feed::from_object).collect();
+        let dropped = applied::dropped_overrides(subscription, &desired);
+        let pruned = applied::exclusive_overrides(hub, &all, subscription, &dropped, &desired).await?;
+        hold::prune(hub, &pruned, DryRunMode::Server).await?;
+        let after = self.restore(DryRunMode::Server).await?;
+        let changed = objects(content).filter(|it| find(live_content, it) != Some(it));
         let changed: Vec<&Value> = changed
             .chain((after["spec"] != subscription["spec"]).then_some(&after))
             .collect();
-        let mut losses = Losses::new(&all);
+        let mut losses = DataLoss::new(&all);
         for object in &changed {
-            losses.write(find(present, object), object);
+            losses.write(find(live_content, object), object);
         }
         losses.confirm(hub, confirm).await?;
         if held_by(subscription).is_none()
-            && let Err(error) = append(hub, subscription, present, None, revisions).await
+            && let Err(error) = append(hub, subscription, live_content, None, revisions).await
         {
             hub.warn(&format!(
                 "the state before the rollback is not kept: {}",
                 Chain(&error)
             ));
         }
-        let overrides: Vec<Feed> = wanted.into_iter().filter(is_override).collect();
-        let owner = hold::list_applied(hub, subscription, &overrides, &[]).await?;
-        let intent = Intent {
+        let overrides: Vec<Feed> = desired.into_iter().filter(is_override).collect();
+        let owner = hold::record_applied(hub, subscription, &overrides, &[]).await?;
+        let intent = PlannedWrites {
             command: undo_command(subscription, number),
             changes: changed.into_iter().chain(pruned.iter().map(|it| &it.1)).collect(),
             owner: Some(&owner),
-            is_whole: true,
+            is_full_apply: true,
             exempt: Vec::new(),
         };
         let hold = Hold::begin(hub, &all, &intent).await?;
         let writes = async {
-            hold::prune(hub, &pruned, Trial::No).await?;
-            self.restore(Trial::No).await.map(drop)
+            hold::prune(hub, &pruned, DryRunMode::No).await?;
+            self.restore(DryRunMode::No).await.map(drop)
         };
-        hold.end(hub, writes.await).await?;
-        let mut after = hold::list_applied(hub, &owner, &[], &dropped).await?;
+        hold.release(hub, writes.await).await?;
+        let mut after = hold::record_applied(hub, &owner, &[], &dropped).await?;
         after["spec"]["feeds"] = content["feeds"].clone();
         Ok(after)
     }
 
     /// Writes the objects and then the feeds. Returns the Subscription.
-    async fn restore(&self, trial: Trial) -> Result<Value, Error> {
+    async fn restore(&self, dry_run: DryRunMode) -> Result<Value, Error> {
         let hub = self.hub;
         for object in objects(self.content) {
             let feed = Feed::from_object(object);
-            let target = applied::locate(self.served, &feed)?;
-            // The history is a Secret that others may be able to write: it must not make us write any other kind.
+            let target = applied::locate(self.discovery, &feed)?;
+            // Other users may be able to write the history Secret, so it must not make this command write any other
+            // kind.
             if !applied::is_template(&target.resource) && !is_override(&feed) {
                 return Err(Error::Missing(format!(
                     "the revision is corrupt: {feed} is not a template"
                 )));
             }
-            let wanted = Wanted {
+            let desired = DesiredObject {
                 resource: target.resource,
                 namespace: target.namespace,
                 object: object.clone(),
                 crd: None,
             };
-            let written = match wanted.live(hub).await?.map(stored) {
+            let result = match desired.live(hub).await?.map(normalize) {
                 Some(live) if live == *object => continue,
                 Some(live) => {
-                    apply::patch(&hub.client, &wanted, Patch::Merge, &patch(live, object), trial).await
+                    apply::patch(
+                        &hub.client,
+                        &desired,
+                        Patch::Merge,
+                        &restore_patch(live, object),
+                        dry_run,
+                    )
+                    .await
                 }
-                None => apply::post(&hub.client, &wanted, object, trial).await,
+                None => apply::post(&hub.client, &desired, object, dry_run).await,
             };
-            match written {
+            match result {
                 Err(error) if error.is_not_found() && is_override(&feed) => {
                     hub.warn(&format!(
                         "{feed} is not restored: its cluster's namespace is gone"
                     ));
                 }
-                written => drop(written.map_err(Error::hub(format!("cannot restore {feed}")))?),
+                result => drop(result.map_err(Error::hub(format!("cannot restore {feed}")))?),
             }
         }
-        if self.content["feeds"] == self.present["feeds"] {
+        if self.content["feeds"] == self.live_content["feeds"] {
             return Ok(self.subscription.clone());
         }
-        let wanted = Wanted {
+        let desired = DesiredObject {
             resource: SUBSCRIPTIONS,
             namespace: Some(meta::namespace(self.subscription).to_owned()),
             object: self.subscription.clone(),
             crd: None,
         };
         let feeds = json!({"spec": {"feeds": self.content["feeds"]}});
-        let patched = apply::patch(&hub.client, &wanted, Patch::Merge, &feeds, trial).await;
-        let key = applied::qualified(self.subscription);
+        let patched = apply::patch(&hub.client, &desired, Patch::Merge, &feeds, dry_run).await;
+        let key = applied::qualified_name(self.subscription);
         patched.map_err(Error::hub(format!(
             "cannot restore the feeds of Subscription {key}"
         )))
     }
 }
 
-/// The merge patch from one stored template to another. It removes labels and annotations one by one, never their whole
-/// map, which also holds those of the controllers.
-fn patch(mut live: Value, wanted: &Value) -> Value {
-    let mut wanted = wanted.clone();
-    for object in [&mut live, &mut wanted] {
+/// Returns the merge patch from one normalized template to another. It removes labels and annotations one by one, never
+/// the whole map, which also holds those of the controllers.
+fn restore_patch(mut live: Value, desired: &Value) -> Value {
+    let mut desired = desired.clone();
+    for object in [&mut live, &mut desired] {
         meta::ensure_labels(object);
         meta::ensure_annotations(object);
     }
-    merge_diff(&live, &wanted)
+    merge_diff(&live, &desired)
 }
 
 #[cfg(test)]
@@ -725,22 +738,22 @@ mod tests {
         let content = json!({"feeds": [{"kind": "Namespace"}], "templates": [{"a": 1}]});
         assert_eq!(decode(&secret), Some(content.clone()));
         let with = |field: &str, value: Value| {
-            let mut present = content.clone();
-            present[field] = value;
-            present
+            let mut modified = content.clone();
+            modified[field] = value;
+            modified
         };
         let first = Revision { number: 1, secret };
         assert!(
-            first.holds(&with("overrides", json!([{"b": 2}]))),
+            first.matches(&with("overrides", json!([{"b": 2}]))),
             "it says nothing about overrides"
         );
-        assert!(!first.holds(&with("templates", json!([]))));
+        assert!(!first.matches(&with("templates", json!([]))));
         assert_eq!(decode(&json!({"data": {KEY: encode(&content)}})), Some(content));
         assert_eq!(decode(&json!({"data": {KEY: "eA=="}})), None);
     }
 
     #[test]
-    fn an_undo_resumes_an_interrupted_undo_and_takes_back_an_interrupted_apply() {
+    fn an_undo_resumes_an_interrupted_undo_and_reverts_an_interrupted_apply() {
         let content = |n: u64| json!({"feeds": [], "templates": [], "overrides": [n]});
         let revision = |number| Revision {
             number,
@@ -749,19 +762,22 @@ mod tests {
         let all = [1, 2, 3].map(revision);
         let mut subscription = json!({"metadata": {"uid": "u"}});
         assert_eq!(previous(&all, &subscription, &content(3)).unwrap().number, 2);
-        for (command, present, expected) in [(undo_command(&subscription, 1), 9, 1), ("apply-0".into(), 3, 3)]
+        for (command, live_content, expected) in
+            [(undo_command(&subscription, 1), 9, 1), ("apply-0".into(), 3, 3)]
         {
             let set = api::change_set::hold(&command, "u");
             meta::set_annotation(&mut subscription, api::annotations::CHANGE_SET, &set);
             assert_eq!(
-                previous(&all, &subscription, &content(present)).unwrap().number,
+                previous(&all, &subscription, &content(live_content))
+                    .unwrap()
+                    .number,
                 expected
             );
         }
     }
 
     #[test]
-    fn names_what_a_revision_changes() {
+    fn lists_the_changes_of_a_revision() {
         let before =
             json!({"templates": [deployment("a", "x:1"), deployment("b", "x:1"), deployment("c", "x:1")]});
         let after =
@@ -787,17 +803,17 @@ mod tests {
     }
 
     #[test]
-    fn what_controllers_add_to_a_chart_is_neither_stored_nor_removed() {
+    fn controller_metadata_of_a_chart_is_neither_stored_nor_removed() {
         let chart = |labels: Value, version: &str| {
             json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "spec": {"version": version},
                 "metadata": {"name": "db", "uid": version, "finalizers": ["f"], "labels": labels}, "status": {}})
         };
         let user = "20fa46fc-d1d6-4080-b27e-bc6790b47feb";
-        let old = stored(chart(json!({user: "Base"}), "1"));
+        let old = normalize(chart(json!({user: "Base"}), "1"));
         assert_eq!(old["metadata"], json!({"name": "db"}));
-        let live = stored(chart(json!({user: "Subscription", "a": "b"}), "2"));
+        let live = normalize(chart(json!({user: "Subscription", "a": "b"}), "2"));
         assert_eq!(
-            patch(live, &old),
+            restore_patch(live, &old),
             json!({"metadata": {"labels": {"a": null}}, "spec": {"version": "1"}})
         );
     }

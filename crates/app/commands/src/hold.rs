@@ -1,8 +1,9 @@
-//! Freezes Subscriptions while a command writes several of their objects, so that members get all of the writes or none.
+//! Freezes Subscriptions while a command writes several of their objects, so that members get all of the writes or
+//! none.
 //!
-//! A hold is a [change set](api::change_set::hold) that only the Subscription carries, and that never completes. A command
-//! that is killed leaves it in place, and the same command removes it when it runs again. Nothing is left on any object
-//! afterwards, so controllers that know no change sets have nothing to record.
+//! A hold is a [change set](api::change_set::hold) that only the Subscription carries, and that never completes. A
+//! command that is killed leaves it in place, and the same command removes it when it runs again. A released hold
+//! leaves no trace on any object, so controllers without change set support have nothing to record.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,43 +18,44 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::applied::{self, has, qualified};
-use crate::resolve::Named;
-use crate::{Error, Hub, Trial};
+use crate::applied::{self, contains_feed, qualified_name};
+use crate::resolve::ObjectRef;
+use crate::{DryRunMode, Error, Hub};
 
-/// How long the controllers get to acknowledge a write. If they are down, they start with all of it in their caches.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(15);
+/// How long the controllers get to acknowledge a write. If they are down, they will start with all writes in their
+/// caches.
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
-/// Names a command by its objects, so that it is recognized when it runs again, also with corrected files.
-pub(crate) fn command(verb: &str, objects: impl Iterator<Item = String>) -> String {
+/// Identifies a command by its objects, so that a rerun is recognized even with corrected files.
+pub(crate) fn command_id(verb: &str, objects: impl Iterator<Item = String>) -> String {
     let objects = Vec::from_iter(BTreeSet::from_iter(objects)).join("\n");
     let digest = Digest::from_bytes(objects.as_bytes()).to_string();
     format!("{verb}-{}", &digest[digest.len() - 12..])
 }
 
-/// What a command is about to do.
+/// The writes that a command is about to make.
 #[derive(Default)]
-pub(crate) struct Intent<'a> {
-    /// Its name, see [`command`].
+pub(crate) struct PlannedWrites<'a> {
+    /// The command's ID; see [`command`].
     pub(crate) command: String,
     /// The objects that it creates, changes or deletes.
     pub(crate) changes: Vec<&'a Value>,
-    /// The Subscription that the overrides among them come with.
+    /// The Subscription that the changed overrides are applied with.
     pub(crate) owner: Option<&'a Value>,
-    /// Whether it writes the owner's whole application, and so supersedes any command that was interrupted.
-    pub(crate) is_whole: bool,
-    /// The Subscriptions that its files put into a change set of their own.
+    /// Whether the command writes the owner's whole application, and so supersedes any interrupted command.
+    pub(crate) is_full_apply: bool,
+    /// The Subscriptions that the files put into a change set of their own.
     pub(crate) exempt: Vec<String>,
 }
 
-impl Intent<'_> {
+impl PlannedWrites<'_> {
     fn is_owner(&self, subscription: &Value) -> bool {
         self.owner
-            .is_some_and(|it| qualified(it) == qualified(subscription))
+            .is_some_and(|it| qualified_name(it) == qualified_name(subscription))
     }
 
-    /// Whether the overrides that come with a Subscription change. They take effect then, whatever their policy.
+    /// Whether the overrides applied with a Subscription change. They then take effect regardless of their policy.
     fn changes_overrides_of(&self, subscription: &Value) -> bool {
         self.is_owner(subscription)
             && self
@@ -62,41 +64,44 @@ impl Intent<'_> {
                 .any(|it| applied::is_override(&Feed::from_object(it)))
     }
 
-    /// How many of the changes concern a Subscription.
-    fn count(&self, subscription: &Value) -> usize {
-        let key = qualified(subscription);
-        let is_it = |it: &Value| applied::is_subscription(&Feed::from_object(it)) && qualified(it) == key;
-        let states = self.changes.iter().copied().filter(|it| is_it(it));
+    /// Returns the number of changes that concern a Subscription.
+    fn count_changes(&self, subscription: &Value) -> usize {
+        let key = qualified_name(subscription);
+        let is_this_subscription =
+            |it: &Value| applied::is_subscription(&Feed::from_object(it)) && qualified_name(it) == key;
+        let states = self.changes.iter().copied().filter(|it| is_this_subscription(it));
         let feeds: Vec<Feed> = states
             .chain([subscription])
             .flat_map(Feed::all_from_spec)
             .collect();
         let concerns = |it: &Value| match applied::feed_of(it) {
-            feed if applied::is_override(&feed) => has(&feeds, &Feed::from_value(&it["spec"]["feed"])),
+            feed if applied::is_override(&feed) => {
+                contains_feed(&feeds, &Feed::from_value(&it["spec"]["feed"]))
+            }
             feed if applied::is_rollout(&feed) => {
                 feed.namespace == meta::namespace(subscription)
                     && it["spec"]["subscription"] == meta::name(subscription)
             }
-            feed => is_it(it) || has(&feeds, &feed),
+            feed => is_this_subscription(it) || contains_feed(&feeds, &feed),
         };
         self.changes.iter().filter(|it| concerns(it)).count()
     }
 
     fn decide(&self, subscription: &Value) -> Decision {
-        let superseded = self.owner.filter(|_| self.is_whole).and_then(held_by);
+        let superseded = self.owner.filter(|_| self.is_full_apply).and_then(held_by);
         match held_by(subscription) {
             Some(other) if other == self.command || Some(other) == superseded => return Decision::Hold,
-            Some(_) if self.count(subscription) > 0 => return Decision::HeldByAnother,
-            Some(_) => return Decision::Leave,
+            Some(_) if self.count_changes(subscription) > 0 => return Decision::HeldByAnother,
+            Some(_) => return Decision::Skip,
             None => {}
         }
         let is_waiting =
             change_set::from_object(subscription).is_some() && change_set::is_frozen(subscription);
-        let is_exempt = is_waiting || self.exempt.contains(&qualified(subscription));
-        if !is_exempt && (self.count(subscription) > 1 || self.changes_overrides_of(subscription)) {
+        let is_exempt = is_waiting || self.exempt.contains(&qualified_name(subscription));
+        if !is_exempt && (self.count_changes(subscription) > 1 || self.changes_overrides_of(subscription)) {
             Decision::Hold
         } else {
-            Decision::Leave
+            Decision::Skip
         }
     }
 }
@@ -104,29 +109,29 @@ impl Intent<'_> {
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     Hold,
-    /// One write is atomic, and a user's own change set is not ours to replace.
-    Leave,
-    /// Releasing it would deliver the half that another command has written.
+    /// A single write is atomic, and a user's own change set must not be replaced.
+    Skip,
+    /// Releasing the Subscription would deliver another command's partial writes.
     HeldByAnother,
 }
 
-/// The Subscriptions that a command has frozen. They stay so unless it is released.
+/// The Subscriptions that a command has frozen. They stay frozen unless the hold is released.
 #[must_use]
 pub(crate) struct Hold {
     held: Vec<Value>,
-    /// The Subscription whose overrides take effect at the end.
+    /// The Subscription whose overrides take effect on release.
     overridden: Option<Value>,
 }
 
 impl Hold {
-    /// Freezes the Subscriptions that need it, and waits until the controllers have seen that.
+    /// Freezes the Subscriptions that need it, and waits until the controllers have observed that.
     pub(crate) async fn begin(
         hub: &Hub,
         subscriptions: &[Value],
-        intent: &Intent<'_>,
+        intent: &PlannedWrites<'_>,
     ) -> Result<Self, Error> {
         let mut held = Vec::new();
-        // The owner is last: until then it names the interrupted command that this one supersedes.
+        // The owner is frozen last, because until then it names the interrupted command that this one supersedes.
         let (owner, others): (Vec<&Value>, _) = subscriptions.iter().partition(|it| intent.is_owner(it));
         for subscription in others.into_iter().chain(owner) {
             match intent.decide(subscription) {
@@ -136,18 +141,19 @@ impl Hold {
                 }
                 Decision::HeldByAnother => hub.warn(&format!(
                     "subscription {:?} does not get this change yet: {}",
-                    qualified(subscription),
+                    qualified_name(subscription),
                     change_set::interrupted(subscription).unwrap_or_default()
                 )),
-                Decision::Leave => {}
+                Decision::Skip => {}
             }
         }
         // Templates reach the controllers through another watch, which may overtake that of the Subscriptions.
-        let deadline = Instant::now() + PATIENCE;
-        for subscription in held.iter().filter(|it| has_our_controllers(it)) {
+        let deadline = Instant::now() + ACK_TIMEOUT;
+        for subscription in held.iter().filter(|it| has_tombolo_controllers(it)) {
             let set = change_set::from_object(subscription).unwrap_or_default();
-            let is_seen = |it: &Value| meta::annotation(it, FROZEN_BY).is_some_and(|it| it.contains(set));
-            wait(hub, &named(subscription), deadline, is_seen).await?;
+            let is_acknowledged =
+                |it: &Value| meta::annotation(it, FROZEN_BY).is_some_and(|it| it.contains(set));
+            wait(hub, &object_ref(subscription), deadline, is_acknowledged).await?;
         }
         // An interrupted command may have written the overrides already.
         let is_due = |it: &&Value| intent.changes_overrides_of(it) || held_by(it).is_some();
@@ -156,11 +162,11 @@ impl Hold {
     }
 
     /// Releases the Subscriptions if all `writes` succeeded.
-    pub(crate) async fn end(self, hub: &Hub, writes: Result<(), Error>) -> Result<(), Error> {
+    pub(crate) async fn release(self, hub: &Hub, writes: Result<(), Error>) -> Result<(), Error> {
         if let Err(error) = writes {
             let note = |it: &Value| {
-                let why = change_set::interrupted(it).unwrap_or_default();
-                Error::Failed(format!("subscription {:?}: {why}", qualified(it)))
+                let reason = change_set::interrupted(it).unwrap_or_default();
+                Error::Failed(format!("subscription {:?}: {reason}", qualified_name(it)))
             };
             let notes: Vec<Error> = self.held.iter().map(note).collect();
             return Err(if notes.is_empty() {
@@ -178,14 +184,14 @@ impl Hold {
             .await?;
         }
         for subscription in &self.held {
-            let live = applied::read(hub, &named(subscription)).await?;
+            let live = applied::read(hub, &object_ref(subscription)).await?;
             match live.filter(|it| held_by(it).is_some()) {
                 Some(live) if held_by(&live) == held_by(subscription) => {
                     annotate(hub, subscription, &json!({CHANGE_SET: null})).await?;
                 }
                 Some(_) => hub.warn(&format!(
                     "another command is changing subscription {:?} at the same time",
-                    qualified(subscription)
+                    qualified_name(subscription)
                 )),
                 None => {}
             }
@@ -194,28 +200,32 @@ impl Hold {
     }
 }
 
-/// Deletes overrides, and waits until the controllers have let them go.
-pub(crate) async fn prune(hub: &Hub, overrides: &[(Named, Value)], trial: Trial) -> Result<(), Error> {
+/// Deletes overrides, and waits until the controllers have removed their finalizers.
+pub(crate) async fn prune(
+    hub: &Hub,
+    overrides: &[(ObjectRef, Value)],
+    dry_run: DryRunMode,
+) -> Result<(), Error> {
     for (object, _) in overrides {
-        match crate::delete::request(hub, object, trial).await {
+        match crate::delete::send_delete(hub, object, dry_run).await {
             Err(error) if error.is_not_found() => {}
             outcome => outcome.map_err(Error::hub(format!("cannot delete {}", object.title())))?,
         }
     }
-    let deadline = Instant::now() + PATIENCE;
-    for (object, _) in overrides.iter().filter(|_| trial == Trial::No) {
+    let deadline = Instant::now() + ACK_TIMEOUT;
+    for (object, _) in overrides.iter().filter(|_| dry_run == DryRunMode::No) {
         wait(hub, object, deadline, |it| !meta::is_deleting(it)).await?;
     }
     Ok(())
 }
 
-/// Whether Tombolo's controllers have reported on a Subscription. Clusternet's write no conditions.
-pub(crate) fn has_our_controllers(subscription: &Value) -> bool {
+/// Whether Tombolo's controllers have reported on a Subscription. Clusternet's controllers write no conditions.
+pub(crate) fn has_tombolo_controllers(subscription: &Value) -> bool {
     !overview::condition(subscription, api::reasons::APPLIED).is_null()
 }
 
-fn named(subscription: &Value) -> Named {
-    Named {
+fn object_ref(subscription: &Value) -> ObjectRef {
+    ObjectRef {
         resource: SUBSCRIPTIONS,
         namespace: Some(meta::namespace(subscription).to_owned()),
         name: meta::name(subscription).to_owned(),
@@ -225,24 +235,24 @@ fn named(subscription: &Value) -> Named {
 /// Waits until an object is gone or `is_done`, at most until the deadline.
 async fn wait(
     hub: &Hub,
-    object: &Named,
+    object: &ObjectRef,
     deadline: Instant,
     is_done: impl Fn(&Value) -> bool,
 ) -> Result<(), Error> {
     while Instant::now() < deadline && applied::read(hub, object).await?.is_some_and(|it| !is_done(&it)) {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Updates the [list of the objects](applied) that came with a Subscription, and returns it as it is then.
-pub(crate) async fn list_applied(
+/// Updates the [list of objects](applied) that were applied with a Subscription, and returns the updated Subscription.
+pub(crate) async fn record_applied(
     hub: &Hub,
     subscription: &Value,
     added: &[Feed],
     removed: &[Feed],
 ) -> Result<Value, Error> {
-    let text = applied::listing(subscription, added, removed);
+    let text = applied::updated_annotation(subscription, added, removed);
     if meta::annotation(subscription, APPLIED_OBJECTS) == Some(&text) {
         return Ok(subscription.clone());
     }
@@ -250,7 +260,7 @@ pub(crate) async fn list_applied(
     Ok(patched.unwrap_or_else(|| subscription.clone()))
 }
 
-/// Patches a Subscription's annotations. `None` if it is gone, or if the user may write templates but not it.
+/// Patches a Subscription's annotations. Returns `None` if it is gone, or if the user may write only templates.
 pub(crate) async fn annotate(
     hub: &Hub,
     subscription: &Value,
@@ -259,7 +269,7 @@ pub(crate) async fn annotate(
     let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
     let (patch, key) = (
         json!({"metadata": {"annotations": annotations}}),
-        qualified(subscription),
+        qualified_name(subscription),
     );
     match hub
         .client
@@ -292,28 +302,28 @@ mod tests {
         let values = json!({"apiVersion": api, "kind": "Globalization", "spec": {"feed": feeds[0]}});
         let held = |command: &str| change_set::hold(command, "uid");
         for (set, changes, role, expected) in [
-            (String::new(), vec![&a, &foreign], "", Decision::Leave),
+            (String::new(), vec![&a, &foreign], "", Decision::Skip),
             (String::new(), vec![&a, &b], "", Decision::Hold),
             (String::new(), vec![&b, &values], "", Decision::Hold),
-            (String::new(), vec![&values], "", Decision::Leave),
+            (String::new(), vec![&values], "", Decision::Skip),
             (String::new(), vec![&values], "owner", Decision::Hold),
-            (String::new(), vec![&a, &b], "exempt", Decision::Leave),
-            ("waiting/3".into(), vec![&a, &b], "", Decision::Leave),
+            (String::new(), vec![&a, &b], "exempt", Decision::Skip),
+            ("waiting/3".into(), vec![&a, &b], "", Decision::Skip),
             ("done/3".into(), vec![&a, &b], "", Decision::Hold),
             (held("apply-1"), vec![], "", Decision::Hold),
             (held("apply-2"), vec![&a], "", Decision::HeldByAnother),
             (held("apply-2"), vec![&a], "owner", Decision::HeldByAnother),
-            (held("apply-2"), vec![&foreign], "", Decision::Leave),
+            (held("apply-2"), vec![&foreign], "", Decision::Skip),
             (held("apply-2"), vec![], "whole", Decision::Hold),
         ] {
             let mut it = json!({"apiVersion": api, "kind": "Subscription", "spec": {"feeds": feeds}});
             it["metadata"] = json!({"namespace": "n", "name": "app", "annotations": {
                 api::annotations::CHANGE_SETS_TAKEN: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
-            let intent = Intent {
+            let intent = PlannedWrites {
                 command: "apply-1".into(),
                 changes,
                 owner: matches!(role, "owner" | "whole").then_some(&it),
-                is_whole: role == "whole",
+                is_full_apply: role == "whole",
                 exempt: Vec::from_iter((role == "exempt").then(|| "n/app".to_owned())),
             };
             assert_eq!(intent.decide(&it), expected, "{set} {role} {:?}", intent.changes);

@@ -1,4 +1,4 @@
-//! Where the hub is.
+//! Locates the hub and connects to it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -8,63 +8,63 @@ use kubeio::{Choice, Client, FieldValidation, Kubeconfig};
 use machinery::selector::LabelSelector;
 
 use crate::Error;
-use crate::output::plain;
-use crate::resolve::Served;
+use crate::output::sanitize;
+use crate::resolve::ApiDiscovery;
 use crate::scope::{Namespaces, Scope};
 
-/// What the command line and the environment say about the hub.
+/// The flags and environment variables that select the hub.
 #[derive(Debug, Clone, Default)]
-pub struct Place {
+pub struct HubLocation {
     /// `--kubeconfig`, one file.
     pub kubeconfig: Option<PathBuf>,
-    /// `--data-dir` or `$TOMBOLO_DATA_DIR`, whose kubeconfig is meant.
+    /// `--data-dir` or `$TOMBOLO_DATA_DIR`, which contains a kubeconfig.
     pub data_dir: Option<PathBuf>,
-    /// `$KUBECONFIG`, a list of files that are read as one.
-    pub environment: Option<String>,
-    /// `$HOME`, where kubectl's own kubeconfig is.
+    /// `$KUBECONFIG`, a list of files that are merged.
+    pub kubeconfig_env: Option<String>,
+    /// `$HOME`, which contains kubectl's default kubeconfig.
     pub home: Option<PathBuf>,
     /// `--context`, `--user`.
     pub choice: Choice,
 }
 
-impl Place {
-    /// The kubeconfigs to read as one: the flag's, the data folder's, the environment's, `.tombolo/kubeconfig`,
-    /// kubectl's own.
+impl HubLocation {
+    /// Returns the kubeconfig files to merge. The first of these wins: `--kubeconfig`, the data directory's,
+    /// `$KUBECONFIG`, `.tombolo/kubeconfig`, kubectl's default.
     ///
     /// # Errors
-    /// [`Error::NoHub`] if none is named and the last two are not there.
+    /// Returns [`Error::NoHub`] if none is specified and the last two do not exist.
     pub fn files(&self) -> Result<Vec<PathBuf>, Error> {
         if let Some(path) = &self.kubeconfig {
             return Ok(vec![path.clone()]);
         }
-        if let Some(folder) = &self.data_dir {
-            return Ok(vec![folder.join("kubeconfig")]);
+        if let Some(dir) = &self.data_dir {
+            return Ok(vec![dir.join("kubeconfig")]);
         }
-        let list = self.environment.as_deref().unwrap_or_default();
+        let list = self.kubeconfig_env.as_deref().unwrap_or_default();
         let files: Vec<PathBuf> = std::env::split_paths(list)
             .filter(|path| !path.as_os_str().is_empty())
             .collect();
         if !files.is_empty() {
             return Ok(files);
         }
-        let of_kubectl = self.home.as_ref().map(|home| home.join(".kube/config"));
-        let usual = [Some(PathBuf::from(".tombolo/kubeconfig")), of_kubectl];
-        let found = usual.into_iter().flatten().find(|path| path.is_file());
+        let kubectl_config = self.home.as_ref().map(|home| home.join(".kube/config"));
+        let defaults = [Some(PathBuf::from(".tombolo/kubeconfig")), kubectl_config];
+        let found = defaults.into_iter().flatten().find(|path| path.is_file());
         found.map(|path| vec![path]).ok_or(Error::NoHub)
     }
 }
 
-/// A hub that answers.
+/// A connection to a hub, with the options that all commands share.
 #[derive(Debug, Clone)]
 pub struct Hub {
-    /// A client of the hub's cluster.
+    /// A client of the hub's API server.
     pub client: Client,
     pub(crate) scope: Scope,
-    pub(crate) door: Door,
-    /// The kubeconfig that it was reached with.
+    pub(crate) endpoint: Endpoint,
+    /// The kubeconfig and context of this connection.
     pub(crate) source: (Kubeconfig, Choice),
     pub(crate) validation: FieldValidation,
-    /// Which objects of files are meant.
+    /// Selects which objects from files are used.
     pub(crate) selector: LabelSelector,
     /// `NAMESPACE/NAME` of the Subscription that the kubeconfig is scoped to; commands do not use that scope.
     pub(crate) scoped_to: Option<String>,
@@ -82,38 +82,38 @@ impl Warnings {
     fn warn(&self, text: &str) {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         if seen.insert(text.to_owned()) {
-            (self.print)(&plain(text));
+            (self.print)(&sanitize(text));
         }
     }
 }
 
-/// Where a hub is, as a kubeconfig says.
+/// The hub's address and CA from the kubeconfig.
 #[derive(Debug, Clone)]
-pub(crate) struct Door {
-    /// Its URL, without a slash at the end.
+pub(crate) struct Endpoint {
+    /// The URL, without a trailing slash.
     pub(crate) server: String,
-    /// Its certificate authority (PEM), if the kubeconfig names one.
-    pub(crate) authority: Option<Vec<u8>>,
+    /// The CA certificate (PEM), if the kubeconfig has one.
+    pub(crate) ca: Option<Vec<u8>>,
 }
 
 impl Hub {
-    /// Reads the kubeconfig and makes a client; nothing is asked yet. `namespaces` says which are meant.
+    /// Reads the kubeconfig and creates a client, without sending a request. `namespaces` sets the scope of commands.
     ///
     /// # Errors
-    /// [`Error::NoHub`], and [`Error::Hub`] for a kubeconfig that cannot be used.
-    pub async fn connect(place: &Place, namespaces: Namespaces) -> Result<Self, Error> {
-        let files = place.files()?;
+    /// Returns [`Error::NoHub`], or [`Error::Hub`] for an unusable kubeconfig.
+    pub async fn connect(location: &HubLocation, namespaces: Namespaces) -> Result<Self, Error> {
+        let files = location.files()?;
         let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
         let failed = || Error::hub(format!("cannot use kubeconfig {}", names.join(":")));
         let kubeconfig = Kubeconfig::read(&files).map_err(failed())?;
-        let (kubeconfig, choice, scoped_to) = crate::kubeconfig::above_templates(kubeconfig, &place.choice);
+        let (kubeconfig, choice, scoped_to) = crate::kubeconfig::hub_kubeconfig(kubeconfig, &location.choice);
         let target = kubeconfig.choose(&choice).await.map_err(failed())?;
         Ok(Self {
             client: target.client,
             scope: Scope::new(namespaces, target.namespace),
-            door: Door {
+            endpoint: Endpoint {
                 server: target.server.trim_end_matches('/').to_owned(),
-                authority: target.authority,
+                ca: target.authority,
             },
             source: (kubeconfig, choice),
             selector: LabelSelector::everything(),
@@ -123,7 +123,7 @@ impl Hub {
         })
     }
 
-    /// The same hub, with the server's warnings and the commands' own going to `print`.
+    /// Sends the warnings of the server and of commands to `print`.
     #[must_use]
     pub fn with_warnings(self, print: fn(&str)) -> Self {
         let warnings = Warnings {
@@ -137,7 +137,7 @@ impl Hub {
         }
     }
 
-    /// The same hub, which treats unknown fields in every write like this (`--validate`).
+    /// Sets how unknown fields are treated in every write (`--validate`).
     #[must_use]
     pub fn with_validation(self, validation: FieldValidation) -> Self {
         Self {
@@ -147,10 +147,10 @@ impl Hub {
         }
     }
 
-    /// The same hub, for which only the objects of files that match a label selector count (`--selector`).
+    /// Restricts the objects from files to those that match a label selector (`--selector`).
     ///
     /// # Errors
-    /// [`Error::Usage`] if the selector is invalid.
+    /// Returns [`Error::Usage`] if the selector is invalid.
     pub fn with_selector(self, selector: Option<&str>) -> Result<Self, Error> {
         let selector = LabelSelector::parse(selector.unwrap_or_default());
         let selector = selector.map_err(|error| Error::Usage(format!("--selector: {error}")))?;
@@ -163,12 +163,12 @@ impl Hub {
         }
     }
 
-    pub(crate) async fn discover(&self) -> Result<Served, Error> {
+    pub(crate) async fn discover(&self) -> Result<ApiDiscovery, Error> {
         let discovery = self.client.discover().await;
         let discovery = discovery.map_err(Error::hub("API discovery failed"))?;
-        // Without it, as with any group whose server is away, the fleet's own kinds are still there.
+        // If the shadow group is unavailable, the fleet's own kinds are still usable.
         let shadow = self.client.get_path("/apis/shadow/v1alpha1").await;
-        Ok(Served::new(discovery.resources, shadow.unwrap_or_default()))
+        Ok(ApiDiscovery::new(discovery.resources, shadow.unwrap_or_default()))
     }
 }
 
@@ -177,47 +177,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefers_the_flag_then_the_folder_then_the_environment() {
-        let files = |place: &Place| {
-            let files = place.files().expect("named");
+    fn prefers_the_flag_then_the_data_dir_then_the_environment() {
+        let files = |location: &HubLocation| {
+            let files = location.files().expect("named");
             files
                 .iter()
                 .map(|file| file.display().to_string())
                 .collect::<Vec<_>>()
         };
-        let all = Place {
+        let all = HubLocation {
             kubeconfig: Some("a:b".into()),
             data_dir: Some("b".into()),
-            environment: Some(":c::d".into()),
-            ..Place::default()
+            kubeconfig_env: Some(":c::d".into()),
+            ..HubLocation::default()
         };
         assert_eq!(files(&all), ["a:b"], "one file, whatever its name");
-        let folder = Place {
+        let dir = HubLocation {
             kubeconfig: None,
             ..all
         };
-        assert_eq!(files(&folder), ["b/kubeconfig"]);
-        let environment = Place {
+        assert_eq!(files(&dir), ["b/kubeconfig"]);
+        let kubeconfig_env = HubLocation {
             data_dir: None,
-            ..folder
+            ..dir
         };
-        assert_eq!(files(&environment), ["c", "d"]);
+        assert_eq!(files(&kubeconfig_env), ["c", "d"]);
         let home = tempfile::tempdir().expect("a folder");
-        let of_kubectl = home.path().join(".kube/config");
+        let kubectl_config = home.path().join(".kube/config");
         std::fs::create_dir(home.path().join(".kube")).expect("a folder");
-        std::fs::write(&of_kubectl, "").expect("a file");
-        let kubectl = Place {
-            environment: Some(":".into()),
+        std::fs::write(&kubectl_config, "").expect("a file");
+        let kubectl = HubLocation {
+            kubeconfig_env: Some(":".into()),
             home: Some(home.path().to_owned()),
-            ..Place::default()
+            ..HubLocation::default()
         };
-        assert_eq!(files(&kubectl), [of_kubectl.display().to_string()]);
+        assert_eq!(files(&kubectl), [kubectl_config.display().to_string()]);
     }
 
     #[tokio::test]
-    async fn a_hub_is_what_the_context_says_and_paths_are_meant_from_the_kubeconfigs_folder() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("config");
+    async fn uses_the_context_and_resolves_paths_relative_to_the_kubeconfig() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("config");
         let text = "
             current-context: here
             contexts:
@@ -228,28 +228,28 @@ mod tests {
             - {name: b, cluster: {server: 'http://b/', certificate-authority: keys/ca}}
             users: [{name: u, user: {}}]";
         std::fs::write(&path, text).expect("a file");
-        std::fs::create_dir(folder.path().join("keys")).expect("a folder");
+        std::fs::create_dir(dir.path().join("keys")).expect("a folder");
         let pem = rcgen::generate_simple_self_signed(["b".to_owned()])
             .expect("a certificate")
             .cert
             .pem();
-        std::fs::write(folder.path().join("keys/ca"), &pem).expect("a file");
-        let mut place = Place {
+        std::fs::write(dir.path().join("keys/ca"), &pem).expect("a file");
+        let mut location = HubLocation {
             kubeconfig: Some(path),
-            ..Place::default()
+            ..HubLocation::default()
         };
-        let hub = Hub::connect(&place, Namespaces::Usual)
+        let hub = Hub::connect(&location, Namespaces::FromContext)
             .await
             .expect("it can be used");
-        assert_eq!(hub.door.server, "http://b");
-        assert_eq!(hub.door.authority, Some(pem.into_bytes()));
-        assert_eq!(hub.scope, Scope::new(Namespaces::Usual, "shop".into()));
-        place.choice.context = Some("there".into());
-        let hub = Hub::connect(&place, Namespaces::Usual)
+        assert_eq!(hub.endpoint.server, "http://b");
+        assert_eq!(hub.endpoint.ca, Some(pem.into_bytes()));
+        assert_eq!(hub.scope, Scope::new(Namespaces::FromContext, "shop".into()));
+        location.choice.context = Some("there".into());
+        let hub = Hub::connect(&location, Namespaces::FromContext)
             .await
             .expect("it can be used");
-        assert_eq!(hub.door.server, "http://a");
-        assert_eq!(hub.door.authority, None);
-        assert_eq!(hub.scope, Scope::new(Namespaces::Usual, "default".into()));
+        assert_eq!(hub.endpoint.server, "http://a");
+        assert_eq!(hub.endpoint.ca, None);
+        assert_eq!(hub.scope, Scope::new(Namespaces::FromContext, "default".into()));
     }
 }

@@ -1,4 +1,4 @@
-//! `tombolo import test`: what import policies would do with objects from files.
+//! The `import test` command: shows what import policies would do with objects from files.
 
 use std::io::Write;
 
@@ -12,9 +12,9 @@ use crate::{Error, Source, read};
 pub struct ImportFiles {
     /// ClusterImportPolicies.
     pub policies: Vec<Source>,
-    /// Objects of their source resource.
+    /// Objects of the policies' source resource.
     pub sources: Vec<Source>,
-    /// Objects that their references may name.
+    /// Objects that the policies' references may name.
     pub references: Vec<Source>,
 }
 
@@ -23,8 +23,8 @@ pub struct ImportFiles {
 /// # Errors
 /// When a file cannot be read or has no object; [`Error::Failed`] if a policy is invalid or a template fails.
 pub fn import_test(files: &ImportFiles, options: ExplainOptions, out: &mut dyn Write) -> Result<(), Error> {
-    let policies = read_some("--filename", &files.policies)?;
-    let sources = read_some("--source", &files.sources)?;
+    let policies = read_non_empty("--filename", &files.policies)?;
+    let sources = read_non_empty("--source", &files.sources)?;
     let references = read(&files.references)?;
     let mut failed = Vec::new();
     for (index, policy) in policies.iter().enumerate() {
@@ -43,7 +43,7 @@ pub fn import_test(files: &ImportFiles, options: ExplainOptions, out: &mut dyn W
     )))
 }
 
-fn read_some(flag: &str, files: &[Source]) -> Result<Vec<Value>, Error> {
+fn read_non_empty(flag: &str, files: &[Source]) -> Result<Vec<Value>, Error> {
     let objects = read(files)?;
     if objects.is_empty() {
         return Err(Error::Usage(format!("the files of {flag} contain no objects")));
@@ -62,10 +62,10 @@ mod tests {
                           stringData: {token: t, ca.crt: c, apiserver-advertise-url: 'https://a'}}";
 
     fn run(policy: &str, source: &str) -> (Result<(), Error>, String) {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
-            std::fs::write(folder.path().join(name), text).unwrap();
-            vec![Source::Path(folder.path().join(name))]
+            std::fs::write(dir.path().join(name), text).unwrap();
+            vec![Source::Path(dir.path().join(name))]
         };
         let files = ImportFiles {
             policies: file("p", policy),
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn it_prints_the_cluster_or_fails_with_the_reason() {
+    fn prints_the_cluster_or_fails_with_the_reason() {
         let (result, text) = run(POLICY, MEMBER);
         assert!(
             result.is_ok() && text.contains("apiserver: https://a"),

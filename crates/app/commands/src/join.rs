@@ -1,4 +1,4 @@
-//! `join`: the manifests of a member cluster, with a token of its own.
+//! The `join` command: prints the manifests of a member cluster, with a token of its own.
 
 mod preflight;
 mod token;
@@ -22,47 +22,47 @@ use crate::{Error, Hub};
 
 /// The hub's address as the member cluster sees it: an HTTPS URL with a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ParentUrl(String);
+pub struct HubUrl(String);
 
-impl FromStr for ParentUrl {
+impl FromStr for HubUrl {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let bad = |problem: &str| {
+        let invalid = |problem: &str| {
             Error::Usage(format!(
                 "{text:?} {problem}: give the URL at which the member cluster reaches the hub's API server, such as \
                  https://hub.example.com:6443"
             ))
         };
-        let uri: Uri = text.parse().map_err(|_| bad("is not a URL"))?;
+        let uri: Uri = text.parse().map_err(|_| invalid("is not a URL"))?;
         match (uri.scheme_str(), uri.authority()) {
             (Some("https"), Some(authority)) if authority.as_str().contains('@') => {
-                Err(bad("has a user name"))
+                Err(invalid("has a user name"))
             }
-            (Some("https"), Some(authority)) if authority.host().is_empty() => Err(bad("has no host")),
+            (Some("https"), Some(authority)) if authority.host().is_empty() => Err(invalid("has no host")),
             (Some("https"), Some(authority))
                 if authority.as_str() != authority.host()
                     && authority.port_u16().is_none_or(|port| port == 0) =>
             {
-                Err(bad("has an invalid port"))
+                Err(invalid("has an invalid port"))
             }
             (Some("https"), Some(_)) if uri.query().is_some() || text.contains('#') => {
-                Err(bad("has a query or a fragment"))
+                Err(invalid("has a query or a fragment"))
             }
             (Some("https"), Some(_)) => Ok(Self(text.trim_end_matches('/').to_owned())),
-            (Some("http"), _) => Err(bad("would send the token unencrypted")),
-            _ => Err(bad("is not an https URL")),
+            (Some("http"), _) => Err(invalid("would send the token unencrypted")),
+            _ => Err(invalid("is not an https URL")),
         }
     }
 }
 
-/// How a cluster joins.
+/// The options of `join`.
 #[derive(Debug, Clone)]
 pub struct JoinOptions {
     /// The member cluster's name.
     pub name: String,
     /// The hub's address as the member cluster sees it.
-    pub parent_url: ParentUrl,
+    pub hub_url: HubUrl,
     /// The agent's image, if one was given.
     pub image: Option<String>,
     /// The labels that its ManagedCluster gets when it registers, as `KEY=VALUE`.
@@ -70,16 +70,16 @@ pub struct JoinOptions {
     /// How long the token is valid.
     pub token_lifetime: SignedDuration,
     /// What the hub may deliver to the cluster.
-    pub rights: MemberOptions,
-    /// Check neither the hub nor its URL.
+    pub permissions: MemberOptions,
+    /// Whether to skip the checks of the hub and its URL.
     pub skip_checks: bool,
 }
 
-/// Creates the cluster's token on the hub, or extends the one that it has, and prints the manifests for the member
+/// Creates the cluster's token on the hub, or extends its existing one, and prints the manifests for the member
 /// cluster. Safe to repeat.
 ///
 /// # Errors
-/// [`Error`] if a check fails, before anything is written, or if the hub refuses the token.
+/// Returns an [`Error`] if a preflight check fails, before anything is written, or if the hub rejects the token.
 pub async fn join(
     hub: &Hub,
     env: &Env,
@@ -89,17 +89,17 @@ pub async fn join(
     machinery::names::is_dns1123_label(&options.name)
         .map_err(|problem| Error::Usage(format!("--name {:?}: {problem}", options.name)))?;
     let ca = if options.skip_checks {
-        hub.door.authority.clone()
+        hub.endpoint.ca.clone()
     } else {
         preflight::check(hub, options).await?
     };
     let ca = ca.as_deref().map(String::from_utf8_lossy);
     let token = Token::issue(hub, env, options).await?;
-    let mut objects = member(&options.rights);
+    let mut objects = member(&options.permissions);
     objects.push(bootstrap_secret(&token.text, ca.as_deref()));
     let mut deployment = agent(&AgentOptions {
         image: options.image.as_deref().unwrap_or("tombolo:latest"),
-        hub_url: &options.parent_url.0,
+        hub_url: &options.hub_url.0,
         name: Some(&options.name),
         sync_mode: None,
         replicas: 1,
@@ -125,7 +125,7 @@ pub async fn join(
     Ok(())
 }
 
-/// Deletes the denied requests that keep removed clusters of a name out.
+/// Deletes the denied registration requests that block removed clusters of this name from joining again.
 async fn readmit(hub: &Hub, name: &str) -> Result<(), kubeio::Error> {
     let requests = hub
         .client
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn the_hubs_address_is_an_https_url_with_a_host() {
-        for (text, kept) in [
+        for (text, expected) in [
             ("https://hub.example.com:6443", "https://hub.example.com:6443"),
             ("https://10.0.0.1/", "https://10.0.0.1"),
             (
@@ -161,7 +161,7 @@ mod tests {
                 "https://[fd00::1]:8443/clusters/a",
             ),
         ] {
-            assert_eq!(text.parse::<ParentUrl>().expect(text).0, kept);
+            assert_eq!(text.parse::<HubUrl>().expect(text).0, expected);
         }
         for (text, part) in [
             ("", "is not a URL"),
@@ -180,7 +180,7 @@ mod tests {
             ("https://a/#b", "has a query or a fragment"),
             ("https://a b", "is not a URL"),
         ] {
-            let error = text.parse::<ParentUrl>().expect_err(text).to_string();
+            let error = text.parse::<HubUrl>().expect_err(text).to_string();
             assert!(error.contains(part), "{text:?}: {error}");
             assert!(error.contains("such as https://hub.example.com:6443"), "{error}");
         }

@@ -1,7 +1,8 @@
-//! `kubeconfig CLUSTER` and `kubeconfig --templates`.
+//! The `kubeconfig CLUSTER` and `kubeconfig --templates` commands.
 //!
-//! The kubeconfig of a member cluster has the form of Clusternet's. It holds the hub's CA and two tokens that expire after
-//! an hour: one of the ServiceAccount that may only use the cluster proxy, and one of the member's own ServiceAccount.
+//! The kubeconfig of a member cluster has the same form as Clusternet's. It holds the hub's CA and two tokens that
+//! expire after an hour: one for the ServiceAccount that may only use the cluster proxy, and one for the member's own
+//! ServiceAccount.
 
 use std::io::Write;
 
@@ -16,19 +17,20 @@ use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
 use crate::clusters::find;
-use crate::hub::Door;
-use crate::{Error, Hub, Subscribe};
+use crate::hub::Endpoint;
+use crate::{Error, Hub, SubscriptionArgs};
 
-const SECONDS: u32 = 3_600;
+const TOKEN_LIFETIME_SECS: u32 = 3_600;
 
-/// Prints a kubeconfig with the user's own credential, in which the standard URLs address templates: all of them, or those
-/// of a Subscription, which is created first if it is missing and `subscribe` says where it goes.
+/// Prints a kubeconfig with the user's own credential, in which the standard URLs address templates: all of them, or
+/// those of a Subscription. A missing Subscription is created first if `subscribe` has a cluster selector.
 ///
 /// # Errors
-/// [`Error`] if the hub does not serve the endpoint, or the Subscription cannot be created or has another selector.
+/// Returns an [`Error`] if the hub does not serve the endpoint, or if the Subscription cannot be created or has another
+/// selector.
 pub async fn templates_kubeconfig(
     hub: &Hub,
-    subscribe: Option<&Subscribe>,
+    subscribe: Option<&SubscriptionArgs>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let subscription = subscribe.map(|it| (it.name.namespace.as_str(), it.name.name.as_str()));
@@ -36,8 +38,8 @@ pub async fn templates_kubeconfig(
     match hub.client.get_path(&format!("{path}/api")).await {
         Ok(_) => {}
         Err(error) if error.is_not_found() || error.is_forbidden() => {
-            let doing = "the hub does not serve the templates endpoint; upgrade it, and apply `tombolo install` again";
-            return Err(Error::hub(doing)(error));
+            let context = "the hub does not serve the templates endpoint; upgrade it, and apply `tombolo install` again";
+            return Err(Error::hub(context)(error));
         }
         Err(error) => return Err(Error::hub("cannot reach the hub's templates endpoint")(error)),
     }
@@ -53,13 +55,13 @@ pub async fn templates_kubeconfig(
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
 }
 
-/// The hub's own kubeconfig for one that [`templates_kubeconfig`] printed, with its Subscription; any other as it is.
-/// So our commands work while `KUBECONFIG` names a templates kubeconfig.
-pub(crate) fn above_templates(
+/// Converts a kubeconfig that [`templates_kubeconfig`] printed back to the hub's, and returns its Subscription. Any
+/// other kubeconfig is returned unchanged. This lets commands work while `KUBECONFIG` names a templates kubeconfig.
+pub(crate) fn hub_kubeconfig(
     kubeconfig: Kubeconfig,
     choice: &Choice,
 ) -> (Kubeconfig, Choice, Option<String>) {
-    let above = || {
+    let strip_endpoint = || {
         let mut document = kubeconfig.below(choice, "", "hub").ok()?;
         let server = &mut document["clusters"][0]["cluster"]["server"];
         let (hub, subscription) = split_endpoint_url(server.as_str()?)?;
@@ -71,22 +73,22 @@ pub(crate) fn above_templates(
             subscription,
         ))
     };
-    above().unwrap_or_else(|| (kubeconfig, choice.clone(), None))
+    strip_endpoint().unwrap_or_else(|| (kubeconfig, choice.clone(), None))
 }
 
 /// Prints a kubeconfig for a member cluster.
 ///
 /// # Errors
-/// [`Error`] if there is no such cluster, or no credential for it can be had.
+/// Returns an [`Error`] if there is no such cluster or no credential can be obtained for it.
 pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let found = find(hub, cluster).await?;
     let id = found["spec"]["clusterId"].as_str().unwrap_or_default();
     let namespace = meta::namespace(&found);
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
-        "spec": {"expirationSeconds": SECONDS},
+        "spec": {"expirationSeconds": TOKEN_LIFETIME_SECS},
     });
-    let door = hub
+    let proxy_token = hub
         .client
         .create_subresource(
             &SERVICE_ACCOUNTS,
@@ -114,19 +116,19 @@ pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) 
         .ok_or_else(|| Error::Missing(format!("Secret {namespace}/{CHILD_DEPLOYER_SECRET} has no token")))?;
     let proxy = format!("/apis/proxies.clusternet.io/v1alpha1/sockets/{id}/proxy/direct");
     let member = member_token(hub, cluster, &proxy, stored.trim(), &request).await?;
-    let document = document(hub, cluster, &proxy, &token(&door)?, &member);
+    let document = document(hub, cluster, &proxy, &response_token(&proxy_token)?, &member);
     write!(out, "{}", codec::yaml::to_string(&document))?;
     Ok(())
 }
 
-fn token(answer: &Value) -> Result<String, Error> {
-    let token = answer["status"]["token"].as_str();
-    token
+fn response_token(response: &Value) -> Result<String, Error> {
+    let response_token = response["status"]["token"].as_str();
+    response_token
         .map(ToOwned::to_owned)
         .ok_or_else(|| Error::Missing("the TokenRequest response has no token".into()))
 }
 
-/// Asks the member, through the hub, for a short-lived token.
+/// Requests a short-lived token from the member, through the hub.
 async fn member_token(
     hub: &Hub,
     cluster: &str,
@@ -138,41 +140,41 @@ async fn member_token(
         "{proxy}{}/token",
         SERVICE_ACCOUNTS.path(Some(SYSTEM_NAMESPACE), Some(APP_DEPLOYER))
     );
-    let doing = format!("cannot create a token in cluster {cluster:?} through the hub");
+    let context = format!("cannot create a token in cluster {cluster:?} through the hub");
     let request = Request::post(path)
         .header("content-type", "application/json")
         .header("impersonate-user", "clusternet")
         .header("impersonate-extra-clusternet-token", stored)
         .body(request.to_string().into_bytes())
-        .map_err(|error| Error::Missing(format!("{doing}: {error}")))?;
+        .map_err(|error| Error::Missing(format!("{context}: {error}")))?;
     let response = hub
         .client
         .request(request)
         .await
-        .map_err(Error::hub(doing.clone()))?;
+        .map_err(Error::hub(context.clone()))?;
     if !response.status().is_success() {
         let error = ApiError::from_body(response.status().as_u16(), response.body());
         return Err(Error::Hub {
-            doing,
+            context,
             source: kubeio::Error::Api(error),
         });
     }
-    let answer = serde_json::from_slice(response.body())
-        .map_err(|error| Error::Missing(format!("{doing}: the response is not JSON: {error}")))?;
-    token(&answer)
+    let body = serde_json::from_slice(response.body())
+        .map_err(|error| Error::Missing(format!("{context}: the response is not JSON: {error}")))?;
+    response_token(&body)
 }
 
-fn document(hub: &Hub, cluster: &str, proxy: &str, door: &str, member: &str) -> Value {
-    let Door { server, authority } = &hub.door;
-    let authority = authority.as_ref().map(|pem| STANDARD.encode(pem));
+fn document(hub: &Hub, cluster: &str, proxy: &str, proxy_token: &str, member: &str) -> Value {
+    let Endpoint { server, ca } = &hub.endpoint;
+    let ca = ca.as_ref().map(|pem| STANDARD.encode(pem));
     json!({
         "apiVersion": "v1", "kind": "Config", "current-context": cluster,
         "clusters": [{"name": cluster, "cluster": {
             "server": format!("{server}{proxy}"),
-            "certificate-authority-data": authority,
+            "certificate-authority-data": ca,
         }}],
         "users": [{"name": cluster, "user": {
-            "token": door, "as": "clusternet", "as-user-extra": {"clusternet-token": [member]},
+            "token": proxy_token, "as": "clusternet", "as-user-extra": {"clusternet-token": [member]},
         }}],
         "contexts": [{"name": cluster, "context": {"cluster": cluster, "user": cluster}}],
     })

@@ -1,4 +1,4 @@
-//! `leave`: takes a cluster out of the fleet, leaving nothing behind on either side.
+//! The `leave` command: removes a cluster from the fleet and cleans up on both the hub and the member.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -17,50 +17,50 @@ use serde_json::Value;
 use crate::join::TOKEN_TYPE;
 use crate::{Confirm, Error, Hub};
 
-/// Where bootstrap tokens are.
+/// The namespace of bootstrap tokens.
 const TOKENS_NAMESPACE: &str = "kube-system";
-/// How often the agent's pods are looked at while they end, and with which pause.
-const END_TRIES: u32 = 240;
-const END_PAUSE: Duration = Duration::from_millis(250);
+/// The number of polls, and the interval between them, while the agent's pods terminate.
+const POD_POLL_ATTEMPTS: u32 = 240;
+const POD_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What becomes of the objects and Helm releases that the fleet brought into the cluster.
+/// What happens to the objects and Helm releases that the fleet delivered to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Brought {
-    /// They go.
+pub enum DeliveredObjects {
+    /// They are deleted.
     Remove,
-    /// They stay, as the cluster's own.
+    /// They stay, and are no longer managed.
     Keep,
 }
 
-/// Stops the agent, removes the cluster from the hub, and then every trace from the cluster. Safe to repeat.
+/// Stops the agent, removes the cluster from the hub, and then removes every trace from the cluster. Safe to repeat.
 ///
 /// # Errors
-/// [`Error::Missing`] with what could not be removed and why.
+/// Returns [`Error::Missing`] with what could not be removed and why.
 pub async fn leave(
     hub: &Hub,
-    child: &Client,
-    brought: Brought,
+    member_client: &Client,
+    delivered: DeliveredObjects,
     helm_binary: PathBuf,
     confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let leaving = Leaving {
-        remove_objects: brought == Brought::Remove,
+    let options = Leaving {
+        remove_objects: delivered == DeliveredObjects::Remove,
         helm: helm::Helm::new(helm::Options {
             binary: helm_binary,
             ..helm::Options::default()
         }),
         ..Leaving::default()
     };
-    if leaving.remove_objects && confirm == Confirm::Ask {
+    if options.remove_objects && confirm == Confirm::Ask {
         let heading =
             "Leaving deletes these with their data, unless they existed before or are annotated keep:";
-        confirm.ask(heading, &holding_data(child).await?)?;
+        confirm.ask(heading, &objects_with_data(member_client).await?)?;
     }
     let mut remaining = Vec::new();
-    forget_tokens(hub, &joined(child).await?, out).await?;
+    delete_tokens(hub, &read_join_state(member_client).await?, out).await?;
     remove(
-        child,
+        member_client,
         &k8s::DEPLOYMENTS,
         Some(SYSTEM_NAMESPACE),
         AGENT,
@@ -68,26 +68,26 @@ pub async fn leave(
         &mut remaining,
     )
     .await?;
-    await_end(child).await?;
-    let left = agent::leave(child, Some(&hub.client), &leaving)
+    wait_for_agent_exit(member_client).await?;
+    let outcome = agent::leave(member_client, Some(&hub.client), &options)
         .await
         .map_err(|error| Error::Missing(format!("cannot read the cluster's id: {error}")))?;
-    for removed in &left.removed {
+    for removed in &outcome.removed {
         writeln!(out, "{removed} removed")?;
     }
-    for kept in &left.kept {
+    for kept in &outcome.kept {
         writeln!(out, "{kept} kept, no longer managed")?;
     }
-    remaining.extend(left.remaining);
-    if left.remains_in_parent {
+    remaining.extend(outcome.remaining);
+    if outcome.remains_in_parent {
         return Err(Error::Missing(format!(
             "the cluster is still registered with the hub and keeps its id; run this command again; left behind: {}",
             remaining.join("; ")
         )));
     }
-    // Last but for what never changes: until here a second try finds the token.
+    // Only the static manifests are deleted after this Secret, so that until here a retry still finds the token.
     remove(
-        child,
+        member_client,
         &k8s::SECRETS,
         Some(SYSTEM_NAMESPACE),
         BOOTSTRAP_SECRET,
@@ -95,7 +95,7 @@ pub async fn leave(
         &mut remaining,
     )
     .await?;
-    let shared = is_shared(child).await?;
+    let shared = is_namespace_shared(member_client).await?;
     for object in child_objects(&MemberOptions::default()).iter().rev() {
         let Some(resource) = resource_of(object) else {
             continue;
@@ -106,7 +106,7 @@ pub async fn leave(
         }
         let namespace = Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty());
         remove(
-            child,
+            member_client,
             resource,
             namespace,
             meta::name(object),
@@ -122,9 +122,9 @@ pub async fn leave(
     }
 }
 
-/// The delivered claims, namespaces, CRDs, StatefulSets and releases in a member.
-async fn holding_data(child: &Client) -> Result<Vec<String>, Error> {
-    let found = deployer::find(child)
+/// Returns the delivered claims, namespaces, CRDs, StatefulSets and releases in a member.
+async fn objects_with_data(member_client: &Client) -> Result<Vec<String>, Error> {
+    let found = deployer::find(member_client)
         .await
         .map_err(Error::hub("cannot list the delivered objects"))?;
     let ids = found.objects.into_iter().map(|(_, id)| id);
@@ -159,18 +159,17 @@ async fn remove(
     Ok(())
 }
 
-/// What a cluster that wants to join, or has joined, says about itself.
+/// The identity that is stored in a cluster that is joining or has joined.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Joined {
-    /// Its name in the fleet.
+struct JoinState {
+    /// The cluster's name in the fleet.
     name: Option<String>,
-    /// Its id there, once it was registered.
+    /// The cluster's ID, once it has registered.
     id: Option<String>,
     /// The bootstrap token that it holds.
     token: Option<Token>,
 }
 
-/// A bootstrap token.
 #[derive(Debug, PartialEq, Eq)]
 struct Token {
     id: String,
@@ -178,16 +177,18 @@ struct Token {
 }
 
 impl Token {
-    /// From `ID.SECRET`.
+    /// Parses `ID.SECRET`.
     fn parse(text: &str) -> Option<Self> {
         let (id, secret) = text.trim().split_once('.')?;
-        let plain = |part: &str| {
+        let is_alphanumeric = |part: &str| {
             part.bytes()
                 .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
         };
-        (id.len() == 6 && secret.len() == 16 && plain(id) && plain(secret)).then(|| Self {
-            id: id.to_owned(),
-            secret: secret.to_owned(),
+        (id.len() == 6 && secret.len() == 16 && is_alphanumeric(id) && is_alphanumeric(secret)).then(|| {
+            Self {
+                id: id.to_owned(),
+                secret: secret.to_owned(),
+            }
         })
     }
 
@@ -195,44 +196,46 @@ impl Token {
         format!("bootstrap-token-{}", self.id)
     }
 
-    /// Whether a Secret of the hub is this token: what a child says counts only for what it could use itself.
-    fn is(&self, secret: &Value) -> bool {
+    /// Whether a Secret on the hub holds this token. A member is trusted to name only a token that it could use itself.
+    fn matches(&self, secret: &Value) -> bool {
         api::secret::text(secret, "token-secret").as_ref() == Some(&self.secret)
     }
 }
 
-/// Reads what `join` put into the cluster, and what its agent kept once it was registered.
-async fn joined(child: &Client) -> Result<Joined, Error> {
+/// Reads what `join` put into the cluster, and what its agent stored after registering.
+async fn read_join_state(member_client: &Client) -> Result<JoinState, Error> {
     let namespace = Some(SYSTEM_NAMESPACE);
     let failed = || Error::hub("cannot read the cluster's id");
-    let kept = child
+    let registration = member_client
         .get_opt(&k8s::SECRETS, namespace, PARENT_CLUSTER_SECRET)
         .await;
-    let bootstrap = child.get_opt(&k8s::SECRETS, namespace, BOOTSTRAP_SECRET).await;
-    let agent = child.get_opt(&k8s::DEPLOYMENTS, namespace, AGENT).await;
+    let bootstrap = member_client
+        .get_opt(&k8s::SECRETS, namespace, BOOTSTRAP_SECRET)
+        .await;
+    let agent = member_client.get_opt(&k8s::DEPLOYMENTS, namespace, AGENT).await;
     Ok(from_objects(
-        kept.map_err(failed())?.as_ref(),
+        registration.map_err(failed())?.as_ref(),
         bootstrap.map_err(failed())?.as_ref(),
         agent.map_err(failed())?.as_ref(),
     ))
 }
 
-fn from_objects(kept: Option<&Value>, bootstrap: Option<&Value>, agent: Option<&Value>) -> Joined {
-    let registered = kept.and_then(|secret| meta::label(secret, CLUSTER_NAME));
-    let wanted = || {
-        let mut words = agent?["spec"]["template"]["spec"]["containers"][0]["args"]
+fn from_objects(registration: Option<&Value>, bootstrap: Option<&Value>, agent: Option<&Value>) -> JoinState {
+    let registered = registration.and_then(|secret| meta::label(secret, CLUSTER_NAME));
+    let requested_name = || {
+        let mut args = agent?["spec"]["template"]["spec"]["containers"][0]["args"]
             .as_array()?
             .iter()
             .filter_map(Value::as_str);
-        words.find(|word| *word == "--cluster-reg-name")?;
-        words.next()
+        args.find(|arg| *arg == "--cluster-reg-name")?;
+        args.next()
     };
-    let name = registered.filter(|name| !name.is_empty()).or_else(wanted);
-    Joined {
+    let name = registered.filter(|name| !name.is_empty()).or_else(requested_name);
+    JoinState {
         name: name
             .filter(|name| machinery::names::is_dns1123_subdomain(name).is_ok())
             .map(ToOwned::to_owned),
-        id: kept
+        id: registration
             .and_then(|secret| meta::label(secret, CLUSTER_ID))
             .map(ToOwned::to_owned),
         token: bootstrap
@@ -241,20 +244,20 @@ fn from_objects(kept: Option<&Value>, bootstrap: Option<&Value>, agent: Option<&
     }
 }
 
-/// Nobody may join again with a token that was made for this cluster: neither with those that carry its name nor with
-/// the one that it holds.
-async fn forget_tokens(hub: &Hub, joined: &Joined, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+/// Deletes the tokens that were issued for this cluster, so that nobody can join with them again: those labeled with
+/// its name, and the one that it holds.
+async fn delete_tokens(hub: &Hub, join_state: &JoinState, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let failed = || Error::hub("cannot delete the cluster's bootstrap tokens");
     let namespace = Some(TOKENS_NAMESPACE);
-    let mut doomed = Vec::new();
-    if let Some(name) = &joined.name
-        && may_bear(hub, name, joined.id.as_deref()).await?
+    let mut to_delete = Vec::new();
+    if let Some(name) = &join_state.name
+        && can_claim_name(hub, name, join_state.id.as_deref()).await?
     {
         let selector = ListOptions::labels(format!("{CLUSTER_NAME}={name}"));
         let tokens = hub.client.list_all(&k8s::SECRETS, namespace, &selector).await;
         let tokens = tokens.map_err(failed())?.items;
         let tokens = tokens.iter().filter(|secret| secret["type"] == TOKEN_TYPE);
-        doomed.extend(tokens.map(|token| meta::name(token).to_owned()));
+        to_delete.extend(tokens.map(|token| meta::name(token).to_owned()));
         let account = api::names::join_account(name);
         for (resource, namespace) in [
             (&k8s::SERVICE_ACCOUNTS, Some(SYSTEM_NAMESPACE)),
@@ -272,15 +275,15 @@ async fn forget_tokens(hub: &Hub, joined: &Joined, out: &mut (dyn Write + Send))
             writeln!(out, "{} {account} removed", resource.kind)?;
         }
     }
-    if let Some(token) = &joined.token {
+    if let Some(token) = &join_state.token {
         let name = token.object_name();
         let found = hub.client.get_opt(&k8s::SECRETS, namespace, &name).await;
-        let found = found.map_err(failed())?.filter(|found| token.is(found));
-        if found.is_some() && !doomed.contains(&name) {
-            doomed.push(name);
+        let found = found.map_err(failed())?.filter(|found| token.matches(found));
+        if found.is_some() && !to_delete.contains(&name) {
+            to_delete.push(name);
         }
     }
-    for name in doomed {
+    for name in to_delete {
         let options = DeleteOptions::background();
         match hub.client.delete(&k8s::SECRETS, namespace, &name, &options).await {
             Err(error) if error.is_not_found() => {}
@@ -293,42 +296,42 @@ async fn forget_tokens(hub: &Hub, joined: &Joined, out: &mut (dyn Write + Send))
     Ok(())
 }
 
-/// Whether a name may be the child's, which says so itself: no cluster of another id bears it.
-async fn may_bear(hub: &Hub, name: &str, id: Option<&str>) -> Result<bool, Error> {
+/// Whether the member may claim a name that it reports itself: no cluster with another ID has that name.
+async fn can_claim_name(hub: &Hub, name: &str, id: Option<&str>) -> Result<bool, Error> {
     let named = ListOptions {
         field_selector: format!("metadata.name={name}"),
         ..ListOptions::default()
     };
-    let bearers = hub
+    let clusters = hub
         .client
         .list_all(&MANAGED_CLUSTERS, None, &named)
         .await
         .map_err(Error::hub("cannot list the clusters"))?
         .items;
-    Ok(bearers.is_empty() || bearers.iter().any(|it| it["spec"]["clusterId"].as_str() == id))
+    Ok(clusters.is_empty() || clusters.iter().any(|it| it["spec"]["clusterId"].as_str() == id))
 }
 
-/// Waits until no agent runs any more that could register again.
-async fn await_end(child: &Client) -> Result<(), Error> {
+/// Waits until no agent pod is left that could register again.
+async fn wait_for_agent_exit(member_client: &Client) -> Result<(), Error> {
     let selector = ListOptions::labels(format!("app={AGENT}"));
-    for _ in 0..END_TRIES {
-        let pods = child
+    for _ in 0..POD_POLL_ATTEMPTS {
+        let pods = member_client
             .list_all(&k8s::PODS, Some(SYSTEM_NAMESPACE), &selector)
             .await
             .map_err(Error::hub("cannot list the agent's pods"))?;
         if pods.items.is_empty() {
             return Ok(());
         }
-        tokio::time::sleep(END_PAUSE).await;
+        tokio::time::sleep(POD_POLL_INTERVAL).await;
     }
     Err(Error::Missing(
         "timed out waiting for the agent's pods to terminate: check them, then try again".into(),
     ))
 }
 
-/// Whether others than the agent live in the system namespace: a hub may be a child of its own fleet.
-async fn is_shared(child: &Client) -> Result<bool, Error> {
-    let accounts = child
+/// Whether other components than the agent use the system namespace. A hub may be a member of its own fleet.
+async fn is_namespace_shared(member_client: &Client) -> Result<bool, Error> {
+    let accounts = member_client
         .list_all(
             &k8s::SERVICE_ACCOUNTS,
             Some(SYSTEM_NAMESPACE),
@@ -356,25 +359,25 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_says_who_it_is_before_and_after_it_registered() {
+    fn reads_the_identity_before_and_after_registration() {
         let labelled = |name: &str| json!({"metadata": {"labels": {CLUSTER_NAME: name}}});
         let agent = |args: Value| json!({"spec": {"template": {"spec": {"containers": [{"args": args}]}}}});
-        let wanted = agent(json!(["agent", "--cluster-reg-name", "edge-2", "--x", "y"]));
+        let deployment = agent(json!(["agent", "--cluster-reg-name", "edge-2", "--x", "y"]));
         let bootstrap = secret("token", "abcdef.0123456789abcdef\n");
-        for (kept, bootstrap, agent, name, id) in [
+        for (registration, bootstrap, agent, name, id) in [
             (None, None, None, None, None),
             (
                 Some(labelled("edge-1")),
                 None,
-                Some(&wanted),
+                Some(&deployment),
                 Some("edge-1"),
                 None,
             ),
-            (Some(labelled("")), None, Some(&wanted), Some("edge-2"), None),
+            (Some(labelled("")), None, Some(&deployment), Some("edge-2"), None),
             (
                 None,
                 Some(&bootstrap),
-                Some(&wanted),
+                Some(&deployment),
                 Some("edge-2"),
                 Some("abcdef"),
             ),
@@ -389,7 +392,7 @@ mod tests {
             (None, None, Some(&agent(Value::Null)), None, None),
             (None, Some(&json!({"data": {"token": "?"}})), None, None, None),
         ] {
-            let found = from_objects(kept.as_ref(), bootstrap, agent);
+            let found = from_objects(registration.as_ref(), bootstrap, agent);
             assert_eq!(found.name.as_deref(), name, "{found:?}");
             assert_eq!(
                 found.token.as_ref().map(|token| token.id.as_str()),
@@ -400,12 +403,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_token_that_the_cluster_could_use_is_its_own() {
+    fn a_token_matches_only_with_its_secret() {
         let token = Token::parse("abcdef.0123456789abcdef").expect("a token");
         assert_eq!(token.object_name(), "bootstrap-token-abcdef");
-        assert!(token.is(&secret("token-secret", "0123456789abcdef")));
-        assert!(!token.is(&secret("token-secret", "0123456789abcdee")));
-        assert!(!token.is(&json!({})));
+        assert!(token.matches(&secret("token-secret", "0123456789abcdef")));
+        assert!(!token.matches(&secret("token-secret", "0123456789abcdee")));
+        assert!(!token.matches(&json!({})));
         for bad in [
             "",
             "abcdef",

@@ -1,4 +1,4 @@
-//! Where lists come from: a command asks the server once, and the console reads watch caches.
+//! Abstracts the source of lists: a command queries the server once, and the console reads watch caches.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ pub type Objects = Vec<Arc<Value>>;
 
 /// Lists the objects of one API server.
 pub trait Lister: Sync {
-    /// The objects in a namespace, or in all, that match a label selector.
+    /// Lists the objects in a namespace, or in all, that match a label selector.
     fn objects<'a>(
         &'a self,
         resource: &'a ApiResource,

@@ -1,4 +1,4 @@
-//! `install`, `crds`, and the rights of a child.
+//! The `install` and `crds` commands, and the RBAC manifests of a member.
 
 use std::io::Write;
 
@@ -10,7 +10,7 @@ use crate::Error;
 /// Prints objects as a YAML stream.
 ///
 /// # Errors
-/// [`Error::Output`].
+/// Returns [`Error::Output`] if writing fails.
 pub fn print(out: &mut (dyn Write + Send), objects: &[Value]) -> Result<(), Error> {
     for object in objects {
         write!(out, "---\n{}", codec::yaml::to_string(object))?;
@@ -18,10 +18,10 @@ pub fn print(out: &mut (dyn Write + Send), objects: &[Value]) -> Result<(), Erro
     Ok(())
 }
 
-/// Prints everything that a real cluster needs for the products with options, for `kubectl apply --server-side -f -`.
+/// Prints the manifests of each component whose options are given, for `kubectl apply --server-side -f -`.
 ///
 /// # Errors
-/// [`Error::Output`].
+/// Returns [`Error::Output`] if writing fails.
 pub fn install(
     fleet: Option<&HubClusterOptions>,
     search: Option<&search_api::install::Options>,
@@ -37,7 +37,7 @@ pub fn install(
 /// Prints the fleet's CRDs.
 ///
 /// # Errors
-/// [`Error::Output`].
+/// Returns [`Error::Output`] if writing fails.
 pub fn crds(out: &mut (dyn Write + Send)) -> Result<(), Error> {
     print(out, &api::crds())
 }
@@ -45,15 +45,15 @@ pub fn crds(out: &mut (dyn Write + Send)) -> Result<(), Error> {
 /// Prints the CRDs of search.
 ///
 /// # Errors
-/// [`Error::Output`].
+/// Returns [`Error::Output`] if writing fails.
 pub fn search_crds(out: &mut (dyn Write + Send)) -> Result<(), Error> {
     print(out, &search_api::crds())
 }
 
-/// Prints the namespace, identities and rights of an agent.
+/// Prints the namespace, ServiceAccounts and RBAC permissions of an agent.
 ///
 /// # Errors
-/// [`Error::Output`].
-pub fn print_rights(options: &MemberOptions, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+/// Returns [`Error::Output`] if writing fails.
+pub fn print_rbac(options: &MemberOptions, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     print(out, &member(options))
 }

@@ -1,4 +1,4 @@
-//! `exec`, `logs` and `port-forward`: kubectl's own, pointed at a member through the hub.
+//! The `exec`, `logs` and `port-forward` commands, which run kubectl against a member through the hub.
 
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt as _;
@@ -7,20 +7,20 @@ use std::process::Command;
 use crate::kubeconfig::kubeconfig;
 use crate::{Error, Hub};
 
-/// Runs kubectl in a member: `verb` and what follows it are kubectl's words. Gives kubectl's exit code.
+/// Runs `kubectl VERB ARGS…` against a member, and returns kubectl's exit code.
 ///
 /// # Errors
-/// [`Error`] if there is no way into the cluster, or no kubectl.
-pub async fn in_member(
+/// Returns an [`Error`] if no kubeconfig can be created for the cluster, or kubectl is missing.
+pub async fn run_in_member(
     hub: &Hub,
     cluster: &str,
     kubectl: &str,
     verb: &str,
-    words: &KubectlWords,
+    args: &KubectlArgs,
 ) -> Result<u8, Error> {
     let mut text = Vec::new();
     kubeconfig(hub, cluster, &mut text).await?;
-    // Only its owner can read it, and it is gone when kubectl has ended.
+    // Only its owner can read the file, and it is deleted when kubectl has exited.
     let mut file = tempfile::Builder::new().prefix("tombolo-member-").tempfile()?;
     file.write_all(&text)?;
     file.flush()?;
@@ -29,42 +29,39 @@ pub async fn in_member(
         .arg("--kubeconfig")
         .arg(file.path())
         .arg(verb)
-        .args(&words.0);
+        .args(&args.0);
     run(command, kubectl).await
 }
 
-/// Lets kubectl make an object of a command line such as `deployment web --image nginx`, and gives it as JSON.
+/// Runs `kubectl create --dry-run=client` with arguments such as `deployment web --image nginx`, and returns the object
+/// as JSON.
 ///
 /// # Errors
-/// [`Error`] if there is no kubectl, or it does not understand.
-pub(crate) fn generate(kubectl: &str, words: &KubectlWords) -> Result<Vec<u8>, Error> {
+/// Returns an [`Error`] if kubectl is missing or rejects the arguments.
+pub(crate) fn generate(kubectl: &str, args: &KubectlArgs) -> Result<Vec<u8>, Error> {
     let mut command = Command::new(kubectl);
-    // What follows `--` is a container's command: there, our flags would become part of it and kubectl would create the
-    // object in its own cluster.
-    let (flags, container) = words.0.split_at(
-        words
-            .0
-            .iter()
-            .position(|word| word == "--")
-            .unwrap_or(words.0.len()),
-    );
+    // The arguments after `--` are a container's command. Flags appended there would become part of it, and kubectl
+    // would create the object in its own cluster.
+    let (flags, container) = args
+        .0
+        .split_at(args.0.iter().position(|arg| arg == "--").unwrap_or(args.0.len()));
     command
         .args(["create", "--dry-run=client"])
         .args(flags)
         .arg("--output=json")
         .args(container);
-    let output = command.output().map_err(|source| missing(kubectl, &source))?;
+    let output = command.output().map_err(|source| spawn_error(kubectl, &source))?;
     if output.status.success() {
         return Ok(output.stdout);
     }
-    let complaint = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     Err(Error::Usage(
-        complaint.trim().trim_start_matches("error: ").to_owned(),
+        stderr.trim().trim_start_matches("error: ").to_owned(),
     ))
 }
 
-/// Flags that say where to go: among kubectl's words they would lead past the hub that was meant.
-const ELSEWHERE: [&str; 6] = [
+/// Flags that select a server. Among kubectl's arguments they would bypass the intended hub.
+const CONNECTION_FLAGS: [&str; 6] = [
     "--cluster",
     "--context",
     "--data-dir",
@@ -73,45 +70,45 @@ const ELSEWHERE: [&str; 6] = [
     "--user",
 ];
 
-/// What is handed over to kubectl: nothing that would lead it elsewhere.
+/// Arguments that are passed to kubectl. They contain no flag that selects another server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct KubectlWords(Vec<String>);
+pub struct KubectlArgs(Vec<String>);
 
-impl KubectlWords {
-    /// Takes the words that follow `command` on a command line. What follows `--` among them is for a container.
+impl KubectlArgs {
+    /// Validates the arguments that follow `command` on a command line. Those after `--` are for a container.
     ///
     /// # Errors
-    /// [`Error::Usage`] for flags that say where to go.
-    pub fn parse(command: &str, words: Vec<String>) -> Result<Self, Error> {
-        let flags = words.iter().take_while(|word| *word != "--");
-        for word in flags {
-            let name = word.split('=').next().unwrap_or_default();
+    /// Returns [`Error::Usage`] for a flag that selects a server.
+    pub fn parse(command: &str, args: Vec<String>) -> Result<Self, Error> {
+        let flags = args.iter().take_while(|arg| *arg != "--");
+        for arg in flags {
+            let name = arg.split('=').next().unwrap_or_default();
             // kubectl's short form of --server takes its value with or without a space.
-            let short = word.starts_with("-s").then_some("-s");
-            if let Some(name) = short.or(Some(name).filter(|name| ELSEWHERE.contains(name))) {
+            let short = arg.starts_with("-s").then_some("-s");
+            if let Some(name) = short.or(Some(name).filter(|name| CONNECTION_FLAGS.contains(name))) {
                 return Err(Error::Usage(format!(
                     "{name} comes after the arguments for kubectl, where it does not select the hub: put \
                      --kubeconfig, --context or --data-dir first, as in `tombolo {command} --kubeconfig FILE …`"
                 )));
             }
         }
-        Ok(Self(words))
+        Ok(Self(args))
     }
 }
 
 async fn run(mut command: Command, kubectl: &str) -> Result<u8, Error> {
-    let ended = tokio::task::spawn_blocking(move || command.status()).await;
-    let status = match ended {
+    let joined = tokio::task::spawn_blocking(move || command.status()).await;
+    let status = match joined {
         Ok(Ok(status)) => status,
-        Ok(Err(source)) => return Err(missing(kubectl, &source)),
+        Ok(Err(source)) => return Err(spawn_error(kubectl, &source)),
         Err(error) => return Err(Error::Missing(format!("cannot wait for kubectl: {error}"))),
     };
-    // Ended by a signal: as shells say it.
+    // As in shells, termination by a signal is 128 plus the signal's number.
     let code = status.code().or_else(|| Some(128 + status.signal()?));
     Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }
 
-fn missing(kubectl: &str, source: &std::io::Error) -> Error {
+fn spawn_error(kubectl: &str, source: &std::io::Error) -> Error {
     Error::Missing(format!(
         "cannot run {kubectl:?}: {source}; install kubectl, or set --kubectl or TOMBOLO_KUBECTL"
     ))
@@ -122,8 +119,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubectls_words_cannot_lead_elsewhere() {
-        let words = |line: &str| line.split(' ').map(ToOwned::to_owned).collect::<Vec<_>>();
+    fn rejects_connection_flags_among_kubectl_args() {
+        let args = |line: &str| line.split(' ').map(ToOwned::to_owned).collect::<Vec<_>>();
         for line in [
             "deployment web --kubeconfig f",
             "web --kubeconfig=f -- ls",
@@ -133,7 +130,7 @@ mod tests {
             "web -shttps://elsewhere",
             "web --user=x",
         ] {
-            let error = KubectlWords::parse("create", words(line)).expect_err(line);
+            let error = KubectlArgs::parse("create", args(line)).expect_err(line);
             let part = "as in `tombolo create --kubeconfig FILE …`";
             assert!(
                 matches!(&error, Error::Usage(text) if text.contains(part)),
@@ -141,15 +138,15 @@ mod tests {
             );
         }
         for line in ["deployment web --image nginx", "web -- tool --kubeconfig f"] {
-            KubectlWords::parse("exec", words(line)).expect(line);
+            KubectlArgs::parse("exec", args(line)).expect(line);
         }
     }
 
     #[test]
-    fn without_kubectl_it_says_what_to_do() {
-        let error = generate("no-such-kubectl", &KubectlWords::default()).expect_err("there is none");
+    fn a_missing_kubectl_error_names_the_flag() {
+        let error = generate("no-such-kubectl", &KubectlArgs::default()).expect_err("there is none");
         assert!(error.to_string().contains("--kubectl"), "{error}");
-        let error = generate("false", &KubectlWords::default()).expect_err("it fails");
+        let error = generate("false", &KubectlArgs::default()).expect_err("it fails");
         assert!(matches!(error, Error::Usage(_)));
     }
 }

@@ -1,4 +1,5 @@
-//! `clusters remove`, `cordon` and `uncordon`: they change a ManagedCluster, and the controllers do the rest.
+//! The `clusters remove`, `cordon` and `uncordon` commands. They change a ManagedCluster, and the controllers do the
+//! rest.
 
 use std::io::Write;
 use std::time::Duration;
@@ -15,48 +16,49 @@ use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::{Brought, Confirm, Error, Hub, Lister as _, clusters, confirm};
+use crate::{Confirm, DeliveredObjects, Error, Hub, Lister as _, clusters, confirm};
 
-/// How often a removal is checked, and with which pause, before it is left to finish by itself.
-const REMOVAL_TRIES: u32 = 240;
-const REMOVAL_PAUSE: Duration = Duration::from_millis(250);
-/// How often taints are written while heartbeats change the object.
+/// The number of polls, and the interval between them, before a removal is left to finish in the background.
+const REMOVAL_POLL_ATTEMPTS: u32 = 240;
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of attempts to write taints, which may conflict with heartbeats.
 const CONFLICT_TRIES: u32 = 5;
 
 /// Whether a cluster gets new Subscriptions and replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scheduling {
-    /// It does not.
     Cordoned,
-    /// It does.
     Uncordoned,
 }
 
 /// Cordons or uncordons clusters.
 ///
 /// # Errors
-/// [`Error`] before anything is changed if a name is unknown; else that of the first cluster that refuses the change.
+/// Fails before changing anything if a name is unknown. Otherwise returns the error of the first rejected update.
 pub async fn cordon(
     hub: &Hub,
     names: &[String],
-    wanted: Scheduling,
+    desired: Scheduling,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let all = clusters::list(hub, "").await?;
-    let chosen: Result<Vec<&Value>, Error> = names.iter().map(|name| clusters::named(&all, name)).collect();
-    let verdict = match wanted {
+    let selected: Result<Vec<&Value>, Error> = names
+        .iter()
+        .map(|name| clusters::find_by_name(&all, name))
+        .collect();
+    let action = match desired {
         Scheduling::Cordoned => "cordoned",
         Scheduling::Uncordoned => "uncordoned",
     };
-    for cluster in chosen? {
+    for cluster in selected? {
         let name = meta::name(cluster);
-        let changed = set_taint(hub, cluster.clone(), wanted).await;
+        let changed = set_taint(hub, cluster.clone(), desired).await;
         let changed = changed.map_err(Error::hub(format!(
             "cannot change the taints of cluster {name:?}"
         )))?;
         writeln!(
             out,
-            "cluster {name} {}{verdict}",
+            "cluster {name} {}{action}",
             if changed { "" } else { "already " }
         )?;
     }
@@ -64,8 +66,8 @@ pub async fn cordon(
 }
 
 /// Returns whether it changed anything.
-async fn set_taint(hub: &Hub, mut cluster: Value, wanted: Scheduling) -> Result<bool, kubeio::Error> {
-    let (mut tries, cordons) = (1, wanted == Scheduling::Cordoned);
+async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result<bool, kubeio::Error> {
+    let (mut tries, cordons) = (1, desired == Scheduling::Cordoned);
     while is_cordoned(&cluster) != cordons {
         let mut taints: Vec<Value> = items(&cluster["spec"]["taints"]).cloned().collect();
         taints.retain(|taint| taint["key"] != TAINT_CORDONED);
@@ -98,11 +100,12 @@ async fn patch(hub: &Hub, cluster: &Value, body: &Value) -> Result<Value, kubeio
 /// Removes a cluster from the fleet, and waits a minute for that to finish.
 ///
 /// # Errors
-/// [`Error`] if the cluster is unknown, the user declines, its objects cannot be kept, or the hub refuses.
+/// Returns an [`Error`] if the cluster is unknown, the user declines, its objects cannot be kept, or the hub rejects a
+/// request.
 pub async fn remove_cluster(
     hub: &Hub,
     name: &str,
-    brought: Brought,
+    delivered: DeliveredObjects,
     confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
@@ -110,7 +113,7 @@ pub async fn remove_cluster(
     let (namespace, name) = (Some(meta::namespace(&cluster)), meta::name(&cluster));
     let failed = || Error::hub(format!("cannot remove cluster {name:?}"));
     let has = |annotation: &str| meta::annotation(&cluster, annotation) == Some("true");
-    if brought == Brought::Keep && !has(KEEP) {
+    if delivered == DeliveredObjects::Keep && !has(KEEP) {
         if meta::is_deleting(&cluster) || !meta::has_finalizer(&cluster, DEREGISTRATION) {
             return Err(Error::Failed(format!(
                 "cannot keep the objects of cluster {name:?}: its removal has already begun, or the hub does not run \
@@ -120,19 +123,19 @@ pub async fn remove_cluster(
         let body = json!({"metadata": {"uid": meta::uid(&cluster), "annotations": {KEEP: "true"}}});
         patch(hub, &cluster, &body).await.map_err(failed())?;
     }
-    let keeps = brought == Brought::Keep || has(KEEP) || has(EXPEL);
+    let keeps = delivered == DeliveredObjects::Keep || has(KEEP) || has(EXPEL);
     if !keeps && confirm == Confirm::Ask {
         let descriptions = hub
             .client
             .objects(&DESCRIPTIONS, namespace, "")
             .await
             .map_err(failed())?;
-        let doomed: Vec<String> = descriptions.iter().flat_map(|it| holding_data(it)).collect();
+        let to_delete: Vec<String> = descriptions.iter().flat_map(|it| objects_with_data(it)).collect();
         let heading = format!(
             "Removing cluster {name} deletes these in it, unless they are marked to be kept or existed before \
              (--keep-objects keeps everything):"
         );
-        confirm.ask(&heading, &doomed)?;
+        confirm.ask(&heading, &to_delete)?;
     }
     if !keeps && !is_ready(&cluster) {
         hub.warn(&format!(
@@ -148,7 +151,7 @@ pub async fn remove_cluster(
         .await
         .map_err(failed())?;
     let kept = if keeps { "; its objects stay in it" } else { "" };
-    for _ in 0..REMOVAL_TRIES {
+    for _ in 0..REMOVAL_POLL_ATTEMPTS {
         if hub
             .client
             .get_opt(&MANAGED_CLUSTERS, namespace, name)
@@ -161,7 +164,7 @@ pub async fn remove_cluster(
                 "cluster {name} removed{kept}; `tombolo join --name {name}` lets it join again"
             )?);
         }
-        tokio::time::sleep(REMOVAL_PAUSE).await;
+        tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
     }
     Ok(writeln!(
         out,
@@ -169,8 +172,8 @@ pub async fn remove_cluster(
     )?)
 }
 
-/// What of a Description holds data.
-fn holding_data(description: &Value) -> Vec<String> {
+/// Describes the objects of a Description that hold data.
+fn objects_with_data(description: &Value) -> Vec<String> {
     let feeds: Vec<Feed> = if description["spec"]["deployer"] == "Helm" {
         let chart = |chart| Feed {
             api_version: api::apps::HELM_CHARTS.api_version(),
@@ -197,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_prompt_lists_what_holds_data_and_is_not_kept() {
+    fn the_prompt_lists_objects_with_data_that_are_not_kept() {
         let raw = [
             ("Namespace", "false"),
             ("ConfigMap", "false"),
@@ -207,11 +210,14 @@ mod tests {
             let metadata = json!({"name": "shop", "annotations": {KEEP: keep}});
             Entry::Object(json!({"apiVersion": "v1", "kind": kind, "metadata": metadata})).to_raw()
         });
-        assert_eq!(holding_data(&json!({"spec": {"raw": raw}})), ["Namespace shop"]);
+        assert_eq!(
+            objects_with_data(&json!({"spec": {"raw": raw}})),
+            ["Namespace shop"]
+        );
         let charts =
             json!({"spec": {"deployer": "Helm", "charts": [{"namespace": "default", "name": "db"}]}});
         assert_eq!(
-            holding_data(&charts),
+            objects_with_data(&charts),
             ["the Helm release of HelmChart default/db"]
         );
     }

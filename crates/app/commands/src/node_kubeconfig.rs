@@ -10,36 +10,36 @@ use kubeio::{BoxError, Client, Patch};
 use rest::pki::{Authority, Credential, Identity, Kubeconfig, LEAF_LIFETIME};
 use serde_json::json;
 
-use crate::{Error, Hub, Namespaces, Place};
+use crate::{Error, Hub, HubLocation, Namespaces};
 
-const NODES: &str = "system:nodes";
+const NODES_GROUP: &str = "system:nodes";
 /// How long a cluster may take to sign.
 const SIGNING_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Prints a kubeconfig with a node's identity. `tombolo up` signs no client CSRs, so the CA in its data folder signs;
-/// any other cluster is sent a CertificateSigningRequest, which the caller approves.
+/// Prints a kubeconfig with a node's identity. `tombolo up` signs no client CSRs, so the CA in its data directory signs
+/// the certificate. Any other cluster gets a CertificateSigningRequest, which the caller approves.
 ///
 /// # Errors
-/// [`Error::Usage`] for a name that no node can have, [`Error::Failed`] if no certificate is issued.
+/// Returns [`Error::Usage`] for an invalid node name, and [`Error::Failed`] if no certificate is issued.
 pub async fn node_kubeconfig(
-    place: &Place,
+    location: &HubLocation,
     node: &str,
     env: &Env,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     machinery::names::is_dns1123_subdomain(node)
         .map_err(|problem| Error::Usage(format!("--node {node:?}: {problem}")))?;
-    let hub = Hub::connect(place, Namespaces::Usual).await?;
+    let hub = Hub::connect(location, Namespaces::FromContext).await?;
     let ca = hub
-        .door
-        .authority
+        .endpoint
+        .ca
         .as_deref()
         .map(|pem| String::from_utf8_lossy(pem).into_owned());
     let user = format!("system:node:{node}");
-    let files = place.files()?;
+    let files = location.files()?;
     let issued = match files.iter().find_map(|file| ca_beside(file, ca.as_deref()?)) {
         Some(signer) => signer
-            .issue_client(&user, &[NODES.to_owned()], LEAF_LIFETIME, env)
+            .issue_client(&user, &[NODES_GROUP.to_owned()], LEAF_LIFETIME, env)
             .map_err(BoxError::from),
         None => request(&hub.client, node, env).await,
     };
@@ -51,7 +51,7 @@ pub async fn node_kubeconfig(
     })?;
     let kubeconfig = Kubeconfig {
         cluster: "cloud".to_owned(),
-        server: hub.door.server,
+        server: hub.endpoint.server,
         certificate_authority_pem: ca,
         user,
         credential: Credential::Certificate(identity),
@@ -60,7 +60,7 @@ pub async fn node_kubeconfig(
     Ok(out.write_all(kubeconfig.to_text().as_bytes())?)
 }
 
-/// The CA of the data folder that a kubeconfig is in, if the kubeconfig trusts it.
+/// Loads the CA of the data directory that contains a kubeconfig, if the kubeconfig trusts it.
 fn ca_beside(kubeconfig: &Path, trusted: &str) -> Option<Authority> {
     let read = |name| std::fs::read_to_string(kubeconfig.with_file_name("pki").join(name)).ok();
     let certificate = read("ca.crt").filter(|pem| trusted.contains(pem.trim()))?;
@@ -68,13 +68,13 @@ fn ca_beside(kubeconfig: &Path, trusted: &str) -> Option<Authority> {
 }
 
 async fn request(client: &Client, node: &str, env: &Env) -> Result<Identity, BoxError> {
-    let wanted = Wanted {
+    let csr = Wanted {
         node: node.to_owned(),
         signer: "kubernetes.io/kube-apiserver-client-kubelet",
-        organizations: vec![NODES.to_owned()],
+        organizations: vec![NODES_GROUP.to_owned()],
         ..Wanted::default()
     };
-    let pending = wanted.submit(client).await?;
+    let pending = csr.submit(client).await?;
     let approved = json!({"type": "Approved", "status": "True", "reason": "TomboloKubeconfig"});
     let patch = json!({"status": {"conditions": [approved]}});
     client

@@ -1,34 +1,33 @@
-//! Objects from files, folders and standard input.
+//! Reads objects from files, directories and standard input.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::{Error, Hub, KubectlWords, text};
+use crate::{Error, Hub, KubectlArgs, text};
 
 /// Where objects come from (`-f`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// Standard input (`-`).
-    Input,
-    /// A file, or a folder whose `.yaml`, `.yml` and `.json` files are meant.
+    Stdin,
+    /// A file, or a directory whose `.yaml`, `.yml` and `.json` files are read.
     Path(PathBuf),
-    /// The same, with subdirectories (`-R`).
+    /// Like `Path`, but recursive (`-R`).
     Tree(PathBuf),
-    /// What kubectl makes of `create` and these words, such as `deployment web --image nginx`.
+    /// The output of `kubectl create` for arguments such as `deployment web --image nginx`.
     Generated {
-        /// kubectl, as it is started.
+        /// The kubectl executable.
         kubectl: String,
-        /// The words.
-        words: KubectlWords,
+        args: KubectlArgs,
     },
 }
 
 impl From<&str> for Source {
     fn from(text: &str) -> Self {
         if text == "-" {
-            Self::Input
+            Self::Stdin
         } else {
             Self::Path(text.into())
         }
@@ -46,7 +45,7 @@ pub fn read(sources: &[Source]) -> Result<Vec<Value>, Error> {
 }
 
 impl Hub {
-    /// The objects of the files that `--selector` matches; there is at least one.
+    /// Reads the objects in the files that match `--selector`. Fails if there are none.
     pub(crate) fn read(&self, sources: &[Source]) -> Result<Vec<Value>, Error> {
         let mut objects = read_with(sources, &|warning| self.warn(warning))?;
         if objects.is_empty() {
@@ -69,19 +68,19 @@ fn read_with(sources: &[Source], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Erro
     let mut objects = Vec::new();
     for source in sources {
         match source {
-            Source::Generated { kubectl, words } => {
-                let bytes = crate::member::generate(kubectl, words)?;
+            Source::Generated { kubectl, args } => {
+                let bytes = crate::member::generate(kubectl, args)?;
                 objects.extend(parse("kubectl's output", &bytes, warn)?);
             }
-            Source::Input => {
+            Source::Stdin => {
                 let (name, mut bytes) = ("standard input", Vec::new());
                 let read = std::io::stdin().read_to_end(&mut bytes);
-                read.map_err(unreadable(Path::new(name)))?;
+                read.map_err(read_error(Path::new(name)))?;
                 objects.extend(parse(name, &bytes, warn)?);
             }
             Source::Path(path) | Source::Tree(path) => {
                 for file in files(path, source)? {
-                    let bytes = std::fs::read(&file).map_err(unreadable(&file))?;
+                    let bytes = std::fs::read(&file).map_err(read_error(&file))?;
                     objects.extend(parse(&file.display().to_string(), &bytes, warn)?);
                 }
             }
@@ -90,21 +89,21 @@ fn read_with(sources: &[Source], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Erro
     Ok(objects)
 }
 
-pub(crate) fn unreadable(path: &Path) -> impl Fn(std::io::Error) -> Error {
+pub(crate) fn read_error(path: &Path) -> impl Fn(std::io::Error) -> Error {
     move |source| Error::Read {
         path: path.to_owned(),
         source,
     }
 }
 
-/// In lexical order. As with kubectl, symbolic links to subdirectories are not followed.
+/// Returns the manifest files in lexical order. As with kubectl, symbolic links to subdirectories are not followed.
 fn files(path: &Path, source: &Source) -> Result<Vec<PathBuf>, Error> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(unreadable(path))? {
-        let file = entry.map_err(unreadable(path))?.path();
+    for entry in std::fs::read_dir(path).map_err(read_error(path))? {
+        let file = entry.map_err(read_error(path))?.path();
         let is_manifest = file
             .extension()
             .is_some_and(|extension| extension == "yaml" || extension == "yml" || extension == "json");
@@ -118,7 +117,7 @@ fn files(path: &Path, source: &Source) -> Result<Vec<PathBuf>, Error> {
     Ok(found)
 }
 
-/// The objects of a file with any number of documents.
+/// Parses the objects of a file with any number of documents.
 pub(crate) fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Error> {
     let failed = |problem: String| Error::Parse {
         path: path.to_owned(),
@@ -150,7 +149,8 @@ pub(crate) fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec
     Ok(objects)
 }
 
-/// The items of a list, or the document itself. The items of a typed list such as `RoleList` may leave out their type.
+/// Returns the items of a list, or the document itself. The items of a typed list such as `RoleList` may omit their
+/// type.
 fn items(mut document: Value) -> Vec<Value> {
     let item_kind = document["kind"]
         .as_str()
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_documents_and_lists_apart() {
+    fn splits_documents_and_flattens_lists() {
         let text = "apiVersion: v1\nkind: A\n---\n---\napiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: B}\n\
             - {apiVersion: v1, kind: CList, items: [{}]}\n---\n{apiVersion: v1, kind: DList, items: null}\n\
             ---\n{apiVersion: v1, kind: AccessList}\n";

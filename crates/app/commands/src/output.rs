@@ -1,4 +1,4 @@
-//! How objects are printed.
+//! Prints objects and tables in the output formats.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::Error;
 
-/// `-o`.
+/// The value of `-o`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub enum Format {
-    /// Columns for people.
+    /// A human-readable table.
     #[default]
     Table,
     /// All columns.
@@ -24,9 +24,9 @@ pub enum Format {
     Yaml,
     /// `TYPE/NAME` lines.
     Name,
-    /// A template's text (`jsonpath=TEMPLATE`).
+    /// A JSONPath template (`jsonpath=TEMPLATE`).
     JsonPath(Template),
-    /// Columns of one's own, each with a header and a path (`custom-columns=NAME:PATH,…`).
+    /// Custom columns, each with a header and a path (`custom-columns=NAME:PATH,…`).
     Columns(Vec<(String, JsonPath)>),
 }
 
@@ -34,7 +34,7 @@ impl FromStr for Format {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let bad = |problem: String| Error::Usage(format!("{text:?}: {problem}"));
+        let invalid = |problem: String| Error::Usage(format!("{text:?}: {problem}"));
         let (word, argument) = match text.split_once('=') {
             Some((word, argument)) => (word, Some(argument)),
             None => (text, None),
@@ -47,20 +47,20 @@ impl FromStr for Format {
             ("name", None) => Ok(Self::Name),
             ("jsonpath", Some(template)) if !template.is_empty() => Template::parse(template)
                 .map(Self::JsonPath)
-                .map_err(|error| bad(error.to_string())),
+                .map_err(|error| invalid(error.to_string())),
             ("custom-columns", Some(columns)) if !columns.is_empty() => columns
                 .split(',')
                 .map(column)
                 .collect::<Result<_, _>>()
                 .map(Self::Columns)
-                .map_err(bad),
-            ("jsonpath", _) => Err(bad(
-                "write jsonpath=TEMPLATE, such as jsonpath={.spec.replicas}".into()
+                .map_err(invalid),
+            ("jsonpath", _) => Err(invalid(
+                "write jsonpath=TEMPLATE, such as jsonpath={.spec.replicas}".into(),
             )),
-            ("custom-columns", _) => Err(bad(
+            ("custom-columns", _) => Err(invalid(
                 "write custom-columns=HEADER:PATH,…, such as custom-columns=NAME:.metadata.name".into(),
             )),
-            _ => Err(bad(
+            _ => Err(invalid(
                 "expected table, wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,…"
                     .into(),
             )),
@@ -78,15 +78,15 @@ fn column(text: &str) -> Result<(String, JsonPath), String> {
     }
 }
 
-/// A text of somebody's as it may stand in a line on a terminal: as kubectl does, up to its first line's end, and without
-/// what would move the cursor, colour or hide what others say. Clusters write some of what is shown here.
-pub(crate) fn plain(text: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| !c.is_control() && !DIRECTIONS.contains(&c);
+/// Makes untrusted text, such as a member's message, safe for one terminal line. As kubectl does, it cuts the text at
+/// the first line break and replaces characters that could move the cursor, or colour or hide other output.
+pub(crate) fn sanitize(text: &str) -> Cow<'_, str> {
+    let is_plain = |c: char| !c.is_control() && !BIDI_CONTROLS.contains(&c);
     if text.chars().all(is_plain) {
         return Cow::Borrowed(text);
     }
-    let ends = |c: char| matches!(c, '\n' | '\r' | '\u{b}' | '\u{c}');
-    let (line, rest) = text.split_at(text.find(ends).unwrap_or(text.len()));
+    let is_line_break = |c: char| matches!(c, '\n' | '\r' | '\u{b}' | '\u{c}');
+    let (line, rest) = text.split_at(text.find(is_line_break).unwrap_or(text.len()));
     let mut shown = String::with_capacity(text.len());
     for c in line.chars() {
         match c {
@@ -102,13 +102,13 @@ pub(crate) fn plain(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// What turns the direction of the text behind it.
-const DIRECTIONS: [char; 9] = [
+/// Unicode controls that change the direction of the following text.
+const BIDI_CONTROLS: [char; 9] = [
     '\u{202a}', '\u{202b}', '\u{202c}', '\u{202d}', '\u{202e}', '\u{2066}', '\u{2067}', '\u{2068}',
     '\u{2069}',
 ];
 
-/// Lines of cells, padded as kubectl does; what is printed later keeps to the widths of what was printed before.
+/// Prints rows of cells, padded as in kubectl. Later rows reuse the column widths of earlier ones.
 #[derive(Default)]
 pub(crate) struct Columns {
     widths: Vec<usize>,
@@ -118,7 +118,7 @@ impl Columns {
     pub(crate) fn print(&mut self, out: &mut dyn Write, rows: &[Vec<String>]) -> Result<(), Error> {
         let rows: Vec<Vec<Cow<'_, str>>> = rows
             .iter()
-            .map(|row| row.iter().map(|cell| plain(cell)).collect())
+            .map(|row| row.iter().map(|cell| sanitize(cell)).collect())
             .collect();
         for row in &rows {
             self.widths.resize(self.widths.len().max(row.len()), 0);
@@ -145,21 +145,21 @@ pub(crate) fn print_table(out: &mut dyn Write, header: &[String], rows: &[Vec<St
     Columns::default().print(out, &[&[header.to_vec()], rows].concat())
 }
 
-/// How a server's tables are shown.
+/// The options for showing a server-side table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct View {
-    /// With the columns of low priority.
+pub(crate) struct TableView {
+    /// Whether low-priority columns are shown.
     pub(crate) wide: bool,
-    /// With a first column that names each object's namespace.
+    /// Whether a first column shows each object's namespace.
     pub(crate) namespaces: bool,
-    /// What stands before each name, such as `deployment.apps/`.
+    /// The prefix of each name, such as `deployment.apps/`.
     pub(crate) prefix: String,
-    /// With a last column of each object's labels.
+    /// Whether a last column shows each object's labels.
     pub(crate) labels: bool,
 }
 
-impl View {
-    /// The places of the columns that are shown, and their headers.
+impl TableView {
+    /// Returns the indexes and headers of the columns to show.
     pub(crate) fn header(&self, table: &Value) -> (Vec<usize>, Vec<String>) {
         let columns = table["columnDefinitions"].as_array();
         let shown = columns
@@ -167,21 +167,21 @@ impl View {
             .flatten()
             .enumerate()
             .filter(|(_, column)| self.wide || column["priority"].as_i64().unwrap_or(0) == 0);
-        let (places, mut header): (Vec<usize>, Vec<String>) = shown
-            .map(|(place, column)| (place, column["name"].as_str().unwrap_or_default().to_uppercase()))
+        let (indexes, mut header): (Vec<usize>, Vec<String>) = shown
+            .map(|(index, column)| (index, column["name"].as_str().unwrap_or_default().to_uppercase()))
             .unzip();
         if self.namespaces {
             header.insert(0, "NAMESPACE".into());
         }
         header.extend(self.labels.then(|| "LABELS".to_owned()));
-        (places, header)
+        (indexes, header)
     }
 
-    /// The cells of a table's rows at the places that are shown; one more marks an object that is being deleted.
-    pub(crate) fn rows(&self, table: &Value, places: &[usize]) -> Vec<Vec<String>> {
+    /// Returns the cells of a table's rows at the given indexes. An extra cell marks an object that is being deleted.
+    pub(crate) fn rows(&self, table: &Value, indexes: &[usize]) -> Vec<Vec<String>> {
         let row = |row: &Value| {
-            let mut cells: Vec<String> = places.iter().map(|place| cell(&row["cells"][*place])).collect();
-            if let (Some(first), Some(0)) = (cells.first_mut(), places.first()) {
+            let mut cells: Vec<String> = indexes.iter().map(|index| cell(&row["cells"][*index])).collect();
+            if let (Some(first), Some(0)) = (cells.first_mut(), indexes.first()) {
                 first.insert_str(0, &self.prefix);
             }
             if self.namespaces {
@@ -211,12 +211,12 @@ fn labels_cell(object: &Value) -> String {
 }
 
 /// Reports what a command did: a line for each object, or with `--output` the objects at the end.
-pub(crate) struct Results<'a> {
+pub(crate) struct ResultPrinter<'a> {
     format: Option<&'a Format>,
     objects: Vec<Value>,
 }
 
-impl<'a> Results<'a> {
+impl<'a> ResultPrinter<'a> {
     pub(crate) fn new(format: Option<&'a Format>) -> Self {
         Self {
             format: format.filter(|format| !matches!(format, Format::Table | Format::Wide)),
@@ -232,7 +232,7 @@ impl<'a> Results<'a> {
         Ok(())
     }
 
-    pub(crate) fn end(self, out: &mut dyn Write) -> Result<(), Error> {
+    pub(crate) fn finish(self, out: &mut dyn Write) -> Result<(), Error> {
         match (self.format, self.objects.len()) {
             (None, _) | (_, 0) => Ok(()),
             (Some(format), count) => print_objects(out, format, self.objects, count == 1),
@@ -249,12 +249,12 @@ fn cell(value: &Value) -> String {
     }
 }
 
-/// Prints objects in a machine's form; one object stands alone, several in a `List`.
+/// Prints objects in a machine-readable format: one object by itself if `is_single`, otherwise a `List`.
 pub(crate) fn print_objects(
     out: &mut dyn Write,
     format: &Format,
     mut objects: Vec<Value>,
-    alone: bool,
+    is_single: bool,
 ) -> Result<(), Error> {
     match format {
         Format::Name => {
@@ -272,7 +272,7 @@ pub(crate) fn print_objects(
         }
         Format::Table | Format::Wide | Format::Json | Format::Yaml | Format::JsonPath(_) => {}
     }
-    let document = match (alone, objects.pop()) {
+    let document = match (is_single, objects.pop()) {
         (true, Some(object)) => object,
         (_, last) => {
             objects.extend(last);
@@ -294,7 +294,7 @@ pub(crate) fn print_objects(
     Ok(out.flush()?)
 }
 
-/// The cells of columns of one's own.
+/// Returns the cells of custom columns.
 pub(crate) fn custom_rows(columns: &[(String, JsonPath)], objects: &[Value]) -> Vec<Vec<String>> {
     let cell = |path: &JsonPath, object: &Value| match path.find(object).as_deref() {
         Ok([]) | Err(_) => "<none>".to_owned(),
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_clusters_say_stays_in_its_cell() {
+    fn untrusted_text_stays_in_its_cell() {
         for (text, expected) in [
             ("v1.34.1", "v1.34.1"),
             ("größer", "größer"),
@@ -327,7 +327,7 @@ mod tests {
             ("\n", "..."),
             ("", ""),
         ] {
-            assert_eq!(plain(text), expected, "{text:?}");
+            assert_eq!(sanitize(text), expected, "{text:?}");
             let mut out = Vec::new();
             let row = vec![text.to_owned(), "|".to_owned()];
             print_table(&mut out, &["A".to_owned(), "B".to_owned()], &[row]).expect("memory takes it");
@@ -349,14 +349,14 @@ mod tests {
                 {"cells": ["database", null, "pg"], "object": {"metadata": {"namespace": "b"}}},
             ],
         });
-        let view = View {
+        let view = TableView {
             namespaces: true,
             prefix: "deployment.apps/".into(),
-            ..View::default()
+            ..TableView::default()
         };
-        let (places, header) = view.header(&table);
+        let (indexes, header) = view.header(&table);
         let (mut out, mut columns) = (Vec::new(), Columns::default());
-        let rows = [vec![header], view.rows(&table, &places)].concat();
+        let rows = [vec![header], view.rows(&table, &indexes)].concat();
         columns.print(&mut out, &rows).expect("memory takes it");
         let late = [["c".to_owned(), "deployment.apps/x".to_owned(), "0/1".to_owned()].to_vec()];
         columns.print(&mut out, &late).expect("memory takes it");
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_are_read_and_bad_ones_say_what_to_write() {
+    fn an_invalid_format_error_shows_the_syntax() {
         for (text, part) in [
             ("csv", "expected table"),
             ("json=x", "expected table"),
@@ -389,16 +389,16 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_printed_in_every_form() {
+    fn objects_are_printed_in_every_format() {
         let object = |name: &str, replicas: Value| {
             json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
                 "spec": {"replicas": replicas, "ports": [1, 2]}})
         };
         let two = vec![object("a", json!(3)), object("b", Value::Null)];
-        let print = |format: &str, objects: &[Value], alone: bool| {
+        let print = |format: &str, objects: &[Value], is_single: bool| {
             let mut out = Vec::new();
             let format: Format = format.parse().expect(format);
-            print_objects(&mut out, &format, objects.to_vec(), alone).expect("memory takes it");
+            print_objects(&mut out, &format, objects.to_vec(), is_single).expect("memory takes it");
             String::from_utf8(out).expect("text")
         };
         for (format, expected) in [

@@ -1,5 +1,5 @@
-//! From what a person types to a resource of the hub: templates live in the shadow group, the fleet's own kinds
-//! where they are.
+//! Resolves command-line arguments to resources of the hub. Templates are in the shadow group, and the fleet's own
+//! kinds in their own groups.
 
 use std::io::Write;
 
@@ -12,20 +12,19 @@ use crate::{Error, Hub};
 /// The group that mirrors templates.
 pub(crate) const SHADOW: &str = "shadow";
 
-/// A type as typed, or one named object of it.
+/// A resource type as typed on the command line, with an optional object name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     /// The type: plural, singular, kind or short name, optionally with `.GROUP`; or a category such as `all`.
     pub kind: String,
-    /// The object's name.
     pub name: Option<String>,
 }
 
 impl Target {
-    /// From `TYPE`, `TYPE NAME…` or `TYPE/NAME…`, where `TYPE` may be several with commas between.
+    /// Parses `TYPE`, `TYPE NAME…` or `TYPE/NAME…`, where `TYPE` may be a comma-separated list.
     ///
     /// # Errors
-    /// [`Error::Usage`] for other forms.
+    /// Returns [`Error::Usage`] for other forms.
     pub fn parse(words: &[String]) -> Result<Vec<Self>, Error> {
         let Some((first, names)) = words.split_first() else {
             return Err(Error::Usage(
@@ -33,7 +32,7 @@ impl Target {
             ));
         };
         if first.contains('/') {
-            return words.iter().map(|word| Self::one(word)).collect();
+            return words.iter().map(|word| Self::parse_one(word)).collect();
         }
         let mut targets = Vec::new();
         for kind in first.split(',') {
@@ -59,7 +58,7 @@ impl Target {
         Ok(targets)
     }
 
-    fn one(word: &str) -> Result<Self, Error> {
+    fn parse_one(word: &str) -> Result<Self, Error> {
         match word.split_once('/') {
             Some((kind, name))
                 if !kind.is_empty() && !kind.contains(',') && !name.is_empty() && !name.contains('/') =>
@@ -74,59 +73,59 @@ impl Target {
     }
 }
 
-/// Which objects of the types that were typed.
+/// How the objects of the given types are selected.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Which {
-    /// Those named.
+pub enum SelectBy {
+    /// By name.
     #[default]
-    Named,
-    /// Those with labels (`--selector`).
+    ObjectRef,
+    /// By label (`--selector`).
     Labelled(String),
     /// All (`--all`).
     All,
 }
 
-/// What a command is about.
+/// The objects that a command acts on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selection {
     targets: Vec<Target>,
-    which: Which,
+    select_by: SelectBy,
 }
 
 impl Selection {
-    /// Objects for a command that changes them. `doing` ends the question for what is missing.
+    /// Parses the selection of a command that changes objects. `verb` names the command in the error message.
     ///
     /// # Errors
-    /// [`Error::Usage`] for objects that are neither named nor selected, or both.
-    pub fn parse(words: &[String], which: Which, doing: &str) -> Result<Self, Error> {
+    /// Returns [`Error::Usage`] for objects that are neither named nor selected, or both.
+    pub fn parse(words: &[String], select_by: SelectBy, verb: &str) -> Result<Self, Error> {
         let targets = Target::parse(words)?;
         let named = targets.iter().find(|target| target.name.is_some());
         let nameless = targets.iter().find(|target| target.name.is_none());
-        match (&which, named, nameless) {
-            (Which::Named, _, Some(target)) => Err(Error::Usage(format!(
-                "specify which {} to {doing}: by name, with --selector, or with --all",
+        match (&select_by, named, nameless) {
+            (SelectBy::ObjectRef, _, Some(target)) => Err(Error::Usage(format!(
+                "specify which {} to {verb}: by name, with --selector, or with --all",
                 target.kind
             ))),
-            (Which::Labelled(_) | Which::All, Some(target), _) => Err(Error::Usage(format!(
+            (SelectBy::Labelled(_) | SelectBy::All, Some(target), _) => Err(Error::Usage(format!(
                 "{} {:?}: a name cannot be combined with --selector or --all",
                 target.kind,
                 target.name.as_deref().unwrap_or_default()
             ))),
-            _ => Ok(Self { targets, which }),
+            _ => Ok(Self { targets, select_by }),
         }
     }
 }
 
-/// What a hub serves.
-pub(crate) struct Served {
+/// The resources that a hub serves.
+pub(crate) struct ApiDiscovery {
     /// Preferred groups and versions first.
     pub(crate) resources: Vec<Discovered>,
-    /// The `APIResourceList` of the shadow group, which says whose templates each plural holds.
+    /// The `APIResourceList` of the shadow group, which records the original group of each plural.
     pub(crate) shadow: Value,
 }
 
-impl Served {
-    /// Takes the shadow group from its own list: an aggregator's copy in `resources` may be a minute old.
+impl ApiDiscovery {
+    /// Takes the shadow group from its own list, since an aggregator's copy in `resources` may be a minute old.
     pub(crate) fn new(mut resources: Vec<Discovered>, shadow: Value) -> Self {
         resources.retain(|found| found.resource.group != SHADOW);
         for entry in shadow["resources"].as_array().into_iter().flatten() {
@@ -153,7 +152,7 @@ impl Served {
     }
 
     /// `KIND.GROUP/NAME`, as `--output name` prints it.
-    pub(crate) fn name_of(&self, object: &Named) -> String {
+    pub(crate) fn name_of(&self, object: &ObjectRef) -> String {
         let (kind, group) = (
             object.resource.kind.to_lowercase(),
             self.group_of(&object.resource),
@@ -162,7 +161,7 @@ impl Served {
         format!("{kind}{dot}{group}/{}", object.name)
     }
 
-    /// What the shadow group says of one of its resources.
+    /// Returns a resource's entry in the shadow group's list.
     fn shadow_entry(&self, resource: &ApiResource) -> Option<&Value> {
         let mut listed = self.shadow["resources"].as_array()?.iter();
         listed.find(|it| resource.group == SHADOW && it["name"] == *resource.plural)
@@ -177,7 +176,7 @@ impl Served {
         self.all().filter(|it| is_candidate(it))
     }
 
-    /// The group of the objects in a resource. Where the shadow group names none, it is the preferred one.
+    /// Returns the group of the objects in a resource. If the shadow group names none, it is the preferred group.
     fn group_of<'a>(&'a self, resource: &'a ApiResource) -> &'a str {
         if resource.group != SHADOW {
             return &resource.group;
@@ -205,31 +204,33 @@ fn is_candidate(resource: &ApiResource) -> bool {
 
 /// A type that commands address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Type {
-    /// How it is addressed.
+pub(crate) struct ResourceType {
+    /// The resource that requests go to.
     pub(crate) resource: ApiResource,
-    /// How it is called where several are printed, such as `deployment.apps`.
+    /// The name to show when several types are printed, such as `deployment.apps`.
     pub(crate) title: String,
 }
 
-/// The types that a word means: one by its name, or those of a category. It is looked up among everything that the hub
-/// serves, because the shadow group names no short names (kubectl would warn of them) and no categories; what is found
-/// there is then addressed as a template. A word without a group means the fleet's own kind before any other,
-/// and then the kind that has the bare plural.
-pub(crate) fn types(discovery: &Served, word: &str) -> Result<Vec<Type>, Error> {
+/// Resolves a word to one type by its name, or to the types of a category.
+///
+/// The word is looked up in everything that the hub serves, because the shadow group lists no short names (kubectl
+/// would warn about them) and no categories. The match is then addressed as a template. Without a group, the fleet's
+/// own kind wins, and then the kind that has the bare plural.
+pub(crate) fn resolve_types(discovery: &ApiDiscovery, word: &str) -> Result<Vec<ResourceType>, Error> {
     let (name, group) = word
         .split_once('.')
         .map_or((word, None), |(name, group)| (name, Some(group)));
     let name = name.to_lowercase();
-    let fits = |candidate: &&Discovered| {
+    let is_match = |candidate: &&Discovered| {
         let resource = &candidate.resource;
         let by_name = bare_plural(resource) == name
             || resource.kind.to_lowercase() == name
             || candidate.short_names.contains(&name);
-        // As kubectl takes it: `deployments.apps` or `deployments.v1.apps`.
-        let is_in = |version: &str, its_group: &str| {
-            group
-                .is_none_or(|group| group == its_group || group.split_once('.') == Some((version, its_group)))
+        // As in kubectl: `deployments.apps` or `deployments.v1.apps`.
+        let is_in = |version: &str, resource_group: &str| {
+            group.is_none_or(|group| {
+                group == resource_group || group.split_once('.') == Some((version, resource_group))
+            })
         };
         let as_template = || {
             let version = discovery.shadow_entry(resource)?["version"]
@@ -243,44 +244,46 @@ pub(crate) fn types(discovery: &Served, word: &str) -> Result<Vec<Type>, Error> 
         discovery
             .resources
             .iter()
-            .filter(fits)
+            .filter(is_match)
             .map(|found| &found.resource)
     };
-    let meant = found().filter_map(|found| addressed(discovery, found));
-    if let Some(one) = meant.min_by_key(|it| (it.resource.group == SHADOW, it.resource.plural.contains('.')))
+    let matched = found().filter_map(|found| addressable_type(discovery, found));
+    if let Some(one) =
+        matched.min_by_key(|it| (it.resource.group == SHADOW, it.resource.plural.contains('.')))
     {
         return Ok(vec![one]);
     }
-    let mut members: Vec<Type> = Vec::new();
+    let mut members: Vec<ResourceType> = Vec::new();
     let in_category = |found: &&Discovered| found.categories.iter().any(|category| category == word);
     for found in discovery.resources.iter().filter(in_category) {
-        let member = addressed(discovery, &found.resource);
+        let member = addressable_type(discovery, &found.resource);
         members.extend(member.filter(|member| members.iter().all(|other| other.resource != member.resource)));
     }
     if members.is_empty() {
-        return Err(unknown(discovery, word.to_owned(), found().next()));
+        return Err(unknown_type_error(discovery, word.to_owned(), found().next()));
     }
     Ok(members)
 }
 
-/// How a kind is addressed, if it is one that commands are about.
-fn addressed(discovery: &Served, kind: &ApiResource) -> Option<Type> {
+/// Returns the type that commands use for a kind, if they support it.
+fn addressable_type(discovery: &ApiDiscovery, kind: &ApiResource) -> Option<ResourceType> {
     let group = discovery.group_of(kind);
     let resource = discovery
         .candidates()
         .find(|it| bare_plural(it) == bare_plural(kind) && discovery.group_of(it) == group)?;
-    // A template is called after what it is a template of.
+    // A template is named after its original kind and group.
     let dot = if group.is_empty() { "" } else { "." };
-    Some(Type {
+    Some(ResourceType {
         resource: resource.clone(),
         title: format!("{}{dot}{group}", kind.kind.to_lowercase()),
     })
 }
 
-/// Why a word addresses nothing, though the hub may serve what is `meant`.
-fn unknown(discovery: &Served, word: String, meant: Option<&ApiResource>) -> Error {
+/// Returns the error for a word that resolves to no type. `matched` is the resource of that name that the hub serves,
+/// if any.
+fn unknown_type_error(discovery: &ApiDiscovery, word: String, matched: Option<&ApiResource>) -> Error {
     let templates = || discovery.all().filter(|it| it.group == SHADOW);
-    let holder = meant.and_then(|meant| templates().find(|it| it.plural == meant.plural));
+    let holder = matched.and_then(|matched| templates().find(|it| it.plural == matched.plural));
     if let Some(holder) = holder {
         let group = discovery.group_of(holder);
         Error::PluralTaken {
@@ -295,42 +298,44 @@ fn unknown(discovery: &Served, word: String, meant: Option<&ApiResource>) -> Err
     }
 }
 
-/// The resource of an object's kind.
-pub(crate) fn by_kind(discovery: &Served, kind: &Gvk) -> Result<ApiResource, Error> {
-    let own = api::is_own_group(&kind.group);
-    let is_it = |it: &&ApiResource| {
-        it.kind == kind.kind && discovery.group_of(it) == kind.group && (!own || it.version == kind.version)
+/// Returns the resource that stores objects of a kind.
+pub(crate) fn by_kind(discovery: &ApiDiscovery, kind: &Gvk) -> Result<ApiResource, Error> {
+    let is_fleet_kind = api::is_own_group(&kind.group);
+    let is_match = |it: &&ApiResource| {
+        it.kind == kind.kind
+            && discovery.group_of(it) == kind.group
+            && (!is_fleet_kind || it.version == kind.version)
     };
-    let found = discovery.candidates().find(is_it).cloned();
-    found.ok_or_else(|| unknown(discovery, kind.to_string(), discovery.all().find(is_it)))
+    let found = discovery.candidates().find(is_match).cloned();
+    found.ok_or_else(|| unknown_type_error(discovery, kind.to_string(), discovery.all().find(is_match)))
 }
 
-/// One object of the hub, by name.
-pub(crate) struct Named {
+/// A reference to one object on the hub.
+pub(crate) struct ObjectRef {
     pub(crate) resource: ApiResource,
     pub(crate) namespace: Option<String>,
     pub(crate) name: String,
 }
 
-impl Named {
-    /// The objects that are selected, in order: nothing is done for any of them if one makes no sense.
-    /// That a selection found none is said.
+impl ObjectRef {
+    /// Returns the selected objects in order, and prints a message if there are none. One invalid target fails the
+    /// whole selection.
     pub(crate) async fn find(
         hub: &Hub,
-        discovery: &Served,
+        discovery: &ApiDiscovery,
         selection: &Selection,
         out: &mut (dyn Write + Send),
     ) -> Result<Vec<Self>, Error> {
         let mut found = Vec::new();
         for target in &selection.targets {
-            for Type { resource, .. } in types(discovery, &target.kind)? {
+            for ResourceType { resource, .. } in resolve_types(discovery, &target.kind)? {
                 match &target.name {
                     Some(name) => found.push(Self {
-                        namespace: hub.scope.of(&resource, "")?.map(ToOwned::to_owned),
+                        namespace: hub.scope.namespace_for(&resource, "")?.map(ToOwned::to_owned),
                         resource,
                         name: name.clone(),
                     }),
-                    None => found.extend(Self::list(hub, resource, &selection.which).await?),
+                    None => found.extend(Self::list(hub, resource, &selection.select_by).await?),
                 }
             }
         }
@@ -340,16 +345,16 @@ impl Named {
         Ok(found)
     }
 
-    async fn list(hub: &Hub, resource: ApiResource, which: &Which) -> Result<Vec<Self>, Error> {
-        let selector = match which {
-            Which::Labelled(selector) => selector.as_str(),
-            Which::Named | Which::All => "",
+    async fn list(hub: &Hub, resource: ApiResource, select_by: &SelectBy) -> Result<Vec<Self>, Error> {
+        let selector = match select_by {
+            SelectBy::Labelled(selector) => selector.as_str(),
+            SelectBy::ObjectRef | SelectBy::All => "",
         };
         let listed = hub
             .client
             .list_all(
                 &resource,
-                hub.scope.listed(&resource),
+                hub.scope.list_namespace(&resource),
                 &ListOptions::labels(selector),
             )
             .await
@@ -362,7 +367,7 @@ impl Named {
         Ok(listed.items.iter().map(named).collect())
     }
 
-    /// `kind/name`, as messages call it.
+    /// Returns `kind/name`, for messages.
     pub(crate) fn title(&self) -> String {
         format!("{}/{}", self.resource.kind.to_lowercase(), self.name)
     }
@@ -386,8 +391,8 @@ mod tests {
         }
     }
 
-    fn discovery() -> Served {
-        Served {
+    fn discovery() -> ApiDiscovery {
+        ApiDiscovery {
             resources: vec![
                 discovered(ApiResource::namespaced("", "v1", "pods", "Pod"), "po"),
                 discovered(ApiResource::namespaced("", "v1", "services", "Service"), "svc"),
@@ -417,8 +422,8 @@ mod tests {
     }
 
     #[test]
-    fn finds_templates_in_the_shadow_group_and_own_kinds_where_they_are() {
-        let found = |word: &str| types(&discovery(), word).expect(word);
+    fn resolves_templates_to_the_shadow_group_and_fleet_kinds_to_their_own() {
+        let found = |word: &str| resolve_types(&discovery(), word).expect(word);
         for word in ["deploy", "Deployment", "deployments", "deployments.apps"] {
             let found = found(word);
             assert_eq!((found.len(), found[0].title.as_str()), (1, "deployment.apps"));
@@ -434,7 +439,7 @@ mod tests {
             "pods are no templates here"
         );
         for word in ["pods", "none"] {
-            assert!(types(&discovery(), word).is_err(), "{word}");
+            assert!(resolve_types(&discovery(), word).is_err(), "{word}");
         }
         let kind = Gvk::new("apps/v1", "Deployment");
         assert_eq!(by_kind(&discovery(), &kind).expect("known").group, SHADOW);
@@ -453,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_targets() {
+    fn parses_targets() {
         for (line, expected) in [
             ("deploy", "deploy"),
             ("deploy a b", "deploy/a deploy/b"),
@@ -485,37 +490,37 @@ mod tests {
     }
 
     #[test]
-    fn what_is_changed_is_named_or_selected_and_not_both() {
-        let labelled = || Which::Labelled("a=b".into());
-        for (line, which, fine) in [
-            ("deploy a", Which::Named, true),
-            ("deploy/a svc/b", Which::Named, true),
-            ("deploy", Which::Named, false),
-            ("deploy", Which::All, true),
+    fn a_selection_has_names_or_a_selector_but_not_both() {
+        let labelled = || SelectBy::Labelled("a=b".into());
+        for (line, select_by, is_valid) in [
+            ("deploy a", SelectBy::ObjectRef, true),
+            ("deploy/a svc/b", SelectBy::ObjectRef, true),
+            ("deploy", SelectBy::ObjectRef, false),
+            ("deploy", SelectBy::All, true),
             ("deploy,svc", labelled(), true),
-            ("deploy a", Which::All, false),
+            ("deploy a", SelectBy::All, false),
             ("deploy/a", labelled(), false),
-            ("", Which::All, false),
+            ("", SelectBy::All, false),
         ] {
-            let parsed = Selection::parse(&words(line), which.clone(), "delete");
-            assert_eq!(parsed.is_ok(), fine, "{line:?} {which:?}: {parsed:?}");
+            let parsed = Selection::parse(&words(line), select_by.clone(), "delete");
+            assert_eq!(parsed.is_ok(), is_valid, "{line:?} {select_by:?}: {parsed:?}");
         }
     }
 
     #[test]
-    fn kinds_that_share_a_plural_or_have_only_a_crd_template_are_told_apart() {
+    fn resolves_kinds_that_share_a_plural_or_have_only_a_crd_template() {
         let entry = |name: &str, group: &str, kind: &str| serde_json::json!({"name": name, "group": group, "version": "v1", "kind": kind, "namespaced": true});
         let shadow = serde_json::json!({"resources": [
             entry("gateways.a.io", "a.io", "Gateway"), entry("gateways", "b.io", "Gateway"),
             entry("gateways.c.io", "c.io", "Gateway"), entry("services", "", "Service"),
             entry("services.a.io", "a.io", "Service"), entry("subscriptions.a.io", "a.io", "Subscription"),
         ]});
-        let mut parent = discovery().resources;
-        parent.push(discovered(
+        let mut resources = discovery().resources;
+        resources.push(discovered(
             ApiResource::namespaced("a.io", "v1", "gateways", "Gateway"),
             "gw",
         ));
-        let served = Served::new(parent, shadow);
+        let discovered_api = ApiDiscovery::new(resources, shadow);
         for (word, api_version, kind, expected) in [
             ("gateways", "b.io/v1", "Gateway", "gateways"),
             ("gateways.b.io", "b.io/v2", "Gateway", "gateways"),
@@ -538,18 +543,20 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                types(&served, word).expect(word)[0].resource.plural,
+                resolve_types(&discovered_api, word).expect(word)[0]
+                    .resource
+                    .plural,
                 expected,
                 "{word}"
             );
-            let found = by_kind(&served, &Gvk::new(api_version, kind)).expect(api_version);
+            let found = by_kind(&discovered_api, &Gvk::new(api_version, kind)).expect(api_version);
             assert_eq!(found.plural, expected, "{api_version}");
         }
     }
 
     #[test]
-    fn a_group_that_is_named_is_never_taken_for_another() {
-        let mut served = discovery();
+    fn an_explicit_group_never_resolves_to_another() {
+        let mut discovered_api = discovery();
         for (group, plural, kind, short) in [
             ("a.io", "subscriptions", "Subscription", "subs"),
             ("a.io", "services", "Service", "ksvc"),
@@ -560,12 +567,14 @@ mod tests {
             (SHADOW, "gates", "Gateway", ""),
             (SHADOW, "gateways", "Gateway", ""),
         ] {
-            let before_ours = served.resources.len() - 1;
+            let before_ours = discovered_api.resources.len() - 1;
             let resource = ApiResource::namespaced(group, "v1", plural, kind);
-            served.resources.insert(before_ours, discovered(resource, short));
+            discovered_api
+                .resources
+                .insert(before_ours, discovered(resource, short));
         }
-        served.shadow = serde_json::json!({"resources": [{"name": "gateways", "group": "b.io"}]});
-        let told = |found: Result<ApiResource, Error>| match found {
+        discovered_api.shadow = serde_json::json!({"resources": [{"name": "gateways", "group": "b.io"}]});
+        let describe = |found: Result<ApiResource, Error>| match found {
             Ok(it) => format!("{}.{}", it.plural, it.group),
             Err(Error::PluralTaken { group, .. }) => format!("taken by {group}"),
             Err(_) => "unknown".to_owned(),
@@ -588,12 +597,12 @@ mod tests {
             ("gateways.v1.b.io", "b.io/v1", "Gateway", "gateways.shadow"),
             ("gateway.c.io", "c.io/v1", "Gateway", "gates.shadow"),
         ] {
-            let typed = types(&served, word).map(|mut all| all.remove(0).resource);
-            assert_eq!(told(typed), expected, "{word}");
+            let typed = resolve_types(&discovered_api, word).map(|mut all| all.remove(0).resource);
+            assert_eq!(describe(typed), expected, "{word}");
             let kind = Gvk::new(api_version, kind);
-            assert_eq!(told(by_kind(&served, &kind)), expected, "{kind}");
+            assert_eq!(describe(by_kind(&discovered_api, &kind)), expected, "{kind}");
         }
-        let all = types(&served, "all").expect("a category");
+        let all = resolve_types(&discovered_api, "all").expect("a category");
         assert!(all.iter().all(|it| it.resource.group == SHADOW), "{all:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! `rollout`: how far a Rollout is, and what people tell it.
+//! The `rollout` command: shows the progress of a Rollout, and pauses, resumes, undoes or retries it.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -16,36 +16,36 @@ use kubeio::{ListOptions, Patch, WatchOptions};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::losses::Losses;
-use crate::output::{plain, print_objects, print_table};
+use crate::data_loss::DataLoss;
+use crate::output::{print_objects, print_table, sanitize};
 use crate::{Confirm, Error, Format, Hub, SubscriptionName, applied, confirm, explain, history};
 
-/// Whether to stay until a Rollout has come to an end.
+/// Whether to wait until a Rollout has finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Follow {
-    /// It is said how far it is now.
-    Now,
-    /// Until it is complete, back or failed.
-    ToTheEnd,
+    /// Print the current progress.
+    Once,
+    /// Wait until it is complete, rolled back or failed.
+    UntilDone,
 }
 
-/// What a person tells a Rollout.
+/// An action that a user requests on a Rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
-    /// Nothing new is to go out.
+pub enum RolloutOperation {
+    /// Stop updating further clusters.
     Pause,
-    /// It is to go on.
+    /// Continue after a pause.
     Resume,
     /// Roll back to the previous version, or to this revision of a Subscription's history.
     Undo(Option<u64>),
-    /// The version that failed is to go out again.
+    /// Roll out the failed version again.
     Retry,
 }
 
-/// Says how far a Rollout is.
+/// Prints the progress of a Rollout.
 ///
 /// # Errors
-/// [`Error::Failed`] if it failed; [`Error`] if it is not there.
+/// Returns [`Error::Failed`] if it failed, and another [`Error`] if it does not exist.
 pub async fn rollout_status(
     hub: &Hub,
     name: &str,
@@ -55,50 +55,50 @@ pub async fn rollout_status(
 ) -> Result<(), Error> {
     let mut rollout = find(hub, name).await?.rollout()?;
     let is_table = matches!(format, Format::Table | Format::Wide);
-    let mut said = String::new();
-    while follow == Follow::ToTheEnd && !is_over(&rollout) {
+    let mut printed = String::new();
+    while follow == Follow::UntilDone && !is_finished(&rollout) {
         let now = summary(&rollout);
-        if is_table && now != said {
+        if is_table && now != printed {
             writeln!(out, "{now}")?;
             out.flush()?;
-            said = now;
+            printed = now;
         }
-        rollout = next(hub, &rollout).await?;
+        rollout = wait_for_change(hub, &rollout).await?;
     }
     let title = summary(&rollout);
-    let bad = failure(&rollout);
+    let error = failure(&rollout);
     if is_table {
-        if title != said {
+        if title != printed {
             writeln!(out, "{title}")?;
         }
-        table(&rollout, out)?;
+        print_waves(&rollout, out)?;
     } else {
         print_objects(out, format, vec![rollout], true)?;
     }
-    bad.map_or(Ok(()), |why| Err(Error::Failed(why)))
+    error.map_or(Ok(()), |reason| Err(Error::Failed(reason)))
 }
 
-/// Tells a Rollout something.
+/// Performs an action on a Rollout.
 ///
 /// # Errors
-/// [`Error`] if it is not there, or what is asked makes no sense now.
-pub async fn rollout_order(
+/// Returns an [`Error`] if it does not exist, or the action does not apply in its state.
+pub async fn rollout_action(
     hub: &Hub,
     name: &str,
-    order: Order,
+    action: RolloutOperation,
     confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let rollout = match (find(hub, name).await?, order) {
-        (Found::Subscription(subscription), Order::Undo(to)) => {
+    let rollout = match (find(hub, name).await?, action) {
+        (Resolved::Subscription(subscription), RolloutOperation::Undo(to)) => {
             return history::undo_confirmed(hub, &subscription, to, confirm, out).await;
         }
         (found, _) => found.rollout()?,
     };
-    if order == Order::Undo(None) && confirm == Confirm::Ask && order.applies_to(&rollout) {
+    if action == RolloutOperation::Undo(None) && confirm == Confirm::Ask && action.applies_to(&rollout) {
         confirm_undo(hub, &rollout).await?;
     }
-    let done = order.send(hub, &rollout).await?;
+    let done = action.send(hub, &rollout).await?;
     Ok(writeln!(
         out,
         "rollout.apps.tombolo.io/{} {done}",
@@ -106,7 +106,7 @@ pub async fn rollout_order(
     )?)
 }
 
-/// Asks if going back would delete data, which is in a feed that only the newer version has.
+/// Prompts if the rollback would delete data, which happens for a feed that only the newer version has.
 async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
     let key = format!(
         "{}/{}",
@@ -115,7 +115,7 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
     );
     let name: SubscriptionName = key.parse()?;
     let mut all = applied::subscriptions(hub, Some(&name)).await?;
-    let Some(subscription) = all.iter_mut().find(|it| applied::qualified(it) == key) else {
+    let Some(subscription) = all.iter_mut().find(|it| applied::qualified_name(it) == key) else {
         return Ok(());
     };
     let options = ListOptions::default();
@@ -137,7 +137,9 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
         it["spec"]["feeds"] = version.templates().map(|(feed, _)| feed.to_value()).collect();
         Some(it)
     };
-    let Some((now, then)) = with_feeds_of("targetVersion").zip(with_feeds_of(earlier(rollout))) else {
+    let Some((now, restored)) =
+        with_feeds_of("targetVersion").zip(with_feeds_of(undo_version_field(rollout)))
+    else {
         let feeds = Feed::all_from_spec(subscription)
             .into_iter()
             .filter(confirm::holds_data);
@@ -147,13 +149,13 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
         return Confirm::Ask.ask(heading, &feeds);
     };
     *subscription = now;
-    let mut losses = Losses::new(&all);
-    losses.write(None, &then);
-    losses.confirm(hub, Confirm::Ask).await
+    let mut data_loss = DataLoss::new(&all);
+    data_loss.write(None, &restored);
+    data_loss.confirm(hub, Confirm::Ask).await
 }
 
-/// The field of the status that names the version that an undo returns to.
-fn earlier(rollout: &Value) -> &'static str {
+/// Returns the status field that names the version that an undo restores.
+fn undo_version_field(rollout: &Value) -> &'static str {
     if rollout["status"]["stableVersion"] == rollout["status"]["targetVersion"] {
         "previousVersion"
     } else {
@@ -161,19 +163,19 @@ fn earlier(rollout: &Value) -> &'static str {
     }
 }
 
-impl Order {
-    /// Whether it makes sense for a Rollout in this state.
+impl RolloutOperation {
+    /// Whether the action applies to a Rollout in this state.
     pub fn applies_to(self, rollout: &Value) -> bool {
-        order_patch(rollout, self).is_ok()
+        action_patch(rollout, self).is_ok()
     }
 
-    /// Patches a Rollout, and returns the word for what was done.
+    /// Patches a Rollout, and returns the past-tense verb to print.
     ///
     /// # Errors
-    /// [`Error`] if it does not apply, or the hub refuses it.
+    /// Returns an [`Error`] if the action does not apply or the hub rejects it.
     pub async fn send(self, hub: &Hub, rollout: &Value) -> Result<&'static str, Error> {
         let (namespace, name) = (Some(meta::namespace(rollout)), meta::name(rollout));
-        let (patch, done) = order_patch(rollout, self)?;
+        let (patch, done) = action_patch(rollout, self)?;
         let patched = hub
             .client
             .patch(&ROLLOUTS, namespace, name, None, Patch::Merge, &patch)
@@ -195,23 +197,23 @@ pub async fn rollout_history(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     match find(hub, name).await? {
-        Found::Subscription(subscription) => history::print(hub, &subscription, format, now, out).await,
-        Found::Rollout(rollout) => Err(Error::Missing(format!(
+        Resolved::Subscription(subscription) => history::print(hub, &subscription, format, now, out).await,
+        Resolved::Rollout(rollout) => Err(Error::Missing(format!(
             "Rollout {0} keeps versions instead of a history: `tombolo rollout status {0}` shows them",
             meta::name(&rollout)
         ))),
     }
 }
 
-/// What a name on the command line stands for.
-enum Found {
-    /// The Rollout of that name, or the one in charge of the Subscription of that name.
+/// The object that a name on the command line resolves to.
+enum Resolved {
+    /// The Rollout of that name, or the one that controls the Subscription of that name.
     Rollout(Value),
     /// A Subscription without a Rollout.
     Subscription(Value),
 }
 
-impl Found {
+impl Resolved {
     fn rollout(self) -> Result<Value, Error> {
         match self {
             Self::Rollout(rollout) => Ok(rollout),
@@ -224,12 +226,12 @@ impl Found {
     }
 }
 
-async fn find(hub: &Hub, text: &str) -> Result<Found, Error> {
-    let (own, name) = explain::subscription_name(text.strip_prefix("rollout/").unwrap_or(text))?;
-    let namespace = hub.scope.of(&ROLLOUTS, own)?;
+async fn find(hub: &Hub, text: &str) -> Result<Resolved, Error> {
+    let (matching, name) = explain::subscription_name(text.strip_prefix("rollout/").unwrap_or(text))?;
+    let namespace = hub.scope.namespace_for(&ROLLOUTS, matching)?;
     let title = format!("{}/{name}", namespace.unwrap_or_default());
     match hub.client.get(&ROLLOUTS, namespace, name).await {
-        Ok(rollout) => return Ok(Found::Rollout(rollout)),
+        Ok(rollout) => return Ok(Resolved::Rollout(rollout)),
         Err(error) if error.is_not_found() => {}
         Err(error) => return Err(Error::hub(format!("cannot get Rollout {title}"))(error)),
     }
@@ -242,47 +244,51 @@ async fn find(hub: &Hub, text: &str) -> Result<Found, Error> {
         .list_all(&ROLLOUTS, namespace, &ListOptions::default())
         .await
     {
-        // The hub has no CRD for them.
+        // The hub has no Rollout CRD.
         Err(error) if error.is_not_found() => Vec::new(),
         listed => listed.map_err(Error::hub("cannot list Rollouts"))?.items,
     };
-    let own = all.into_iter().filter(|it| it["spec"]["subscription"] == name);
-    let own: Vec<Arc<Value>> = own.map(Arc::new).collect();
-    Ok(match distribution::rollout::in_charge(&own) {
-        Some(rollout) => Found::Rollout(Value::clone(rollout)),
-        None => Found::Subscription(subscription),
+    let matching = all.into_iter().filter(|it| it["spec"]["subscription"] == name);
+    let matching: Vec<Arc<Value>> = matching.map(Arc::new).collect();
+    Ok(match distribution::rollout::in_charge(&matching) {
+        Some(rollout) => Resolved::Rollout(Value::clone(rollout)),
+        None => Resolved::Subscription(subscription),
     })
 }
 
-/// A Rollout's next state, when there is one.
-async fn next(hub: &Hub, rollout: &Value) -> Result<Value, Error> {
+/// Waits for a change of a Rollout, and returns its latest state.
+async fn wait_for_change(hub: &Hub, rollout: &Value) -> Result<Value, Error> {
     let (namespace, name) = (Some(meta::namespace(rollout)), meta::name(rollout));
     let options = WatchOptions {
         field_selector: format!("metadata.name={name}"),
         resource_version: meta::resource_version(rollout).to_owned(),
         ..WatchOptions::default()
     };
-    let lost = || Error::hub(format!("cannot watch Rollout {name}"));
+    let watch_error = || Error::hub(format!("cannot watch Rollout {name}"));
     let mut changes = hub
         .client
         .watch(&ROLLOUTS, namespace, &options)
         .await
-        .map_err(lost())?;
-    // Whatever it is that comes, or if the watch ends: what counts is how things are then.
+        .map_err(watch_error())?;
+    // After any event, or when the watch ends, only the latest state matters.
     match changes.next().await {
-        Some(Err(error)) if !error.is_expired() => Err(lost()(error)),
-        Some(_) | None => hub.client.get(&ROLLOUTS, namespace, name).await.map_err(lost()),
+        Some(Err(error)) if !error.is_expired() => Err(watch_error()(error)),
+        Some(_) | None => hub
+            .client
+            .get(&ROLLOUTS, namespace, name)
+            .await
+            .map_err(watch_error()),
     }
 }
 
 fn phase(rollout: &Value) -> Option<RolloutPhase> {
-    // What is said of an earlier edit says nothing.
-    let seen = rollout["status"]["observedGeneration"].as_i64();
+    // Ignore a status that describes an earlier generation.
+    let observed = rollout["status"]["observedGeneration"].as_i64();
     let phase = rollout["status"]["phase"].as_str().and_then(RolloutPhase::parse);
-    phase.filter(|_| seen == Some(meta::generation(rollout)))
+    phase.filter(|_| observed == Some(meta::generation(rollout)))
 }
 
-fn is_over(rollout: &Value) -> bool {
+fn is_finished(rollout: &Value) -> bool {
     phase(rollout).is_some_and(distribution::rollout::is_final)
 }
 
@@ -296,19 +302,18 @@ fn failure(rollout: &Value) -> Option<String> {
         RolloutPhase::RollingBack | RolloutPhase::RolledBack => Some(format!(
             "Rollout {name} was rolled back; fix the templates, or retry with `tombolo rollout retry {name}`"
         )),
-        RolloutPhase::Progressing | RolloutPhase::Paused | RolloutPhase::Complete => {
-            blocked(rollout).map(|why| {
+        RolloutPhase::Progressing | RolloutPhase::Paused | RolloutPhase::Complete => blocked_reason(rollout)
+            .map(|reason| {
                 format!(
                     "Rollout {name} is blocked, the latest version cannot be delivered: {}",
-                    plain(why)
+                    sanitize(reason)
                 )
-            })
-        }
+            }),
     }
 }
 
-/// Why the newest content cannot go out.
-fn blocked(rollout: &Value) -> Option<&str> {
+/// Returns why the latest version cannot be delivered.
+fn blocked_reason(rollout: &Value) -> Option<&str> {
     let progressing = condition(rollout, "Progressing")?;
     (progressing["reason"] == reasons::ROLLOUT_BLOCKED).then(|| text(progressing, "message"))
 }
@@ -322,7 +327,7 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or("-")
 }
 
-/// One line.
+/// Formats the progress as one line.
 fn summary(rollout: &Value) -> String {
     let status = &rollout["status"];
     format!(
@@ -330,7 +335,7 @@ fn summary(rollout: &Value) -> String {
         text(status, "phase"),
         text(status, "wave"),
         text(status, "updated"),
-        plain(message(rollout, "Progressing")),
+        sanitize(message(rollout, "Progressing")),
     )
 }
 
@@ -340,8 +345,8 @@ fn message<'a>(rollout: &'a Value, kind: &str) -> &'a str {
     })
 }
 
-/// The waves, and what failed.
-fn table(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+/// Prints the waves and the failures.
+fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let status = &rollout["status"];
     let short = |field: &str| distribution::rollout::short(text(status, field)).to_owned();
     writeln!(
@@ -374,40 +379,40 @@ fn table(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
         .collect();
     print_table(out, &header, &rows)?;
     for failure in status["failures"].as_array().into_iter().flatten() {
-        let reason = plain(text(failure, "reason"));
+        let reason = sanitize(text(failure, "reason"));
         writeln!(out, "{}: {reason}", text(failure, "cluster"))?;
     }
     Ok(())
 }
 
-/// What an order changes, and the word for it.
-fn order_patch(rollout: &Value, order: Order) -> Result<(Value, &'static str), Error> {
+/// Returns the patch for an action, and the past-tense verb to print.
+fn action_patch(rollout: &Value, action: RolloutOperation) -> Result<(Value, &'static str), Error> {
     let name = meta::name(rollout);
     let status = &rollout["status"];
     let target = &status["targetVersion"];
-    let nothing = |why: &str| Error::Missing(format!("Rollout {name}: {why}"));
-    match order {
-        Order::Pause => Ok((json!({"spec": {"paused": true}}), "paused")),
-        Order::Resume => Ok((json!({"spec": {"paused": null}}), "resumed")),
-        Order::Undo(Some(_)) => Err(nothing(
+    let not_applicable = |reason: &str| Error::Missing(format!("Rollout {name}: {reason}"));
+    match action {
+        RolloutOperation::Pause => Ok((json!({"spec": {"paused": true}}), "paused")),
+        RolloutOperation::Resume => Ok((json!({"spec": {"paused": null}}), "resumed")),
+        RolloutOperation::Undo(Some(_)) => Err(not_applicable(
             "--to-revision is only for a Subscription without a Rollout",
         )),
-        Order::Undo(None) => {
+        RolloutOperation::Undo(None) => {
             if target.is_null() {
-                return Err(nothing("no version has been rolled out yet"));
+                return Err(not_applicable("no version has been rolled out yet"));
             }
-            if status[earlier(rollout)].is_null() {
-                return Err(nothing("there is no earlier version to roll back to"));
+            if status[undo_version_field(rollout)].is_null() {
+                return Err(not_applicable("there is no earlier version to roll back to"));
             }
             if status["failedVersion"] == *target && status["phase"] != "Failed" {
-                return Err(nothing("it is already rolling back or rolled back"));
+                return Err(not_applicable("it is already rolling back or rolled back"));
             }
             let annotations = json!({UNDO: target, RETRY: null});
             Ok((json!({"metadata": {"annotations": annotations}}), "undone"))
         }
-        Order::Retry => {
+        RolloutOperation::Retry => {
             if status["failedVersion"].is_null() || status["failedVersion"] != *target {
-                return Err(nothing("its current version has not failed"));
+                return Err(not_applicable("its current version has not failed"));
             }
             let annotations = json!({RETRY: target, UNDO: null});
             Ok((json!({"metadata": {"annotations": annotations}}), "retried"))
@@ -424,69 +429,69 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_makes_no_sense_is_refused() {
-        for (order, status, expected) in [
-            (Order::Pause, json!({}), "paused"),
-            (Order::Resume, json!({}), "resumed"),
+    fn rejects_an_action_that_does_not_apply() {
+        for (action, status, expected) in [
+            (RolloutOperation::Pause, json!({}), "paused"),
+            (RolloutOperation::Resume, json!({}), "resumed"),
             (
-                Order::Undo(None),
+                RolloutOperation::Undo(None),
                 json!({}),
                 "Rollout web: no version has been rolled out yet",
             ),
             (
-                Order::Undo(None),
+                RolloutOperation::Undo(None),
                 json!({"targetVersion": "b"}),
                 "Rollout web: there is no earlier version to roll back to",
             ),
             (
-                Order::Undo(None),
+                RolloutOperation::Undo(None),
                 json!({"targetVersion": "b", "stableVersion": "a"}),
                 "undone",
             ),
             (
-                Order::Undo(None),
+                RolloutOperation::Undo(None),
                 json!({"targetVersion": "b", "stableVersion": "b"}),
                 "Rollout web: there is no earlier version to roll back to",
             ),
             (
-                Order::Undo(None),
+                RolloutOperation::Undo(None),
                 json!({"targetVersion": "b", "stableVersion": "b", "previousVersion": "a"}),
                 "undone",
             ),
             (
-                Order::Undo(None),
+                RolloutOperation::Undo(None),
                 json!({"phase": "Failed", "targetVersion": "b", "failedVersion": "b", "stableVersion": "a"}),
                 "undone",
             ),
             (
-                Order::Undo(None),
+                RolloutOperation::Undo(None),
                 json!({"phase": "RolledBack", "targetVersion": "b", "failedVersion": "b", "stableVersion": "a"}),
                 "Rollout web: it is already rolling back or rolled back",
             ),
             (
-                Order::Retry,
+                RolloutOperation::Retry,
                 json!({"targetVersion": "b"}),
                 "Rollout web: its current version has not failed",
             ),
             (
-                Order::Retry,
+                RolloutOperation::Retry,
                 json!({"targetVersion": "b", "failedVersion": "a"}),
                 "Rollout web: its current version has not failed",
             ),
             (
-                Order::Retry,
+                RolloutOperation::Retry,
                 json!({"targetVersion": "b", "failedVersion": "b"}),
                 "retried",
             ),
         ] {
-            let said = match order_patch(&rollout(status.clone()), order) {
+            let actual = match action_patch(&rollout(status.clone()), action) {
                 Ok((_, done)) => done.to_owned(),
                 Err(error) => error.to_string(),
             };
-            assert_eq!(said, expected, "{order:?} {status}");
+            assert_eq!(actual, expected, "{action:?} {status}");
         }
         let failed = rollout(json!({"targetVersion": "b", "failedVersion": "b"}));
-        let (patch, _) = order_patch(&failed, Order::Retry).unwrap();
+        let (patch, _) = action_patch(&failed, RolloutOperation::Retry).unwrap();
         assert_eq!(
             patch,
             json!({"metadata": {"annotations": {RETRY: "b", UNDO: null}}})
@@ -494,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn says_how_far_it_is() {
+    fn prints_the_progress() {
         let rollout = rollout(json!({
             "observedGeneration": 1, "phase": "RolledBack", "wave": "1/2", "updated": "0/3",
             "targetVersion": "0123456789", "failedVersion": "0123456789", "stableVersion": "abcdefghij",
@@ -507,7 +512,7 @@ mod tests {
             "conditions": [{"type": "Progressing", "message": "all are back\nand more"}],
         }));
         let mut out = Vec::new();
-        table(&rollout, &mut out).unwrap();
+        print_waves(&rollout, &mut out).unwrap();
         assert_eq!(
             String::from_utf8(out).unwrap(),
             "target 01234567, stable abcdefgh, failed 01234567\n\
@@ -524,20 +529,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_an_earlier_edit_is_not_the_end() {
+    fn a_stale_status_is_not_final() {
         let mut rollout = rollout(json!({"observedGeneration": 1, "phase": "Complete"}));
-        assert!(is_over(&rollout));
+        assert!(is_finished(&rollout));
         rollout["metadata"]["generation"] = json!(2);
-        assert!(!is_over(&rollout) && failure(&rollout).is_none());
+        assert!(!is_finished(&rollout) && failure(&rollout).is_none());
     }
 
     #[test]
-    fn what_cannot_go_out_is_no_success_though_the_version_before_is_everywhere() {
+    fn a_blocked_rollout_fails_even_if_its_phase_is_complete() {
         let blocked = json!({
             "type": "Progressing", "status": "False", "reason": "RolloutBlocked", "message": "ConfigMap a/b does not exist",
         });
         let rollout = rollout(json!({"observedGeneration": 1, "phase": "Complete", "conditions": [blocked]}));
-        let why = failure(&rollout).unwrap();
-        assert!(why.contains("ConfigMap a/b does not exist"), "{why}");
+        let reason = failure(&rollout).unwrap();
+        assert!(reason.contains("ConfigMap a/b does not exist"), "{reason}");
     }
 }

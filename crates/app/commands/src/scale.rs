@@ -1,4 +1,4 @@
-//! `scale`.
+//! The `scale` command.
 
 use std::io::Write;
 
@@ -6,14 +6,14 @@ use kubeio::Patch;
 use serde_json::{Value, json};
 
 use crate::error::Failures;
-use crate::output::Results;
-use crate::resolve::Named;
+use crate::output::ResultPrinter;
+use crate::resolve::ObjectRef;
 use crate::{Error, Format, Hub, Selection};
 
-/// Sets a template's number of replicas.
+/// Sets the number of replicas of templates.
 ///
 /// # Errors
-/// [`Error`] of those that are not there or have no replicas; the others are scaled.
+/// Returns an [`Error`] for those that are missing or have no replicas; the others are scaled.
 pub async fn scale(
     hub: &Hub,
     selection: &Selection,
@@ -22,20 +22,20 @@ pub async fn scale(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
-    let (mut failures, mut results) = (Failures::default(), Results::new(output));
-    for object in Named::find(hub, &discovery, selection, out).await? {
+    let (mut failures, mut results) = (Failures::default(), ResultPrinter::new(output));
+    for object in ObjectRef::find(hub, &discovery, selection, out).await? {
         let scaled = scale_one(hub, &object, replicas, output).await;
         let line = format!("{} scaled", object.title());
-        failures.take(scaled.and_then(|scaled| results.add(out, &line, scaled)))?;
+        failures.record(scaled.and_then(|scaled| results.add(out, &line, scaled)))?;
     }
-    results.end(out)?;
-    failures.end()
+    results.finish(out)?;
+    failures.finish()
 }
 
 /// Returns the scaled object if it is to be printed.
 async fn scale_one(
     hub: &Hub,
-    object: &Named,
+    object: &ObjectRef,
     replicas: u32,
     output: Option<&Format>,
 ) -> Result<Value, Error> {

@@ -1,46 +1,58 @@
-//! Which namespaces a command means.
+//! Determines the namespaces that a command acts on.
 
 use machinery::ApiResource;
 
 use crate::Error;
 
-/// What the command line says about namespaces.
+/// The namespace flags of a command line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Namespaces {
-    /// Nothing: the context's is meant.
+    /// No flag: the context's namespace is used.
     #[default]
-    Usual,
-    /// `--namespace`: this one, and objects that say another are refused.
-    Given(String),
+    FromContext,
+    /// `--namespace`. Objects that name another namespace are rejected.
+    Explicit(String),
     /// `--all-namespaces`.
     All,
 }
 
-/// The namespaces that a command means.
+/// The namespaces that a command acts on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Scope {
-    said: Namespaces,
-    usual: String,
+    flag: Namespaces,
+    context_namespace: String,
 }
 
 impl Scope {
-    /// `usual` is the context's namespace.
-    pub(crate) fn new(said: Namespaces, usual: String) -> Self {
-        Self { said, usual }
+    pub(crate) fn new(flag: Namespaces, context_namespace: String) -> Self {
+        Self {
+            flag,
+            context_namespace,
+        }
     }
 
-    /// The namespace of one object, which may itself name one.
-    pub(crate) fn of<'a>(&'a self, resource: &ApiResource, own: &'a str) -> Result<Option<&'a str>, Error> {
+    /// Returns the namespace for one object, which may name one itself.
+    pub(crate) fn namespace_for<'a>(
+        &'a self,
+        resource: &ApiResource,
+        object_namespace: &'a str,
+    ) -> Result<Option<&'a str>, Error> {
         if !resource.namespaced {
             return Ok(None);
         }
-        match &self.said {
-            Namespaces::Given(given) if !own.is_empty() && own != given => Err(Error::Usage(format!(
-                "the object's namespace {own:?} does not match --namespace {given:?}"
-            ))),
-            Namespaces::Usual | Namespaces::Given(_) | Namespaces::All if !own.is_empty() => Ok(Some(own)),
-            Namespaces::Usual => Ok(Some(&self.usual)),
-            Namespaces::Given(given) => Ok(Some(given)),
+        match &self.flag {
+            Namespaces::Explicit(given) if !object_namespace.is_empty() && object_namespace != given => {
+                Err(Error::Usage(format!(
+                    "the object's namespace {object_namespace:?} does not match --namespace {given:?}"
+                )))
+            }
+            Namespaces::FromContext | Namespaces::Explicit(_) | Namespaces::All
+                if !object_namespace.is_empty() =>
+            {
+                Ok(Some(object_namespace))
+            }
+            Namespaces::FromContext => Ok(Some(&self.context_namespace)),
+            Namespaces::Explicit(given) => Ok(Some(given)),
             Namespaces::All => Err(Error::Usage(format!(
                 "{} cannot be addressed by name across all namespaces; use --namespace instead of --all-namespaces",
                 resource.plural
@@ -48,17 +60,16 @@ impl Scope {
         }
     }
 
-    /// The context's namespace.
-    pub(crate) fn usual(&self) -> &str {
-        &self.usual
+    pub(crate) fn context_namespace(&self) -> &str {
+        &self.context_namespace
     }
 
-    /// The namespace in which objects are listed; `None` for all.
-    pub(crate) fn listed(&self, resource: &ApiResource) -> Option<&str> {
-        match &self.said {
+    /// Returns the namespace in which objects are listed; `None` for all.
+    pub(crate) fn list_namespace(&self, resource: &ApiResource) -> Option<&str> {
+        match &self.flag {
             _ if !resource.namespaced => None,
-            Namespaces::Usual => Some(&self.usual),
-            Namespaces::Given(given) => Some(given),
+            Namespaces::FromContext => Some(&self.context_namespace),
+            Namespaces::Explicit(given) => Some(given),
             Namespaces::All => None,
         }
     }
@@ -69,28 +80,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_context_says_a_default_and_a_flag_insists() {
+    fn the_context_is_a_default_and_the_flag_is_enforced() {
         let namespaced = ApiResource::namespaced("shadow", "v1alpha1", "deployments", "Deployment");
         let cluster = ApiResource::cluster("shadow", "v1alpha1", "namespaces", "Namespace");
-        let given = || Namespaces::Given("a".into());
-        for (said, own, one, listed) in [
-            (Namespaces::Usual, "", Ok("shop"), Some("shop")),
-            (Namespaces::Usual, "b", Ok("b"), Some("shop")),
+        let given = || Namespaces::Explicit("a".into());
+        for (flag, object_namespace, expected, list_namespace) in [
+            (Namespaces::FromContext, "", Ok("shop"), Some("shop")),
+            (Namespaces::FromContext, "b", Ok("b"), Some("shop")),
             (given(), "", Ok("a"), Some("a")),
             (given(), "a", Ok("a"), Some("a")),
             (given(), "b", Err("does not match"), Some("a")),
             (Namespaces::All, "", Err("--namespace"), None),
             (Namespaces::All, "b", Ok("b"), None),
         ] {
-            let scope = Scope::new(said, "shop".into());
-            match (scope.of(&namespaced, own), one) {
-                (Ok(found), Ok(one)) => assert_eq!(found, Some(one)),
+            let scope = Scope::new(flag, "shop".into());
+            match (scope.namespace_for(&namespaced, object_namespace), expected) {
+                (Ok(found), Ok(expected)) => assert_eq!(found, Some(expected)),
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
-                (found, _) => panic!("{scope:?} {own:?}: {found:?}"),
+                (found, _) => panic!("{scope:?} {object_namespace:?}: {found:?}"),
             }
-            assert_eq!(scope.listed(&namespaced), listed, "{scope:?}");
-            assert_eq!(scope.of(&cluster, "").expect("it has none"), None);
-            assert_eq!(scope.listed(&cluster), None);
+            assert_eq!(scope.list_namespace(&namespaced), list_namespace, "{scope:?}");
+            assert_eq!(scope.namespace_for(&cluster, "").expect("it has none"), None);
+            assert_eq!(scope.list_namespace(&cluster), None);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `apply --subscription`: the Subscription that feeds all templates of the files to the clusters of a selector.
+//! Writes the Subscription of `apply --subscription`, which delivers all templates in the files to the clusters that
+//! match a selector.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,10 +13,10 @@ use machinery::selector::{LabelOp, LabelSelector};
 use machinery::{meta, names};
 use serde_json::{Value, json};
 
-use crate::apply::{Written, patch, post};
-use crate::resolve::{Named, SHADOW};
-use crate::wanted::Wanted;
-use crate::{Error, Hub, Trial};
+use crate::apply::{WriteResult, patch, post};
+use crate::desired::DesiredObject;
+use crate::resolve::{ObjectRef, SHADOW};
+use crate::{DryRunMode, Error, Hub};
 
 /// `NAME` or `NAMESPACE/NAME` of a Subscription. The namespace defaults to `default`, whatever the templates' is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,8 +42,8 @@ impl FromStr for SubscriptionName {
 }
 
 impl SubscriptionName {
-    pub(crate) fn named(&self) -> Named {
-        Named {
+    pub(crate) fn object_ref(&self) -> ObjectRef {
+        ObjectRef {
             resource: SUBSCRIPTIONS,
             namespace: Some(self.namespace.clone()),
             name: self.name.clone(),
@@ -66,7 +67,7 @@ impl fmt::Display for SubscriptionName {
 pub struct ClusterSelector(Value);
 
 impl ClusterSelector {
-    /// Every cluster.
+    /// Returns the selector that matches every cluster.
     pub fn all() -> Self {
         Self(json!({}))
     }
@@ -115,24 +116,26 @@ impl FromStr for ClusterSelector {
 
 /// A Subscription that `apply` creates or updates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Subscribe {
-    /// Which one.
+pub struct SubscriptionArgs {
     pub name: SubscriptionName,
-    /// Where it goes; `None` keeps the subscribers of an existing one.
+    /// The target clusters; `None` keeps the subscribers of an existing Subscription.
     pub to: Option<ClusterSelector>,
 }
 
-impl Subscribe {
+impl SubscriptionArgs {
     pub(crate) fn title(&self) -> String {
         format!("subscription.{}/{}", SUBSCRIPTIONS.group, self.name.name)
     }
 
-    /// The feeds of the templates and HelmCharts among the objects, each once.
-    pub(crate) fn feeds<'a>(&self, objects: impl Iterator<Item = &'a Wanted>) -> Result<Vec<Value>, Error> {
+    /// Returns the feeds of the templates and HelmCharts among the objects, without duplicates.
+    pub(crate) fn feeds<'a>(
+        &self,
+        objects: impl Iterator<Item = &'a DesiredObject>,
+    ) -> Result<Vec<Value>, Error> {
         let mut feeds = Vec::new();
-        for wanted in objects {
-            let feed = Feed::from_object(&wanted.object);
-            if wanted.resource == SUBSCRIPTIONS
+        for desired in objects {
+            let feed = Feed::from_object(&desired.object);
+            if desired.resource == SUBSCRIPTIONS
                 && feed.namespace == self.name.namespace
                 && feed.name == self.name.name
             {
@@ -142,17 +145,18 @@ impl Subscribe {
                 )));
             }
             let feed = feed.to_value();
-            let is_template = wanted.resource.group == SHADOW && !hub::shadow::is_bookkeeping(&wanted.object);
-            if (is_template || wanted.resource == HELM_CHARTS) && !feeds.contains(&feed) {
+            let is_template =
+                desired.resource.group == SHADOW && !hub::shadow::is_bookkeeping(&desired.object);
+            if (is_template || desired.resource == HELM_CHARTS) && !feeds.contains(&feed) {
                 feeds.push(feed);
             }
         }
         Ok(feeds)
     }
 
-    /// The `spec` that has these feeds and the selector, and everything else as in the live one.
+    /// Returns the live `spec` with these feeds and the selector.
     fn spec(&self, live: Option<&Value>, feeds: &[Value]) -> Result<Value, Error> {
-        let refused = |problem: &str| {
+        let reject = |problem: &str| {
             Err(Error::Usage(format!(
                 "subscription {:?} {problem}",
                 self.name.to_string()
@@ -162,13 +166,13 @@ impl Subscribe {
         spec["feeds"] = json!(feeds);
         match (&self.to, spec["subscribers"].as_array().map_or(0, Vec::len)) {
             (None, _) if live.is_none() => {
-                return refused("does not exist yet: say where it goes with --to SELECTOR or --to-all");
+                return reject("does not exist yet: say where it goes with --to SELECTOR or --to-all");
             }
             (None, _) => {}
             (Some(to), 0) => spec["subscribers"] = json!([{"clusterAffinity": to.0}]),
             (Some(to), 1) => spec["subscribers"][0]["clusterAffinity"] = to.0.clone(),
             (Some(_), count) => {
-                return refused(&format!(
+                return reject(&format!(
                     "has {count} entries in spec.subscribers, which one selector cannot replace: leave out --to and \
                      --to-all to keep them, or change them with `tombolo edit subscription`"
                 ));
@@ -177,9 +181,9 @@ impl Subscribe {
         Ok(spec)
     }
 
-    /// Warns of what the wrong file or a mistyped selector would do.
-    async fn warn_of_surprises(&self, hub: &Hub, live: Option<&Value>, wanted: &Value) {
-        let (name, feeds) = (self.name.to_string(), Feed::all_from_spec(wanted));
+    /// Warns about the effects of a wrong file or a mistyped selector.
+    async fn warn_about_mistakes(&self, hub: &Hub, live: Option<&Value>, desired: &Value) {
+        let (name, feeds) = (self.name.to_string(), Feed::all_from_spec(desired));
         for feed in live.map(Feed::all_from_spec).unwrap_or_default() {
             if !feeds.iter().any(|other| other.is_same(&feed)) {
                 hub.warn(&format!(
@@ -191,7 +195,7 @@ impl Subscribe {
         let Some(Ok(selector)) = self.to.as_ref().map(|to| LabelSelector::from_value(&to.0)) else {
             return;
         };
-        // Whoever may not list clusters may still subscribe.
+        // A user who may not list clusters may still subscribe.
         let matching = ListOptions {
             limit: 1,
             ..ListOptions::labels(selector.to_string())
@@ -213,11 +217,11 @@ impl Subscribe {
     /// Creates the Subscription, without feeds, if it is missing. An existing one is never changed, since another selector
     /// would remove its objects from clusters.
     pub(crate) async fn ensure(&self, hub: &Hub) -> Result<(), Error> {
-        let wanted = self.wanted();
-        if let Some(live) = wanted.live(hub).await? {
+        let desired = self.empty_object();
+        if let Some(live) = desired.live(hub).await? {
             return self.require_same_selector(&live);
         }
-        self.write_over(hub, None, &[], Trial::No).await?;
+        self.write_over(hub, None, &[], DryRunMode::No).await?;
         hub.warn(&format!(
             "subscription {:?} did not exist and was created",
             self.name.to_string()
@@ -228,39 +232,44 @@ impl Subscribe {
     fn require_same_selector(&self, live: &Value) -> Result<(), Error> {
         let Some(to) = &self.to else { return Ok(()) };
         let selector = |affinity: &Value| LabelSelector::from_value(affinity).ok();
-        let has = match machinery::json::list(&live["spec"]["subscribers"]) {
+        let description = match machinery::json::list(&live["spec"]["subscribers"]) {
             [only] => match selector(&only["clusterAffinity"]) {
-                own if own == selector(&to.0) => return Ok(()),
-                Some(own) if own.is_everything() => "for all clusters".to_owned(),
-                Some(own) => format!("with the selector {:?}", own.to_string()),
+                current if current == selector(&to.0) => return Ok(()),
+                Some(current) if current.is_everything() => "for all clusters".to_owned(),
+                Some(current) => format!("with the selector {:?}", current.to_string()),
                 None => "with another selector".to_owned(),
             },
             all => format!("with {} entries in spec.subscribers", all.len()),
         };
         let SubscriptionName { namespace, name } = &self.name;
         Err(Error::Usage(format!(
-            "subscription {:?} already exists {has}: leave out --to and --to-all to use it as it is, or change its \
+            "subscription {:?} already exists {description}: leave out --to and --to-all to use it as it is, or change its \
              selector with `tombolo edit subscription {name} -n {namespace}`, which removes its objects from the \
              clusters that no longer match",
             self.name.to_string()
         )))
     }
 
-    pub(crate) async fn write(&self, hub: &Hub, feeds: &[Value], trial: Trial) -> Result<Written, Error> {
+    pub(crate) async fn write(
+        &self,
+        hub: &Hub,
+        feeds: &[Value],
+        dry_run: DryRunMode,
+    ) -> Result<WriteResult, Error> {
         if feeds.is_empty() {
             return Err(Error::Usage(format!(
                 "subscription {:?} would have no feeds: the files contain no templates",
                 self.name.to_string()
             )));
         }
-        let live = self.wanted().live(hub).await?;
-        self.write_over(hub, live, feeds, trial).await
+        let live = self.empty_object().live(hub).await?;
+        self.write_over(hub, live, feeds, dry_run).await
     }
 
-    /// The Subscription without a `spec`.
-    fn wanted(&self) -> Wanted {
+    /// Returns the Subscription without a `spec`.
+    fn empty_object(&self) -> DesiredObject {
         let SubscriptionName { namespace, name } = &self.name;
-        Wanted {
+        DesiredObject {
             resource: SUBSCRIPTIONS,
             namespace: Some(namespace.clone()),
             object: json!({
@@ -276,40 +285,41 @@ impl Subscribe {
         hub: &Hub,
         live: Option<Value>,
         feeds: &[Value],
-        trial: Trial,
-    ) -> Result<Written, Error> {
-        let mut wanted = self.wanted();
-        wanted.object["spec"] = self.spec(live.as_ref(), feeds)?;
-        self.warn_of_surprises(hub, live.as_ref(), &wanted.object).await;
+        dry_run: DryRunMode,
+    ) -> Result<WriteResult, Error> {
+        let mut desired = self.empty_object();
+        desired.object["spec"] = self.spec(live.as_ref(), feeds)?;
+        self.warn_about_mistakes(hub, live.as_ref(), &desired.object)
+            .await;
         let failed = Error::hub(format!(
             "subscription {:?} cannot be applied",
             self.name.to_string()
         ));
         let Some(mut object) = live else {
-            let created = post(&hub.client, &wanted, &wanted.object, trial).await;
-            return Ok(Written {
+            let created = post(&hub.client, &desired, &desired.object, dry_run).await;
+            return Ok(WriteResult {
                 object: created.map_err(failed)?,
-                verdict: "created",
+                action: "created",
             });
         };
-        if object["spec"] == wanted.object["spec"] {
-            return Ok(Written {
+        if object["spec"] == desired.object["spec"] {
+            return Ok(WriteResult {
                 object,
-                verdict: "unchanged",
+                action: "unchanged",
             });
         }
-        let change = json!({"spec": merge_diff(&object["spec"], &wanted.object["spec"])});
-        if trial == Trial::Client {
+        let change = json!({"spec": merge_diff(&object["spec"], &desired.object["spec"])});
+        if dry_run == DryRunMode::Client {
             merge_patch(&mut object, &change);
             meta::ensure_metadata(&mut object).remove("managedFields");
         } else {
-            object = patch(&hub.client, &wanted, Patch::Merge, &change, trial)
+            object = patch(&hub.client, &desired, Patch::Merge, &change, dry_run)
                 .await
                 .map_err(failed)?;
         }
-        Ok(Written {
+        Ok(WriteResult {
             object,
-            verdict: "configured",
+            action: "configured",
         })
     }
 }
@@ -361,14 +371,14 @@ mod tests {
     }
 
     #[test]
-    fn a_kubeconfig_is_refused_for_another_selector() {
+    fn rejects_a_kubeconfig_for_another_selector() {
         let subscriber = |labels: Value| json!({"clusterAffinity": {"matchLabels": labels}, "weight": 2});
         let (prod, all) = (
             subscriber(json!({"env": "prod", "a": "1"})),
             subscriber(json!({})),
         );
         let to = |text: &str| Some(text.parse::<ClusterSelector>().unwrap());
-        for (to, subscribers, refusal) in [
+        for (to, subscribers, expected) in [
             (None, json!([prod, all]), None),
             (to("env=prod,a==1"), json!([prod]), None),
             (Some(ClusterSelector::all()), json!([all]), None),
@@ -384,12 +394,12 @@ mod tests {
         ] {
             let name = "shop/web".parse().unwrap();
             let live = json!({"spec": {"subscribers": subscribers}});
-            let outcome = Subscribe { name, to }.require_same_selector(&live);
+            let outcome = SubscriptionArgs { name, to }.require_same_selector(&live);
             let error = outcome.err().map(|it| it.to_string());
-            assert_eq!(error.is_some(), refusal.is_some(), "{live}: {error:?}");
-            if let Some((error, refusal)) = error.zip(refusal) {
+            assert_eq!(error.is_some(), expected.is_some(), "{live}: {error:?}");
+            if let Some((error, expected)) = error.zip(expected) {
                 assert!(
-                    error.contains(refusal) && error.contains("edit subscription web -n shop"),
+                    error.contains(expected) && error.contains("edit subscription web -n shop"),
                     "{error}"
                 );
             }
@@ -413,7 +423,7 @@ mod tests {
     #[test]
     fn only_the_feeds_and_a_given_selector_change() {
         let spec = |to: Option<&str>, subscribers: Option<Value>| {
-            let subscribe = Subscribe {
+            let subscribe = SubscriptionArgs {
                 name: "web".parse().unwrap(),
                 to: to.map(|to| to.parse().unwrap()),
             };

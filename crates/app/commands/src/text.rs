@@ -6,7 +6,8 @@ use serde_json::Value;
 
 const BOM: char = '\u{feff}';
 
-/// The documents of a file. `warn` is told of what kubectl accepts silently though it changes a value.
+/// Parses the documents of a file. `warn` is called for input that kubectl accepts silently although it changes a
+/// value.
 pub(crate) fn documents(bytes: &[u8], warn: &mut dyn FnMut(String)) -> Result<Vec<Value>, String> {
     let (text, is_lossy) = decode(bytes)?;
     let mut text = without_boms(&text);
@@ -38,15 +39,15 @@ pub(crate) fn documents(bytes: &[u8], warn: &mut dyn FnMut(String)) -> Result<Ve
     Ok(documents)
 }
 
-/// The text of a file in UTF-8, or in UTF-16 with a byte order mark. Invalid bytes become U+FFFD.
+/// Decodes a file in UTF-8, or in UTF-16 with a byte order mark. Invalid bytes become U+FFFD.
 ///
 /// # Errors
-/// For any other encoding.
+/// Fails for any other encoding.
 pub fn decode_text(bytes: &[u8]) -> Result<String, String> {
     Ok(without_boms(&decode(bytes)?.0))
 }
 
-/// UTF-16 if a byte order mark says so, otherwise UTF-8; and whether invalid bytes were replaced.
+/// Decodes UTF-16 if there is a byte order mark, otherwise UTF-8. Also returns whether invalid bytes were replaced.
 fn decode(bytes: &[u8]) -> Result<(String, bool), String> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, ..] | [_, 0, ..] => {
@@ -80,7 +81,7 @@ fn without_boms(text: &str) -> String {
         .collect()
 }
 
-/// The offset of a `#` that the parser refused because no space precedes it, as in `a: "b"#c`.
+/// Returns the offset of a `#` that the parser rejected because no space precedes it, as in `a: "b"#c`.
 fn unseparated_comment(text: &str, error: &yaml::Error) -> Option<usize> {
     let start: usize = text
         .split_inclusive('\n')

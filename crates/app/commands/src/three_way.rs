@@ -11,22 +11,22 @@ use serde_json::{Value, json};
 
 /// A larger configuration is recorded as an outline. All annotations of an object may have 256 KiB together, and
 /// Clusternet's agent adds one that holds the object with this annotation in it.
-const RECORDED_IN_FULL: usize = 64 << 10;
+const MAX_FULL_RECORD_BYTES: usize = 64 << 10;
 
-/// The object as it is to be stored: with what was applied in its annotation.
-pub(crate) fn annotated(object: &Value) -> Value {
+/// Returns the object with the applied configuration in its last-applied annotation.
+pub(crate) fn with_last_applied(object: &Value) -> Value {
     let mut applied = object.clone();
     remove_last_applied(&mut applied);
     let mut text = format!("{applied}\n");
-    if text.len() > RECORDED_IN_FULL {
+    if text.len() > MAX_FULL_RECORD_BYTES {
         text = format!("{}\n", outline(&applied, builtin::schema(&meta::gvk(object))));
     }
     meta::set_annotation(&mut applied, LAST_APPLIED, &text);
     applied
 }
 
-/// What a later merge needs to find removed fields: the keys of maps and the items of merged lists. Long strings and
-/// lists that are replaced as a whole are emptied.
+/// Reduces a value to what a later merge needs to find removed fields: the keys of maps and the items of merged lists.
+/// Long strings, and lists that are replaced as a whole, are emptied.
 fn outline(value: &Value, schema: Option<&Schema>) -> Value {
     match value {
         Value::Object(map) => {
@@ -74,7 +74,7 @@ pub(crate) fn remove_last_applied(object: &mut Value) {
     }
 }
 
-/// What applying an object does to the live one.
+/// The result of merging an applied object into the live one.
 pub(crate) struct Merge {
     pub(crate) patch_type: Patch,
     pub(crate) patch: Value,
@@ -83,13 +83,13 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
-    /// Lists of built-in kinds are merged by their keys, so that what others added to them stays.
+    /// Computes the merge. Lists of built-in kinds are merged by key, so that items added by others stay.
     pub(crate) fn new(object: &Value, live: &Value) -> Result<Self, PatchError> {
         let last = meta::annotation(live, LAST_APPLIED).and_then(|text| serde_json::from_str(text).ok());
         let mut last: Value = last.unwrap_or_else(|| json!({}));
-        let (mut wanted, mut merged) = (annotated(object), live.clone());
+        let (mut desired, mut merged) = (with_last_applied(object), live.clone());
         let Some(schema) = builtin::schema(&meta::gvk(object)) else {
-            let patch = json_merge_diff(&last, &wanted, live);
+            let patch = json_merge_diff(&last, &desired, live);
             merge_patch(&mut merged, &patch);
             return Ok(Self {
                 patch_type: Patch::Merge,
@@ -97,8 +97,8 @@ impl Merge {
                 merged,
             });
         };
-        let replaced = replace_ambiguous_lists(Some(&mut last), &mut wanted, &mut merged, schema);
-        let patch = strategic_diff(&last, &wanted, &merged, schema)?;
+        let replaced = replace_ambiguous_lists(Some(&mut last), &mut desired, &mut merged, schema);
+        let patch = strategic_diff(&last, &desired, &merged, schema)?;
         let merged = strategic_merge(&merged, &patch, schema)?;
         let (patch_type, patch) = if replaced {
             (Patch::Merge, merge_diff(live, &merged))
@@ -117,26 +117,28 @@ impl Merge {
     }
 }
 
-/// A strategic merge patch cannot address list items that share their merge key, such as port 53 over UDP and TCP.
-/// Moves each such list from `wanted` into `live` as a whole, and says whether there was one.
+/// Moves each list whose items share a merge key, such as port 53 over UDP and TCP, from `desired` into `live` as a
+/// whole, since a strategic merge patch cannot address such items. Returns whether there was one.
 fn replace_ambiguous_lists(
     mut last: Option<&mut Value>,
-    wanted: &mut Value,
+    desired: &mut Value,
     live: &mut Value,
     schema: &Schema,
 ) -> bool {
-    let (Some(wanted), Some(live)) = (wanted.as_object_mut(), live.as_object_mut()) else {
+    let (Some(desired), Some(live)) = (desired.as_object_mut(), live.as_object_mut()) else {
         return false;
     };
     let mut replaced = false;
-    wanted.retain(|field, wanted| {
+    desired.retain(|field, desired| {
         let (Some(schema), Some(live)) = (schema.property(field), live.get_mut(field)) else {
             return true;
         };
         let mut last = last.as_deref_mut().and_then(Value::as_object_mut);
         let key = schema.patch_merge_key.as_deref();
-        if key.is_some_and(|key| wanted.is_array() && (repeats(wanted, key) || repeats(live, key))) {
-            *live = wanted.take();
+        if key.is_some_and(|key| {
+            desired.is_array() && (has_duplicate_key(desired, key) || has_duplicate_key(live, key))
+        }) {
+            *live = desired.take();
             if let Some(last) = last {
                 last.remove(field);
             }
@@ -145,14 +147,14 @@ fn replace_ambiguous_lists(
         }
         let mut last = last.as_mut().and_then(|last| last.get_mut(field));
         let (Some(key), Some(schema)) = (key, schema.item()) else {
-            replaced |= replace_ambiguous_lists(last, wanted, live, schema);
+            replaced |= replace_ambiguous_lists(last, desired, live, schema);
             return true;
         };
-        for wanted in wanted.as_array_mut().into_iter().flatten() {
-            let id = wanted[key].clone();
+        for desired in desired.as_array_mut().into_iter().flatten() {
+            let id = desired[key].clone();
             if let Some(live) = item(live, key, &id) {
                 let last = last.as_deref_mut().and_then(|last| item(last, key, &id));
-                replaced |= replace_ambiguous_lists(last, wanted, live, schema);
+                replaced |= replace_ambiguous_lists(last, desired, live, schema);
             }
         }
         true
@@ -160,7 +162,7 @@ fn replace_ambiguous_lists(
     replaced
 }
 
-fn repeats(list: &Value, key: &str) -> bool {
+fn has_duplicate_key(list: &Value, key: &str) -> bool {
     let mut seen = std::collections::BTreeSet::new();
     let mut keys = list
         .as_array()
@@ -180,7 +182,7 @@ mod tests {
 
     /// Applies each version over the one before as a server would, and checks that the result is that version.
     fn check(versions: &[Value]) {
-        let mut live = annotated(&versions[0]);
+        let mut live = with_last_applied(&versions[0]);
         meta::set_label(&mut live, "set-by", "another");
         for version in versions {
             let merge = Merge::new(version, &live).unwrap();
@@ -190,11 +192,11 @@ mod tests {
             } else {
                 merge_patch(&mut live, &merge.patch);
             }
-            let mut expected = annotated(version);
+            let mut expected = with_last_applied(version);
             meta::set_label(&mut expected, "set-by", "another");
             assert_eq!((&live, &merge.merged), (&expected, &expected));
             assert!(Merge::new(version, &live).unwrap().is_empty());
-            assert!(meta::annotation(&live, LAST_APPLIED).unwrap().len() <= RECORDED_IN_FULL);
+            assert!(meta::annotation(&live, LAST_APPLIED).unwrap().len() <= MAX_FULL_RECORD_BYTES);
         }
     }
 
@@ -245,12 +247,12 @@ mod tests {
     }
 
     #[test]
-    fn what_the_server_filled_in_is_no_difference() {
-        let wanted = deployment(json!({"name": "web", "image": "nginx"}));
-        let mut live = annotated(&wanted);
+    fn server_defaults_are_not_a_difference() {
+        let desired = deployment(json!({"name": "web", "image": "nginx"}));
+        let mut live = with_last_applied(&desired);
         live["spec"]["replicas"] = json!(1);
         live["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"] = json!("IfNotPresent");
-        let merge = Merge::new(&wanted, &live).unwrap();
+        let merge = Merge::new(&desired, &live).unwrap();
         assert!(merge.is_empty());
         assert_eq!(merge.merged, live);
     }

@@ -1,4 +1,4 @@
-//! `version`.
+//! The `version` command.
 
 use std::io::Write;
 
@@ -7,15 +7,15 @@ use crate::{Error, Hub};
 /// Prints this program's version and that of the hub's API server.
 ///
 /// # Errors
-/// [`Error`] if the hub does not answer; this program's version is printed before.
+/// Returns an [`Error`] if the hub does not respond, after printing this program's version.
 pub async fn version(hub: &Hub, client: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     writeln!(out, "Client Version: v{client}")?;
-    let answer = hub
+    let response = hub
         .client
         .get_path("/version")
         .await
         .map_err(Error::hub("cannot get the hub's version"))?;
-    let version = answer["gitVersion"].as_str().unwrap_or("unknown");
+    let version = response["gitVersion"].as_str().unwrap_or("unknown");
     writeln!(out, "Server Version: {version}")?;
     Ok(())
 }

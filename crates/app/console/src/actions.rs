@@ -2,7 +2,7 @@
 
 use api::apps::SUBSCRIPTIONS;
 use api::rollouts::ROLLOUTS;
-use commands::Order;
+use commands::RolloutOperation;
 use http::Uri;
 use kubeio::query_string;
 use machinery::{ApiError, Reason, meta};
@@ -13,11 +13,11 @@ use crate::pages::{Location, href, is_name};
 use crate::source::{Source, api_error};
 use crate::view::Action;
 
-const ORDERS: [(&str, Order); 4] = [
-    ("Pause", Order::Pause),
-    ("Resume", Order::Resume),
-    ("Undo", Order::Undo(None)),
-    ("Retry", Order::Retry),
+const ORDERS: [(&str, RolloutOperation); 4] = [
+    ("Pause", RolloutOperation::Pause),
+    ("Resume", RolloutOperation::Resume),
+    ("Undo", RolloutOperation::Undo(None)),
+    ("Retry", RolloutOperation::Retry),
 ];
 
 fn version(rollout: &Value) -> &str {
@@ -27,13 +27,13 @@ fn version(rollout: &Value) -> &str {
 /// The buttons that apply to a Rollout. Each names the version that the user has seen.
 pub(crate) fn of_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
     let is_paused = rollout["spec"]["paused"] == true;
-    let is_offered = |order: Order| match order {
-        Order::Pause => !is_paused && !Order::Retry.applies_to(rollout),
-        Order::Resume => is_paused,
-        Order::Undo(_) | Order::Retry => order.applies_to(rollout),
+    let is_offered = |order: RolloutOperation| match order {
+        RolloutOperation::Pause => !is_paused && !RolloutOperation::Retry.applies_to(rollout),
+        RolloutOperation::Resume => is_paused,
+        RolloutOperation::Undo(_) | RolloutOperation::Retry => order.applies_to(rollout),
     };
     let orders = ORDERS.into_iter().filter(|(_, order)| is_offered(*order));
-    let action = |(label, order): (&'static str, Order)| {
+    let action = |(label, order): (&'static str, RolloutOperation)| {
         let query = query_string(&[("rollout", meta::name(rollout)), ("version", version(rollout))]);
         let short = distribution::rollout::short(version(rollout));
         Action {
@@ -43,7 +43,7 @@ pub(crate) fn of_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
                 href::application(subscription),
                 label.to_lowercase()
             ),
-            question: (order == Order::Undo(None))
+            question: (order == RolloutOperation::Undo(None))
                 .then(|| format!("Roll all clusters back from version {short}?")),
         }
     };
@@ -90,7 +90,9 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
             .get(&ROLLOUTS, Some(namespace), rollout)
             .await
             .map_err(|error| api_error(&error))?;
-        if matches!(order, Order::Undo(_) | Order::Retry) && version(&rollout) != location.get("version") {
+        if matches!(order, RolloutOperation::Undo(_) | RolloutOperation::Retry)
+            && version(&rollout) != location.get("version")
+        {
             return Err(conflict(
                 "the Rollout has a newer version than the page showed; nothing was changed",
             ));
@@ -103,7 +105,10 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
         .await
         .map_err(|error| api_error(&error))?;
     let target = commands::undo_target(hub, &subscription).await.map_err(failed)?;
-    if order != Order::Undo(None) || target.is_none() || target != location.get("revision").parse().ok() {
+    if order != RolloutOperation::Undo(None)
+        || target.is_none()
+        || target != location.get("revision").parse().ok()
+    {
         return Err(conflict(
             "the application has changed since the page showed it; nothing was undone",
         ));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clock::Env;
-use commands::{Hub, Namespaces, Place};
+use commands::{Hub, HubLocation, Namespaces};
 use futures::future::BoxFuture;
 use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
@@ -67,7 +67,7 @@ const RECONNECT: Duration = Duration::from_hours(6);
 pub struct Console(Arc<State>);
 
 struct State {
-    place: Place,
+    place: HubLocation,
     placement: placement::Config,
     address: SocketAddr,
     env: Env,
@@ -110,7 +110,7 @@ fn login_url(address: SocketAddr, token: &str) -> String {
 
 impl Console {
     /// A console that is reached at `address`. It reads the kubeconfig of `place` when the first page is opened.
-    pub fn new(place: Place, placement: placement::Config, address: SocketAddr, env: Env) -> Self {
+    pub fn new(place: HubLocation, placement: placement::Config, address: SocketAddr, env: Env) -> Self {
         Self(Arc::new(State {
             place,
             placement,

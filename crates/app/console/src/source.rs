@@ -8,7 +8,7 @@ use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
 use api::proxies::SOCKETS;
 use api::rollouts::ROLLOUTS;
 use clock::Env;
-use commands::{Causes, Explanation, Hub, Lister, Objects, Suspects};
+use commands::{Causes, Explanation, Hub, Lister, Objects, UnavailableItems};
 use futures::future::BoxFuture;
 use kubeio::{Bounds, Cache, CacheOptions, Client, ListOptions};
 use machinery::{ApiError, ApiResource, Reason, meta};
@@ -263,7 +263,7 @@ impl Source {
             patience: Duration::from_millis(20),
         };
         let inspect = |_| {
-            let (hub, suspects) = (self.hub.clone(), Suspects::of(&snapshot));
+            let (hub, suspects) = (self.hub.clone(), UnavailableItems::from_snapshot(&snapshot));
             async move { suspects.inspect(&hub).await }
         };
         let causes = self.causes.get(key, pace, inspect).await;

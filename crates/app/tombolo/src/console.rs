@@ -8,7 +8,7 @@ use ::console::{Console, request_login};
 use anyhow::Context as _;
 use assembly::{CONSOLE_FILE, ConsoleAccess};
 use clock::Env;
-use commands::Place;
+use commands::HubLocation;
 use tokio::net::TcpListener;
 use tombolo_node::process::on_signal;
 
@@ -34,9 +34,9 @@ pub(crate) async fn beside_up(args: &UpArgs) -> anyhow::Result<Option<ConsoleAcc
     if args.without.contains(&RoleName::Console) {
         return Ok(None);
     }
-    let place = Place {
+    let place = HubLocation {
         data_dir: Some(args.data_dir.clone()),
-        ..Place::default()
+        ..HubLocation::default()
     };
     let listener = bind(args.console_listen).await?;
     let console = Console::new(
@@ -53,7 +53,7 @@ pub(crate) async fn beside_up(args: &UpArgs) -> anyhow::Result<Option<ConsoleAcc
 }
 
 /// A login for the console of the `up` whose admin kubeconfig is meant, if that is running.
-async fn login_of_up(place: &Place) -> Option<String> {
+async fn login_of_up(place: &HubLocation) -> Option<String> {
     let [kubeconfig] = &place.files().ok()?[..] else {
         return None;
     };
@@ -68,7 +68,7 @@ async fn login_of_up(place: &Place) -> Option<String> {
 }
 
 pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let place = Place::from(&args.hub);
+    let place = HubLocation::from(&args.hub);
     if args.listen.is_none()
         && args.scheduler_config.is_none()
         && let Some(url) = login_of_up(&place).await

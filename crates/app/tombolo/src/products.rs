@@ -35,8 +35,8 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
         None if args.watch => commands::FindMode::Watch,
         None => commands::FindMode::List,
     };
-    let asked = commands::Find {
-        words,
+    let asked = commands::FindOptions {
+        terms: words,
         mode,
         output: args.output,
         no_headers: args.no_headers,
@@ -46,7 +46,7 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
     };
     let searched = commands::find(&hub(&args.hub).await?, &asked, &Env::system(), out).await?;
     out.flush().map_err(commands::Error::from)?;
-    if let Some(commands::Searched { complete, in_scope }) = searched {
+    if let Some(commands::Coverage { complete, in_scope }) = searched {
         let _unheard = writeln!(std::io::stderr(), "searched {complete} of {in_scope} clusters");
     }
     match searched {
@@ -61,12 +61,14 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
 
 pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     if let Some(node) = &args.node {
-        let place = commands::Place::from(&args.hub);
+        let place = commands::HubLocation::from(&args.hub);
         return Ok(commands::node_kubeconfig(&place, node, &Env::system(), out).await?);
     }
     let hub = hub(&args.hub).await?;
     let to = args.to.or(args.to_all.then(commands::ClusterSelector::all));
-    let subscribe = args.subscription.map(|name| commands::Subscribe { name, to });
+    let subscribe = args
+        .subscription
+        .map(|name| commands::SubscriptionArgs { name, to });
     Ok(match args.cluster.as_deref() {
         _ if args.templates => commands::templates_kubeconfig(&hub, subscribe.as_ref(), out).await,
         Some(cluster) if !args.search => commands::kubeconfig(&hub, cluster, out).await,

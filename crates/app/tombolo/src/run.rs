@@ -8,8 +8,9 @@ use assembly::UpConfig;
 use assembly::sim::{SimConfig, SimFailure};
 use clock::Env;
 use commands::{
-    Brought, Deletion, Existing, Follow, Hub, ImportFiles, Intent, JoinOptions, KubectlWords, Listing,
-    Namespaces, Order, Place, PlanOptions, Selection, Source, Target, Which, Words,
+    DeleteFlags, DeliveredObjects, ExistingValues, Follow, GetOptions, Hub, HubLocation, ImportFiles, Intent,
+    JoinOptions, KubectlArgs, MetadataChanges, Namespaces, PlanOptions, RolloutOperation, SelectBy,
+    Selection, Source, Target,
 };
 use jiff::SignedDuration;
 use tombolo_node::conversion;
@@ -187,11 +188,11 @@ fn on_loss(command: &PersonCommand) -> OnLoss {
 
 /// A hub for a command that is not about namespaces.
 pub(crate) async fn hub(args: &HubArgs) -> Result<Hub, Failure> {
-    hub_in(args, Namespaces::Usual).await
+    hub_in(args, Namespaces::FromContext).await
 }
 
 pub(crate) async fn hub_in(args: &HubArgs, namespaces: impl Into<Namespaces>) -> Result<Hub, Failure> {
-    Ok(Hub::connect(&Place::from(args), namespaces.into())
+    Ok(Hub::connect(&HubLocation::from(args), namespaces.into())
         .await?
         .with_warnings(warn))
 }
@@ -209,7 +210,7 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         }
         PersonCommand::Create(args) => create(args, out).await?,
         PersonCommand::Edit(args) => {
-            let selection = Selection::parse(&args.targets, Which::Named, "edit")?;
+            let selection = Selection::parse(&args.targets, SelectBy::ObjectRef, "edit")?;
             let hub = hub_in(&args.hub, &args.namespace).await?;
             let hub = hub.with_validation((&args.validate).into());
             commands::edit(&hub, &selection, args.editor(), out).await?;
@@ -221,7 +222,7 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         PersonCommand::Get(args) => {
             let targets = Target::parse(&args.targets)?;
             let hub = hub_in(&args.hub, &args.namespaces).await?;
-            let listing = Listing {
+            let listing = GetOptions {
                 selector: args.selector,
                 format: args.output.output,
                 watch: args.watch,
@@ -231,7 +232,7 @@ async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<
         }
         PersonCommand::Delete(args) => delete(args, out).await?,
         PersonCommand::Scale(args) => {
-            let selection = Selection::parse(&args.targets, Which::from(&args.which), "scale")?;
+            let selection = Selection::parse(&args.targets, SelectBy::from(&args.which), "scale")?;
             let hub = hub_in(&args.hub, &args.which.namespaces).await?;
             commands::scale(&hub, &selection, args.replicas, args.print.output.as_ref(), out).await?;
         }
@@ -290,7 +291,7 @@ async fn create(mut args: CreateArgs, out: &mut (dyn Write + Send)) -> Result<()
     if !args.words.is_empty() {
         sources.push(Source::Generated {
             kubectl: args.kubectl.kubectl,
-            words: KubectlWords::parse("create", args.words)?,
+            args: KubectlArgs::parse("create", args.words)?,
         });
     }
     let hub = hub_in(&args.hub, &args.namespace).await?;
@@ -304,14 +305,14 @@ async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Fa
     let selection = if args.targets.is_empty() {
         Selection::default()
     } else {
-        Selection::parse(&args.targets, Which::from(&args.which), "delete")?
+        Selection::parse(&args.targets, SelectBy::from(&args.which), "delete")?
     };
     let hub = hub_in(&args.hub, &args.which.namespaces).await?;
     let hub = hub.with_selector(args.which.selector.as_deref())?;
-    let deletion = Deletion {
+    let deletion = DeleteFlags {
         names_only: args.output.is_some(),
         ignore_not_found: args.ignore_not_found,
-        trial: args.dry_run.into(),
+        dry_run: args.dry_run.into(),
         wait: args.wait.then_some(args.timeout),
         cascade: args.cascade.into(),
         confirm: args.yes.confirm(&sources),
@@ -346,7 +347,7 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
     let hub = hub_in(&args.hub, &args.namespace).await?;
     let order = match args.action {
         RolloutAction::Status => {
-            let follow = if watch { Follow::ToTheEnd } else { Follow::Now };
+            let follow = if watch { Follow::UntilDone } else { Follow::Once };
             let status = commands::rollout_status(&hub, &args.name, follow, &args.output.output, out);
             let limit = args.timeout.unwrap_or(Duration::MAX);
             let late = |_| {
@@ -357,31 +358,31 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
             };
             return Ok(tokio::time::timeout(limit, status).await.map_err(late)??);
         }
-        RolloutAction::Pause => Order::Pause,
-        RolloutAction::Resume => Order::Resume,
-        RolloutAction::Undo => Order::Undo(args.to_revision),
+        RolloutAction::Pause => RolloutOperation::Pause,
+        RolloutAction::Resume => RolloutOperation::Resume,
+        RolloutAction::Undo => RolloutOperation::Undo(args.to_revision),
         RolloutAction::History => {
             let (format, now) = (&args.output.output, Env::system().now());
             return Ok(commands::rollout_history(&hub, &args.name, format, now, out).await?);
         }
-        RolloutAction::Retry => Order::Retry,
+        RolloutAction::Retry => RolloutOperation::Retry,
     };
-    Ok(commands::rollout_order(&hub, &args.name, order, args.yes.confirm(&[]), out).await?)
+    Ok(commands::rollout_action(&hub, &args.name, order, args.yes.confirm(&[]), out).await?)
 }
 
 async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let child = Place {
+    let child = HubLocation {
         kubeconfig: args.child_kubeconfig,
-        ..Place::default()
+        ..HubLocation::default()
     };
-    let child = Hub::connect(&child, Namespaces::Usual)
+    let child = Hub::connect(&child, Namespaces::FromContext)
         .await?
         .with_warnings(warn)
         .client;
     let brought = if args.keep_objects {
-        Brought::Keep
+        DeliveredObjects::Keep
     } else {
-        Brought::Remove
+        DeliveredObjects::Remove
     };
     let (hub, confirm) = (hub(&args.hub).await?, args.yes.confirm(&[]));
     Ok(commands::leave(&hub, &child, brought, args.helm_binary, confirm, out).await?)
@@ -389,11 +390,11 @@ async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Fail
 
 /// Hands over to kubectl, whose exit code is ours.
 async fn in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
-    let words = KubectlWords::parse(verb, args.words)?;
+    let words = KubectlArgs::parse(verb, args.words)?;
     // Ctrl-C ends kubectl, and then us: what was made for it is cleared up.
     let _survives = on_signal()?;
     let hub = hub(&args.hub).await?;
-    match commands::in_member(&hub, &args.cluster, &args.kubectl.kubectl, verb, &words).await? {
+    match commands::run_in_member(&hub, &args.cluster, &args.kubectl.kubectl, verb, &words).await? {
         0 => Ok(()),
         code => Err(Failure { error: None, code }),
     }
@@ -404,7 +405,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         placement: roles::placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?,
         own_kinds: args.replica_path,
         now: Some(Env::system().now()),
-        subscribe: args.subscription.map(|name| commands::Subscribe {
+        subscribe: args.subscription.map(|name| commands::SubscriptionArgs {
             name,
             to: args.to.or(args.to_all.then(commands::ClusterSelector::all)),
         }),
@@ -555,24 +556,24 @@ async fn files(args: &FileArgs) -> Result<(Hub, Vec<Source>), Failure> {
 struct Change {
     hub: Hub,
     selection: Selection,
-    words: Words,
-    existing: Existing,
+    words: MetadataChanges,
+    existing: ExistingValues,
 }
 
 /// The first words name the objects, those with `=` or a final `-` what to do with them.
 async fn change(args: &WordsArgs, doing: &str) -> Result<Change, Failure> {
     let is_change = |word: &String| word.contains('=') || word.ends_with('-');
     let (changes, names): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_change);
-    let selection = Selection::parse(&names, Which::from(&args.which), doing)?;
-    let words = Words::parse(&changes)?;
+    let selection = Selection::parse(&names, SelectBy::from(&args.which), doing)?;
+    let words = MetadataChanges::parse(&changes)?;
     Ok(Change {
         hub: hub_in(&args.hub, &args.which.namespaces).await?,
         selection,
         words,
         existing: if args.overwrite {
-            Existing::Replace
+            ExistingValues::Replace
         } else {
-            Existing::Keep
+            ExistingValues::Keep
         },
     })
 }
@@ -591,16 +592,16 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         allow_all: args.allow_all,
     };
     let (false, Some(name), Some(parent_url)) = (args.print_rights, args.name, args.parent_url) else {
-        return Ok(commands::print_rights(&rights, out)?);
+        return Ok(commands::print_rbac(&rights, out)?);
     };
     let hub = hub(&args.hub).await?;
     let options = JoinOptions {
         name,
-        parent_url,
+        hub_url: parent_url,
         image: args.image,
         labels: args.label,
         token_lifetime: SignedDuration::from_hours(24),
-        rights,
+        permissions: rights,
         skip_checks: args.skip_checks,
     };
     Ok(commands::join(&hub, &Env::system(), &options, out).await?)

@@ -3,7 +3,10 @@
 use std::io::Write;
 
 use clock::Env;
-use commands::{Brought, ClusterListing, Existing, Namespaces, Scheduling, StatusOptions, Words};
+use commands::{
+    ClusterListOptions, DeliveredObjects, ExistingValues, MetadataChanges, Namespaces, Scheduling,
+    StatusOptions,
+};
 
 use crate::cli::{ClustersArgs, ClustersCommand, StatusArgs};
 use crate::run::{Failure, hub, hub_in};
@@ -11,8 +14,8 @@ use crate::run::{Failure, hub, hub_in};
 /// Exit code 1 means unhealthy, so every other failure has 2.
 pub(crate) async fn status(args: StatusArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let namespaces = match (args.namespace, &args.subscription) {
-        (Some(namespace), _) => Namespaces::Given(namespace),
-        (None, Some(_)) => Namespaces::Usual,
+        (Some(namespace), _) => Namespaces::Explicit(namespace),
+        (None, Some(_)) => Namespaces::FromContext,
         (None, None) => Namespaces::All,
     };
     let hub = hub_in(&args.hub, namespaces).await.map_err(Failure::untold)?;
@@ -33,7 +36,7 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
     let hub = hub(&args.hub);
     let outcome = match args.command {
         None => {
-            let listing = ClusterListing {
+            let listing = ClusterListOptions {
                 selector: args.selector.unwrap_or_default(),
                 show_labels: args.show_labels,
                 format: args.output.output,
@@ -49,11 +52,11 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             let (changes, names): (Vec<String>, Vec<String>) = words
                 .into_iter()
                 .partition(|it| it.contains('=') || it.ends_with('-'));
-            let (changes, selector) = (Words::parse(&changes)?, selector.or(args.selector));
+            let (changes, selector) = (MetadataChanges::parse(&changes)?, selector.or(args.selector));
             let existing = if overwrite {
-                Existing::Replace
+                ExistingValues::Replace
             } else {
-                Existing::Keep
+                ExistingValues::Keep
             };
             let (hub, confirm) = (hub.await?, yes.confirm(&[]));
             commands::label_clusters(
@@ -76,9 +79,9 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             yes,
         }) => {
             let brought = if keep_objects {
-                Brought::Keep
+                DeliveredObjects::Keep
             } else {
-                Brought::Remove
+                DeliveredObjects::Remove
             };
             commands::remove_cluster(&hub.await?, &name, brought, yes.confirm(&[]), out).await
         }

@@ -10,14 +10,15 @@ use serde_json::{Value, json};
 
 use super::print::Printer;
 use super::{
-    API, CLUSTER_ANNOTATION, Find, Output, PAGE, Search, cluster_of, continue_token, take_items, unsupported,
+    API, CLUSTER_ANNOTATION, FindOptions, Output, PAGE_SIZE, Search, cluster_of, continue_token, take_items,
+    unsupported,
 };
-use crate::output::plain;
+use crate::output::sanitize;
 use crate::plan::fields::{Change, Field, diff};
 use crate::{Error, Format};
 
-/// What search and the tools that apply an object add to it.
-const ANNOTATIONS: [&str; 4] = [
+/// Annotations that search and apply tools add to an object.
+const IGNORED_ANNOTATIONS: [&str; 4] = [
     CLUSTER_ANNOTATION,
     "search.tombolo.io/resource-version",
     api::annotations::KUBECTL_LAST_APPLIED,
@@ -42,7 +43,7 @@ const NEWER_DEFAULTS: [(&str, &str, &str, &str); 11] = [
     ),
     ("Pod", "/spec", "preemptionPolicy", r#""PreemptLowerPriority""#),
 ];
-/// How many of the objects that match an ambiguous query are named.
+/// The number of matching objects that the error for an ambiguous query names.
 const EXAMPLES: usize = 5;
 
 /// The object in all clusters.
@@ -51,7 +52,7 @@ struct Comparison {
     variants: Vec<Variant>,
     /// The clusters that were searched and lack it.
     missing: Vec<String>,
-    /// Those whose copy may be out of date, pruned or not stored.
+    /// The clusters whose copy may be out of date, pruned or not stored.
     incomplete: Vec<String>,
 }
 
@@ -62,11 +63,11 @@ struct Variant {
 
 pub(super) async fn compare(
     search: &mut Search<'_>,
-    asked: &Find,
+    options: &FindOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     if matches!(
-        asked.output,
+        options.output,
         Output::Csv | Output::Format(Format::Name | Format::Columns(_))
     ) {
         return Err(Error::Usage(
@@ -84,10 +85,10 @@ pub(super) async fn compare(
         ("names", meta::name(&found)),
         ("namespaces", meta::namespace(&found)),
         ("compare", "true"),
-        ("limit", PAGE),
+        ("limit", PAGE_SIZE),
     ];
     parameters.extend(search.query.contains("cluster:").then_some(("clusters", &*scope)));
-    search.searched = None;
+    search.coverage = None;
     let (mut objects, mut incomplete) = (Vec::new(), BTreeSet::new());
     let complete = loop {
         let parameters = query_string(&[&parameters[..], &[("continue", token)]].concat());
@@ -111,24 +112,25 @@ pub(super) async fn compare(
         }
     }
     let comparison = Comparison::new(objects, complete, incomplete);
-    let mut printer = Printer::new(asked);
+    let mut printer = Printer::new(options);
     if !printer.is_table() {
         return printer.value(out, comparison.to_value(&found));
     }
     for line in comparison.lines(&title(&found), printer.is_wide()) {
-        writeln!(out, "{}", plain(&line))?;
+        writeln!(out, "{}", sanitize(&line))?;
     }
     Ok(())
 }
 
-/// The metadata of the one object that the query matches, in its newest version and with its `resource`; and the last page.
+/// Returns the metadata of the only object that the query matches, in its newest version and with its `resource`, and
+/// the last page of results.
 async fn identify(search: &mut Search<'_>) -> Result<(Value, Value), Error> {
     let (mut found, mut titles, mut token) = (Vec::new(), BTreeSet::new(), String::new());
     let page = loop {
         let parameters = [
             ("compare", "true"),
             ("onlyMetadata", "true"),
-            ("limit", PAGE),
+            ("limit", PAGE_SIZE),
             ("continue", &token),
         ];
         let mut page = search.get(&parameters).await?;
@@ -138,8 +140,8 @@ async fn identify(search: &mut Search<'_>) -> Result<(Value, Value), Error> {
         for mut object in take_items(&mut page) {
             let gvk = meta::gvk(&object);
             let mut types = list(&page["resourceTypes"]).iter();
-            let own = types.find(|it| it["group"] == *gvk.group && it["kind"] == *gvk.kind);
-            object["resource"] = own.map(|it| it["resource"].clone()).unwrap_or_default();
+            let resource_type = types.find(|it| it["group"] == *gvk.group && it["kind"] == *gvk.kind);
+            object["resource"] = resource_type.map(|it| it["resource"].clone()).unwrap_or_default();
             titles.insert(title(&object));
             found.push(object);
         }
@@ -157,7 +159,7 @@ async fn identify(search: &mut Search<'_>) -> Result<(Value, Value), Error> {
         let examples = Vec::from_iter(titles.into_iter().take(EXAMPLES)).join(", ");
         return Err(Error::Usage(format!(
             "--compare needs one object, and the query matches {}{more}: narrow it with kind:, ns: and name:",
-            plain(&examples)
+            sanitize(&examples)
         )));
     }
     let newest = found
@@ -182,7 +184,7 @@ fn resource(found: &Value) -> String {
     )
 }
 
-/// `Deployment.apps shop/web`
+/// Formats an object as `Deployment.apps shop/web`.
 fn title(object: &Value) -> String {
     let (gvk, namespace) = (meta::gvk(object), meta::namespace(object));
     let dot = if gvk.group.is_empty() { "" } else { "." };
@@ -203,11 +205,11 @@ fn lacks_secret_values(object: &Value) -> bool {
             .is_some_and(|data| data.values().all(|it| it == ""))
 }
 
-/// The object without what each cluster assigns for itself.
+/// Returns the object without the fields that each cluster assigns for itself.
 fn comparable(mut object: Value) -> Value {
-    meta::ensure_annotations(&mut object).retain(|key, _| !ANNOTATIONS.contains(&key.as_str()));
+    meta::ensure_annotations(&mut object).retain(|key, _| !IGNORED_ANNOTATIONS.contains(&key.as_str()));
     api::exported::strip(&mut object);
-    // `strip` keeps these where a person may have chosen them, which cannot be told here.
+    // `strip` keeps these fields if a user may have chosen them, which cannot be determined here.
     if meta::kind(&object) == "Service" && meta::api_version(&object) == "v1" {
         let is_headless = object["spec"]["clusterIP"] == "None";
         let addresses = ["spec.clusterIP", "spec.clusterIPs"]
@@ -244,17 +246,17 @@ fn remove_newer_defaults(object: &mut Value) {
 
 /// Older API servers write `creationTimestamp: null` into templates, and newer ones do not.
 fn remove_empty_metadata(value: &mut Value) {
-    let Some(members) = value.as_object_mut() else {
+    let Some(fields) = value.as_object_mut() else {
         return value
             .as_array_mut()
             .into_iter()
             .flatten()
             .for_each(remove_empty_metadata);
     };
-    if let Some(metadata) = members.get_mut("metadata").and_then(Value::as_object_mut) {
+    if let Some(metadata) = fields.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.retain(|_, value| !value.is_null() && *value != json!({}));
     }
-    members.values_mut().for_each(remove_empty_metadata);
+    fields.values_mut().for_each(remove_empty_metadata);
 }
 
 impl Comparison {
@@ -287,8 +289,8 @@ impl Comparison {
 
     fn lines(&self, title: &str, is_wide: bool) -> Vec<String> {
         let mut lines = vec![title.to_owned()];
-        for (at, variant) in self.variants.iter().enumerate() {
-            let label = match (at, self.variants.len()) {
+        for (index, variant) in self.variants.iter().enumerate() {
+            let label = match (index, self.variants.len()) {
                 (0, 1) if variant.clusters.len() == 1 => "Only in",
                 (0, 1) => "Identical in",
                 (0, _) => "Baseline",

@@ -9,42 +9,42 @@ use serde_json::{Map, Value, json};
 use super::list::NO_OBJECTS;
 use super::print::Printer;
 use super::sort::{limit, sorted};
-use super::{Find, Search, unsupported};
-use crate::output::plain;
+use super::{FindOptions, Search, unsupported};
+use crate::output::sanitize;
 use crate::{Error, Format};
 
 pub(super) async fn count(
     search: &mut Search<'_>,
-    asked: &Find,
+    options: &FindOptions,
     fields: &str,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let names = Attribute::split(fields);
     let position = |name| sort_position(&names, name);
-    let sort_by = asked.sort_by.as_deref().map(position).transpose()?;
-    let answer = search
+    let sort_by = options.sort_by.as_deref().map(position).transpose()?;
+    let response = search
         .get(&[("countBy", fields), ("onlyMetadata", "true")])
         .await?;
-    let groups = answer["counts"]
+    let groups = response["counts"]
         .as_array()
         .ok_or_else(|| unsupported("--count-by"))?;
     let mut groups: Vec<&Value> = groups.iter().collect();
-    // The sorts are stable, so the last one counts most.
+    // The sorts are stable, so the last one is the primary key.
     let by_count = Some((names.len(), true)).filter(|_| sort_by.is_none());
-    let by_values = (0..names.len()).rev().map(|at| (at, false));
-    for (at, descending) in by_values
+    let by_values = (0..names.len()).rev().map(|index| (index, false));
+    for (index, descending) in by_values
         .chain(by_count)
-        .chain(sort_by.map(|at| (at, asked.reverse)))
+        .chain(sort_by.map(|index| (index, options.reverse)))
     {
         let column: Vec<Vec<String>> = groups
             .iter()
-            .map(|group| Vec::from_iter(cells(group).nth(at).flatten()))
+            .map(|group| Vec::from_iter(cells(group).nth(index).flatten()))
             .collect();
-        groups = sorted(groups, names.get(at).unwrap_or(&"count"), &column, descending);
+        groups = sorted(groups, names.get(index).unwrap_or(&"count"), &column, descending);
     }
-    limit(search, asked, &mut groups);
-    let mut printer = Printer::new(asked);
-    if groups.is_empty() && printer.nothing(NO_OBJECTS)? {
+    limit(search, options, &mut groups);
+    let mut printer = Printer::new(options);
+    if groups.is_empty() && printer.report_empty(NO_OBJECTS)? {
         return Ok(());
     }
     let absent = if printer.is_csv() { "" } else { "<none>" };
@@ -57,7 +57,7 @@ pub(super) async fn count(
     }
     if printer.is(&Format::Name) {
         for row in groups.iter().map(row) {
-            writeln!(out, "{}", plain(&row[..row.len() - 1].join("/")))?;
+            writeln!(out, "{}", sanitize(&row[..row.len() - 1].join("/")))?;
         }
         return Ok(());
     }
@@ -71,7 +71,7 @@ pub(super) async fn count(
     printer.values(out, groups.iter().map(item).collect())
 }
 
-/// The column that `--sort-by` names; the count is the last.
+/// Returns the index of the column that `--sort-by` names. The count is the last column.
 fn sort_position(names: &[&str], name: &str) -> Result<usize, Error> {
     let attribute = Attribute::parse(name).ok();
     let is_named =
@@ -84,7 +84,7 @@ fn sort_position(names: &[&str], name: &str) -> Result<usize, Error> {
     })
 }
 
-/// A group's values, then its count.
+/// Returns a group's values, then its count.
 fn cells(group: &Value) -> impl Iterator<Item = Option<String>> {
     let values = list(&group["values"]).iter().chain([&group["count"]]);
     values.map(|value| query::text_of(value).map(Into::into))

@@ -8,15 +8,15 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::print::Printer;
-use super::{Find, PAGE, Search, continue_token, sort, take_items, unsupported};
-use crate::output::plain;
+use super::{FindOptions, PAGE_SIZE, Search, continue_token, sort, take_items, unsupported};
+use crate::output::sanitize;
 use crate::plan::fields::{self, Field};
 use crate::{Error, Format};
 
-/// The column FIELDS names so many, unless the table is wide.
-const FIELDS: usize = 3;
+/// The maximum number of fields in the FIELDS column, unless the table is wide.
+const MAX_FIELDS: usize = 3;
 const HIDDEN: &str = "(not stored)";
-const LATE: &str = "some changes were noticed late, as after an outage: each happened within the interval shown, and \
+const LATE_WARNING: &str = "some changes were noticed late, as after an outage: each happened within the interval shown, and \
     may combine several";
 
 /// Which changes are listed.
@@ -24,19 +24,19 @@ const LATE: &str = "some changes were noticed late, as after an outage: each hap
 pub struct History {
     /// The start of the period: an age or a time.
     pub since: Option<String>,
-    /// Its end.
+    /// The end of the period.
     pub before: Option<String>,
-    /// Old and new values are shown.
+    /// Whether old and new values are shown.
     pub diff: bool,
-    /// Changes of the status count.
+    /// Whether status changes are included.
     pub with_status: bool,
 }
 
 struct Change {
-    /// As the server sent it; for a table, without the objects.
+    /// The item that the server sent. For a table, its objects are removed.
     item: Value,
     /// Cluster, namespace, kind and name.
-    place: [String; 4],
+    key: [String; 4],
     uid: String,
     /// `None` unless there is both an old and a new object.
     fields: Option<Vec<Field>>,
@@ -66,7 +66,7 @@ impl Change {
         let fields = old.is_object().then(|| changed_fields(&mut old, &mut new));
         let cluster = item["cluster"].as_str().unwrap_or_default();
         Self {
-            place: [cluster, meta::namespace(&new), meta::kind(&new), meta::name(&new)].map(str::to_owned),
+            key: [cluster, meta::namespace(&new), meta::kind(&new), meta::name(&new)].map(str::to_owned),
             uid: meta::uid(&new).to_owned(),
             fields,
             item,
@@ -77,7 +77,7 @@ impl Change {
         self.item[key].as_str().unwrap_or_default().to_owned()
     }
 
-    /// An ISO 8601 interval if it was noticed late.
+    /// Returns the time of the change, or an ISO 8601 interval if it was noticed late.
     fn time(&self) -> String {
         match self.item["notBefore"].as_str() {
             Some(start) => format!("{start}/{}", self.text("time")),
@@ -87,26 +87,26 @@ impl Change {
     }
 
     fn name(&self) -> String {
-        let [cluster, namespace, kind, name] = &self.place;
+        let [cluster, namespace, kind, name] = &self.key;
         format!("{cluster}/{namespace}/{}/{name}", kind.to_lowercase())
     }
 
     fn cells(&self, more: impl IntoIterator<Item = String>) -> Vec<String> {
-        let cells = [self.time()].into_iter().chain(self.place.clone());
+        let cells = [self.time()].into_iter().chain(self.key.clone());
         cells.chain([self.text("action")]).chain(more).collect()
     }
 
-    fn paths(&self, most: usize) -> String {
+    fn paths(&self, limit: usize) -> String {
         let Some(fields) = &self.fields else {
             return String::new();
         };
-        let mut paths = Vec::from_iter(fields.iter().take(most).map(|field| field.path.clone()));
-        paths.extend((fields.len() > most).then(|| format!("+{} more", fields.len() - most)));
+        let mut paths = Vec::from_iter(fields.iter().take(limit).map(|field| field.path.clone()));
+        paths.extend((fields.len() > limit).then(|| format!("+{} more", fields.len() - limit)));
         paths.extend(fields.is_empty().then(|| HIDDEN.to_owned()));
         paths.join(",")
     }
 
-    /// A row for each field, with its old and its new value.
+    /// Returns a row for each field, with its old and new value.
     fn field_rows(&self) -> Vec<Vec<String>> {
         let Some(fields) = self.fields.as_ref().filter(|fields| !fields.is_empty()) else {
             return vec![self.cells([self.paths(0), String::new(), String::new()])];
@@ -117,7 +117,7 @@ impl Change {
         };
         let row = |field: &Field| match &field.change {
             fields::Change::Shown(old, new) => [field.path.clone(), text(old), text(new)],
-            fields::Change::Hidden(verdict) => [field.path.clone(), String::new(), format!("({verdict})")],
+            fields::Change::Hidden(action) => [field.path.clone(), String::new(), format!("({action})")],
         };
         fields.iter().map(|field| self.cells(row(field))).collect()
     }
@@ -125,30 +125,30 @@ impl Change {
 
 pub(super) async fn history(
     search: &mut Search<'_>,
-    asked: &Find,
-    wanted: &History,
+    options: &FindOptions,
+    filter: &History,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let mut printer = Printer::new(asked);
-    let mut changes = read(search, wanted, !printer.is_table()).await?;
+    let mut printer = Printer::new(options);
+    let mut changes = read(search, filter, !printer.is_table()).await?;
     // The limit keeps the newest.
     changes.reverse();
-    sort::limit(search, asked, &mut changes);
+    sort::limit(search, options, &mut changes);
     changes.reverse();
     if changes.iter().any(|change| change.item["late"] == true) {
-        search.hub.warn(LATE);
+        search.hub.warn(LATE_WARNING);
     }
-    if changes.is_empty() && printer.nothing("No changes found.")? {
+    if changes.is_empty() && printer.report_empty("No changes found.")? {
         return Ok(());
     }
-    print(&mut printer, changes, wanted.diff, out)
+    print(&mut printer, changes, filter.diff, out)
 }
 
-async fn read(search: &mut Search<'_>, wanted: &History, keeps_objects: bool) -> Result<Vec<Change>, Error> {
-    let mut parameters = vec![("limit", PAGE)];
-    parameters.extend(wanted.since.as_deref().map(|since| ("changedSince", since)));
-    parameters.extend(wanted.before.as_deref().map(|before| ("changedBefore", before)));
-    parameters.extend(wanted.with_status.then_some(("statusChanges", "true")));
+async fn read(search: &mut Search<'_>, filter: &History, keeps_objects: bool) -> Result<Vec<Change>, Error> {
+    let mut parameters = vec![("limit", PAGE_SIZE)];
+    parameters.extend(filter.since.as_deref().map(|since| ("changedSince", since)));
+    parameters.extend(filter.before.as_deref().map(|before| ("changedBefore", before)));
+    parameters.extend(filter.with_status.then_some(("statusChanges", "true")));
     let (mut changes, mut token, mut seen) = (Vec::new(), String::new(), BTreeSet::new());
     loop {
         let mut page = match search
@@ -166,7 +166,7 @@ async fn read(search: &mut Search<'_>, wanted: &History, keeps_objects: bool) ->
         }
         for item in take_items(&mut page) {
             let versions = ["oldObject", "object"].map(|key| meta::resource_version(&item[key]).to_owned());
-            let change = Change::new(item, wanted.with_status, keeps_objects);
+            let change = Change::new(item, filter.with_status, keeps_objects);
             // A custom resource may be stored in several versions.
             if seen.insert((change.name(), change.uid.clone(), change.text("action"), versions)) {
                 changes.push(change);
@@ -191,7 +191,7 @@ fn print(
         let names = BTreeSet::from_iter(changes.iter().map(Change::name));
         return names
             .iter()
-            .try_for_each(|name| Ok(writeln!(out, "{}", plain(name))?));
+            .try_for_each(|name| Ok(writeln!(out, "{}", sanitize(name))?));
     }
     if !printer.is_table() {
         let value = |mut change: Change| {
@@ -203,8 +203,8 @@ fn print(
         return printer.values(out, changes.into_iter().map(value).collect());
     }
     if !diff {
-        let most = if printer.is_wide() { usize::MAX } else { FIELDS };
-        let rows = changes.iter().map(|change| change.cells([change.paths(most)]));
+        let limit = if printer.is_wide() { usize::MAX } else { MAX_FIELDS };
+        let rows = changes.iter().map(|change| change.cells([change.paths(limit)]));
         return printer.rows(out, &header(&["FIELDS"]), rows.collect());
     }
     if printer.is_csv() {
@@ -230,7 +230,7 @@ fn print(
                 .push("  what changed is not stored, such as a Secret's values or a pruned field".to_owned());
         }
         for line in lines {
-            writeln!(out, "{}", plain(&line.replace('\n', "\\n")))?;
+            writeln!(out, "{}", sanitize(&line.replace('\n', "\\n")))?;
         }
     }
     Ok(())
@@ -262,11 +262,11 @@ mod tests {
             json!({"time": "T3", "action": "Changed", "oldObject": secret(2, "hunter1"), "object": secret(3, "hunter2")}),
             json!({"time": "T5", "late": true, "notBefore": "T4", "action": "Deleted", "object": pod(2, "=b")}),
         ];
-        let asked = Find {
+        let options = FindOptions {
             output: output.parse().unwrap(),
-            ..Find::default()
+            ..FindOptions::default()
         };
-        let (mut printer, mut out) = (Printer::new(&asked), Vec::new());
+        let (mut printer, mut out) = (Printer::new(&options), Vec::new());
         let changes = items.map(|mut item| {
             item["cluster"] = "c".into();
             Change::new(item, with_status, !printer.is_table())

@@ -12,49 +12,50 @@ use serde_json::Value;
 
 use super::print::Printer;
 use super::sort::{SortBy, limit};
-use super::{Find, PAGE, Search, cluster_of, continue_token, search_error, take_items};
-use crate::output::plain;
+use super::{FindOptions, PAGE_SIZE, Search, cluster_of, continue_token, search_error, take_items};
+use crate::output::sanitize;
 use crate::{Error, Format, Hub};
 
-/// How long one watch request lasts. Each brings the current warnings about stale clusters.
-const WATCH: Duration = Duration::from_secs(10);
+/// The duration of one watch request. Each request returns the current warnings about stale clusters.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a watch is tried again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) const NO_OBJECTS: &str =
     "No objects found. `kubectl get pediaclusters` lists the clusters that are searched.";
 
 pub(super) async fn list(
     search: &mut Search<'_>,
-    asked: &Find,
+    options: &FindOptions,
     env: &Env,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let sort_by = asked.sort_by.as_deref().map(SortBy::parse).transpose()?;
+    let sort_by = options.sort_by.as_deref().map(SortBy::parse).transpose()?;
     let uses = sort_by.as_ref().and_then(SortBy::parameter);
-    let enough = asked.limit.filter(|_| sort_by.is_none());
-    let (mut objects, _) = read(search, uses.as_slice(), enough).await?;
+    let min_count = options.limit.filter(|_| sort_by.is_none());
+    let (mut objects, _) = read(search, uses.as_slice(), min_count).await?;
     if let Some(sort_by) = sort_by {
-        objects = sort_by.sort(objects, asked.reverse)?;
+        objects = sort_by.sort(objects, options.reverse)?;
     }
-    limit(search, asked, &mut objects);
-    let mut printer = Printer::new(asked);
-    if objects.is_empty() && printer.nothing(NO_OBJECTS)? {
+    limit(search, options, &mut objects);
+    let mut printer = Printer::new(options);
+    if objects.is_empty() && printer.report_empty(NO_OBJECTS)? {
         return Ok(());
     }
     print(&mut printer, env, None, objects, out)
 }
 
-/// The objects by cluster, namespace, kind and name, and their resourceVersion. All of them, or more than `enough`.
+/// Lists the objects, sorted by cluster, namespace, kind and name, and returns the list's resourceVersion. With
+/// `min_count`, it may stop once it has more than that many.
 async fn read(
     search: &mut Search<'_>,
     parameters: &[(&str, &str)],
-    enough: Option<usize>,
+    min_count: Option<usize>,
 ) -> Result<(Vec<Value>, String), Error> {
     let (mut objects, mut token, mut seen) = (Vec::new(), String::new(), BTreeSet::new());
     let version = loop {
         let mut page = search
-            .get(&[parameters, &[("limit", PAGE), ("continue", &token)]].concat())
+            .get(&[parameters, &[("limit", PAGE_SIZE), ("continue", &token)]].concat())
             .await?;
         // A custom resource may be stored in several versions.
         let is_new = |object: &Value| {
@@ -62,20 +63,21 @@ async fn read(
         };
         objects.extend(take_items(&mut page).into_iter().filter(is_new));
         token = continue_token(&page);
-        // The server orders a namespace by name, so its first objects by kind are known only at its end.
-        let cut = enough.and_then(|count| objects.get(count.saturating_sub(1)));
+        // The server sorts a namespace by name, so the first objects by kind are known only at the end of the
+        // namespace.
+        let cut = min_count.and_then(|count| objects.get(count.saturating_sub(1)));
         let has_enough = cut
             .zip(objects.last())
-            .is_some_and(|(cut, last)| place(cut)[..2] != place(last)[..2]);
+            .is_some_and(|(cut, last)| sort_key(cut)[..2] != sort_key(last)[..2]);
         if token.is_empty() || has_enough {
             break meta::resource_version(&page).to_owned();
         }
     };
-    objects.sort_by_cached_key(|object| place(object).map(str::to_owned));
+    objects.sort_by_cached_key(|object| sort_key(object).map(str::to_owned));
     Ok((objects, version))
 }
 
-fn place(object: &Value) -> [&str; 4] {
+fn sort_key(object: &Value) -> [&str; 4] {
     [
         cluster_of(object),
         meta::namespace(object),
@@ -86,11 +88,11 @@ fn place(object: &Value) -> [&str; 4] {
 
 pub(super) async fn watch(
     search: &mut Search<'_>,
-    asked: &Find,
+    options: &FindOptions,
     env: &Env,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let (hub, mut printer) = (search.hub, Printer::new(asked));
+    let (hub, mut printer) = (search.hub, Printer::new(options));
     loop {
         let (objects, mut version) = read(search, &[], None).await?;
         print(&mut printer, env, Some("ADDED"), objects, out)?;
@@ -99,10 +101,10 @@ pub(super) async fn watch(
             let path = search.path(&[
                 ("watch", "true"),
                 ("allowWatchBookmarks", "true"),
-                ("timeoutSeconds", &WATCH.as_secs().to_string()),
+                ("timeoutSeconds", &WATCH_TIMEOUT.as_secs().to_string()),
                 ("resourceVersion", &version),
             ]);
-            let earliest = tokio::time::Instant::now() + RETRY;
+            let earliest = tokio::time::Instant::now() + RETRY_DELAY;
             match follow(hub, &path, &mut version, &mut printer, env, out).await? {
                 Some(error) if error.is_expired() => break,
                 Some(error) if error.api().is_some_and(|error| error.code < 500) => {
@@ -117,7 +119,7 @@ pub(super) async fn watch(
     }
 }
 
-/// Prints the events of one watch request; returns what it failed with.
+/// Prints the events of one watch request, and returns the error that ended it, if any.
 async fn follow(
     hub: &Hub,
     path: &str,
@@ -126,7 +128,11 @@ async fn follow(
     env: &Env,
     out: &mut (dyn Write + Send),
 ) -> Result<Option<kubeio::Error>, Error> {
-    let mut events = match hub.client.watch_path(path, kubeio::Form::Objects, WATCH).await {
+    let mut events = match hub
+        .client
+        .watch_path(path, kubeio::Form::Objects, WATCH_TIMEOUT)
+        .await
+    {
         Ok(events) => events,
         Err(error) => return Ok(Some(error)),
     };
@@ -173,7 +179,7 @@ fn print(
         ];
         let row = |object: &Value| {
             let ([cluster, namespace, kind, name], created) =
-                (place(object), meta::creation_timestamp(object));
+                (sort_key(object), meta::creation_timestamp(object));
             let time = if is_csv {
                 created.to_owned()
             } else {
@@ -198,11 +204,11 @@ fn print(
         return printer.rows(out, &header[shown.clone()], objects.iter().map(row).collect());
     }
     if printer.is(&Format::Name) {
-        for [cluster, namespace, kind, name] in objects.iter().map(place) {
+        for [cluster, namespace, kind, name] in objects.iter().map(sort_key) {
             writeln!(
                 out,
                 "{}",
-                plain(&format!("{cluster}/{namespace}/{}/{name}", kind.to_lowercase()))
+                sanitize(&format!("{cluster}/{namespace}/{}/{name}", kind.to_lowercase()))
             )?;
         }
         return Ok(());

@@ -1,4 +1,4 @@
-//! `find`: searches the objects of every cluster; and the kubeconfig with which other tools do.
+//! The `find` command, which searches the objects of every cluster, and the kubeconfig that lets other tools search.
 
 mod compare;
 mod count;
@@ -18,30 +18,29 @@ use serde_json::Value;
 
 pub use self::history::History;
 pub use self::print::Output;
-use crate::output::plain;
+use crate::output::sanitize;
 use crate::{Error, Hub};
 
 const API: &str = "/apis/clusterpedia.io/v1beta1";
 const CLUSTER_ANNOTATION: &str = "shadow.clusterpedia.io/cluster-name";
 const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
-const PAGE: &str = "500";
+const PAGE_SIZE: &str = "500";
 
-/// What `find` is asked.
+/// The options of `find`.
 #[derive(Debug, Clone, Default)]
-pub struct Find {
+pub struct FindOptions {
     /// The terms of the query.
-    pub words: Vec<String>,
+    pub terms: Vec<String>,
     /// What is reported about the objects that match.
     pub mode: Mode,
-    /// How it is printed.
     pub output: Output,
-    /// Tables have no header.
+    /// Whether table headers are omitted.
     pub no_headers: bool,
     /// The field that orders the rows.
     pub sort_by: Option<String>,
-    /// That order is descending.
+    /// Whether the order is descending.
     pub reverse: bool,
-    /// The most rows that are printed.
+    /// The maximum number of rows to print.
     pub limit: Option<usize>,
 }
 
@@ -51,9 +50,9 @@ pub enum Mode {
     /// The objects.
     #[default]
     List,
-    /// The objects and then their changes, until the command is ended.
+    /// The objects and then their changes, until the command is interrupted.
     Watch,
-    /// Their number for each value of these fields, which commas separate.
+    /// The number of objects for each value of these comma-separated fields.
     Count(String),
     /// How one object differs between clusters.
     Compare,
@@ -61,17 +60,17 @@ pub enum Mode {
     History(History),
 }
 
-/// How many clusters an answer covers.
+/// The number of clusters that a response covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Searched {
-    /// Those of which nothing is missing.
+pub struct Coverage {
+    /// The clusters that were searched completely.
     pub complete: usize,
-    /// All that the query includes.
+    /// All clusters that the query includes.
     pub in_scope: usize,
 }
 
-impl Searched {
-    fn of(page: &Value) -> Option<Self> {
+impl Coverage {
+    fn from_page(page: &Value) -> Option<Self> {
         let (complete, in_scope) = meta::annotation(page, SEARCHED_ANNOTATION)?.split_once('/')?;
         Some(Self {
             complete: complete.parse().ok()?,
@@ -79,43 +78,44 @@ impl Searched {
         })
     }
 
-    /// How many clusters a warning names.
+    /// Returns the number of incompletely searched clusters, which a warning names.
     pub fn missing(&self) -> usize {
         self.in_scope.saturating_sub(self.complete)
     }
 }
 
-/// Prints the answer to a query. Returns what the least complete page covered, which an older server does not report.
+/// Prints the results of a query. Returns the coverage of the least complete page, which an older server does not
+/// report.
 ///
 /// # Errors
-/// [`Error::Usage`] for a query that the server refuses; [`Error`] if it does not answer.
+/// Returns [`Error::Usage`] if the server rejects the query, and another [`Error`] if it does not respond.
 pub async fn find(
     hub: &Hub,
-    asked: &Find,
+    options: &FindOptions,
     env: &Env,
     out: &mut (dyn Write + Send),
-) -> Result<Option<Searched>, Error> {
+) -> Result<Option<Coverage>, Error> {
     let mut search = Search {
         hub,
-        query: query::find_query(&asked.words),
-        searched: None,
+        query: query::find_query(&options.terms),
+        coverage: None,
     };
-    match &asked.mode {
-        Mode::List => list::list(&mut search, asked, env, out).await?,
-        Mode::Watch => list::watch(&mut search, asked, env, out).await?,
-        Mode::Count(fields) => count::count(&mut search, asked, fields, out).await?,
-        Mode::History(wanted) => history::history(&mut search, asked, wanted, out).await?,
-        Mode::Compare => compare::compare(&mut search, asked, out).await?,
+    match &options.mode {
+        Mode::List => list::list(&mut search, options, env, out).await?,
+        Mode::Watch => list::watch(&mut search, options, env, out).await?,
+        Mode::Count(fields) => count::count(&mut search, options, fields, out).await?,
+        Mode::History(filter) => history::history(&mut search, options, filter, out).await?,
+        Mode::Compare => compare::compare(&mut search, options, out).await?,
     }
-    Ok(search.searched)
+    Ok(search.coverage)
 }
 
 /// The requests of one `find`.
 struct Search<'a> {
     hub: &'a Hub,
     query: String,
-    /// What the least complete answer covered.
-    searched: Option<Searched>,
+    /// The coverage of the least complete response.
+    coverage: Option<Coverage>,
 }
 
 impl Search<'_> {
@@ -129,8 +129,8 @@ impl Search<'_> {
 
     async fn get_path(&mut self, path: &str) -> Result<Value, Error> {
         let page = self.hub.client.get_path(path).await.map_err(search_error)?;
-        let all = self.searched.into_iter().chain(Searched::of(&page));
-        self.searched = all.max_by_key(Searched::missing);
+        let all = self.coverage.into_iter().chain(Coverage::from_page(&page));
+        self.coverage = all.max_by_key(Coverage::missing);
         Ok(page)
     }
 }
@@ -141,12 +141,12 @@ fn take_items(page: &mut Value) -> Vec<Value> {
     items.map(std::mem::take).unwrap_or_default()
 }
 
-/// The token for the page after this one; empty after the last.
+/// Returns the token for the next page; empty on the last.
 fn continue_token(page: &Value) -> String {
     page["continue"].as_str().unwrap_or_default().to_owned()
 }
 
-/// The error for a server that ignored the parameter of a flag.
+/// Returns the error for a server that ignored the parameter of a flag.
 fn unsupported(flag: &str) -> Error {
     Error::Missing(format!("{flag}: the search server is too old for it; upgrade it"))
 }
@@ -160,11 +160,11 @@ pub fn search_path(parameters: &[(&str, &str)]) -> String {
 /// Explains a failed search. An invalid query is [`Error::Usage`].
 pub fn search_error(error: kubeio::Error) -> Error {
     match error.api() {
-        Some(refusal) if refusal.code == 400 => Error::Usage(plain(&refusal.message).into_owned()),
-        Some(refusal) if refusal.code == 404 => Error::Missing(
+        Some(status) if status.code == 400 => Error::Usage(sanitize(&status.message).into_owned()),
+        Some(status) if status.code == 404 => Error::Missing(
             "this server does not serve search, or is still starting: on real Kubernetes, add it with `tombolo install --components search`; if this kubeconfig is from `kubeconfig --search`, use the hub's own".to_owned(),
         ),
-        Some(refusal) if refusal.code == 503 => Error::Failed(format!("search is unavailable: {}", plain(&refusal.message))),
+        Some(status) if status.code == 503 => Error::Failed(format!("search is unavailable: {}", sanitize(&status.message))),
         Some(_) | None => Error::hub("the search failed")(error),
     }
 }
@@ -174,7 +174,7 @@ pub fn cluster_of(object: &Value) -> &str {
     meta::annotation(object, CLUSTER_ANNOTATION).unwrap_or_default()
 }
 
-/// The column STATUS.
+/// Returns the value of the STATUS column.
 pub fn short_status(object: &Value) -> String {
     query::status(object).unwrap_or_else(|| "-".to_owned())
 }

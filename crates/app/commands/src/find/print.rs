@@ -1,19 +1,19 @@
-//! The output formats of `find`. Whoever writes an object controls its text, so a cell can be neither a terminal
-//! escape, nor a second row, nor a spreadsheet formula.
+//! The output formats of `find`. Object text is untrusted, so a cell must not become a terminal escape, a second row or
+//! a spreadsheet formula.
 
 use std::io::Write;
 use std::str::FromStr;
 
 use serde_json::Value;
 
-use super::Find;
-use crate::output::{Columns, custom_rows, plain, print_objects};
+use super::FindOptions;
+use crate::output::{Columns, custom_rows, print_objects, sanitize};
 use crate::{Error, Format};
 
 /// `-o` of `find`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
-    /// One that other commands have too.
+    /// A format that other commands support too.
     Format(Format),
     /// The wide table, as in RFC 4180.
     Csv,
@@ -46,10 +46,10 @@ pub(super) struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    pub(super) fn new(asked: &'a Find) -> Self {
+    pub(super) fn new(options: &'a FindOptions) -> Self {
         Self {
-            output: &asked.output,
-            needs_header: !asked.no_headers,
+            output: &options.output,
+            needs_header: !options.no_headers,
             columns: Columns::default(),
         }
     }
@@ -68,11 +68,11 @@ impl<'a> Printer<'a> {
     }
 
     pub(super) fn is(&self, format: &Format) -> bool {
-        matches!(self.output, Output::Format(own) if own == format)
+        matches!(self.output, Output::Format(current) if current == format)
     }
 
-    /// Reports an empty answer on standard error, unless the format is for programs. Returns whether it did.
-    pub(super) fn nothing(&self, message: &str) -> Result<bool, Error> {
+    /// Reports an empty result on standard error, unless the format is machine-readable. Returns whether it did.
+    pub(super) fn report_empty(&self, message: &str) -> Result<bool, Error> {
         let is_text = self.is_table() && !self.is_csv();
         if is_text {
             writeln!(std::io::stderr(), "{message}")?;
@@ -80,7 +80,8 @@ impl<'a> Printer<'a> {
         Ok(is_text)
     }
 
-    /// Prints rows, the first time below the header. In text an empty cell is `-`, so that `awk` finds the columns.
+    /// Prints rows, preceded by the header on the first call. In text an empty cell is `-`, so that `awk` finds the
+    /// columns.
     pub(super) fn rows(
         &mut self,
         out: &mut dyn Write,
@@ -113,14 +114,14 @@ impl<'a> Printer<'a> {
         self.print(out, vec![value], true)
     }
 
-    fn print(&mut self, out: &mut dyn Write, values: Vec<Value>, alone: bool) -> Result<(), Error> {
+    fn print(&mut self, out: &mut dyn Write, values: Vec<Value>, is_single: bool) -> Result<(), Error> {
         match self.output {
             Output::Format(Format::Columns(columns)) => {
                 let header: Vec<&str> = columns.iter().map(|(header, _)| header.as_str()).collect();
                 self.rows(out, &header, custom_rows(columns, &values))
             }
-            Output::Format(format) => print_objects(out, format, values, alone),
-            Output::Csv => print_objects(out, &Format::Json, values, alone),
+            Output::Format(format) => print_objects(out, format, values, is_single),
+            Output::Csv => print_objects(out, &Format::Json, values, is_single),
         }
     }
 }
@@ -131,7 +132,7 @@ fn csv_cell(text: &str) -> String {
     let line = text.replace('\r', "\\r").replace('\n', "\\n");
     let line = line.replace('\u{b}', "\\v").replace('\u{c}', "\\f");
     let mut cell = String::new();
-    for part in plain(&line).split_inclusive(';') {
+    for part in sanitize(&line).split_inclusive(';') {
         let start = part
             .trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\u{feff}' | '\u{200b}'));
         if start.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) {
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_format_is_told_of_csv() {
+    fn the_unknown_format_error_mentions_csv() {
         let error = "tsv".parse::<Output>().expect_err("no such format").to_string();
         assert!(error.contains("wide, csv, json"), "{error}");
     }

@@ -5,10 +5,10 @@ use machinery::meta;
 use query::{Attribute, sort_keys};
 use serde_json::Value;
 
-use super::{Find, Search, cluster_of};
+use super::{FindOptions, Search, cluster_of};
 use crate::Error;
 
-/// A field as in a query, or as kubectl takes it.
+/// A sort field, in query syntax or kubectl's JSONPath syntax.
 pub(super) struct SortBy<'a> {
     text: &'a str,
     source: Source,
@@ -21,23 +21,24 @@ enum Source {
 }
 
 impl<'a> SortBy<'a> {
-    pub(super) fn parse(written: &'a str) -> Result<Self, Error> {
-        let inner = written.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
-        let text = inner.unwrap_or(written).trim();
-        let bad = |problem: String| Error::Usage(format!("--sort-by {written:?}: {problem}"));
+    pub(super) fn parse(input: &'a str) -> Result<Self, Error> {
+        let inner = input.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        let text = inner.unwrap_or(input).trim();
+        let invalid = |problem: String| Error::Usage(format!("--sort-by {input:?}: {problem}"));
         let source = match Attribute::parse(text) {
             _ if text == "age" => Source::Age,
-            _ if Attribute::split(text).len() > 1 => return Err(bad("it takes one field".into())),
+            _ if Attribute::split(text).len() > 1 => return Err(invalid("it takes one field".into())),
             Ok(attribute) => Source::Attribute(attribute),
             Err(_) if text.starts_with(['.', '$']) || text.contains(['?', '\\']) => {
-                Source::JsonPath(JsonPath::parse(text).map_err(|error| bad(error.to_string()))?)
+                Source::JsonPath(JsonPath::parse(text).map_err(|error| invalid(error.to_string()))?)
             }
-            Err(problem) => return Err(bad(problem)),
+            Err(problem) => return Err(invalid(problem)),
         };
         Ok(Self { text, source })
     }
 
-    /// The parameter with which the server checks the field, and warns of clusters that do not store it.
+    /// Returns the query parameter that makes the server validate the field and warn about clusters that do not store
+    /// it.
     pub(super) fn parameter(&self) -> Option<(&'static str, &'a str)> {
         match self.source {
             Source::Age => Some(("uses", ".metadata.creationTimestamp")),
@@ -77,7 +78,7 @@ impl<'a> SortBy<'a> {
     }
 }
 
-/// The rows in the order of a column. Equal ones keep their order.
+/// Sorts rows by a column. The sort is stable.
 pub(super) fn sorted<T>(rows: Vec<T>, name: &str, column: &[Vec<String>], descending: bool) -> Vec<T> {
     let mut keyed: Vec<_> = sort_keys(name, column).into_iter().zip(rows).collect();
     keyed.sort_by(|(a, _), (b, _)| if descending { b.cmp(a) } else { a.cmp(b) });
@@ -85,8 +86,8 @@ pub(super) fn sorted<T>(rows: Vec<T>, name: &str, column: &[Vec<String>], descen
 }
 
 /// Applies `--limit`, and warns if that leaves something out.
-pub(super) fn limit<T>(search: &Search<'_>, asked: &Find, rows: &mut Vec<T>) {
-    if let Some(limit) = asked.limit.filter(|limit| *limit < rows.len()) {
+pub(super) fn limit<T>(search: &Search<'_>, options: &FindOptions, rows: &mut Vec<T>) {
+    if let Some(limit) = options.limit.filter(|limit| *limit < rows.len()) {
         rows.truncate(limit);
         search
             .hub

@@ -1,41 +1,41 @@
-//! `find` against a server that answers in pages of two.
+//! Tests `find` against a server that returns pages of two items.
 
 use std::sync::{Arc, Mutex};
 
 use serde_json::json;
 
 use super::*;
-use crate::{Namespaces, Place};
+use crate::{HubLocation, Namespaces};
 
 const KUBECONFIG: &str = "{clusters: [{name: a, cluster: {server: 'http://127.0.0.1:1'}}], users: [{name: a, user: {}}], \
     contexts: [{name: a, context: {cluster: a, user: a}}], current-context: a}";
 
-/// Runs `find` with flags such as `sort-by=name reverse`. `answer` is all pages in one, given the URL query. Returns the
-/// output or the error, and the URL queries.
+/// Runs `find` with flags such as `sort-by=name reverse`. `respond` maps a URL query to the unpaged response. Returns
+/// the output or the error, and the URL queries.
 async fn run(
     flags: &str,
-    answer: impl Fn(&str) -> Value + Clone + Send + Sync + 'static,
+    respond: impl Fn(&str) -> Value + Clone + Send + Sync + 'static,
 ) -> (String, Vec<String>) {
-    let mut asked = Find::default();
+    let mut options = FindOptions::default();
     for flag in flags.split_whitespace() {
         match flag.split_once('=').unwrap_or((flag, "")) {
-            ("o", format) => asked.output = format.parse().unwrap(),
-            ("sort-by", field) => asked.sort_by = Some(field.to_owned()),
-            ("count-by", fields) => asked.mode = Mode::Count(fields.to_owned()),
-            ("limit", count) => asked.limit = count.parse().ok(),
-            ("compare", _) => asked.mode = Mode::Compare,
-            ("reverse", _) => asked.reverse = true,
-            ("no-headers", _) => asked.no_headers = true,
-            _ => asked.words.push(flag.to_owned()),
+            ("o", format) => options.output = format.parse().unwrap(),
+            ("sort-by", field) => options.sort_by = Some(field.to_owned()),
+            ("count-by", fields) => options.mode = Mode::Count(fields.to_owned()),
+            ("limit", count) => options.limit = count.parse().ok(),
+            ("compare", _) => options.mode = Mode::Compare,
+            ("reverse", _) => options.reverse = true,
+            ("no-headers", _) => options.no_headers = true,
+            _ => options.terms.push(flag.to_owned()),
         }
     }
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, KUBECONFIG).unwrap();
-    let place = Place {
+    let location = HubLocation {
         kubeconfig: Some(file.path().into()),
-        ..Place::default()
+        ..HubLocation::default()
     };
-    let mut hub = Hub::connect(&place, Namespaces::default()).await.unwrap();
+    let mut hub = Hub::connect(&location, Namespaces::default()).await.unwrap();
     let queries = Arc::new(Mutex::new(Vec::new()));
     let seen = queries.clone();
     hub.client = kubeio::Client::from_service(tower::service_fn(
@@ -45,7 +45,7 @@ async fn run(
             let start = query
                 .split_once("continue=")
                 .map_or(0, |(_, token)| token.parse().unwrap_or(0));
-            let mut page = answer(query);
+            let mut page = respond(query);
             let items = take_items(&mut page);
             page["items"] = items.iter().skip(start).take(2).cloned().collect();
             page["continue"] = json!((start + 2 < items.len()).then(|| (start + 2).to_string()));
@@ -54,7 +54,7 @@ async fn run(
         },
     ));
     let mut out = Vec::new();
-    let text = match find(&hub, &asked, &Env::system(), &mut out).await {
+    let text = match find(&hub, &options, &Env::system(), &mut out).await {
         Ok(_) => String::from_utf8(out).unwrap(),
         Err(error) => format!("error: {error}"),
     };
@@ -200,7 +200,7 @@ async fn counts_are_ordered_and_printed_in_every_format() {
     }
 }
 
-/// An answer for a comparison. The query itself matches only the first object.
+/// Returns a responder for a comparison. The query itself matches only the first object.
 fn copies(objects: Vec<Value>) -> impl Fn(&str) -> Value + Clone {
     move |query| {
         let count = if query.contains("onlyMetadata") {
@@ -216,7 +216,7 @@ fn copies(objects: Vec<Value>) -> impl Fn(&str) -> Value + Clone {
 }
 
 #[tokio::test]
-async fn a_comparison_groups_equal_copies_and_tells_missing_from_unknown() {
+async fn a_comparison_groups_equal_copies_and_separates_missing_from_unknown() {
     let service = |cluster: &str, number: u16, app: &str| {
         let address = format!("10.0.0.{number}");
         let mut service = object(

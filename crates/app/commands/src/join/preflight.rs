@@ -1,4 +1,4 @@
-//! What `join` checks before it writes anything.
+//! The checks that `join` runs before it writes anything.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn check(hub: &Hub, options: &JoinOptions) -> Result<Option<Vec<u8>>, Error> {
     check_is_hub(hub).await?;
     check_version(hub).await?;
-    let url = options.parent_url.0.as_str();
+    let url = options.hub_url.0.as_str();
     if is_loopback(url) {
         let problem = format!("--parent-url {url} is a loopback address, which the agent's pod cannot reach");
         if options.image.is_some() {
@@ -37,7 +37,7 @@ pub(super) async fn check(hub: &Hub, options: &JoinOptions) -> Result<Option<Vec
 }
 
 async fn check_is_hub(hub: &Hub) -> Result<(), Error> {
-    let server = &hub.door.server;
+    let server = &hub.endpoint.server;
     let path = format!("/apis/{}", REGISTRATION_REQUESTS.api_version());
     match hub.client.get_path(&path).await {
         Ok(_) => Ok(()),
@@ -50,12 +50,12 @@ async fn check_is_hub(hub: &Hub) -> Result<(), Error> {
     }
 }
 
-/// Checks that a cluster's Kubernetes is recent enough for a hub.
+/// Checks that a cluster's Kubernetes version is recent enough for a hub.
 ///
 /// # Errors
-/// [`Error::Missing`] if it is too old, [`Error::Hub`] if it does not answer.
+/// Returns [`Error::Missing`] if it is too old, and [`Error::Hub`] if it does not respond.
 pub async fn check_version(hub: &Hub) -> Result<(), Error> {
-    let server = &hub.door.server;
+    let server = &hub.endpoint.server;
     let version = hub.client.get_path("/version").await;
     let version = version.map_err(Error::hub(format!("cannot read the version of {server}")))?;
     let version = version["gitVersion"].as_str().unwrap_or_default();
@@ -91,14 +91,14 @@ fn is_loopback(url: &str) -> bool {
 
 /// Verifies the hub's certificate for the URL as the agent will: with the kubeconfig's CA, else with the system's.
 async fn check_certificate(hub: &Hub, url: &str) -> Result<Option<Vec<u8>>, Error> {
-    let ca = hub.door.authority.clone();
+    let ca = hub.endpoint.ca.clone();
     let trust = ca.clone().map_or(Trust::System, Trust::Ca);
     let mut probe = Probe {
         url: url.to_owned(),
         address: None,
     };
     let mut outcome = probe.connect(trust.clone()).await;
-    if let Some(error) = outcome.as_ref().err().filter(|error| !is_tls(*error)) {
+    if let Some(error) = outcome.as_ref().err().filter(|error| !is_tls_error(*error)) {
         hub.warn(&format!(
             "{url} cannot be reached from this machine; make sure that the member cluster can reach it: {}",
             Chain(error)
@@ -108,7 +108,7 @@ async fn check_certificate(hub: &Hub, url: &str) -> Result<Option<Vec<u8>>, Erro
             probe = other;
         }
     }
-    let Some(refusal) = outcome.err().filter(|error| is_tls(error)) else {
+    let Some(tls_error) = outcome.err().filter(|error| is_tls_error(error)) else {
         return Ok(ca);
     };
     if ca.is_some() && probe.connect(Trust::System).await.is_ok() {
@@ -121,18 +121,19 @@ async fn check_certificate(hub: &Hub, url: &str) -> Result<Option<Vec<u8>>, Erro
     };
     Err(Error::Failed(format!(
         "the agent could not verify the hub's certificate at {url}: {}; {remedy}; --skip-checks joins anyway",
-        Chain(&refusal)
+        Chain(&tls_error)
     )))
 }
 
 /// Whether a server was reached and the TLS handshake failed, which rustls reports as invalid data.
-fn is_tls(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {
     match error.downcast_ref::<io::Error>() {
-        // Its `source` would skip the error that it wraps.
+        // `io::Error::source` would skip the wrapped error.
         Some(error) => {
-            error.kind() == io::ErrorKind::InvalidData || error.get_ref().is_some_and(|inner| is_tls(inner))
+            error.kind() == io::ErrorKind::InvalidData
+                || error.get_ref().is_some_and(|inner| is_tls_error(inner))
         }
-        None => error.source().is_some_and(is_tls),
+        None => error.source().is_some_and(is_tls_error),
     }
 }
 
@@ -144,9 +145,10 @@ struct Probe {
 }
 
 impl Probe {
-    /// Asks the kubeconfig's server for the URL's host name, which may resolve in the member cluster only.
+    /// Creates a probe that dials the kubeconfig's server with the URL's host name, which may resolve only in the
+    /// member cluster.
     async fn through_kubeconfig(hub: &Hub, url: &str) -> Option<Self> {
-        let (server, url): (Uri, Uri) = (hub.door.server.parse().ok()?, url.parse().ok()?);
+        let (server, url): (Uri, Uri) = (hub.endpoint.server.parse().ok()?, url.parse().ok()?);
         let port = server.port_u16().unwrap_or(443);
         let address = tokio::net::lookup_host((host(&server), port))
             .await

@@ -1,4 +1,5 @@
-//! The token with which one member cluster registers: a bootstrap token, or a ServiceAccount's where the hub accepts none.
+//! Issues the token with which a member cluster registers: a bootstrap token, or a ServiceAccount token if the hub
+//! accepts no bootstrap tokens.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const REVIEW_PAUSES_MS: [u64; 7] = [0, 50, 100, 250, 500, 1_000, 2_000];
 
 pub(super) struct Token {
     pub(super) text: String,
-    /// The Secret that was created for it.
+    /// The name of the Secret, if one was created for this token.
     created: Option<String>,
 }
 
@@ -45,7 +46,7 @@ impl Token {
         })
     }
 
-    /// Deletes a new bootstrap token that nobody has received.
+    /// Deletes a newly created bootstrap token that was never handed out.
     pub(super) async fn revoke(&self, hub: &Hub) -> Result<(), Error> {
         let Some(name) = &self.created else { return Ok(()) };
         let deleted = hub
@@ -65,13 +66,13 @@ async fn bootstrap_token(hub: &Hub, env: &Env, options: &JoinOptions) -> Result<
         .checked_add(lifetime)
         .map_err(|error| Error::Usage(format!("a token cannot last {lifetime}: {error}")))?
         .to_string();
-    let own = ListOptions::labels(format!("{CLUSTER_NAME}={name}"));
-    let tokens = hub.client.list_all(&SECRETS, NAMESPACE, &own).await;
+    let selector = ListOptions::labels(format!("{CLUSTER_NAME}={name}"));
+    let tokens = hub.client.list_all(&SECRETS, NAMESPACE, &selector).await;
     let tokens = tokens.map_err(Error::hub("cannot list the bootstrap tokens on the hub"))?;
     let existing = tokens
         .items
         .iter()
-        .find_map(|secret| Some((meta::name(secret), token(secret, name)?)));
+        .find_map(|secret| Some((meta::name(secret), usable_token(secret, name)?)));
     if let Some((secret, text)) = existing {
         let patch = json!({"stringData": {"expiration": expiration, "auth-extra-groups": groups(name)}});
         let patched = hub
@@ -99,14 +100,14 @@ async fn bootstrap_token(hub: &Hub, env: &Env, options: &JoinOptions) -> Result<
     })
 }
 
-/// Whether the hub authenticates a token. True also if the user may not ask.
+/// Whether the hub authenticates a token. Also true if the user may not create TokenReviews.
 async fn is_accepted(hub: &Hub, token: &str) -> bool {
     let review =
         json!({"apiVersion": TOKEN_REVIEWS.api_version(), "kind": "TokenReview", "spec": {"token": token}});
     for pause in REVIEW_PAUSES_MS {
         tokio::time::sleep(Duration::from_millis(pause)).await;
         match hub.client.create(&TOKEN_REVIEWS, None, &review).await {
-            Ok(answer) if answer["status"]["authenticated"] == true => return true,
+            Ok(response) if response["status"]["authenticated"] == true => return true,
             Ok(_) => {}
             Err(error) => {
                 hub.warn(&format!(
@@ -132,7 +133,7 @@ async fn account_token(hub: &Hub, options: &JoinOptions) -> Result<String, kubei
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "spec": {"audiences": [], "expirationSeconds": options.token_lifetime.as_secs()},
     });
-    let answer = hub
+    let response = hub
         .client
         .create_subresource(
             &SERVICE_ACCOUNTS,
@@ -142,23 +143,28 @@ async fn account_token(hub: &Hub, options: &JoinOptions) -> Result<String, kubei
             &request,
         )
         .await?;
-    Ok(answer["status"]["token"].as_str().unwrap_or_default().to_owned())
+    Ok(response["status"]["token"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned())
 }
 
-/// The groups of a cluster's token: it may create a registration request, and read the one for that cluster's name.
+/// Returns the groups of a cluster's token. They allow it to create a registration request, and to read the one for
+/// that cluster's name.
 fn groups(cluster_name: &str) -> String {
     format!("{JOIN_GROUP},{}", join_group(cluster_name))
 }
 
-/// The token in a Secret, if the named cluster can join with it. Earlier versions put such tokens into the shared group.
-fn token(secret: &Value, cluster_name: &str) -> Option<String> {
+/// Returns the token in a Secret if the named cluster can join with it. Earlier versions put such tokens into the
+/// shared group.
+fn usable_token(secret: &Value, cluster_name: &str) -> Option<String> {
     let text = |key: &str| api::secret::text(secret, key);
-    let lets_in = secret["type"] == TOKEN_TYPE
+    let can_join = secret["type"] == TOKEN_TYPE
         && !meta::is_deleting(secret)
         && text("usage-bootstrap-authentication").as_deref() == Some("true")
         && text("auth-extra-groups")
-            .is_some_and(|held| held == groups(cluster_name) || held == BOOTSTRAP_GROUP);
-    lets_in
+            .is_some_and(|actual| actual == groups(cluster_name) || actual == BOOTSTRAP_GROUP);
+    can_join
         .then(|| Some(format!("{}.{}", text("token-id")?, text("token-secret")?)))
         .flatten()
 }
@@ -168,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_used_again_if_a_cluster_can_join_with_it() {
+    fn reuses_a_token_that_the_cluster_can_join_with() {
         let data = |pairs: &[(&str, &str)]| -> Value {
             let encoded = pairs
                 .iter()
@@ -191,18 +197,18 @@ mod tests {
             (others.as_str(), None),
             (JOIN_GROUP, None),
         ] {
-            let found = token(&secret(data(&with(groups))), "edge-7");
+            let found = usable_token(&secret(data(&with(groups))), "edge-7");
             assert_eq!(found.as_deref(), expected, "{groups}");
         }
         let good = with(&own);
         for missing in 0..good.len() {
-            let mut less = good.to_vec();
-            less.remove(missing);
-            let found = token(&secret(data(&less)), "edge-7");
+            let mut partial = good.to_vec();
+            partial.remove(missing);
+            let found = usable_token(&secret(data(&partial)), "edge-7");
             assert_eq!(found, None, "without {}", good[missing].0);
         }
         let mut other = secret(data(&good));
         other["type"] = json!("Opaque");
-        assert_eq!(token(&other, "edge-7"), None);
+        assert_eq!(usable_token(&other, "edge-7"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What each cluster has of a Subscription, against what it would have.
+//! Compares what a Subscription delivers to each cluster now with what it would deliver.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,29 +15,29 @@ use serde_json::Value;
 use super::fields::{self, Field};
 use crate::Error;
 
-/// For each cluster and feed key the least and the most replicas.
+/// The minimum and maximum number of replicas, by cluster and feed key.
 pub(super) type Ranges = BTreeMap<(ClusterKey, String), (i64, i64)>;
 
-/// What would become of it in one cluster.
+/// The planned change of a Subscription in one cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Fate {
+pub(super) struct ClusterChange {
     pub(super) cluster: ClusterKey,
-    pub(super) course: Course,
-    /// Of the feeds that are divided.
+    pub(super) transition: Transition,
+    /// The replicas of the divided feeds.
     pub(super) replicas: Vec<Replicas>,
-    /// The objects that change, but for their replicas.
+    /// The objects that change, ignoring their replica counts.
     pub(super) objects: Vec<ObjectChange>,
 }
 
-/// Whether a cluster has the Subscription, and would.
+/// Whether the Subscription gains, keeps or loses a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Course {
+pub(super) enum Transition {
     Gained,
     Kept,
     Lost,
 }
 
-impl Course {
+impl Transition {
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Gained => "gained",
@@ -47,79 +47,81 @@ impl Course {
     }
 }
 
-/// How many replicas of a divided feed a cluster has, and would have.
+/// A cluster's current and planned number of replicas of a divided feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Replicas {
     pub(super) feed: Feed,
-    /// `None` where it has none of it.
-    pub(super) now: Option<i64>,
-    pub(super) then: Then,
+    /// `None` if the cluster does not have the feed.
+    pub(super) current: Option<i64>,
+    pub(super) planned: PlannedReplicas,
 }
 
-/// A number that may depend on what clusters answer.
+/// A number of replicas, or a range if it depends on the capacity that clusters report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Then {
+pub(super) enum PlannedReplicas {
     Known(Option<i64>),
     Between(i64, i64),
 }
 
 impl Replicas {
-    pub(super) fn changes(&self) -> bool {
-        match self.then {
-            Then::Known(then) => self.now != then,
-            Then::Between(..) => true,
+    pub(super) fn has_changes(&self) -> bool {
+        match self.planned {
+            PlannedReplicas::Known(planned) => self.current != planned,
+            PlannedReplicas::Between(..) => true,
         }
     }
 }
 
-/// What would become of one object in a cluster.
+/// The planned change of one object in a cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ObjectChange {
     pub(super) object: Feed,
-    pub(super) verdict: Verb,
+    pub(super) kind: ChangeKind,
 }
 
 /// How an object changes.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Verb {
+pub(super) enum ChangeKind {
     Added,
     Removed,
     Changed(Vec<Field>),
 }
 
-impl Fate {
-    pub(super) fn changes(&self) -> bool {
-        self.course != Course::Kept || !self.objects.is_empty() || self.replicas.iter().any(Replicas::changes)
+impl ClusterChange {
+    pub(super) fn has_changes(&self) -> bool {
+        self.transition != Transition::Kept
+            || !self.objects.is_empty()
+            || self.replicas.iter().any(Replicas::has_changes)
     }
 }
 
-/// What a cluster has, by group, kind, namespace and name.
+/// A cluster's objects, by group, kind, namespace and name.
 type Objects = BTreeMap<(String, Feed), Content>;
 
 /// What is known of an object.
 #[derive(Debug, Clone, PartialEq)]
 enum Content {
-    /// All of it.
-    Whole(Value),
-    /// What it is, and the digest of its JSON.
+    /// The complete object.
+    Full(Value),
+    /// The object's identity and the digest of its JSON.
     Digest(Reference),
-    /// What it is.
+    /// Only the identity of an encrypted object.
     Sealed(Feed),
 }
 
 impl Content {
     fn feed(&self) -> Feed {
         match self {
-            Self::Whole(object) => Feed::from_object(object),
+            Self::Full(object) => Feed::from_object(object),
             Self::Digest(reference) => reference.object.clone(),
             Self::Sealed(feed) => feed.clone(),
         }
     }
 
-    /// `None` if only its recipient can tell.
+    /// Returns `None` for an encrypted object, which only its recipient can read.
     fn digest(&self) -> Option<Digest> {
         match self {
-            Self::Whole(object) => Some(Digest::from_bytes(object.to_string().as_bytes())),
+            Self::Full(object) => Some(Digest::from_bytes(object.to_string().as_bytes())),
             Self::Digest(reference) => Some(reference.digest.clone()),
             Self::Sealed(_) => None,
         }
@@ -127,15 +129,15 @@ impl Content {
 
     fn pointer_mut(&mut self, path: &str) -> Option<&mut Value> {
         match self {
-            Self::Whole(object) => object.pointer_mut(path),
-            // What is divided is whole.
+            Self::Full(object) => object.pointer_mut(path),
+            // Divided objects are always stored in full.
             Self::Digest(_) | Self::Sealed(_) => None,
         }
     }
 
-    /// What differs; of what is kept elsewhere only whether it does.
+    /// Returns the fields that differ. For an object that is not stored in full, it reports only whether it differs.
     fn diff(&self, new: &Self) -> Vec<Field> {
-        if let (Self::Whole(old), Self::Whole(new)) = (self, new) {
+        if let (Self::Full(old), Self::Full(new)) = (self, new) {
             return fields::diff(old, new);
         }
         match (self.digest(), new.digest()) {
@@ -143,7 +145,7 @@ impl Content {
                 path: "content".to_owned(),
                 change: fields::Change::Hidden("changed"),
             }],
-            // Its template is gone, or cannot be rendered now.
+            // The template is gone, or cannot be rendered now.
             (None, Some(_)) => vec![Field {
                 path: "content".to_owned(),
                 change: fields::Change::Hidden("rewritten"),
@@ -153,29 +155,29 @@ impl Content {
     }
 }
 
-/// A Subscription now and then.
+/// A Subscription before and after an edit.
 pub(super) struct Comparison<'a> {
-    /// With the status as it is.
+    /// The Subscription with its current status.
     pub(super) before: &'a Subscription,
-    /// With the status as it would be.
+    /// The Subscription with its planned status.
     pub(super) after: &'a Value,
     pub(super) divided: Vec<(Feed, String)>,
     pub(super) ranges: Ranges,
 }
 
 impl Comparison<'_> {
-    /// What becomes of it in each cluster that has something of it, or would. An encrypted object is taken to be as in the
-    /// `unedited` Descriptions, which are rendered from what the hub has now.
+    /// Returns the change for each cluster that has, or would have, objects of the Subscription. An encrypted object is
+    /// assumed to equal its copy in the `unedited` Descriptions, which are rendered from the hub's current state.
     ///
     /// # Errors
-    /// [`Error::Missing`] for a Description that cannot be read.
-    pub(super) fn fates(
+    /// Returns [`Error::Missing`] for a Description that cannot be read.
+    pub(super) fn cluster_changes(
         &self,
         bases: &[Arc<Value>],
         before: &[Arc<Value>],
         unedited: &[Arc<Value>],
         after: &[Arc<Value>],
-    ) -> Result<Vec<Fate>, Error> {
+    ) -> Result<Vec<ClusterChange>, Error> {
         let (mut old, mut new) = (by_namespace(before)?, by_namespace(after)?);
         for (namespace, objects) in by_namespace(unedited)? {
             for (key, rendered) in objects {
@@ -190,7 +192,7 @@ impl Comparison<'_> {
             let name = meta::label(object, labels::CLUSTER_NAME).unwrap_or_default();
             ClusterKey::new(meta::namespace(object), name)
         };
-        let then: BTreeSet<ClusterKey> = if self.before.deleting {
+        let planned: BTreeSet<ClusterKey> = if self.before.deleting {
             BTreeSet::new()
         } else {
             let bound = self.after["status"]["bindingClusters"].as_array();
@@ -198,80 +200,90 @@ impl Comparison<'_> {
             bound.filter_map(|key| key.as_str()?.parse().ok()).collect()
         };
         let bound = self.before.bound.clusters.iter();
-        let mut now: BTreeSet<ClusterKey> = bound.map(|key| ClusterKey::clone(key)).collect();
-        let known: BTreeSet<String> = now.iter().chain(&then).map(|key| key.namespace.clone()).collect();
-        // What a Subscription left behind.
+        let mut current: BTreeSet<ClusterKey> = bound.map(|key| ClusterKey::clone(key)).collect();
+        let known: BTreeSet<String> = current
+            .iter()
+            .chain(&planned)
+            .map(|key| key.namespace.clone())
+            .collect();
+        // Include unbound clusters that still have a Base or a Description.
         let rest = bases.iter().chain(before).map(named);
-        now.extend(rest.filter(|key| !known.contains(&key.namespace)));
-        let all: BTreeSet<&ClusterKey> = now.union(&then).collect();
-        let fates = all.into_iter().map(|cluster| {
+        current.extend(rest.filter(|key| !known.contains(&key.namespace)));
+        let all: BTreeSet<&ClusterKey> = current.union(&planned).collect();
+        let cluster_changes = all.into_iter().map(|cluster| {
             let take =
                 |all: &mut BTreeMap<String, Objects>| all.remove(&cluster.namespace).unwrap_or_default();
             let (old, new) = (take(&mut old), take(&mut new));
-            let course = match (now.contains(cluster), then.contains(cluster)) {
-                (false, _) => Course::Gained,
-                (true, true) => Course::Kept,
-                (true, false) => Course::Lost,
+            let transition = match (current.contains(cluster), planned.contains(cluster)) {
+                (false, _) => Transition::Gained,
+                (true, true) => Transition::Kept,
+                (true, false) => Transition::Lost,
             };
-            self.fate(cluster, course, old, new)
+            self.cluster_change(cluster, transition, old, new)
         });
-        Ok(fates.collect())
+        Ok(cluster_changes.collect())
     }
 
-    fn fate(&self, cluster: &ClusterKey, course: Course, mut old: Objects, mut new: Objects) -> Fate {
+    fn cluster_change(
+        &self,
+        cluster: &ClusterKey,
+        transition: Transition,
+        mut old: Objects,
+        mut new: Objects,
+    ) -> ClusterChange {
         let mut replicas = Vec::new();
         for (feed, path) in &self.divided {
             let number = |objects: &mut Objects| {
                 let number = objects.get_mut(&identity(feed))?.pointer_mut(path)?;
-                // It is told of by itself.
+                // The replica count is reported separately.
                 number.take().as_i64()
             };
-            let (now, then) = (number(&mut old), number(&mut new));
+            let (current, planned) = (number(&mut old), number(&mut new));
             let range = self.ranges.get(&(cluster.clone(), feed.key()));
-            let then = match range {
-                Some((least, most)) => Then::Between(*least, *most),
-                None => Then::Known(then),
+            let planned = match range {
+                Some((min, max)) => PlannedReplicas::Between(*min, *max),
+                None => PlannedReplicas::Known(planned),
             };
-            if now.is_some() || then != Then::Known(None) {
+            if current.is_some() || planned != PlannedReplicas::Known(None) {
                 replicas.push(Replicas {
                     feed: feed.clone(),
-                    now,
-                    then,
+                    current,
+                    planned,
                 });
             }
         }
-        Fate {
+        ClusterChange {
             cluster: cluster.clone(),
-            course,
+            transition,
             replicas,
-            objects: changes(&old, &new),
+            objects: object_changes(&old, &new),
         }
     }
 }
 
-/// What changes from some objects to others, in the order of their kinds and names.
-fn changes(old: &Objects, new: &Objects) -> Vec<ObjectChange> {
+/// Returns the changes between two sets of objects, ordered by kind and name.
+fn object_changes(old: &Objects, new: &Objects) -> Vec<ObjectChange> {
     let all: BTreeSet<&(String, Feed)> = old.keys().chain(new.keys()).collect();
     all.into_iter()
         .filter_map(|key| {
-            let verdict = match (old.get(key), new.get(key)) {
-                (None, _) => Verb::Added,
-                (_, None) => Verb::Removed,
+            let kind = match (old.get(key), new.get(key)) {
+                (None, _) => ChangeKind::Added,
+                (_, None) => ChangeKind::Removed,
                 (Some(old), Some(new)) => {
                     let fields = old.diff(new);
-                    (!fields.is_empty()).then_some(Verb::Changed(fields))?
+                    (!fields.is_empty()).then_some(ChangeKind::Changed(fields))?
                 }
             };
             let object = new.get(key).or_else(|| old.get(key))?;
             Some(ObjectChange {
                 object: object.feed(),
-                verdict,
+                kind,
             })
         })
         .collect()
 }
 
-/// The version of an object's API makes no difference to which object it is.
+/// Returns the identity of an object, which ignores its API version.
 fn identity(feed: &Feed) -> (String, Feed) {
     let group = resource::split_api_version(&feed.api_version).0.to_owned();
     let feed = Feed {
@@ -281,26 +293,26 @@ fn identity(feed: &Feed) -> (String, Feed) {
     (group, feed)
 }
 
-/// The objects of Descriptions that are to stay, by namespace.
+/// Returns the objects of the Descriptions that are not being deleted, by namespace.
 fn by_namespace(descriptions: &[Arc<Value>]) -> Result<BTreeMap<String, Objects>, Error> {
     let mut all: BTreeMap<String, Objects> = BTreeMap::new();
     for description in descriptions.iter().filter(|it| !meta::is_deleting(it)) {
         let objects = all.entry(meta::namespace(description).to_owned()).or_default();
-        for object in decoded(description)? {
+        for object in decode(description)? {
             objects.insert(identity(&object.feed()), object);
         }
     }
     Ok(all)
 }
 
-/// What a Description brings; a chart has its values in a field `values`.
-fn decoded(description: &Value) -> Result<Vec<Content>, Error> {
+/// Decodes the objects of a Description. A chart gets its values in the field `values`.
+fn decode(description: &Value) -> Result<Vec<Content>, Error> {
     let list = |field: &str| -> Result<Vec<Value>, Error> {
         let texts = description["spec"][field].as_array().into_iter().flatten();
         texts
             .map(|text| {
                 let bytes = BASE64.decode(text.as_str()?).ok()?;
-                // A chart without values has a blank.
+                // A chart without values has a blank entry.
                 if bytes.trim_ascii().is_empty() {
                     return Some(Value::Null);
                 }
@@ -322,12 +334,12 @@ fn decoded(description: &Value) -> Result<Vec<Content>, Error> {
             .into_iter()
             .map(|document| match Entry::from_object(document)? {
                 Entry::Reference(reference) => Ok(Content::Digest(reference)),
-                Entry::Object(object) => Ok(Content::Whole(object)),
+                Entry::Object(object) => Ok(Content::Full(object)),
                 Entry::Sealed(sealed) => Ok(Content::Sealed(sealed.object)),
             });
         return entries
             .collect::<Result<_, String>>()
-            .map_err(|why| Error::Missing(format!("cannot compare {}: {why}", title(description))));
+            .map_err(|error| Error::Missing(format!("cannot compare {}: {error}", title(description))));
     }
     let mut charts = list("chartRaw")?;
     for (chart, values) in charts.iter_mut().zip(list("raw")?) {
@@ -335,7 +347,7 @@ fn decoded(description: &Value) -> Result<Vec<Content>, Error> {
             chart["values"] = values;
         }
     }
-    Ok(charts.into_iter().map(Content::Whole).collect())
+    Ok(charts.into_iter().map(Content::Full).collect())
 }
 
 fn title(description: &Value) -> String {
@@ -353,19 +365,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_charts_values_are_part_of_it() {
+    fn a_chart_includes_its_values() {
         let raw = |text: &str| json!([BASE64.encode(text)]);
         let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "metadata": {"name": "c"}});
         let mut description = json!({"metadata": {"namespace": "ns", "name": "d"},
             "spec": {"deployer": "Helm", "chartRaw": raw(&chart.to_string()), "raw": raw(" ")}});
-        assert_eq!(decoded(&description).unwrap(), [Content::Whole(chart)]);
+        assert_eq!(decode(&description).unwrap(), [Content::Full(chart)]);
         description["spec"]["raw"] = raw("{\"a\":1}");
-        let Content::Whole(chart) = &decoded(&description).unwrap()[0] else {
+        let Content::Full(chart) = &decode(&description).unwrap()[0] else {
             panic!()
         };
         assert_eq!(chart["values"], json!({"a": 1}));
         description["spec"]["raw"] = json!(["?"]);
-        let error = decoded(&description).unwrap_err().to_string();
+        let error = decode(&description).unwrap_err().to_string();
         assert_eq!(
             error,
             "cannot compare Description ns/d: spec.raw[0] is not base64-encoded JSON"
@@ -373,9 +385,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_elsewhere_is_compared_by_its_digest() {
+    fn referenced_objects_are_compared_by_digest() {
         let map = |text: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"a": text}});
-        let whole = |text: &str| Content::Whole(map(text));
+        let full = |text: &str| Content::Full(map(text));
         let digest = |text: &str| {
             let text = map(text).to_string();
             Content::Digest(Reference {
@@ -386,12 +398,12 @@ mod tests {
         };
         for (old, new, expected) in [
             (digest("a"), digest("a"), None),
-            (digest("a"), whole("a"), None),
-            (whole("a"), digest("a"), None),
-            (digest("a"), whole("b"), Some("content")),
+            (digest("a"), full("a"), None),
+            (full("a"), digest("a"), None),
+            (digest("a"), full("b"), Some("content")),
             (digest("a"), digest("b"), Some("content")),
-            (Content::Sealed(Feed::default()), whole("a"), Some("content")),
-            (whole("a"), whole("b"), Some("data.a")),
+            (Content::Sealed(Feed::default()), full("a"), Some("content")),
+            (full("a"), full("b"), Some("data.a")),
         ] {
             let fields = old.diff(&new);
             let paths: Vec<&str> = fields.iter().map(|field| field.path.as_str()).collect();

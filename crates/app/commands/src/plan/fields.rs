@@ -1,4 +1,4 @@
-//! What differs between two objects, field by field. What a Secret holds is never repeated.
+//! Compares two objects field by field. The values of a Secret are never shown.
 
 use std::collections::BTreeSet;
 
@@ -9,34 +9,33 @@ use serde_json::{Map, Value, json};
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Field {
-    /// Where, such as `spec.template.spec.containers[web].image`.
+    /// The field's path, such as `spec.template.spec.containers[web].image`.
     pub(crate) path: String,
-    /// What was there, what is there.
     pub(crate) change: Change,
 }
 
-/// What becomes of a field.
+/// How a field changes.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Change {
-    /// Its values, `None` where there is none.
+    /// The old and new values; `None` if the field is absent.
     Shown(Option<Value>, Option<Value>),
-    /// Nobody is to see them: `added`, `removed` or `changed`.
+    /// The values are secret, so only the action is given: `added`, `removed` or `changed`.
     Hidden(&'static str),
 }
 
 impl Field {
-    /// For machines.
+    /// Returns the machine-readable form.
     pub(crate) fn to_value(&self) -> Value {
         match &self.change {
             Change::Shown(old, new) => json!({"path": self.path, "old": old, "new": new}),
-            Change::Hidden(verdict) => json!({"path": self.path, "hidden": verdict}),
+            Change::Hidden(action) => json!({"path": self.path, "hidden": action}),
         }
     }
 
-    /// For people, in one line.
+    /// Formats the change as one line.
     pub(crate) fn to_line(&self) -> String {
         match &self.change {
-            Change::Hidden(verdict) => format!("{}: {verdict}, its value is not shown", self.path),
+            Change::Hidden(action) => format!("{}: {action}, its value is not shown", self.path),
             Change::Shown(old, new) => {
                 let (old, new) = (text(old.as_ref()), text(new.as_ref()));
                 let (old, new) = shortened(&old, &new);
@@ -46,24 +45,23 @@ impl Field {
     }
 }
 
-/// What differs between two objects, in the order of their fields' names. What was applied last is a matter of whoever
-/// applies.
+/// Returns the fields that differ between two objects, ordered by name. The last-applied annotation is ignored.
 pub(crate) fn diff(old: &Value, new: &Value) -> Vec<Field> {
     let is_secret = |object: &Value| meta::kind(object) == "Secret" && meta::api_version(object) == "v1";
-    let mut walk = Walk {
+    let mut differ = Differ {
         is_secret: is_secret(old) || is_secret(new),
         fields: Vec::new(),
     };
-    walk.values(&mut Vec::new(), Some(old), Some(new));
-    walk.fields
+    differ.values(&mut Vec::new(), Some(old), Some(new));
+    differ.fields
 }
 
-/// A line for each field that differs between two objects.
+/// Returns a line for each field that differs between two objects.
 pub fn changed_fields(old: &Value, new: &Value) -> Vec<String> {
     diff(old, new).iter().map(Field::to_line).collect()
 }
 
-struct Walk {
+struct Differ {
     is_secret: bool,
     fields: Vec<Field>,
 }
@@ -75,7 +73,7 @@ enum Step {
     Item(String),
 }
 
-impl Walk {
+impl Differ {
     fn values(&mut self, path: &mut Vec<Step>, old: Option<&Value>, new: Option<&Value>) {
         if old == new || is_last_applied(path) {
             return;
@@ -85,10 +83,10 @@ impl Walk {
         match (old, new) {
             (Some(Value::Object(old)), Some(Value::Object(new))) => self.maps(path, old, new),
             (Some(Value::Array(old)), Some(Value::Array(new))) => self.lists(path, old, new),
-            // Which keys come and go is no secret.
+            // The keys are not secret.
             (Some(Value::Object(old)), None) if hidden => self.maps(path, old, &Map::new()),
             (None, Some(Value::Object(new))) if hidden => self.maps(path, &Map::new(), new),
-            // Annotations that come with the first one, and go with the last.
+            // The annotations map appears with its first entry and disappears with its last, so compare the entries.
             (Some(Value::Object(old)), None) if is_annotations(path) => self.maps(path, old, &Map::new()),
             (None, Some(Value::Object(new))) if is_annotations(path) => self.maps(path, &Map::new(), new),
             (old, new) => {
@@ -99,7 +97,7 @@ impl Walk {
                     (old, new) => Change::Shown(old.cloned(), new.cloned()),
                 };
                 self.fields.push(Field {
-                    path: written(path),
+                    path: format_path(path),
                     change,
                 });
             }
@@ -115,26 +113,28 @@ impl Walk {
         }
     }
 
-    /// Items with names are told apart by them, so that one that is put in front changes no other.
+    /// Matches named items by name, so that inserting one at the front does not change the others.
     fn lists(&mut self, path: &mut Vec<Step>, old: &[Value], new: &[Value]) {
         if let (Some(old_names), Some(new_names)) = (names(old), names(new)) {
-            let place = |names: &[&str], name: &str| names.iter().position(|it| *it == name);
-            let gone = old_names.iter().filter(|name| place(&new_names, name).is_none());
-            for name in gone.chain(&new_names) {
-                let old = place(&old_names, name).map(|index| &old[index]);
-                let new = place(&new_names, name).map(|index| &new[index]);
+            let position = |names: &[&str], name: &str| names.iter().position(|it| *it == name);
+            let removed = old_names
+                .iter()
+                .filter(|name| position(&new_names, name).is_none());
+            for name in removed.chain(&new_names) {
+                let old = position(&old_names, name).map(|index| &old[index]);
+                let new = position(&new_names, name).map(|index| &new[index]);
                 path.push(Step::Item((*name).to_owned()));
                 self.values(path, old, new);
                 path.pop();
             }
-            let kept = |names: &[&str], others: &[&str]| -> Vec<String> {
-                let kept = names.iter().filter(|name| others.contains(name));
-                kept.map(|name| (*name).to_owned()).collect()
+            let common = |names: &[&str], others: &[&str]| -> Vec<String> {
+                let common = names.iter().filter(|name| others.contains(name));
+                common.map(|name| (*name).to_owned()).collect()
             };
-            let (before, after) = (kept(&old_names, &new_names), kept(&new_names, &old_names));
+            let (before, after) = (common(&old_names, &new_names), common(&new_names, &old_names));
             if before != after {
                 self.fields.push(Field {
-                    path: format!("{} (order)", written(path)),
+                    path: format!("{} (order)", format_path(path)),
                     change: Change::Shown(Some(json!(before)), Some(json!(after))),
                 });
             }
@@ -156,17 +156,17 @@ fn is_last_applied(path: &[Step]) -> bool {
     matches!(path, [head @ .., Step::Key(key)] if is_annotations(head) && key == LAST_APPLIED)
 }
 
-/// The names of a list's items, if all have one of their own.
+/// Returns the names of a list's items, if each has a unique one.
 fn names(list: &[Value]) -> Option<Vec<&str>> {
     let names: Vec<&str> = list
         .iter()
         .map(|item| item.as_object()?.get("name")?.as_str())
         .collect::<Option<_>>()?;
-    let different: BTreeSet<&&str> = names.iter().collect();
-    (different.len() == names.len()).then_some(names)
+    let distinct: BTreeSet<&&str> = names.iter().collect();
+    (distinct.len() == names.len()).then_some(names)
 }
 
-fn written(path: &[Step]) -> String {
+fn format_path(path: &[Step]) -> String {
     let mut text = String::new();
     for step in path {
         match step {
@@ -188,7 +188,7 @@ fn written(path: &[Step]) -> String {
 fn text(value: Option<&Value>) -> String {
     match value {
         None => "(none)".to_owned(),
-        // As it is written, unless that would take lines or be taken for something else.
+        // Print a string unquoted, unless it has line breaks or could be mistaken for another type.
         Some(Value::String(text)) if is_plain(text) => text.clone(),
         Some(value) => value.to_string(),
     }
@@ -201,26 +201,26 @@ fn is_plain(text: &str) -> bool {
         && serde_json::from_str::<Value>(text).is_err()
 }
 
-/// As much of a value as a line shows.
-const LIMIT: usize = 48;
-/// As much of it as stands before the first difference.
-const LEAD: usize = 12;
+/// The maximum number of characters of a value that a line shows.
+const MAX_VALUE_CHARS: usize = 48;
+/// The number of characters that are shown before the first difference.
+const CONTEXT_CHARS: usize = 12;
 
-/// Both texts, the long ones cut so that the first difference is seen.
+/// Truncates long texts so that their first difference stays visible.
 fn shortened(old: &str, new: &str) -> (String, String) {
     let common = old.chars().zip(new.chars()).take_while(|(a, b)| a == b).count();
-    let is_long = |text: &str| text.chars().count() > LIMIT;
-    let skip = if (is_long(old) || is_long(new)) && common > LEAD {
-        common - LEAD
+    let is_long = |text: &str| text.chars().count() > MAX_VALUE_CHARS;
+    let skip = if (is_long(old) || is_long(new)) && common > CONTEXT_CHARS {
+        common - CONTEXT_CHARS
     } else {
         0
     };
     let cut = |text: &str| {
-        let mut shown: String = text.chars().skip(skip).take(LIMIT).collect();
+        let mut shown: String = text.chars().skip(skip).take(MAX_VALUE_CHARS).collect();
         if skip > 0 {
             shown.insert(0, '…');
         }
-        if text.chars().count() > skip + LIMIT {
+        if text.chars().count() > skip + MAX_VALUE_CHARS {
             shown.push('…');
         }
         shown
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_field_by_field_what_differs() {
+    fn lists_the_fields_that_differ() {
         for (old, new, expected) in [
             (json!({"a": 1}), json!({"a": 1}), &[] as &[&str]),
             (
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_secret_holds_is_never_shown() {
+    fn never_shows_secret_values() {
         let secret = |rest: Value| {
             let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s",
                 "annotations": {LAST_APPLIED: format!("{rest}")}}});

@@ -1,13 +1,13 @@
-//! Edits of a small fleet: what is foreseen, and that nothing more is foreseen once it came.
+//! Tests the plans for edits of a small fleet, and that no changes remain once a plan is applied.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use super::super::compare::Verb;
+use super::super::compare::ChangeKind;
 use super::super::fields::Field;
 use super::*;
 
-/// A cluster of its own namespace `ns-<name>`, with a label `zone`.
+/// Returns a cluster in the namespace `ns-<name>`, with a `zone` label.
 fn cluster(name: &str, zone: &str) -> Arc<Value> {
     Arc::new(json!({
         "apiVersion": "clusters.clusternet.io/v1beta1", "kind": "ManagedCluster",
@@ -40,7 +40,7 @@ fn secret(password: &str) -> Value {
         "data": {"password": BASE64.encode(password)}})
 }
 
-/// Replicated to the zone `x`.
+/// Returns a spec that replicates to the zone `x`.
 fn spec() -> Value {
     json!({
         "schedulerName": "default", "schedulingStrategy": "Replication",
@@ -63,20 +63,20 @@ fn divided(kind: &str, weights: [u32; 2]) -> Value {
 
 /// A Subscription in a fleet.
 struct Fleet {
-    world: World,
-    live: Live,
+    hub_objects: HubObjects,
+    live: LiveState,
     subscription: Value,
 }
 
 impl Fleet {
     /// `a` and `b` are in the zone `x`, `c` is in `y`.
     fn new(spec: Value) -> Self {
-        let mut world = World {
+        let mut hub_objects = HubObjects {
             clusters: vec![cluster("a", "x"), cluster("b", "x"), cluster("c", "y")],
-            ..World::default()
+            ..HubObjects::default()
         };
         for template in [deployment("nginx:1", 4), secret("one")] {
-            world.templates.insert(&manifest(&template));
+            hub_objects.templates.insert(&manifest(&template));
         }
         let mut subscription = json!({
             "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Subscription",
@@ -84,91 +84,106 @@ impl Fleet {
         });
         subscription["spec"] = spec;
         let mut fleet = Self {
-            world,
-            live: Live::default(),
+            hub_objects,
+            live: LiveState::default(),
             subscription,
         };
-        fleet.settle();
+        fleet.reconcile();
         fleet
     }
 
     fn template(&mut self, object: &Value) {
-        if let Some(old) = self.world.templates.get(&Feed::from_object(object)).cloned() {
-            self.world.templates.remove(&old);
+        if let Some(old) = self
+            .hub_objects
+            .templates
+            .get(&Feed::from_object(object))
+            .cloned()
+        {
+            self.hub_objects.templates.remove(&old);
         }
-        self.world.templates.insert(&manifest(object));
+        self.hub_objects.templates.insert(&manifest(object));
     }
 
-    fn look(&self) -> Outlook {
-        let rules = Rules {
+    fn plan(&self) -> SubscriptionPlan {
+        let config = SimulationConfig {
             placement: &Config::default(),
             own_kinds: &[],
             now: None,
         };
-        foresee(&self.subscription, &self.live, &self.world, &rules).unwrap()
+        simulate(&self.subscription, &self.live, &self.hub_objects, &config).unwrap()
     }
 
-    /// Makes what is foreseen come true.
-    fn settle(&mut self) {
+    /// Applies the planned changes.
+    fn reconcile(&mut self) {
         let placement = Config::default();
-        let rules = Rules {
+        let config = SimulationConfig {
             placement: &placement,
             own_kinds: &[],
             now: None,
         };
         let mut notes = Vec::new();
-        let inventory = inventory_after(&self.subscription, &self.live, &self.world, &rules, &mut notes);
-        let read = Subscription::from_value(&self.subscription).unwrap();
+        let inventory = inventory_after(
+            &self.subscription,
+            &self.live,
+            &self.hub_objects,
+            &config,
+            &mut notes,
+        );
+        let parsed = Subscription::from_value(&self.subscription).unwrap();
         let scheduling = Scheduling {
-            subscription: &read,
+            subscription: &parsed,
             inventory: inventory.as_ref().map(Inventory::from_value),
-            world: &self.world,
-            rules: &rules,
+            hub_objects: &self.hub_objects,
+            config: &config,
         };
         scheduling.bind(&mut self.subscription, &mut notes);
-        let bases = bases_after(&self.subscription, &self.live, &self.world);
+        let bases = bases_after(&self.subscription, &self.live, &self.hub_objects);
         let (descriptions, _) = descriptions_after(
             &self.subscription,
             inventory.as_ref(),
             &self.live,
             &bases,
-            &self.world,
+            &self.hub_objects,
         );
-        self.live = Live {
+        self.live = LiveState {
             inventory,
             bases,
             descriptions,
-            ..Live::default()
+            ..LiveState::default()
         };
     }
 
-    /// What is foreseen, as lines; then it comes, and no more is foreseen.
-    fn foreseen(&mut self) -> Vec<String> {
-        let lines = lines(&self.look());
-        self.settle();
-        assert_eq!(lines_of_changes(&self.look()), [""; 0], "after {lines:?}");
+    /// Returns the plan as lines, after applying it and checking that no changes remain.
+    fn plan_and_apply(&mut self) -> Vec<String> {
+        let lines = lines(&self.plan());
+        self.reconcile();
+        assert_eq!(lines_of_changes(&self.plan()), [""; 0], "after {lines:?}");
         lines
     }
 }
 
-fn lines(outlook: &Outlook) -> Vec<String> {
-    let mut lines = lines_of_changes(outlook);
-    lines.extend(outlook.notes.iter().cloned());
+fn lines(plan: &SubscriptionPlan) -> Vec<String> {
+    let mut lines = lines_of_changes(plan);
+    lines.extend(plan.notes.iter().cloned());
     lines
 }
 
-fn lines_of_changes(outlook: &Outlook) -> Vec<String> {
+fn lines_of_changes(plan: &SubscriptionPlan) -> Vec<String> {
     let mut lines = Vec::new();
-    for fate in outlook.clusters.iter().filter(|fate| fate.changes()) {
-        let mut words = vec![format!("{} {}", fate.cluster.name, fate.course.as_str())];
-        for replicas in fate.replicas.iter().filter(|it| it.changes()) {
-            words.push(format!("{:?} to {:?}", replicas.now, replicas.then));
+    for cluster in plan.clusters.iter().filter(|cluster| cluster.has_changes()) {
+        let mut words = vec![format!(
+            "{} {}",
+            cluster.cluster.name,
+            cluster.transition.as_str()
+        )];
+        for replicas in cluster.replicas.iter().filter(|it| it.has_changes()) {
+            words.push(format!("{:?} to {:?}", replicas.current, replicas.planned));
         }
-        for change in &fate.objects {
-            match &change.verdict {
-                Verb::Added => words.push(format!("+{}", change.object.kind)),
-                Verb::Removed => words.push(format!("-{}", change.object.kind)),
-                Verb::Changed(fields) => words.extend(fields.iter().map(Field::to_line)),
+        for change in &cluster.objects {
+            match &change.kind {
+                ChangeKind::Added => words.push(format!("+{}", change.object.kind)),
+                ChangeKind::Removed => words.push(format!("-{}", change.object.kind)),
+                ChangeKind::Changed(fields) => words.extend(fields.iter().map(Field::to_line)),
             }
         }
         lines.push(words.join("; "));
@@ -177,14 +192,14 @@ fn lines_of_changes(outlook: &Outlook) -> Vec<String> {
 }
 
 #[test]
-fn what_nobody_edits_stays() {
+fn no_edit_means_no_changes() {
     for spec in [
         spec(),
         divided("Static", [1, 1]),
         json!({"subscribers": [], "feeds": []}),
     ] {
         assert_eq!(
-            lines_of_changes(&Fleet::new(spec.clone()).look()),
+            lines_of_changes(&Fleet::new(spec.clone()).plan()),
             [""; 0],
             "{spec}"
         );
@@ -192,16 +207,16 @@ fn what_nobody_edits_stays() {
 }
 
 #[test]
-fn clusters_come_and_go_with_the_affinity() {
+fn an_affinity_change_gains_and_loses_clusters() {
     let mut fleet = Fleet::new(spec());
     fleet.subscription["spec"]["subscribers"] = json!([{"clusterAffinity": {"matchExpressions":
         [{"key": labels::CLUSTER_NAME, "operator": "In", "values": ["b", "c"]}]}}]);
     assert_eq!(
-        fleet.foreseen(),
+        fleet.plan_and_apply(),
         ["a lost; -Secret; -Deployment", "c gained; +Secret; +Deployment"]
     );
     fleet.subscription["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z");
-    let lines = lines(&fleet.look());
+    let lines = lines(&fleet.plan());
     assert_eq!(
         lines,
         ["b lost; -Secret; -Deployment", "c lost; -Secret; -Deployment"]
@@ -214,7 +229,7 @@ fn templates_and_overrides_change_fields() {
     fleet.template(&deployment("nginx:2", 4));
     let image = "spec.template.spec.containers[web].image";
     assert_eq!(
-        fleet.foreseen(),
+        fleet.plan_and_apply(),
         [
             format!("a kept; {image}: nginx:1 -> nginx:2"),
             format!("b kept; {image}: nginx:1 -> nginx:2")
@@ -223,7 +238,7 @@ fn templates_and_overrides_change_fields() {
     fleet.template(&secret("two"));
     let hidden = "data.password: changed, its value is not shown";
     assert_eq!(
-        fleet.foreseen(),
+        fleet.plan_and_apply(),
         [format!("a kept; {hidden}"), format!("b kept; {hidden}")]
     );
     let overrides = |kind: &str, namespace: &str, replicas: u32| {
@@ -238,24 +253,27 @@ fn templates_and_overrides_change_fields() {
     };
     let local = overrides("Localization", "ns-b", 7);
     fleet
-        .world
+        .hub_objects
         .localizations
         .insert("ns-b".into(), vec![Arc::clone(&local)]);
-    assert_eq!(fleet.foreseen(), ["b kept; spec.replicas: 4 -> 7"]);
-    fleet.world.globalizations.push(overrides("Globalization", "", 5));
+    assert_eq!(fleet.plan_and_apply(), ["b kept; spec.replicas: 4 -> 7"]);
+    fleet
+        .hub_objects
+        .globalizations
+        .push(overrides("Globalization", "", 5));
     assert_eq!(
-        fleet.foreseen(),
+        fleet.plan_and_apply(),
         ["a kept; spec.replicas: 4 -> 5"],
         "the local one is stronger"
     );
     let mut broken = Value::clone(&local);
     broken["spec"]["overrides"][0]["type"] = json!("Magic");
     fleet
-        .world
+        .hub_objects
         .localizations
         .insert("ns-b".into(), vec![Arc::new(broken)]);
     assert_eq!(
-        lines(&fleet.look()),
+        lines(&fleet.plan()),
         [
             "Nothing changes in 1 cluster(s) for now: Localization ns-b/more: override \"r\": unsupported type \"Magic\"."
         ]
@@ -263,18 +281,18 @@ fn templates_and_overrides_change_fields() {
 }
 
 #[test]
-fn a_missing_feed_holds_everything_back() {
+fn a_missing_feed_blocks_all_changes() {
     let mut fleet = Fleet::new(spec());
     fleet.template(&deployment("nginx:2", 4));
     let gone = fleet
-        .world
+        .hub_objects
         .templates
         .get(&Feed::from_object(&secret("")))
         .cloned()
         .unwrap();
-    fleet.world.templates.remove(&gone);
+    fleet.hub_objects.templates.remove(&gone);
     assert_eq!(
-        lines(&fleet.look()),
+        lines(&fleet.plan()),
         ["Nothing changes in 2 cluster(s) for now: Secret shop/key in v1 does not exist."]
     );
 }
@@ -284,7 +302,7 @@ fn weights_move_replicas_and_nothing_else() {
     let mut fleet = Fleet::new(divided("Static", [1, 1]));
     fleet.subscription["spec"] = divided("Static", [3, 1]);
     assert_eq!(
-        fleet.foreseen(),
+        fleet.plan_and_apply(),
         [
             "a kept; Some(2) to Known(Some(3))",
             "b kept; Some(2) to Known(Some(1))"
@@ -292,7 +310,7 @@ fn weights_move_replicas_and_nothing_else() {
     );
     fleet.template(&deployment("nginx:1", 8));
     assert_eq!(
-        fleet.foreseen(),
+        fleet.plan_and_apply(),
         [
             "a kept; Some(3) to Known(Some(6))",
             "b kept; Some(1) to Known(Some(2))"
@@ -300,11 +318,11 @@ fn weights_move_replicas_and_nothing_else() {
     );
     fleet.subscription["spec"] = spec();
     assert_eq!(
-        fleet.foreseen(),
+        fleet.plan_and_apply(),
         ["a kept; spec.replicas: 6 -> 8", "b kept; spec.replicas: 2 -> 8"]
     );
     fleet.subscription["spec"] = divided("Static", [1, 0]);
-    let lines = fleet.foreseen();
+    let lines = fleet.plan_and_apply();
     assert!(
         lines.contains(&"b kept; Some(8) to Known(Some(0))".to_owned()),
         "{lines:?}"
@@ -312,58 +330,58 @@ fn weights_move_replicas_and_nothing_else() {
 }
 
 #[test]
-fn what_depends_on_room_has_bounds() {
-    let open = |count: u32, asked: usize| {
+fn replicas_that_depend_on_capacity_are_ranges() {
+    let note = |count: u32, clusters: usize| {
         format!(
-            "{count} replica(s) of Deployment shop/web are placed by free capacity: the plan shows ranges until {asked} \
+            "{count} replica(s) of Deployment shop/web are placed by free capacity: the plan shows ranges until {clusters} \
              cluster(s) report theirs."
         )
     };
-    // Nobody has anything yet.
+    // No replicas are divided yet.
     let mut fleet = Fleet::new(spec());
     fleet.subscription["spec"] = divided("Dynamic", [1, 1]);
     assert_eq!(
-        lines(&fleet.look()),
+        lines(&fleet.plan()),
         [
             "a kept; Some(4) to Between(0, 4)".to_owned(),
             "b kept; Some(4) to Between(0, 4)".to_owned(),
-            open(4, 2)
+            note(4, 2)
         ]
     );
     let key = "apps/v1/Deployment/shop/web";
     let bind = |fleet: &mut Fleet, replicas: [u32; 2]| {
         fleet.subscription["status"] = json!({"bindingClusters": ["ns-a/a", "ns-b/b"], "desiredReleases": 2,
             "replicas": {key: replicas, "v1/Secret/shop/key": []}});
-        fleet.settle();
+        fleet.reconcile();
     };
     bind(&mut fleet, [3, 1]);
-    assert_eq!(lines(&fleet.look()), [""; 0], "all of it is placed");
-    // Less than there is needs no answer.
+    assert_eq!(lines(&fleet.plan()), [""; 0], "all of it is placed");
+    // Scaling down needs no capacity prediction.
     fleet.template(&deployment("nginx:1", 2));
-    assert_eq!(lines(&fleet.look()), ["a kept; Some(3) to Known(Some(1))"]);
+    assert_eq!(lines(&fleet.plan()), ["a kept; Some(3) to Known(Some(1))"]);
     fleet.template(&deployment("nginx:1", 6));
     let more = [
         "a kept; Some(3) to Between(3, 5)".to_owned(),
         "b kept; Some(1) to Between(1, 3)".to_owned(),
-        open(2, 2),
+        note(2, 2),
     ];
-    assert_eq!(lines(&fleet.look()), more);
-    // A silent cluster loses what finds room elsewhere.
+    assert_eq!(lines(&fleet.plan()), more);
+    // An unreachable cluster loses the replicas that fit elsewhere.
     fleet.template(&deployment("nginx:1", 4));
     let taint = json!({"key": api::reasons::TAINT_UNSCHEDULABLE, "effect": "NoSchedule"});
-    Arc::make_mut(&mut fleet.world.clusters[0])["spec"]["taints"] = json!([taint]);
+    Arc::make_mut(&mut fleet.hub_objects.clusters[0])["spec"]["taints"] = json!([taint]);
     assert_eq!(
-        lines(&fleet.look()),
+        lines(&fleet.plan()),
         [
             "a kept; Some(3) to Between(0, 3)".to_owned(),
             "b kept; Some(1) to Between(1, 4)".to_owned(),
-            open(3, 1)
+            note(3, 1)
         ]
     );
 }
 
 #[test]
-fn what_cannot_be_decided_is_said() {
+fn reports_why_scheduling_is_undecided() {
     for (change, part) in [
         (json!({"schedulerName": "other"}), "\"other\" is not a profile of"),
         (
@@ -382,22 +400,22 @@ fn what_cannot_be_decided_is_said() {
     ] {
         let mut fleet = Fleet::new(spec());
         merge_patch(&mut fleet.subscription["spec"], &change);
-        let outlook = fleet.look();
-        assert_eq!(lines_of_changes(&outlook), [""; 0], "{change}");
+        let plan = fleet.plan();
+        assert_eq!(lines_of_changes(&plan), [""; 0], "{change}");
         assert!(
-            outlook.notes.iter().any(|note| note.contains(part)),
+            plan.notes.iter().any(|note| note.contains(part)),
             "{change}: {:?}",
-            outlook.notes
+            plan.notes
         );
     }
     let mut fleet = Fleet::new(spec());
     fleet.subscription["spec"]["schedulingStrategy"] = json!("Random");
-    let rules = Rules {
+    let config = SimulationConfig {
         placement: &Config::default(),
         own_kinds: &[],
         now: None,
     };
-    let error = foresee(&fleet.subscription, &fleet.live, &fleet.world, &rules).err();
+    let error = simulate(&fleet.subscription, &fleet.live, &fleet.hub_objects, &config).err();
     let error = error.map(|error| error.to_string()).unwrap_or_default();
     assert!(
         error.contains("spec.schedulingStrategy: unsupported value"),
@@ -405,9 +423,9 @@ fn what_cannot_be_decided_is_said() {
     );
 }
 
-/// The controllers were told of a kind, this command was not.
+/// The controllers are configured with the kind, but this command is not.
 #[test]
-fn kinds_that_are_divided_already_are_known() {
+fn infers_kinds_that_are_already_divided() {
     let rollout = |replicas: u32| {
         json!({"apiVersion": "argoproj.io/v1", "kind": "Rollout", "metadata": {"namespace": "shop", "name": "r"},
             "spec": {"replicas": replicas}})
@@ -422,10 +440,10 @@ fn kinds_that_are_divided_already_are_known() {
     entry["replicaJsonPath"] = json!("/spec/replicas");
     fleet.live.inventory =
         Some(json!({"metadata": {"namespace": "default", "name": "app"}, "spec": {"feeds": [entry]}}));
-    fleet.settle();
+    fleet.reconcile();
     fleet.template(&rollout(8));
     assert_eq!(
-        fleet.foreseen(),
+        fleet.plan_and_apply(),
         [
             "a kept; Some(2) to Known(Some(4))",
             "b kept; Some(2) to Known(Some(4))"
@@ -434,17 +452,17 @@ fn kinds_that_are_divided_already_are_known() {
 }
 
 #[test]
-fn a_change_set_that_would_be_waited_for_is_told() {
+fn reports_an_awaited_change_set() {
     let mut fleet = Fleet::new(spec());
     let mut web = deployment("nginx:2", 4);
     meta::set_annotation(&mut web, annotations::CHANGE_SET, "x/2");
     fleet.template(&web);
-    fleet.world.feeds.insert(Feed::from_object(&web));
+    fleet.hub_objects.feeds.insert(Feed::from_object(&web));
     let waits =
         "These changes would be held: change set x/2 is missing 1 object(s); it has Deployment shop/web.";
-    assert_eq!(fleet.look().notes, [waits]);
+    assert_eq!(fleet.plan().notes, [waits]);
     for key in [annotations::CHANGE_SET, annotations::CHANGE_SETS_TAKEN] {
-        fleet.world.subscriptions = vec![Arc::new(json!({"metadata": {"annotations": {key: "x/2"}}}))];
-        assert_eq!(fleet.look().notes, [""; 0], "{key}");
+        fleet.hub_objects.subscriptions = vec![Arc::new(json!({"metadata": {"annotations": {key: "x/2"}}}))];
+        assert_eq!(fleet.plan().notes, [""; 0], "{key}");
     }
 }

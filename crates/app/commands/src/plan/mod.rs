@@ -1,11 +1,11 @@
-//! `plan`: what an edit would change in the clusters, before anybody makes it.
+//! The `plan` command: previews what an edit would change in the clusters.
 //!
-//! The hub completes what the files say as it would for `apply`, by way of dry runs; what follows of it is decided here
-//! by the scheduler's and the controllers' own functions, over what the hub has now. Nothing is written.
+//! Dry runs on the hub complete the objects in the files, as for `apply`. The scheduler's and the controllers' own
+//! functions then compute the consequences locally, from the hub's current state. Nothing is written.
 
 mod compare;
+mod dry_run;
 pub(crate) mod fields;
-mod foresee;
 mod report;
 
 pub use self::fields::changed_fields;
@@ -27,21 +27,19 @@ use machinery::{ApiResource, meta};
 use placement::Config;
 use serde_json::{Value, json};
 
-use self::foresee::{Live, Rules, World, foresee};
-use self::report::{Names, Report};
+use self::dry_run::{HubObjects, LiveState, SimulationConfig, simulate};
+use self::report::{ClusterNames, Report};
 use crate::apply::apply_client_side;
+use crate::desired::{DesiredObject, read_desired};
 use crate::error::Failures;
 use crate::output::print_objects;
-use crate::resolve::{Named, SHADOW};
-use crate::wanted::{Wanted, wanted};
-use crate::{Error, Format, Hub, Source, Subscribe, Trial, applied};
+use crate::resolve::{ObjectRef, SHADOW};
+use crate::{DryRunMode, Error, Format, Hub, Source, SubscriptionArgs, applied};
 
-/// What is to become of the objects that files name.
+/// The operation to plan for the objects in the files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Intent {
-    /// They are made as the files say.
     Apply,
-    /// They are deleted.
     Delete,
 }
 
@@ -50,19 +48,19 @@ pub enum Intent {
 pub struct PlanOptions {
     /// The scheduler's configuration.
     pub placement: Config,
-    /// Users' own kinds that can be divided; those that are divided already are known.
+    /// Custom kinds that can be divided. Those that are already divided are inferred.
     pub own_kinds: Vec<OwnKind>,
-    /// When the scheduler decides; without it whatever is not ready counts as lost.
+    /// The time at which the scheduler decides. If `None`, every cluster that is not ready counts as lost.
     pub now: Option<jiff::Timestamp>,
     /// The Subscription that `apply --subscription` or `delete --subscription` would write too.
-    pub subscribe: Option<Subscribe>,
+    pub subscribe: Option<SubscriptionArgs>,
 }
 
-/// Prints what an edit would change: for each Subscription that it touches which clusters, how many replicas, and which
-/// fields of which objects.
+/// Prints what an edit would change for each affected Subscription: its clusters, replica counts and object fields.
 ///
 /// # Errors
-/// [`Error::Differs`] if anything would change; [`Error`] if it cannot be told, or if the hub would refuse the edit.
+/// Returns [`Error::Differs`] if anything would change, and another [`Error`] if planning fails or the hub would reject
+/// the edit.
 pub async fn plan(
     hub: &Hub,
     sources: &[Source],
@@ -72,22 +70,22 @@ pub async fn plan(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let (mut failures, mut edits) = (Failures::default(), Vec::new());
-    let all = last_of_each(wanted(hub, sources).await?);
+    let all = last_of_each(read_desired(hub, sources).await?);
     if let Some(subscribe) = &options.subscribe {
         let feeds = subscribe.feeds(all.iter().flatten())?;
-        edits.extend(Edit::of_subscription(hub, subscribe, &feeds, intent).await?);
-        edits.extend(Edit::of_dropped_overrides(hub, subscribe, &all).await?);
+        edits.extend(Edit::for_subscription(hub, subscribe, &feeds, intent).await?);
+        edits.extend(Edit::for_dropped_overrides(hub, subscribe, &all).await?);
     }
-    for wanted in all {
-        let edit = async { Edit::new(hub, &wanted?, intent).await };
-        failures.take(edit.await.map(|edit| edits.extend(edit)))?;
+    for desired in all {
+        let edit = async { Edit::new(hub, &desired?, intent).await };
+        failures.record(edit.await.map(|edit| edits.extend(edit)))?;
     }
-    failures.end()?;
+    failures.finish()?;
     let report = if edits.is_empty() {
         Report {
-            outlooks: Vec::new(),
+            plans: Vec::new(),
             notes: Vec::new(),
-            names: Names::default(),
+            names: ClusterNames::default(),
         }
     } else {
         Edits(edits).report(hub, options).await?
@@ -104,23 +102,23 @@ pub async fn plan(
     }
 }
 
-/// Of an object that the files name more than once the last counts, as it is what `apply` leaves.
-fn last_of_each(all: Vec<Result<Wanted, Error>>) -> Vec<Result<Wanted, Error>> {
-    let mut kept: Vec<Result<Wanted, Error>> = Vec::new();
-    for wanted in all {
-        if let Ok(new) = &wanted {
-            let same = |old: &Wanted| {
+/// Keeps only the last occurrence of each object in the files, since that is what `apply` would leave.
+fn last_of_each(all: Vec<Result<DesiredObject, Error>>) -> Vec<Result<DesiredObject, Error>> {
+    let mut unique: Vec<Result<DesiredObject, Error>> = Vec::new();
+    for desired in all {
+        if let Ok(new) = &desired {
+            let same = |old: &DesiredObject| {
                 (&old.resource, &old.namespace) == (&new.resource, &new.namespace)
                     && meta::name(&old.object) == meta::name(&new.object)
             };
-            kept.retain(|old| !old.as_ref().is_ok_and(same));
+            unique.retain(|old| !old.as_ref().is_ok_and(same));
         }
-        kept.push(wanted);
+        unique.push(desired);
     }
-    kept
+    unique
 }
 
-/// An object before and after, as the hub has it and would have it.
+/// An object on the hub before and after the edit.
 #[derive(Debug)]
 struct Edit {
     title: String,
@@ -130,8 +128,8 @@ struct Edit {
 }
 
 impl Edit {
-    /// `None` if the object would stay as it is.
-    async fn new(hub: &Hub, wanted: &Wanted, intent: Intent) -> Result<Option<Self>, Error> {
+    /// Returns `None` if the object would not change.
+    async fn new(hub: &Hub, desired: &DesiredObject, intent: Intent) -> Result<Option<Self>, Error> {
         let known = [
             SUBSCRIPTIONS,
             GLOBALIZATIONS,
@@ -139,35 +137,35 @@ impl Edit {
             HELM_CHARTS,
             MANIFESTS,
         ];
-        let Wanted { resource, object, .. } = wanted;
+        let DesiredObject { resource, object, .. } = desired;
         if resource.group != SHADOW && !known.contains(resource) {
             return Err(Error::Usage(format!(
                 "{}: cannot plan a {}: plan takes Subscriptions, Globalizations, Localizations, HelmCharts and \
                  templates",
-                wanted.title(),
+                desired.title(),
                 meta::kind(object)
             )));
         }
-        let before = wanted.live(hub).await?;
+        let before = desired.live(hub).await?;
         let after = match intent {
-            Intent::Apply => match Self::applied(hub, wanted, before.as_ref()).await? {
+            Intent::Apply => match Self::applied(hub, desired, before.as_ref()).await? {
                 None => return Ok(None),
                 after => after,
             },
-            Intent::Delete => Self::deleted(hub, wanted, before.as_ref()).await?,
+            Intent::Delete => Self::deleted(hub, desired, before.as_ref()).await?,
         };
         Ok(Some(Self {
-            title: wanted.title(),
+            title: desired.title(),
             resource: resource.clone(),
             before,
             after,
         }))
     }
 
-    /// What `--subscription` would do; `None` if the Subscription would stay as it is.
-    async fn of_subscription(
+    /// Returns the edit that `--subscription` would make, or `None` if the Subscription would not change.
+    async fn for_subscription(
         hub: &Hub,
-        subscribe: &Subscribe,
+        subscribe: &SubscriptionArgs,
         feeds: &[Value],
         intent: Intent,
     ) -> Result<Option<Self>, Error> {
@@ -175,8 +173,8 @@ impl Edit {
         let before = hub.client.get_opt(&SUBSCRIPTIONS, Some(namespace), name).await;
         let before = before.map_err(Error::hub(format!("cannot get Subscription {}", subscribe.name)))?;
         let after = match intent {
-            Intent::Apply => Some(subscribe.write(hub, feeds, Trial::Server).await?.object),
-            Intent::Delete => Some(going(before.as_ref().ok_or_else(|| {
+            Intent::Apply => Some(subscribe.write(hub, feeds, DryRunMode::Server).await?.object),
+            Intent::Delete => Some(mark_deleting(before.as_ref().ok_or_else(|| {
                 Error::Missing(format!("Subscription {} not found", subscribe.name))
             })?)),
         };
@@ -190,11 +188,11 @@ impl Edit {
         }))
     }
 
-    /// The deletions of the overrides that came with the Subscription and are not in the files.
-    async fn of_dropped_overrides(
+    /// Returns the deletions of the overrides that were applied with the Subscription and are not in the files.
+    async fn for_dropped_overrides(
         hub: &Hub,
-        subscribe: &Subscribe,
-        files: &[Result<Wanted, Error>],
+        subscribe: &SubscriptionArgs,
+        files: &[Result<DesiredObject, Error>],
     ) -> Result<Vec<Self>, Error> {
         let all = applied::subscriptions(hub, Some(&subscribe.name)).await?;
         let Some(owner) = subscribe.name.find(&all) else {
@@ -205,7 +203,7 @@ impl Edit {
             .flatten()
             .map(|it| Feed::from_object(&it.object))
             .collect();
-        let pruned = applied::exclusive(
+        let pruned = applied::exclusive_overrides(
             hub,
             &all,
             owner,
@@ -213,7 +211,7 @@ impl Edit {
             &files,
         )
         .await?;
-        let edit = |(object, live): (Named, Value)| Self {
+        let edit = |(object, live): (ObjectRef, Value)| Self {
             title: object.title(),
             resource: object.resource,
             before: Some(live),
@@ -222,46 +220,54 @@ impl Edit {
         Ok(pruned.into_iter().map(edit).collect())
     }
 
-    /// What `apply` would make of an object; `None` if nothing else than it is.
-    async fn applied(hub: &Hub, wanted: &Wanted, live: Option<&Value>) -> Result<Option<Value>, Error> {
-        let written = apply_client_side(hub, wanted, live, Trial::Server).await?;
+    /// Returns the object as `apply` would leave it, or `None` if it would not change.
+    async fn applied(
+        hub: &Hub,
+        desired: &DesiredObject,
+        live: Option<&Value>,
+    ) -> Result<Option<Value>, Error> {
+        let written = apply_client_side(hub, desired, live, DryRunMode::Server).await?;
         Ok(Some(written.object).filter(|after| Some(after) != live))
     }
 
-    /// What a deletion leaves: an object that somebody holds is one that is being deleted.
-    async fn deleted(hub: &Hub, wanted: &Wanted, live: Option<&Value>) -> Result<Option<Value>, Error> {
+    /// Returns the object as a deletion would leave it: terminating if it has finalizers, otherwise `None`.
+    async fn deleted(
+        hub: &Hub,
+        desired: &DesiredObject,
+        live: Option<&Value>,
+    ) -> Result<Option<Value>, Error> {
         let options = DeleteOptions {
             dry_run: DryRun::All,
             ..DeleteOptions::background()
         };
-        let name = meta::name(&wanted.object);
-        let tried = hub
+        let name = meta::name(&desired.object);
+        let request = hub
             .client
-            .delete(&wanted.resource, wanted.namespace.as_deref(), name, &options);
-        let failed = Error::hub(format!("cannot delete {}", wanted.title()));
-        tried.await.map_err(failed)?;
-        // Of a template it is the Manifest that may be held.
-        let can_stay = wanted.resource.group != SHADOW;
+            .delete(&desired.resource, desired.namespace.as_deref(), name, &options);
+        let failed = Error::hub(format!("cannot delete {}", desired.title()));
+        request.await.map_err(failed)?;
+        // For a template, the finalizers that count are on its Manifest.
+        let can_stay = desired.resource.group != SHADOW;
         let held = live.filter(|live| can_stay && meta::finalizers(live).next().is_some());
-        Ok(held.map(going))
+        Ok(held.map(mark_deleting))
     }
 
     fn states(&self) -> impl Iterator<Item = &Value> {
         self.before.iter().chain(&self.after)
     }
 
-    fn is_of_policy(&self) -> bool {
+    fn is_override(&self) -> bool {
         self.resource == GLOBALIZATIONS || self.resource == LOCALIZATIONS
     }
 
-    fn is_of_template(&self) -> bool {
-        self.resource != SUBSCRIPTIONS && !self.is_of_policy()
+    fn is_template(&self) -> bool {
+        self.resource != SUBSCRIPTIONS && !self.is_override()
     }
 
-    /// The feeds whose objects it changes.
+    /// Returns the feeds whose objects the edit changes.
     fn feeds(&self) -> Vec<Feed> {
-        let of = |object: &Value| {
-            if self.is_of_policy() {
+        let feed_of = |object: &Value| {
+            if self.is_override() {
                 return Some(Feed::from_value(&object["spec"]["feed"]));
             }
             if self.resource == SUBSCRIPTIONS {
@@ -272,23 +278,22 @@ impl Edit {
             }
             Some(Feed::from_object(object))
         };
-        self.states().filter_map(of).collect()
+        self.states().filter_map(feed_of).collect()
     }
 }
 
-/// The objects of a resource.
-async fn listed(
+async fn list(
     hub: &Hub,
     resource: &ApiResource,
     namespace: Option<&str>,
     selector: &str,
 ) -> Result<Vec<Arc<Value>>, Error> {
-    let listed = hub
+    let list = hub
         .client
         .list_all(resource, namespace, &ListOptions::labels(selector))
         .await
         .map_err(Error::hub(format!("cannot list {}", resource.plural)))?;
-    Ok(listed.items.into_iter().map(Arc::new).collect())
+    Ok(list.items.into_iter().map(Arc::new).collect())
 }
 
 struct Edits(Vec<Edit>);
@@ -297,45 +302,41 @@ impl Edits {
     async fn report(&self, hub: &Hub, options: &PlanOptions) -> Result<Report, Error> {
         let mut notes = Vec::new();
         let subscriptions = self.subscriptions(hub, options, &mut notes).await?;
-        let (mut outlooks, mut names) = (Vec::new(), Names::default());
+        let (mut plans, mut names) = (Vec::new(), ClusterNames::default());
         if !subscriptions.is_empty() {
-            let (world, mut unedited) = (self.world(hub).await?, None);
-            names = Names::new(world.clusters.iter().map(|cluster| meta::name(cluster)));
-            let rules = Rules {
+            let (hub_objects, mut unedited) = (self.hub_objects(hub).await?, None);
+            names = ClusterNames::new(hub_objects.clusters.iter().map(|cluster| meta::name(cluster)));
+            let config = SimulationConfig {
                 placement: &options.placement,
                 own_kinds: &options.own_kinds,
                 now: options.now,
             };
-            for subscription in &self.let_go(subscriptions, &world, &mut notes) {
-                let mut live = live(hub, subscription).await?;
+            for subscription in &self.apply_template_deletions(subscriptions, &hub_objects, &mut notes) {
+                let mut live = read_live_state(hub, subscription).await?;
                 if live.has_encrypted() {
                     let unedited = match &mut unedited {
-                        Some(world) => world,
-                        None => unedited.insert(Self(Vec::new()).world(hub).await?),
+                        Some(hub_objects) => hub_objects,
+                        None => unedited.insert(Self(Vec::new()).hub_objects(hub).await?),
                     };
                     let mut before = unedited.subscriptions.iter();
                     let before = before.find(|it| meta::uid(it) == meta::uid(subscription));
                     live.render(before.unwrap_or(subscription), unedited);
                 }
                 let mut subscription = Value::clone(subscription);
-                // The overrides that come with a Subscription release all that are waiting in it.
+                // The overrides that are applied with a Subscription release all of its waiting overrides.
                 let owner = options.subscribe.as_ref().map(|it| &it.name);
                 if owner.is_some_and(|it| it.find(std::slice::from_ref(&subscription)).is_some())
-                    && self.0.iter().any(Edit::is_of_policy)
+                    && self.0.iter().any(Edit::is_override)
                 {
                     meta::set_annotation(&mut subscription, annotations::OVERRIDES_REVISION, "planned");
                 }
-                outlooks.push(foresee(&subscription, &live, &world, &rules)?);
+                plans.push(simulate(&subscription, &live, &hub_objects, &config)?);
             }
         }
-        Ok(Report {
-            outlooks,
-            notes,
-            names,
-        })
+        Ok(Report { plans, notes, names })
     }
 
-    /// The Subscriptions that the edit touches, as they would be, with their status as it is.
+    /// Returns the affected Subscriptions with their planned spec and current status.
     async fn subscriptions(
         &self,
         hub: &Hub,
@@ -346,8 +347,8 @@ impl Edits {
         for edit in self.0.iter().filter(|edit| edit.resource == SUBSCRIPTIONS) {
             let mut after = match (&edit.after, &edit.before) {
                 (Some(after), _) => after.clone(),
-                // It goes at once, and its Bases with it.
-                (None, Some(before)) => going(before),
+                // It is deleted immediately, and its Bases with it.
+                (None, Some(before)) => mark_deleting(before),
                 (None, None) => continue,
             };
             after["status"] = edit
@@ -363,7 +364,7 @@ impl Edits {
         }
         let same =
             |a: &Value, b: &Value| meta::namespace(a) == meta::namespace(b) && meta::name(a) == meta::name(b);
-        for subscription in listed(hub, &SUBSCRIPTIONS, None, "").await? {
+        for subscription in list(hub, &SUBSCRIPTIONS, None, "").await? {
             if touched.iter().any(|it| same(it, &subscription)) {
                 continue;
             }
@@ -377,7 +378,7 @@ impl Edits {
         for (edit, changed) in &changes {
             if !touched.iter().any(|it| uses(&Feed::all_from_spec(it), changed)) {
                 notes.push(format!("No Subscription uses {}.", edit.title));
-                is_new_and_unused |= edit.is_of_template() && edit.before.is_none();
+                is_new_and_unused |= edit.is_template() && edit.before.is_none();
             }
         }
         if is_new_and_unused {
@@ -385,10 +386,10 @@ impl Edits {
         }
         let waits = |edit: &&Edit| {
             let mut states = edit.states();
-            edit.is_of_policy() && states.all(|it| it["spec"]["overridePolicy"] != "ApplyNow")
+            edit.is_override() && states.all(|it| it["spec"]["overridePolicy"] != "ApplyNow")
         };
         let waiting: Vec<&str> = self.0.iter().filter(waits).map(|it| &*it.title).collect();
-        // Those that come with a Subscription take effect with it.
+        // Overrides that are applied with a Subscription take effect with it.
         if !waiting.is_empty() && options.subscribe.is_none() {
             notes.push(format!(
                 "These are ApplyLater, and take effect with the next change of their templates or Subscriptions: {}.",
@@ -398,43 +399,49 @@ impl Edits {
         Ok(touched)
     }
 
-    /// What the hub has, with the edits made.
-    async fn world(&self, hub: &Hub) -> Result<World, Error> {
-        let mut world = World {
-            clusters: listed(hub, &MANAGED_CLUSTERS, None, "").await?,
-            globalizations: self.made(&GLOBALIZATIONS, listed(hub, &GLOBALIZATIONS, None, "").await?),
-            subscriptions: self.made(&SUBSCRIPTIONS, listed(hub, &SUBSCRIPTIONS, None, "").await?),
-            ..World::default()
+    /// Reads the hub's objects and applies the edits to them.
+    async fn hub_objects(&self, hub: &Hub) -> Result<HubObjects, Error> {
+        let mut hub_objects = HubObjects {
+            clusters: list(hub, &MANAGED_CLUSTERS, None, "").await?,
+            globalizations: self.apply_to(&GLOBALIZATIONS, list(hub, &GLOBALIZATIONS, None, "").await?),
+            subscriptions: self.apply_to(&SUBSCRIPTIONS, list(hub, &SUBSCRIPTIONS, None, "").await?),
+            ..HubObjects::default()
         };
-        for localization in self.made(&LOCALIZATIONS, listed(hub, &LOCALIZATIONS, None, "").await?) {
-            let home = world
+        for localization in self.apply_to(&LOCALIZATIONS, list(hub, &LOCALIZATIONS, None, "").await?) {
+            let in_namespace = hub_objects
                 .localizations
                 .entry(meta::namespace(&localization).to_owned());
-            home.or_default().push(localization);
+            in_namespace.or_default().push(localization);
         }
         for resource in [HELM_CHARTS, MANIFESTS] {
-            for mut template in self.made(&resource, listed(hub, &resource, None, "").await?) {
+            for mut template in self.apply_to(&resource, list(hub, &resource, None, "").await?) {
                 if resource == HELM_CHARTS {
-                    // Nobody resolves the version range of an edit that is only planned.
+                    // No controller resolves the version range of an edit that is only planned.
                     template = Arc::new(distribution::chart::frozen(&template));
                 }
-                world.templates.insert(&template);
-                world.feeds.extend(Feed::from_template(&template));
+                hub_objects.templates.insert(&template);
+                hub_objects.feeds.extend(Feed::from_template(&template));
             }
         }
         for edit in self.0.iter().filter(|edit| edit.resource.group == SHADOW) {
-            make_template(edit, &mut world.templates);
-            world.feeds.extend(edit.feeds());
+            apply_template_edit(edit, &mut hub_objects.templates);
+            hub_objects.feeds.extend(edit.feeds());
         }
-        Ok(world)
+        Ok(hub_objects)
     }
 
-    /// What becomes of the users of templates that are deleted: they keep them, or they lose them.
-    fn let_go(&self, users: Vec<Value>, world: &World, notes: &mut Vec<String>) -> Vec<Arc<Value>> {
+    /// Updates the Subscriptions that use deleted templates: a protected template stays in their feeds, and any other
+    /// is dropped.
+    fn apply_template_deletions(
+        &self,
+        users: Vec<Value>,
+        hub_objects: &HubObjects,
+        notes: &mut Vec<String>,
+    ) -> Vec<Arc<Value>> {
         let mut users: Vec<Arc<Value>> = users.into_iter().map(Arc::new).collect();
-        for edit in self.0.iter().filter(|edit| edit.is_of_template()) {
+        for edit in self.0.iter().filter(|edit| edit.is_template()) {
             let feeds = edit.feeds();
-            let template = feeds.iter().find_map(|feed| world.templates.get(feed));
+            let template = feeds.iter().find_map(|feed| hub_objects.templates.get(feed));
             let Some(template) = template.filter(|template| meta::is_deleting(template)) else {
                 continue;
             };
@@ -455,23 +462,23 @@ impl Edits {
                     edit.title
                 ));
             }
-            users = foresee::carried_out(users, &SUBSCRIPTIONS, plan.actions);
+            users = dry_run::apply_actions(users, &SUBSCRIPTIONS, plan.actions);
         }
         users
     }
 
-    /// The objects of one resource with the edits made.
-    fn made(&self, resource: &ApiResource, mut objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
+    /// Applies the edits to the objects of one resource.
+    fn apply_to(&self, resource: &ApiResource, mut objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
         for edit in self.0.iter().filter(|edit| edit.resource == *resource) {
-            let is_it = |object: &Value| {
+            let is_edited = |object: &Value| {
                 edit.states().any(|it| {
                     meta::namespace(it) == meta::namespace(object) && meta::name(it) == meta::name(object)
                 })
             };
-            objects.retain(|object| !is_it(object));
+            objects.retain(|object| !is_edited(object));
             let mut after = edit.after.clone();
             // A planned override is previewed whatever its policy; a note says when it takes effect.
-            if let Some(after) = after.as_mut().filter(|_| edit.is_of_policy()) {
+            if let Some(after) = after.as_mut().filter(|_| edit.is_override()) {
                 after["spec"]["overridePolicy"] = json!("ApplyNow");
             }
             objects.extend(after.map(Arc::new));
@@ -486,18 +493,18 @@ fn uses(feeds: &[Feed], changed: &[Feed]) -> bool {
         .any(|feed| changed.iter().any(|other| other.is_same(feed)))
 }
 
-/// An object that is being deleted, if it was not before.
-fn going(object: &Value) -> Value {
-    let mut going = object.clone();
-    if !meta::is_deleting(&going) {
-        // When does not matter.
-        going["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z");
+/// Returns a copy of an object that has a deletion timestamp.
+fn mark_deleting(object: &Value) -> Value {
+    let mut mark_deleting = object.clone();
+    if !meta::is_deleting(&mark_deleting) {
+        // The time does not matter.
+        mark_deleting["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z");
     }
-    going
+    mark_deleting
 }
 
-/// Puts the Manifest that a template would become in the place of the one that it is.
-fn make_template(edit: &Edit, templates: &mut FeedIndex) {
+/// Replaces a template's Manifest with the one that the edit would produce.
+fn apply_template_edit(edit: &Edit, templates: &mut FeedIndex) {
     let feeds = edit.states().map(Feed::from_object);
     let old = feeds.filter_map(|feed| templates.get(&feed).cloned()).next();
     if let Some(old) = &old {
@@ -518,14 +525,14 @@ fn make_template(edit: &Edit, templates: &mut FeedIndex) {
                 old.as_deref(),
             )
         }
-        (None, Some(old)) if meta::finalizers(old).next().is_some() => going(old),
+        (None, Some(old)) if meta::finalizers(old).next().is_some() => mark_deleting(old),
         (None, _) => return,
     };
     templates.insert(&Arc::new(new));
 }
 
-/// What the hub has of a Subscription.
-async fn live(hub: &Hub, subscription: &Value) -> Result<Live, Error> {
+/// Reads a Subscription's FeedInventory, Bases, Descriptions and stored overrides.
+async fn read_live_state(hub: &Hub, subscription: &Value) -> Result<LiveState, Error> {
     let (namespace, name, uid) = (
         meta::namespace(subscription),
         meta::name(subscription),
@@ -537,29 +544,29 @@ async fn live(hub: &Hub, subscription: &Value) -> Result<Live, Error> {
         .await
         .map_err(Error::hub("cannot get its FeedInventory"))?;
     if uid.is_empty() {
-        return Ok(Live {
+        return Ok(LiveState {
             inventory,
-            ..Live::default()
+            ..LiveState::default()
         });
     }
     let selector = format!("{}={uid}", labels::SUBSCRIPTION_UID);
-    let mut live = Live {
+    let mut read_live_state = LiveState {
         inventory,
-        bases: listed(hub, &BASES, None, &selector).await?,
-        descriptions: listed(hub, &DESCRIPTIONS, None, &selector).await?,
-        ..Live::default()
+        bases: list(hub, &BASES, None, &selector).await?,
+        descriptions: list(hub, &DESCRIPTIONS, None, &selector).await?,
+        ..LiveState::default()
     };
-    if live.has_waiting_overrides() {
+    if read_live_state.has_waiting_overrides() {
         let selector = format!("{selector},{}={}", labels::REVISION, deferred::PIECE);
-        match listed(hub, &kubernetes::SECRETS, None, &selector).await {
-            Ok(secrets) => live.stored_overrides = secrets,
+        match list(hub, &kubernetes::SECRETS, None, &selector).await {
+            Ok(secrets) => read_live_state.stored_overrides = secrets,
             Err(error) => hub.warn(&format!(
                 "the plan shows the waiting override edits of subscription \"{namespace}/{name}\" as applied: {}",
                 runtime::Chain(&error)
             )),
         }
     }
-    Ok(live)
+    Ok(read_live_state)
 }
 
 #[cfg(test)]
@@ -581,9 +588,9 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_several_that_are_one_object_counts() {
-        let wanted = |name: &str, value: u32| {
-            Ok(Wanted {
+    fn the_last_duplicate_wins() {
+        let desired = |name: &str, value: u32| {
+            Ok(DesiredObject {
                 resource: LOCALIZATIONS,
                 namespace: Some("ns".into()),
                 object: json!({"metadata": {"name": name}, "value": value}),
@@ -591,8 +598,8 @@ mod tests {
             })
         };
         let bad = || Err(Error::Missing("bad".into()));
-        let kept = last_of_each(vec![wanted("a", 1), bad(), wanted("b", 2), wanted("a", 3)]);
-        let found: Vec<Option<u64>> = kept
+        let unique = last_of_each(vec![desired("a", 1), bad(), desired("b", 2), desired("a", 3)]);
+        let found: Vec<Option<u64>> = unique
             .iter()
             .map(|it| it.as_ref().ok()?.object["value"].as_u64())
             .collect();
@@ -609,24 +616,24 @@ mod tests {
     }
 
     #[test]
-    fn a_template_becomes_a_manifest_as_the_hub_makes_it() {
+    fn converts_a_template_to_a_manifest_like_the_hub() {
         let mut templates = FeedIndex::default();
-        make_template(&edit(None, Some(config_map("1"))), &mut templates);
-        let made = templates.get(&feed()).cloned().expect("it is made");
-        assert_eq!(made["template"]["data"], json!({"a": "1"}));
-        assert_eq!(made["template"]["metadata"]["resourceVersion"], json!(null));
+        apply_template_edit(&edit(None, Some(config_map("1"))), &mut templates);
+        let created = templates.get(&feed()).cloned().expect("it is made");
+        assert_eq!(created["template"]["data"], json!({"a": "1"}));
+        assert_eq!(created["template"]["metadata"]["resourceVersion"], json!(null));
         let change = edit(Some(config_map("1")), Some(config_map("2")));
-        make_template(&change, &mut templates);
+        apply_template_edit(&change, &mut templates);
         let changed = templates.get(&feed()).cloned().expect("it is there");
         assert_eq!(changed["template"]["data"], json!({"a": "2"}));
-        assert_eq!(changed["metadata"], made["metadata"]);
-        make_template(&edit(Some(config_map("2")), None), &mut templates);
+        assert_eq!(changed["metadata"], created["metadata"]);
+        apply_template_edit(&edit(Some(config_map("2")), None), &mut templates);
         assert_eq!(templates.get(&feed()), None);
     }
 
     #[test]
-    fn a_template_that_is_deleted_stays_in_force_or_leaves_its_users() {
-        for (finalizer, feeds, said) in [
+    fn a_deleted_template_is_protected_or_dropped_from_feeds() {
+        for (finalizer, feeds, expected) in [
             (
                 finalizers::FEED_PROTECTION,
                 1,
@@ -635,22 +642,22 @@ mod tests {
             ),
             (finalizers::APP, 0, ""),
         ] {
-            let mut world = World::default();
-            make_template(&edit(None, Some(config_map("1"))), &mut world.templates);
-            let mut manifest = world
+            let mut hub_objects = HubObjects::default();
+            apply_template_edit(&edit(None, Some(config_map("1"))), &mut hub_objects.templates);
+            let mut manifest = hub_objects
                 .templates
                 .get(&feed())
                 .map(|it| Value::clone(it))
                 .expect("it is made");
-            world.templates.remove(&manifest);
+            hub_objects.templates.remove(&manifest);
             manifest["metadata"]["finalizers"] = json!([finalizer]);
-            world.templates.insert(&Arc::new(manifest));
+            hub_objects.templates.insert(&Arc::new(manifest));
             let edits = Edits(vec![edit(Some(config_map("1")), None)]);
-            make_template(&edits.0[0], &mut world.templates);
+            apply_template_edit(&edits.0[0], &mut hub_objects.templates);
             let mut notes = Vec::new();
-            let users = edits.let_go(vec![subscription()], &world, &mut notes);
+            let users = edits.apply_template_deletions(vec![subscription()], &hub_objects, &mut notes);
             assert_eq!(Feed::all_from_spec(&users[0]).len(), feeds, "{finalizer}");
-            assert_eq!(notes.join(" "), said);
+            assert_eq!(notes.join(" "), expected);
         }
     }
 }

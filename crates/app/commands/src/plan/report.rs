@@ -1,4 +1,4 @@
-//! A plan in words, and for machines.
+//! Formats a plan as text or as a machine-readable document.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -6,36 +6,35 @@ use std::io::Write;
 use placement::ClusterKey;
 use serde_json::{Value, json};
 
-use super::compare::{Course, Fate, ObjectChange, Replicas, Then, Verb};
+use super::compare::{ChangeKind, ClusterChange, ObjectChange, PlannedReplicas, Replicas, Transition};
+use super::dry_run::SubscriptionPlan;
 use super::fields::Field;
-use super::foresee::Outlook;
 use crate::Error;
 use crate::output::print_table;
 
-/// As many clusters as are named where more are meant.
-const NAMED: usize = 5;
+/// The maximum number of clusters that a list names.
+const MAX_NAMED_CLUSTERS: usize = 5;
 
 /// Everything that would change.
 pub(super) struct Report {
-    pub(super) outlooks: Vec<Outlook>,
-    /// What concerns no Subscription, in sentences.
+    pub(super) plans: Vec<SubscriptionPlan>,
+    /// Remarks that concern no single Subscription, as sentences.
     pub(super) notes: Vec<String>,
-    /// How clusters are called.
-    pub(super) names: Names,
+    pub(super) names: ClusterNames,
 }
 
-/// What clusters are called: by their names, as long as those are not shared.
+/// The names that several clusters share. Those clusters are shown as `NAMESPACE/NAME`, and others by name.
 #[derive(Default)]
-pub(super) struct Names(BTreeSet<String>);
+pub(super) struct ClusterNames(BTreeSet<String>);
 
-impl Names {
+impl ClusterNames {
     pub(super) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
         let mut seen = BTreeSet::new();
         let shared = names.filter(|name| !seen.insert((*name).to_owned()));
         Self(shared.map(ToOwned::to_owned).collect())
     }
 
-    fn of(&self, cluster: &ClusterKey) -> String {
+    fn name_of(&self, cluster: &ClusterKey) -> String {
         if cluster.name.is_empty() || self.0.contains(&cluster.name) {
             cluster.to_string()
         } else {
@@ -44,9 +43,9 @@ impl Names {
     }
 
     fn list(&self, clusters: &[&ClusterKey]) -> String {
-        let mut named: Vec<String> = clusters.iter().map(|it| self.of(it)).collect();
+        let mut named: Vec<String> = clusters.iter().map(|it| self.name_of(it)).collect();
         named.sort_unstable();
-        named.truncate(NAMED);
+        named.truncate(MAX_NAMED_CLUSTERS);
         let more = clusters.len() - named.len();
         let named = named.join(", ");
         if more == 0 {
@@ -57,22 +56,22 @@ impl Names {
     }
 }
 
-/// How much changes, over all clusters.
+/// The number of changes across all clusters.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Sums {
+struct Totals {
     clusters: usize,
     gained: usize,
     lost: usize,
     added: usize,
     changed: usize,
     removed: usize,
-    open: bool,
+    has_ranges: bool,
 }
 
 impl Report {
-    fn changed(&self) -> impl Iterator<Item = &Fate> {
-        let all = self.outlooks.iter().flat_map(|outlook| &outlook.clusters);
-        all.filter(|fate| fate.changes())
+    fn changed(&self) -> impl Iterator<Item = &ClusterChange> {
+        let all = self.plans.iter().flat_map(|plan| &plan.clusters);
+        all.filter(|cluster| cluster.has_changes())
     }
 
     /// Whether anything would change anywhere.
@@ -80,45 +79,45 @@ impl Report {
         self.changed().next().is_some()
     }
 
-    fn sums(&self) -> Sums {
-        let mut sums = Sums::default();
+    fn totals(&self) -> Totals {
+        let mut totals = Totals::default();
         let mut clusters = BTreeSet::new();
-        for fate in self.changed() {
-            clusters.insert(&fate.cluster);
-            match fate.course {
-                Course::Gained => sums.gained += 1,
-                Course::Lost => sums.lost += 1,
-                Course::Kept => {}
+        for cluster in self.changed() {
+            clusters.insert(&cluster.cluster);
+            match cluster.transition {
+                Transition::Gained => totals.gained += 1,
+                Transition::Lost => totals.lost += 1,
+                Transition::Kept => {}
             }
-            // Objects that change in nothing but their replicas.
-            let mut scaled = fate.replicas.iter().filter(|it| it.changes()).count();
-            for change in &fate.objects {
-                match &change.verdict {
-                    Verb::Added => sums.added += 1,
-                    Verb::Removed => sums.removed += 1,
-                    Verb::Changed(_) => sums.changed += 1,
+            // Count the objects in which only the replicas change.
+            let mut scaled = cluster.replicas.iter().filter(|it| it.has_changes()).count();
+            for change in &cluster.objects {
+                match &change.kind {
+                    ChangeKind::Added => totals.added += 1,
+                    ChangeKind::Removed => totals.removed += 1,
+                    ChangeKind::Changed(_) => totals.changed += 1,
                 }
-                let replicas = fate.replicas.iter().filter(|it| it.changes());
+                let replicas = cluster.replicas.iter().filter(|it| it.has_changes());
                 scaled -= replicas.filter(|it| it.feed.is_same(&change.object)).count();
             }
-            sums.changed += scaled;
-            sums.open |= fate
+            totals.changed += scaled;
+            totals.has_ranges |= cluster
                 .replicas
                 .iter()
-                .any(|it| matches!(it.then, Then::Between(..)));
+                .any(|it| matches!(it.planned, PlannedReplicas::Between(..)));
         }
-        sums.clusters = clusters.len();
-        sums
+        totals.clusters = clusters.len();
+        totals
     }
 
-    /// What it comes to, in one line.
+    /// Returns a one-line summary.
     pub(super) fn conclusion(&self) -> String {
-        let sums = self.sums();
-        if sums.clusters == 0 {
+        let totals = self.totals();
+        if totals.clusters == 0 {
             return "Nothing would change.".to_owned();
         }
         let mut moves = Vec::new();
-        for (count, word) in [(sums.gained, "gained"), (sums.lost, "lost")] {
+        for (count, word) in [(totals.gained, "gained"), (totals.lost, "lost")] {
             if count > 0 {
                 moves.push(format!("{count} {word}"));
             }
@@ -128,38 +127,38 @@ impl Report {
         } else {
             format!(" ({})", moves.join(", "))
         };
-        let open = if sums.open {
+        let has_ranges = if totals.has_ranges {
             "; replicas depend on free capacity"
         } else {
             ""
         };
         format!(
-            "{} cluster(s) would change{moves}; objects: {} added, {} changed, {} removed{open}.",
-            sums.clusters, sums.added, sums.changed, sums.removed
+            "{} cluster(s) would change{moves}; objects: {} added, {} changed, {} removed{has_ranges}.",
+            totals.clusters, totals.added, totals.changed, totals.removed
         )
     }
 
-    /// For machines.
+    /// Returns the machine-readable form.
     pub(super) fn document(&self) -> Value {
-        let subscriptions: Vec<Value> = self.outlooks.iter().map(subscription).collect();
-        let sums = self.sums();
+        let subscriptions: Vec<Value> = self.plans.iter().map(plan_to_value).collect();
+        let totals = self.totals();
         json!({
             "subscriptions": subscriptions, "notes": self.notes, "conclusion": self.conclusion(),
             "changes": self.differs(),
             "summary": {
-                "clusters": sums.clusters, "gained": sums.gained, "lost": sums.lost,
-                "added": sums.added, "changed": sums.changed, "removed": sums.removed,
+                "clusters": totals.clusters, "gained": totals.gained, "lost": totals.lost,
+                "added": totals.added, "changed": totals.changed, "removed": totals.removed,
             },
         })
     }
 
-    /// For people.
+    /// Prints the plan as text.
     ///
     /// # Errors
-    /// The output's.
+    /// Returns [`Error::Output`] if writing fails.
     pub(super) fn print(&self, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-        for outlook in &self.outlooks {
-            self.print_outlook(outlook, out)?;
+        for plan in &self.plans {
+            self.print_plan(plan, out)?;
             writeln!(out)?;
         }
         for note in &self.notes {
@@ -168,18 +167,25 @@ impl Report {
         Ok(writeln!(out, "{}", self.conclusion())?)
     }
 
-    fn print_outlook(&self, outlook: &Outlook, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-        let on = |course: Course| -> Vec<&ClusterKey> {
-            let clusters = outlook.clusters.iter().filter(|fate| fate.course == course);
-            clusters.map(|fate| &fate.cluster).collect()
+    fn print_plan(&self, plan: &SubscriptionPlan, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+        let clusters_with = |transition: Transition| -> Vec<&ClusterKey> {
+            let clusters = plan
+                .clusters
+                .iter()
+                .filter(|cluster| cluster.transition == transition);
+            clusters.map(|cluster| &cluster.cluster).collect()
         };
-        let (gained, kept, lost) = (on(Course::Gained), on(Course::Kept), on(Course::Lost));
+        let (gained, kept, lost) = (
+            clusters_with(Transition::Gained),
+            clusters_with(Transition::Kept),
+            clusters_with(Transition::Lost),
+        );
         writeln!(
             out,
             "Subscription {}/{}, {}: {} cluster(s) now, {} after",
-            outlook.namespace,
-            outlook.name,
-            outlook.strategy,
+            plan.namespace,
+            plan.name,
+            plan.strategy,
             kept.len() + lost.len(),
             kept.len() + gained.len()
         )?;
@@ -188,12 +194,12 @@ impl Report {
                 writeln!(out, "  {word}: {}", self.names.list(clusters))?;
             }
         }
-        for note in &outlook.notes {
+        for note in &plan.notes {
             writeln!(out, "  {note}")?;
         }
-        self.print_replicas(outlook, out)?;
-        for (fate, clusters) in merged(outlook, |fate| {
-            (!fate.objects.is_empty()).then(|| objects(&fate.objects).to_string())
+        self.print_replicas(plan, out)?;
+        for (cluster, clusters) in group_clusters(plan, |cluster| {
+            (!cluster.objects.is_empty()).then(|| changes_to_value(&cluster.objects).to_string())
         }) {
             writeln!(
                 out,
@@ -201,20 +207,24 @@ impl Report {
                 clusters.len(),
                 self.names.list(&clusters)
             )?;
-            for change in &fate.objects {
+            for change in &cluster.objects {
                 print_object(change, out)?;
             }
         }
         Ok(())
     }
 
-    /// Clusters with the same number now and then share a line.
-    fn print_replicas(&self, outlook: &Outlook, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    /// Prints the replica changes. Clusters with the same current and planned count share a line.
+    fn print_replicas(&self, plan: &SubscriptionPlan, out: &mut (dyn Write + Send)) -> Result<(), Error> {
         let mut lines: BTreeMap<[String; 3], Vec<&ClusterKey>> = BTreeMap::new();
-        for fate in &outlook.clusters {
-            for replicas in fate.replicas.iter().filter(|it| it.changes()) {
-                let line = [replicas.feed.to_string(), number(replicas.now), then(replicas)];
-                lines.entry(line).or_default().push(&fate.cluster);
+        for cluster in &plan.clusters {
+            for replicas in cluster.replicas.iter().filter(|it| it.has_changes()) {
+                let line = [
+                    replicas.feed.to_string(),
+                    format_count(replicas.current),
+                    format_planned(replicas),
+                ];
+                lines.entry(line).or_default().push(&cluster.cluster);
             }
         }
         if lines.is_empty() {
@@ -230,26 +240,29 @@ impl Report {
     }
 }
 
-/// The clusters of which `key` says the same, in the order in which each kind is met first.
-fn merged(outlook: &Outlook, key: impl Fn(&Fate) -> Option<String>) -> Vec<(&Fate, Vec<&ClusterKey>)> {
-    let mut places: BTreeMap<String, usize> = BTreeMap::new();
-    let mut groups: Vec<(&Fate, Vec<&ClusterKey>)> = Vec::new();
-    for fate in &outlook.clusters {
-        let Some(key) = key(fate) else { continue };
-        let place = *places.entry(key).or_insert(groups.len());
-        if place == groups.len() {
-            groups.push((fate, Vec::new()));
+/// Groups the clusters by `key`, in order of first appearance.
+fn group_clusters(
+    plan: &SubscriptionPlan,
+    key: impl Fn(&ClusterChange) -> Option<String>,
+) -> Vec<(&ClusterChange, Vec<&ClusterKey>)> {
+    let mut indexes: BTreeMap<String, usize> = BTreeMap::new();
+    let mut groups: Vec<(&ClusterChange, Vec<&ClusterKey>)> = Vec::new();
+    for cluster in &plan.clusters {
+        let Some(key) = key(cluster) else { continue };
+        let index = *indexes.entry(key).or_insert(groups.len());
+        if index == groups.len() {
+            groups.push((cluster, Vec::new()));
         }
-        groups[place].1.push(&fate.cluster);
+        groups[index].1.push(&cluster.cluster);
     }
     groups
 }
 
 fn print_object(change: &ObjectChange, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let (sign, fields) = match &change.verdict {
-        Verb::Added => ('+', &[] as &[Field]),
-        Verb::Removed => ('-', &[] as &[Field]),
-        Verb::Changed(fields) => ('~', fields.as_slice()),
+    let (sign, fields) = match &change.kind {
+        ChangeKind::Added => ('+', &[] as &[Field]),
+        ChangeKind::Removed => ('-', &[] as &[Field]),
+        ChangeKind::Changed(fields) => ('~', fields.as_slice()),
     };
     writeln!(out, "  {sign} {}", change.object)?;
     for field in fields {
@@ -258,52 +271,52 @@ fn print_object(change: &ObjectChange, out: &mut (dyn Write + Send)) -> Result<(
     Ok(())
 }
 
-fn number(number: Option<i64>) -> String {
-    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
+fn format_count(format_count: Option<i64>) -> String {
+    format_count.map_or_else(|| "-".to_owned(), |format_count| format_count.to_string())
 }
 
-fn then(replicas: &Replicas) -> String {
-    match replicas.then {
-        Then::Known(then) => number(then),
-        Then::Between(least, most) => format!("{least} to {most}"),
+fn format_planned(replicas: &Replicas) -> String {
+    match replicas.planned {
+        PlannedReplicas::Known(format_planned) => format_count(format_planned),
+        PlannedReplicas::Between(min, max) => format!("{min} to {max}"),
     }
 }
 
-fn subscription(outlook: &Outlook) -> Value {
-    let clusters: Vec<Value> = outlook
+fn plan_to_value(plan: &SubscriptionPlan) -> Value {
+    let clusters: Vec<Value> = plan
         .clusters
         .iter()
-        .map(|fate| {
-            let replicas: Vec<Value> = fate
+        .map(|cluster| {
+            let replicas: Vec<Value> = cluster
                 .replicas
                 .iter()
                 .map(|replicas| {
-                    let (least, most) = match replicas.then {
-                        Then::Known(then) => (then, then),
-                        Then::Between(least, most) => (Some(least), Some(most)),
+                    let (min, max) = match replicas.planned {
+                        PlannedReplicas::Known(count) => (count, count),
+                        PlannedReplicas::Between(min, max) => (Some(min), Some(max)),
                     };
-                    json!({"feed": replicas.feed.to_value(), "now": replicas.now, "least": least, "most": most})
+                    json!({"feed": replicas.feed.to_value(), "now": replicas.current, "least": min, "most": max})
                 })
                 .collect();
             json!({
-                "namespace": fate.cluster.namespace, "name": fate.cluster.name, "course": fate.course.as_str(),
-                "changes": fate.changes(), "replicas": replicas, "objects": objects(&fate.objects),
+                "namespace": cluster.cluster.namespace, "name": cluster.cluster.name, "course": cluster.transition.as_str(),
+                "changes": cluster.has_changes(), "replicas": replicas, "objects": changes_to_value(&cluster.objects),
             })
         })
         .collect();
     json!({
-        "namespace": outlook.namespace, "name": outlook.name, "strategy": outlook.strategy,
-        "notes": outlook.notes, "clusters": clusters,
+        "namespace": plan.namespace, "name": plan.name, "strategy": plan.strategy,
+        "notes": plan.notes, "clusters": clusters,
     })
 }
 
-fn objects(changes: &[ObjectChange]) -> Value {
+fn changes_to_value(changes: &[ObjectChange]) -> Value {
     let object = |change: &ObjectChange| {
         let mut value = change.object.to_value();
-        match &change.verdict {
-            Verb::Added => value["change"] = json!("added"),
-            Verb::Removed => value["change"] = json!("removed"),
-            Verb::Changed(fields) => {
+        match &change.kind {
+            ChangeKind::Added => value["change"] = json!("added"),
+            ChangeKind::Removed => value["change"] = json!("removed"),
+            ChangeKind::Changed(fields) => {
                 value["change"] = json!("changed");
                 value["fields"] = fields.iter().map(Field::to_value).collect();
             }
@@ -332,15 +345,15 @@ mod tests {
     fn changed(new: i64) -> ObjectChange {
         ObjectChange {
             object: feed("nginx"),
-            verdict: Verb::Changed(vec![Field {
+            kind: ChangeKind::Changed(vec![Field {
                 path: "spec.x".into(),
                 change: Change::Shown(Some(json!(1)), Some(json!(new))),
             }]),
         }
     }
 
-    fn report(clusters: Vec<Fate>) -> Report {
-        let outlook = Outlook {
+    fn report(clusters: Vec<ClusterChange>) -> Report {
+        let plan = SubscriptionPlan {
             namespace: "default".into(),
             name: "app".into(),
             strategy: "replicated",
@@ -348,16 +361,16 @@ mod tests {
             clusters,
         };
         Report {
-            outlooks: vec![outlook],
+            plans: vec![plan],
             notes: Vec::new(),
-            names: Names::default(),
+            names: ClusterNames::default(),
         }
     }
 
-    fn fate(name: &str, course: Course, objects: Vec<ObjectChange>) -> Fate {
-        Fate {
+    fn cluster_change(name: &str, transition: Transition, objects: Vec<ObjectChange>) -> ClusterChange {
+        ClusterChange {
             cluster: ClusterKey::new("ns", name),
-            course,
+            transition,
             replicas: Vec::new(),
             objects,
         }
@@ -370,15 +383,19 @@ mod tests {
     }
 
     #[test]
-    fn clusters_with_the_same_changes_are_told_of_once() {
-        let mut clusters: Vec<Fate> = (1..=7)
-            .map(|n| fate(&format!("c{n}"), Course::Kept, vec![changed(2)]))
+    fn groups_clusters_with_the_same_changes() {
+        let mut clusters: Vec<ClusterChange> = (1..=7)
+            .map(|n| cluster_change(&format!("c{n}"), Transition::Kept, vec![changed(2)]))
             .collect();
-        clusters.push(fate("d", Course::Kept, vec![changed(3)]));
-        clusters.push(fate("e", Course::Kept, Vec::new()));
-        let verdict = Verb::Removed;
+        clusters.push(cluster_change("d", Transition::Kept, vec![changed(3)]));
+        clusters.push(cluster_change("e", Transition::Kept, Vec::new()));
+        let kind = ChangeKind::Removed;
         let object = feed("nginx");
-        clusters.push(fate("f", Course::Lost, vec![ObjectChange { object, verdict }]));
+        clusters.push(cluster_change(
+            "f",
+            Transition::Lost,
+            vec![ObjectChange { object, kind }],
+        ));
         assert_eq!(
             printed(&report(clusters)),
             "Subscription default/app, replicated: 10 cluster(s) now, 9 after\n  lost: f\n\
@@ -390,21 +407,21 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_a_change_and_may_be_open() {
-        let replicas = |now, then| Replicas {
+    fn replica_changes_count_and_may_be_ranges() {
+        let replicas = |current, planned| Replicas {
             feed: feed("nginx"),
-            now,
-            then,
+            current,
+            planned,
         };
-        let with = |name: &str, objects: Vec<ObjectChange>, now, then| Fate {
-            replicas: vec![replicas(now, then)],
-            ..fate(name, Course::Kept, objects)
+        let with = |name: &str, objects: Vec<ObjectChange>, current, planned| ClusterChange {
+            replicas: vec![replicas(current, planned)],
+            ..cluster_change(name, Transition::Kept, objects)
         };
         let clusters = vec![
-            with("a", vec![changed(2)], Some(1), Then::Known(Some(2))),
-            with("b", Vec::new(), Some(1), Then::Known(Some(2))),
-            with("c", Vec::new(), Some(2), Then::Known(Some(2))),
-            with("d", Vec::new(), None, Then::Between(0, 3)),
+            with("a", vec![changed(2)], Some(1), PlannedReplicas::Known(Some(2))),
+            with("b", Vec::new(), Some(1), PlannedReplicas::Known(Some(2))),
+            with("c", Vec::new(), Some(2), PlannedReplicas::Known(Some(2))),
+            with("d", Vec::new(), None, PlannedReplicas::Between(0, 3)),
         ];
         let report = report(clusters);
         assert_eq!(
@@ -428,11 +445,11 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_shared_are_told_apart() {
-        let names = Names::new(["a", "b", "a"].into_iter());
-        let called = |name: &str| names.of(&ClusterKey::new("ns", name));
-        assert_eq!((called("a"), called("b")), ("ns/a".to_owned(), "b".to_owned()));
-        let report = report(vec![fate("a", Course::Kept, Vec::new())]);
+    fn qualifies_ambiguous_cluster_names() {
+        let names = ClusterNames::new(["a", "b", "a"].into_iter());
+        let name_of = |name: &str| names.name_of(&ClusterKey::new("ns", name));
+        assert_eq!((name_of("a"), name_of("b")), ("ns/a".to_owned(), "b".to_owned()));
+        let report = report(vec![cluster_change("a", Transition::Kept, Vec::new())]);
         assert!(!report.differs());
         assert!(printed(&report).ends_with("\n\nNothing would change.\n"));
     }

@@ -1,4 +1,5 @@
-//! The slow part of a snapshot: why pods fail, whether there is a revision to roll back to, and how the hub itself is.
+//! Collects the slow part of a snapshot: why pods fail, whether there is a revision to roll back to, and the hub's own
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,20 +14,20 @@ use overview::{FailingPod, HubState, Probe, Scope, Snapshot, condition};
 use super::members;
 use crate::{Hub, Objects, history, search_path};
 
-/// For how many unavailable Subscriptions the history is read.
+/// The maximum number of unavailable Subscriptions whose history is read.
 const MAX_HISTORIES: usize = 20;
 /// How long search may take to find one object.
 const SEARCH_DEADLINE: Duration = Duration::from_secs(10);
 
-/// What a snapshot shows to be unavailable.
+/// The feeds and Subscriptions that a snapshot shows as unavailable.
 #[derive(Debug)]
-pub struct Suspects {
+pub struct UnavailableItems {
     probes: Vec<Probe>,
     subscriptions: Objects,
     covers_search: bool,
 }
 
-/// What members and histories say about [`Suspects`].
+/// The results of inspecting [`UnavailableItems`] in members and histories.
 #[derive(Debug, Clone, Default)]
 pub struct Causes {
     pods: BTreeMap<Probe, Result<Option<FailingPod>, String>>,
@@ -34,9 +35,8 @@ pub struct Causes {
     hub: HubState,
 }
 
-impl Suspects {
-    /// Those of a snapshot.
-    pub fn of(snapshot: &Snapshot) -> Self {
+impl UnavailableItems {
+    pub fn from_snapshot(snapshot: &Snapshot) -> Self {
         let probes = overview::probes(snapshot);
         let mut subscriptions = snapshot.subscriptions.clone();
         subscriptions.retain(|it| condition(it, AVAILABLE)["status"] == "False");
@@ -49,7 +49,7 @@ impl Suspects {
         }
     }
 
-    /// Asks the members about pods, and reads the histories.
+    /// Queries the members for pods, and reads the histories.
     pub async fn inspect(self, hub: &Hub) -> Causes {
         let probes = self.probes.into_iter().map(|probe| async move {
             let outcome = members::inspect(hub, &probe).await;
@@ -58,7 +58,7 @@ impl Suspects {
         let pods = FuturesUnordered::from_iter(probes).collect().await;
         let mut revertible = BTreeSet::new();
         for subscription in self.subscriptions {
-            // Whoever may not read the history cannot roll back either.
+            // A user who may not read the history cannot roll back either.
             if history::can_undo(hub, &subscription).await.unwrap_or(false) {
                 revertible.insert(meta::uid(&subscription).to_owned());
             }
@@ -81,17 +81,17 @@ impl Suspects {
     }
 }
 
-/// Why search fails, unless it is not installed or the user may not use it. PediaClusters cannot tell: their conditions
-/// stay as they are while search does not run.
+/// Returns the error with which search fails, unless it is not installed or the user may not use it. PediaClusters do
+/// not show this, because their conditions stay unchanged while search is down.
 async fn search_error(hub: &Hub) -> Option<String> {
     let path = search_path(&[("onlyMetadata", "true"), ("limit", "1")]);
-    let Ok(answer) = tokio::time::timeout(SEARCH_DEADLINE, hub.client.get_path(&path)).await else {
+    let Ok(response) = tokio::time::timeout(SEARCH_DEADLINE, hub.client.get_path(&path)).await else {
         return Some(format!(
             "no response within {}s: check its database",
             SEARCH_DEADLINE.as_secs()
         ));
     };
-    Some(answer.err()?.api().filter(|it| it.code >= 500)?.message.clone())
+    Some(response.err()?.api().filter(|it| it.code >= 500)?.message.clone())
 }
 
 impl Causes {

@@ -19,12 +19,12 @@ const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
 /// How long one member may take.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// How many pods of a workload, and events of a pod, are read.
+/// The maximum number of pods of a workload, and events of a pod, that are read.
 const MAX_OBJECTS: u32 = 500;
-/// The largest response of a member, in bytes.
-const MAX_RESPONSE: usize = 16 << 20;
+/// The maximum size of a member's response.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
-/// The pod that explains why a feed is not available in a cluster, or why the cluster cannot be asked.
+/// Returns the pod that explains why a feed is unavailable in a cluster, or the error from querying the cluster.
 pub(super) async fn inspect(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, String> {
     match tokio::time::timeout(DEADLINE, failing_pod(hub, probe)).await {
         Ok(outcome) => outcome.map_err(|error| Chain(&error).to_string()),
@@ -32,10 +32,10 @@ pub(super) async fn inspect(hub: &Hub, probe: &Probe) -> Result<Option<FailingPo
     }
 }
 
-/// A client of the member that has this namespace on the hub and this cluster id.
+/// Returns a client for the member with this cluster namespace and cluster ID.
 ///
 /// # Errors
-/// [`Error`] if the user cannot read the member's credential.
+/// Returns an [`Error`] if the user cannot read the member's credential.
 pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Client, Error> {
     let secret = hub
         .client
@@ -51,7 +51,7 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
     headers.insert("impersonate-extra-clusternet-token", token);
     let proxy = format!("{}/proxy/direct", api::proxies::SOCKETS.path(None, Some(id)));
     let bounds = Bounds {
-        answer: MAX_RESPONSE,
+        answer: MAX_RESPONSE_BYTES,
         ..Bounds::default()
     };
     Ok(hub.client.through(&proxy, headers).bounded(bounds))
@@ -60,10 +60,10 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
 async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Error> {
     let mut descriptions = Vec::new();
     if probe.feed.is_chart() {
-        let own = ListOptions::labels(format!("{SUBSCRIPTION_UID}={}", probe.subscription));
+        let selector = ListOptions::labels(format!("{SUBSCRIPTION_UID}={}", probe.subscription));
         let listed = hub
             .client
-            .list(&DESCRIPTIONS, Some(&probe.cluster_namespace), &own)
+            .list(&DESCRIPTIONS, Some(&probe.cluster_namespace), &selector)
             .await;
         descriptions = listed.map_err(Error::hub("cannot list its Descriptions"))?.items;
     }
@@ -91,13 +91,15 @@ async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Err
     let Some(pod) = pods.pop() else {
         return Ok(None);
     };
-    let about = ListOptions {
+    let event_options = ListOptions {
         field_selector: format!("involvedObject.uid={}", meta::uid(&pod)),
         limit: MAX_OBJECTS,
         ..ListOptions::default()
     };
-    // Events only refine what the pod's status says.
-    let events = member.list(&EVENTS, Some(meta::namespace(&pod)), &about).await;
+    // Events only add detail to the pod's status, so errors are ignored.
+    let events = member
+        .list(&EVENTS, Some(meta::namespace(&pod)), &event_options)
+        .await;
     let events = events.map(|listed| listed.items).unwrap_or_default();
     Ok(Some(FailingPod { pod, events }))
 }

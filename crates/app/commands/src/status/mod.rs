@@ -20,7 +20,7 @@ use runtime::Chain;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
-pub use self::causes::{Causes, Suspects};
+pub use self::causes::{Causes, UnavailableItems};
 pub use self::members::member_client;
 use self::text::Detail;
 use crate::output::print_objects;
@@ -47,7 +47,7 @@ pub struct StatusOptions {
 /// Prints the health of the fleet or of a Subscription, and returns whether it is healthy. A watch does not return.
 ///
 /// # Errors
-/// [`Error`] if the hub cannot be read. A watch outlasts that once it has printed a report.
+/// Returns an [`Error`] if the hub cannot be read. A watch that has printed a report retries instead.
 pub async fn status(
     hub: &Hub,
     options: &StatusOptions,
@@ -128,12 +128,12 @@ impl Reader<'_> {
             Ok(objects) => Ok(Some(objects)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) if error.is_forbidden() => {
-                let place = match namespace {
+                let location = match namespace {
                     Some(namespace) => format!(" in namespace {namespace}"),
                     None if resource.namespaced => " across namespaces".to_owned(),
                     None => String::new(),
                 };
-                let note = format!("{}{place} (forbidden)", resource.plural);
+                let note = format!("{}{location} (forbidden)", resource.plural);
                 if !self.skipped.contains(&note) {
                     self.skipped.push(note);
                 }
@@ -172,14 +172,17 @@ async fn snapshot(hub: &Hub, options: &StatusOptions, now: Timestamp) -> Result<
             )));
         }
     }
-    Suspects::of(&snapshot).inspect(hub).await.add_to(&mut snapshot);
+    UnavailableItems::from_snapshot(&snapshot)
+        .inspect(hub)
+        .await
+        .add_to(&mut snapshot);
     Ok(snapshot)
 }
 
-/// Lists what the report on the fleet, or on one Subscription, is made of; all but its [`Causes`].
+/// Lists the objects for a report on the fleet or on one Subscription, without its [`Causes`].
 ///
 /// # Errors
-/// [`Error`] if the hub cannot be read.
+/// Returns an [`Error`] if the hub cannot be read.
 pub async fn read_snapshot(
     hub: &Hub,
     lister: &dyn Lister,
@@ -195,21 +198,21 @@ pub async fn read_snapshot(
         clusters: reader.list(&MANAGED_CLUSTERS, None, "").await?,
         ..Snapshot::default()
     };
-    let mut namespace = hub.scope.listed(&SUBSCRIPTIONS).map(str::to_owned);
+    let mut namespace = hub.scope.list_namespace(&SUBSCRIPTIONS).map(str::to_owned);
     if let Some(object) = subscription {
         namespace = Some(meta::namespace(&object).to_owned());
         (snapshot.scope, snapshot.subscriptions) = (Scope::Subscriptions, vec![object]);
     } else {
         let mut listed = reader.list(&SUBSCRIPTIONS, namespace.as_deref(), "").await?;
         if listed.is_none() && namespace.is_none() {
-            namespace = Some(hub.scope.usual().to_owned());
+            namespace = Some(hub.scope.context_namespace().to_owned());
             listed = reader.list(&SUBSCRIPTIONS, namespace.as_deref(), "").await?;
         } else if namespace.is_some() {
             snapshot.scope = Scope::Subscriptions;
         }
         let search = reader.list(&PEDIA_CLUSTERS, None, "").await?;
         if listed.is_none() && snapshot.clusters.is_none() && search.is_none() {
-            return Err(nothing_to_read(hub, &reader.skipped));
+            return Err(nothing_to_read_error(hub, &reader.skipped));
         }
         (snapshot.subscriptions, snapshot.pedia_clusters) =
             (listed.unwrap_or_default(), search.unwrap_or_default());
@@ -237,7 +240,7 @@ pub async fn read_snapshot(
     Ok(snapshot)
 }
 
-fn nothing_to_read(hub: &Hub, skipped: &[String]) -> Error {
+fn nothing_to_read_error(hub: &Hub, skipped: &[String]) -> Error {
     let server = hub.client.server();
     Error::Missing(if skipped.is_empty() {
         format!(

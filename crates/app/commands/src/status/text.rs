@@ -1,4 +1,4 @@
-//! A report as text that fits on a screen, however large the fleet is.
+//! Formats a report as text that fits on a screen, however large the fleet is.
 
 use std::io::Write;
 
@@ -7,7 +7,7 @@ use machinery::table::human_duration;
 use overview::{PodCause, Problem, Report, Severity, SubscriptionStatus};
 
 use crate::Error;
-use crate::output::{plain, print_table};
+use crate::output::{print_table, sanitize};
 
 /// How many problems, causes of one problem, and rows of a table are shown without `-o wide`.
 const MAX_PROBLEMS: usize = 8;
@@ -17,14 +17,14 @@ const MAX_ROWS: usize = 15;
 /// How much is shown.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Detail {
-    /// Every problem and row.
+    /// Whether every problem and row is shown.
     pub(super) unlimited: bool,
-    /// A table of each Subscription's feeds.
+    /// Whether each Subscription's feeds are shown in a table.
     pub(super) feeds: bool,
 }
 
 impl Detail {
-    /// The items that are shown, and a line about the others.
+    /// Returns the items to show, and a line that counts the others.
     fn split<'a, T>(self, items: &'a [T], limit: usize, noun: &str) -> (&'a [T], Option<String>) {
         match items.split_at_checked(limit) {
             Some((shown, rest)) if !self.unlimited && rest.len() > 1 => (
@@ -73,7 +73,7 @@ pub(super) fn print(
         )?;
     }
     if !report.skipped.is_empty() {
-        writeln!(out, "Not checked:   {}", plain(&report.skipped.join(", ")))?;
+        writeln!(out, "Not checked:   {}", sanitize(&report.skipped.join(", ")))?;
     }
     let (shown, more) = detail.split(all, MAX_ROWS, "Subscriptions");
     let header = ["NAMESPACE", "SUBSCRIPTION", "STATUS", "CLUSTERS", "ROLLOUT"];
@@ -142,18 +142,18 @@ fn problem(problem: &Problem, detail: Detail, now: Timestamp, out: &mut dyn Writ
     writeln!(
         out,
         "{severity}: {}{}",
-        plain(&problem.summary),
+        sanitize(&problem.summary),
         age.unwrap_or_default()
     )?;
     let pods: Vec<String> = problem.pods.iter().map(pod).collect();
     for lines in [&problem.causes, &pods] {
         let (shown, more) = detail.split(lines, MAX_CAUSES, "causes");
         for line in shown.iter().chain(&more) {
-            writeln!(out, "  {}", plain(line))?;
+            writeln!(out, "  {}", sanitize(line))?;
         }
     }
     for hint in &problem.hints {
-        writeln!(out, "  {}: {}", hint.purpose, plain(&hint.command))?;
+        writeln!(out, "  {}: {}", hint.purpose, sanitize(&hint.command))?;
     }
     Ok(writeln!(out)?)
 }

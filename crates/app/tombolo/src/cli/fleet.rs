@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
-use commands::{ClusterSelector, Format, Namespaces, ParentUrl, Place, SubscriptionName, Which};
+use commands::{ClusterSelector, Format, HubLocation, HubUrl, Namespaces, SelectBy, SubscriptionName};
 use kubeio::Choice;
 
 use super::SummaryArgs;
@@ -45,12 +45,12 @@ impl HubArgs {
     }
 }
 
-impl From<&HubArgs> for Place {
+impl From<&HubArgs> for HubLocation {
     fn from(args: &HubArgs) -> Self {
         Self {
             kubeconfig: args.kubeconfig.clone(),
             data_dir: args.data_dir().map(Path::to_owned),
-            environment: args.environment.clone(),
+            kubeconfig_env: args.environment.clone(),
             home: args.home.clone(),
             choice: Choice {
                 context: args.context.clone(),
@@ -70,7 +70,7 @@ pub(crate) struct NamespaceArgs {
 
 impl From<&NamespaceArgs> for Namespaces {
     fn from(args: &NamespaceArgs) -> Self {
-        args.namespace.clone().map_or(Self::Usual, Self::Given)
+        args.namespace.clone().map_or(Self::FromContext, Self::Explicit)
     }
 }
 
@@ -107,12 +107,12 @@ pub(crate) struct WhichArgs {
     pub(crate) namespaces: NamespacesArgs,
 }
 
-impl From<&WhichArgs> for Which {
+impl From<&WhichArgs> for SelectBy {
     fn from(args: &WhichArgs) -> Self {
         match &args.selector {
             Some(selector) => Self::Labelled(selector.clone()),
             None if args.all => Self::All,
-            None => Self::Named,
+            None => Self::ObjectRef,
         }
     }
 }
@@ -423,7 +423,7 @@ pub(crate) struct JoinArgs {
     pub(crate) name: Option<String>,
     /// The hub's API server as the member cluster reaches it, such as `https://hub.example.com:6443`.
     #[arg(long, required_unless_present_any = ["print_rights", "edge"], value_name = "URL")]
-    pub(crate) parent_url: Option<ParentUrl>,
+    pub(crate) parent_url: Option<HubUrl>,
     /// A label that the cluster gets when it first joins; may be repeated. Change it later with `tombolo clusters label`.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = super::status::label, conflicts_with_all = ["edge", "print_rights"])]
     pub(crate) label: Vec<String>,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args, Parser, ValueEnum};
 use commands::{
-    ApplyOptions, Cascade, ClusterSelector, Confirm, Format, Prune, Source, Subscribe, SubscriptionName,
-    Trial, WriteOptions,
+    ApplyOptions, Cascade, ClusterSelector, Confirm, DryRunMode, Format, Prune, Source, SubscriptionArgs,
+    SubscriptionName, WriteOptions,
 };
 use jiff::SignedDuration;
 use kubeio::FieldValidation;
@@ -23,7 +23,7 @@ pub(crate) enum TrialArg {
     Server,
 }
 
-impl From<TrialArg> for Trial {
+impl From<TrialArg> for DryRunMode {
     fn from(trial: TrialArg) -> Self {
         match trial {
             TrialArg::None => Self::No,
@@ -91,7 +91,7 @@ impl RecursiveArgs {
     pub(crate) fn sources(&self, names: &[String]) -> Vec<Source> {
         let source = |name: &String| match Source::from(name.as_str()) {
             Source::Path(path) if self.recursive => Source::Tree(path),
-            other @ (Source::Path(_) | Source::Tree(_) | Source::Input | Source::Generated { .. }) => other,
+            other @ (Source::Path(_) | Source::Tree(_) | Source::Stdin | Source::Generated { .. }) => other,
         };
         names.iter().map(source).collect()
     }
@@ -100,7 +100,7 @@ impl RecursiveArgs {
 impl From<&WriteArgs> for WriteOptions {
     fn from(args: &WriteArgs) -> Self {
         Self {
-            trial: args.dry_run.map_or(Trial::No, Trial::from),
+            dry_run: args.dry_run.map_or(DryRunMode::No, DryRunMode::from),
             output: args.print.output.clone(),
         }
     }
@@ -197,8 +197,8 @@ impl ApplyArgs {
         }
     }
 
-    fn subscribe(&self) -> Option<Subscribe> {
-        Some(Subscribe {
+    fn subscribe(&self) -> Option<SubscriptionArgs> {
+        Some(SubscriptionArgs {
             name: self.subscription.clone()?,
             to: self.to.clone().or(self.to_all.then(ClusterSelector::all)),
         })
@@ -372,32 +372,37 @@ mod tests {
         for (line, trial, output, rest) in [
             (
                 "cm x --dry-run=client -o yaml",
-                Trial::Client,
+                DryRunMode::Client,
                 Some(Format::Yaml),
                 "cm x",
             ),
-            ("cm --dry-run x -ojson", Trial::Client, Some(Format::Json), "cm x"),
+            (
+                "cm --dry-run x -ojson",
+                DryRunMode::Client,
+                Some(Format::Json),
+                "cm x",
+            ),
             (
                 "cm x --dry-run server --output=name -n a",
-                Trial::Server,
+                DryRunMode::Server,
                 Some(Format::Name),
                 "cm x -n a",
             ),
             (
                 "cm x --dry_run=server --validate=false",
-                Trial::Server,
+                DryRunMode::Server,
                 None,
                 "cm x",
             ),
             (
                 "--dry-run=server -o=yaml cm x",
-                Trial::Server,
+                DryRunMode::Server,
                 Some(Format::Yaml),
                 "cm x",
             ),
             (
                 "job x -- tool --dry-run -o yaml",
-                Trial::No,
+                DryRunMode::No,
                 None,
                 "job x -- tool --dry-run -o yaml",
             ),
@@ -409,7 +414,10 @@ mod tests {
             args.take_trailing_flags().expect(line);
             assert_eq!(
                 WriteOptions::from(&args.write),
-                WriteOptions { trial, output },
+                WriteOptions {
+                    dry_run: trial,
+                    output
+                },
                 "{line}"
             );
             assert_eq!(args.words.join(" "), rest);

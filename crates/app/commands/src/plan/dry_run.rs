@@ -1,5 +1,5 @@
-//! What would become of one Subscription: the scheduler's decision and the controllers' plans, made over what would be
-//! there, and compared with what is.
+//! Simulates an edit for one Subscription: runs the scheduler's decision and the controllers' plans on the edited
+//! objects, and compares the result with the live state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,43 +22,42 @@ use placement::{
 };
 use serde_json::{Value, json};
 
-use super::compare::{Comparison, Fate, Ranges};
+use super::compare::{ClusterChange, Comparison, Ranges};
 use crate::Error;
 
-/// The uid of what is not there yet.
-const NEW: &str = "new";
-/// More room than anybody needs.
-const PLENTY: u32 = 1 << 30;
+/// The UID of an object that does not exist yet.
+const PLACEHOLDER_UID: &str = "new";
+/// A capacity that exceeds any demand.
+const UNLIMITED_CAPACITY: u32 = 1 << 30;
 
-/// What there would be, apart from the Subscription.
+/// The hub's objects that the simulation of a Subscription reads.
 #[derive(Default)]
-pub(super) struct World {
-    /// The ManagedClusters.
+pub(super) struct HubObjects {
     pub(super) clusters: Vec<Arc<Value>>,
     /// Manifests and HelmCharts.
     pub(super) templates: FeedIndex,
     pub(super) globalizations: Vec<Arc<Value>>,
-    /// By namespace.
+    /// Localizations by namespace.
     pub(super) localizations: BTreeMap<String, Vec<Arc<Value>>>,
-    /// The feeds that there may be templates of.
+    /// The feeds that may have a template.
     pub(super) feeds: BTreeSet<Feed>,
-    /// All of them: any may be part of a change set, or remember one.
+    /// All Subscriptions, since any may be part of a change set or record a completed one.
     pub(super) subscriptions: Vec<Arc<Value>>,
 }
 
-/// What there is of the Subscription.
+/// The live objects that belong to the Subscription.
 #[derive(Default)]
-pub(super) struct Live {
+pub(super) struct LiveState {
     pub(super) inventory: Option<Value>,
     pub(super) bases: Vec<Arc<Value>>,
     pub(super) descriptions: Vec<Arc<Value>>,
-    /// The Descriptions as [`Live::render`] makes them, if one has an encrypted object.
+    /// The Descriptions that [`LiveState::render`] produces, if one has an encrypted object.
     pub(super) unedited: Vec<Arc<Value>>,
-    /// The Secrets that store the overrides in force, if an edit of one is waiting.
+    /// The Secrets that store the overrides in effect, if an edit of one is waiting.
     pub(super) stored_overrides: Vec<Arc<Value>>,
 }
 
-impl Live {
+impl LiveState {
     pub(super) fn has_waiting_overrides(&self) -> bool {
         self.bases.iter().any(|it| has_waiting_overrides(it))
     }
@@ -68,65 +67,68 @@ impl Live {
         entries.any(|it| matches!(it, Entry::Sealed(_)))
     }
 
-    /// Renders the Descriptions, unencrypted, from a world without the edit.
-    pub(super) fn render(&mut self, subscription: &Value, unedited: &World) {
+    /// Renders the Descriptions, unencrypted, from the hub's objects without the edit.
+    pub(super) fn render(&mut self, subscription: &Value, unedited: &HubObjects) {
         self.unedited =
             descriptions_after(subscription, self.inventory.as_ref(), self, &self.bases, unedited).0;
     }
 }
 
 /// How the hub's scheduler and controllers are configured.
-pub(super) struct Rules<'a> {
+pub(super) struct SimulationConfig<'a> {
     pub(super) placement: &'a Config,
     pub(super) own_kinds: &'a [OwnKind],
-    /// When it decides.
+    /// The time at which the scheduler decides.
     pub(super) now: Option<Timestamp>,
 }
 
-/// What would become of a Subscription.
-pub(super) struct Outlook {
+/// The planned changes of a Subscription.
+pub(super) struct SubscriptionPlan {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) strategy: &'static str,
-    /// What else is to be known, in sentences.
+    /// Additional remarks, as sentences.
     pub(super) notes: Vec<String>,
-    /// Every cluster that has something of it, or would.
-    pub(super) clusters: Vec<Fate>,
+    /// Every cluster that has, or would have, objects of the Subscription.
+    pub(super) clusters: Vec<ClusterChange>,
 }
 
-/// What would become of a Subscription that is as `object` says, with its status as it is.
+/// Simulates the Subscription `object`, which has the edited spec and the current status.
 ///
 /// # Errors
-/// [`Error`] if the Subscription makes no sense, or a Description cannot be read.
-pub(super) fn foresee(
+/// Returns an [`Error`] if the Subscription is invalid or a Description cannot be read.
+pub(super) fn simulate(
     object: &Value,
-    live: &Live,
-    world: &World,
-    rules: &Rules<'_>,
-) -> Result<Outlook, Error> {
+    live: &LiveState,
+    hub_objects: &HubObjects,
+    config: &SimulationConfig<'_>,
+) -> Result<SubscriptionPlan, Error> {
     let mut after = object.clone();
     if meta::uid(&after).is_empty() {
-        after["metadata"]["uid"] = json!(NEW);
+        after["metadata"]["uid"] = json!(PLACEHOLDER_UID);
     }
-    let read = Subscription::from_value(&after);
-    let read = read.map_err(|why| Error::Usage(format!("Subscription {:?}: {why}", meta::name(object))))?;
+    let parsed = Subscription::from_value(&after);
+    let parsed =
+        parsed.map_err(|reason| Error::Usage(format!("Subscription {:?}: {reason}", meta::name(object))))?;
     let mut notes = Vec::new();
-    let inventory = inventory_after(&after, live, world, rules, &mut notes);
+    let inventory = inventory_after(&after, live, hub_objects, config, &mut notes);
     let mut ranges = Ranges::new();
-    if !read.deleting {
-        let decided = Scheduling {
-            subscription: &read,
+    if !parsed.deleting {
+        let scheduling = Scheduling {
+            subscription: &parsed,
             inventory: inventory.as_ref().map(Inventory::from_value),
-            world,
-            rules,
+            hub_objects,
+            config,
         };
-        ranges = decided.bind(&mut after, &mut notes);
-        notes.extend(awaited(&after, world));
+        ranges = scheduling.bind(&mut after, &mut notes);
+        notes.extend(awaited_change_sets(&after, hub_objects));
     }
-    let bases = bases_after(&after, live, world);
-    let (descriptions, held) = descriptions_after(&after, inventory.as_ref(), live, &bases, world);
-    for (why, count) in held {
-        notes.push(format!("Nothing changes in {count} cluster(s) for now: {why}."));
+    let bases = bases_after(&after, live, hub_objects);
+    let (descriptions, held) = descriptions_after(&after, inventory.as_ref(), live, &bases, hub_objects);
+    for (reason, count) in held {
+        notes.push(format!(
+            "Nothing changes in {count} cluster(s) for now: {reason}."
+        ));
     }
     if live
         .bases
@@ -136,80 +138,83 @@ pub(super) fn foresee(
         notes.push("A Rollout delivers this in waves; the plan shows the final state.".to_owned());
     }
     let clusters = Comparison {
-        before: &read,
+        before: &parsed,
         after: &after,
         divided: divided(&after, inventory.as_ref()),
         ranges,
     }
-    .fates(&live.bases, &live.descriptions, &live.unedited, &descriptions)?;
-    Ok(Outlook {
-        namespace: read.namespace.clone(),
-        name: read.name.clone(),
-        strategy: crate::explain::strategy(read.strategy),
+    .cluster_changes(&live.bases, &live.descriptions, &live.unedited, &descriptions)?;
+    Ok(SubscriptionPlan {
+        namespace: parsed.namespace.clone(),
+        name: parsed.name.clone(),
+        strategy: crate::explain::strategy(parsed.strategy),
         notes,
         clusters,
     })
 }
 
-/// Which change sets it would wait for.
-fn awaited(after: &Value, world: &World) -> Vec<String> {
+/// Returns a note for each change set that the Subscription would wait for.
+fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<String> {
     let feeds = Feed::all_from_spec(after);
     let policies = || {
-        world
+        hub_objects
             .localizations
             .values()
             .flatten()
-            .chain(&world.globalizations)
+            .chain(&hub_objects.globalizations)
     };
     let own_policies = policies().filter(|it| super::uses(&feeds, &[Feed::from_value(&it["spec"]["feed"])]));
-    let own_templates = feeds.iter().filter_map(|feed| world.templates.get(feed));
-    let concerning: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
+    let own_templates = feeds.iter().filter_map(|feed| hub_objects.templates.get(feed));
+    let related: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
     let carriers = |set: &str| {
-        let templates = world.feeds.iter().filter_map(|feed| world.templates.get(feed));
-        let all = templates.chain(policies()).chain(&world.subscriptions);
+        let templates = hub_objects
+            .feeds
+            .iter()
+            .filter_map(|feed| hub_objects.templates.get(feed));
+        let all = templates.chain(policies()).chain(&hub_objects.subscriptions);
         all.filter(|it| api::change_set::from_object(it) == Some(set))
             .cloned()
             .collect()
     };
     let was_complete = |set: &str| {
-        let mut taken = world
+        let mut taken = hub_objects
             .subscriptions
             .iter()
             .flat_map(|it| api::change_set::completed(it));
         taken.any(|it| it == set)
     };
-    let sets = change_set::standing(after, &concerning, &carriers, &was_complete).incomplete;
+    let sets = change_set::standing(after, &related, &carriers, &was_complete).incomplete;
     sets.iter()
         .map(|set| format!("These changes would be held: {set}."))
         .collect()
 }
 
-/// The FeedInventory as it would be.
+/// Returns the planned FeedInventory.
 fn inventory_after(
     after: &Value,
-    live: &Live,
-    world: &World,
-    rules: &Rules<'_>,
+    live: &LiveState,
+    hub_objects: &HubObjects,
+    config: &SimulationConfig<'_>,
     notes: &mut Vec<String>,
 ) -> Option<Value> {
-    let learned = live.inventory.as_ref().into_iter().flat_map(learned);
-    let own_kinds: OwnKinds = learned.chain(rules.own_kinds.iter().cloned()).collect();
+    let inferred = live.inventory.as_ref().into_iter().flat_map(inferred_kinds);
+    let own_kinds: OwnKinds = inferred.chain(config.own_kinds.iter().cloned()).collect();
     let plan = inventory::plan(&inventory::View {
         subscription: after,
         inventory: live.inventory.as_ref(),
-        template: &|feed| world.templates.get(feed).cloned(),
+        template: &|feed| hub_objects.templates.get(feed).cloned(),
         own_kinds: &own_kinds,
     });
-    if let Next::Blocked(why) = &plan.next {
-        notes.push(format!("The division of replicas does not change: {why}."));
+    if let Next::Blocked(reason) = &plan.next {
+        notes.push(format!("The division of replicas does not change: {reason}."));
     }
-    let have = live.inventory.clone().map(Arc::new).into_iter().collect();
-    let after = carried_out(have, &apps::FEED_INVENTORIES, plan.actions).pop();
+    let current = live.inventory.clone().map(Arc::new).into_iter().collect();
+    let after = apply_actions(current, &apps::FEED_INVENTORIES, plan.actions).pop();
     after.map(|it| Value::clone(&it))
 }
 
-/// Users' own kinds that an inventory shows the controllers to divide.
-fn learned(inventory: &Value) -> Vec<OwnKind> {
+/// Returns the custom kinds that the controllers already divide, according to an inventory.
+fn inferred_kinds(inventory: &Value) -> Vec<OwnKind> {
     let feeds = inventory["spec"]["feeds"].as_array().into_iter().flatten();
     feeds
         .filter_map(|entry| {
@@ -224,34 +229,37 @@ fn learned(inventory: &Value) -> Vec<OwnKind> {
         .collect()
 }
 
-/// Objects of one resource after a plan.
-pub(super) fn carried_out(
-    have: Vec<Arc<Value>>,
+/// Returns the objects of one resource after a plan's actions are applied.
+pub(super) fn apply_actions(
+    current: Vec<Arc<Value>>,
     resource: &ApiResource,
     actions: Vec<Action>,
 ) -> Vec<Arc<Value>> {
-    let have = have.into_iter().map(|object| (Target::of(&object), object));
-    let mut objects: BTreeMap<Target, Arc<Value>> = have.collect();
+    let current = current.into_iter().map(|object| (Target::of(&object), object));
+    let mut objects: BTreeMap<Target, Arc<Value>> = current.collect();
     for action in actions {
         match action {
             Action::Create {
-                resource: of,
+                resource: action_resource,
                 mut object,
-            } if of == *resource => {
-                object["metadata"]["uid"] = json!(NEW);
+            } if action_resource == *resource => {
+                object["metadata"]["uid"] = json!(PLACEHOLDER_UID);
                 objects.insert(Target::of(&object), Arc::new(object));
             }
             Action::Patch {
-                resource: of,
+                resource: action_resource,
                 target,
                 patch,
                 ..
-            } if of == *resource => {
+            } if action_resource == *resource => {
                 if let Some(object) = objects.get_mut(&target) {
                     merge_patch(Arc::make_mut(object), &patch);
                 }
             }
-            Action::Delete { resource: of, target } if of == *resource => {
+            Action::Delete {
+                resource: action_resource,
+                target,
+            } if action_resource == *resource => {
                 objects.remove(&target);
             }
             Action::Create { .. }
@@ -267,14 +275,15 @@ pub(super) fn carried_out(
 struct Scheduling<'a> {
     subscription: &'a Subscription,
     inventory: Option<Inventory>,
-    world: &'a World,
-    rules: &'a Rules<'a>,
+    hub_objects: &'a HubObjects,
+    config: &'a SimulationConfig<'a>,
 }
 
 impl Scheduling<'_> {
-    /// Makes the status of a Subscription say where it would go; what is not known before clusters answer has a range.
+    /// Writes the planned binding to a Subscription's status. Returns ranges for the replica counts that depend on the
+    /// clusters' reported capacity.
     fn bind(&self, after: &mut Value, notes: &mut Vec<String>) -> Ranges {
-        let Some(profile) = self.rules.placement.profile(&self.subscription.scheduler_name) else {
+        let Some(profile) = self.config.placement.profile(&self.subscription.scheduler_name) else {
             notes.push(format!(
                 "The placement is assumed not to change: spec.schedulerName {:?} is not a profile of the default \
                  scheduler configuration; pass --scheduler-config.",
@@ -282,14 +291,14 @@ impl Scheduling<'_> {
             ));
             return Ranges::new();
         };
-        let clusters = self.world.clusters.iter();
+        let clusters = self.hub_objects.clusters.iter();
         let clusters: Fleet = clusters
             .filter_map(|object| Cluster::from_value(object))
             .collect();
         let snapshot = Snapshot {
             inventory: self.inventory.as_ref(),
-            percentage_to_score: self.rules.placement.percentage_to_score,
-            now: self.rules.now,
+            percentage_to_score: self.config.placement.percentage_to_score,
+            now: self.config.now,
             ..Snapshot::of(self.subscription, &clusters, profile)
         };
         let placement = place(&snapshot);
@@ -332,7 +341,7 @@ impl Scheduling<'_> {
                 notes.push(format!("It cannot be scheduled: {failure}."));
                 Ranges::new()
             }
-            Decision::Predict(asked) => bounds(&snapshot, &asked, after, notes),
+            Decision::Predict(queried) => replica_ranges(&snapshot, &queried, after, notes),
         }
     }
 }
@@ -343,56 +352,57 @@ fn write_binding(after: &mut Value, binding: &Binding<'_>) {
     }
 }
 
-/// What is known before clusters say what room they have: the decisions if there is none anywhere, and plenty.
-fn bounds(
+/// Computes the replica ranges from two decisions: one with no free capacity anywhere, and one with unlimited capacity.
+fn replica_ranges(
     snapshot: &Snapshot<'_>,
-    asked: &[&ClusterKey],
+    queried: &[&ClusterKey],
     after: &mut Value,
     notes: &mut Vec<String>,
 ) -> Ranges {
     let feeds = snapshot.inventory.map_or(0, |inventory| inventory.feeds.len());
-    let answers = |room: u32| -> BTreeMap<ClusterKey, Prediction> {
-        let answer = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(room); feeds]));
-        asked.iter().map(answer).collect()
+    let predictions_for = |capacity: u32| -> BTreeMap<ClusterKey, Prediction> {
+        let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(capacity); feeds]));
+        queried.iter().map(prediction).collect()
     };
-    let (none, plenty) = (answers(0), answers(PLENTY));
-    let (Some((least, open)), Some((most, _))) = (answered(snapshot, &none), answered(snapshot, &plenty))
+    let (none, unlimited) = (predictions_for(0), predictions_for(UNLIMITED_CAPACITY));
+    let (Some((min_binding, unplaced)), Some((max_binding, _))) =
+        (bind_with(snapshot, &none), bind_with(snapshot, &unlimited))
     else {
         notes.push("The placement depends on the free capacity that the clusters report.".to_owned());
         return Ranges::new();
     };
-    for wanted in snapshot.inventory.into_iter().flat_map(|it| &it.feeds) {
-        if let Some(count) = open.get(&wanted.feed.key()) {
+    for entry in snapshot.inventory.into_iter().flat_map(|it| &it.feeds) {
+        if let Some(count) = unplaced.get(&entry.feed.key()) {
             notes.push(format!(
                 "{count} replica(s) of {} are placed by free capacity: the plan shows ranges until {} cluster(s) \
                  report theirs.",
-                wanted.feed,
-                asked.len()
+                entry.feed,
+                queried.len()
             ));
         }
     }
     let mut ranges = Ranges::new();
-    for (feed, open) in &open {
-        let (none, plenty) = (shares(&least, feed), shares(&most, feed));
+    for (feed, unplaced) in &unplaced {
+        let (none, unlimited) = (shares(&min_binding, feed), shares(&max_binding, feed));
         for (cluster, none) in none {
-            let plenty = plenty.get(cluster).copied().unwrap_or(0);
-            // They come in the order of their keys.
-            let range = if asked.binary_search(&cluster).is_ok() {
-                (none, none + i64::from(*open))
+            let unlimited = unlimited.get(cluster).copied().unwrap_or(0);
+            // The queried clusters are sorted by key.
+            let range = if queried.binary_search(&cluster).is_ok() {
+                (none, none + i64::from(*unplaced))
             } else {
-                (none.min(plenty), none.max(plenty))
+                (none.min(unlimited), none.max(unlimited))
             };
             if range.0 < range.1 {
                 ranges.insert((cluster.clone(), feed.clone()), range);
             }
         }
     }
-    write_binding(after, &least);
+    write_binding(after, &min_binding);
     ranges
 }
 
-/// The binding after clusters have answered, and how many replicas find no room then.
-fn answered<'a>(
+/// Returns the binding for the given capacity predictions, and the number of replicas of each feed that do not fit.
+fn bind_with<'a>(
     snapshot: &Snapshot<'a>,
     predictions: &'a BTreeMap<ClusterKey, Prediction>,
 ) -> Option<(Binding<'a>, BTreeMap<String, u32>)> {
@@ -406,90 +416,90 @@ fn answered<'a>(
     }
 }
 
-/// How many replicas of a feed each cluster gets.
+/// Returns each cluster's number of replicas of a feed.
 fn shares<'a>(binding: &Binding<'a>, feed: &str) -> BTreeMap<&'a ClusterKey, i64> {
     let replicas = binding.replicas().get(feed).into_iter().flatten();
     let replicas = replicas.map(|count| i64::from(*count));
     binding.clusters().iter().copied().zip(replicas).collect()
 }
 
-/// The Bases as they would be.
-fn bases_after(after: &Value, live: &Live, world: &World) -> Vec<Arc<Value>> {
-    let homes: BTreeMap<String, Arc<Value>> = world
+/// Returns the planned Bases.
+fn bases_after(after: &Value, live: &LiveState, hub_objects: &HubObjects) -> Vec<Arc<Value>> {
+    let namespaces: BTreeMap<String, Arc<Value>> = hub_objects
         .clusters
         .iter()
         .map(|cluster| {
             let labels: BTreeMap<&str, &str> = clusters::identity_labels(cluster).collect();
             let namespace = meta::namespace(cluster);
-            let home = json!({"metadata": {"name": namespace, "labels": labels}});
-            (namespace.to_owned(), Arc::new(home))
+            let object = json!({"metadata": {"name": namespace, "labels": labels}});
+            (namespace.to_owned(), Arc::new(object))
         })
         .collect();
     let plan = subscription::plan(&subscription::View {
         subscription: after,
-        namespace: &|name| homes.get(name).cloned(),
+        namespace: &|name| namespaces.get(name).cloned(),
         bases: &live.bases,
-        template: &|feed| world.templates.get(feed).cloned(),
-        // What it comes to, however long a move is held.
+        template: &|feed| hub_objects.templates.get(feed).cloned(),
+        // Show the final state, however long a move is held.
         stays: &|_| None,
         is_taken: &|_, _| false,
         standing: &change_set::Standing::default(),
     });
-    carried_out(live.bases.clone(), &apps::BASES, plan.actions)
+    apply_actions(live.bases.clone(), &apps::BASES, plan.actions)
 }
 
-/// The Descriptions as they would be, and how many clusters are held back, by why.
+/// Returns the planned Descriptions, and the number of blocked clusters by reason.
 fn descriptions_after(
     after: &Value,
     inventory: Option<&Value>,
-    live: &Live,
+    live: &LiveState,
     bases: &[Arc<Value>],
-    world: &World,
+    hub_objects: &HubObjects,
 ) -> (Vec<Arc<Value>>, BTreeMap<String, usize>) {
     let mut members: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
-    for cluster in &world.clusters {
-        let home = members.entry(meta::namespace(cluster)).or_default();
-        home.push(Arc::clone(cluster));
+    for cluster in &hub_objects.clusters {
+        let in_namespace = members.entry(meta::namespace(cluster)).or_default();
+        in_namespace.push(Arc::clone(cluster));
     }
     let (mut descriptions, mut held) = (Vec::new(), BTreeMap::new());
-    let mut of_bases: BTreeMap<(&str, &str), Vec<Arc<Value>>> = BTreeMap::new();
+    let mut by_base: BTreeMap<(&str, &str), Vec<Arc<Value>>> = BTreeMap::new();
     for description in &live.descriptions {
         let base = meta::label(description, labels::CONFIG_UID).unwrap_or_default();
-        let place = (meta::namespace(description), base);
-        of_bases.entry(place).or_default().push(Arc::clone(description));
+        let key = (meta::namespace(description), base);
+        by_base.entry(key).or_default().push(Arc::clone(description));
     }
     for object in bases {
         let namespace = meta::namespace(object);
-        let have = of_bases
+        let current = by_base
             .remove(&(namespace, meta::uid(object)))
             .unwrap_or_default();
         let division = division::of(Some(after), inventory, namespace);
         let none = Vec::new();
         let mut overrides = Overrides {
-            globalizations: &world.globalizations,
-            localizations: world.localizations.get(namespace).unwrap_or(&none),
+            globalizations: &hub_objects.globalizations,
+            localizations: hub_objects.localizations.get(namespace).unwrap_or(&none),
             clusters: members.get(namespace).unwrap_or(&none),
             division: Some(&division),
         };
         let in_force =
-            has_waiting_overrides(object).then(|| in_force(object, after, &overrides, live, world));
+            has_waiting_overrides(object).then(|| in_force(object, after, &overrides, live, hub_objects));
         if let Some(in_force) = &in_force {
             overrides.globalizations = &in_force.globalizations;
             overrides.localizations = &in_force.localizations;
         }
         let plan = base::plan(&base::View {
             base: object,
-            // What it comes to, whichever wave a cluster waits for.
+            // Show the final state, whichever wave a cluster waits for.
             content: base::Content::Current,
-            template: &|feed| world.templates.get(feed).cloned(),
-            descriptions: &have,
+            template: &|feed| hub_objects.templates.get(feed).cloned(),
+            descriptions: &current,
             overrides: &overrides,
             packing: &Packing::default(),
         });
-        if let Next::Blocked(why) = plan.next {
-            *held.entry(why).or_default() += 1;
+        if let Next::Blocked(reason) = plan.next {
+            *held.entry(reason).or_default() += 1;
         }
-        descriptions.extend(carried_out(have, &apps::DESCRIPTIONS, plan.actions));
+        descriptions.extend(apply_actions(current, &apps::DESCRIPTIONS, plan.actions));
     }
     (descriptions, held)
 }
@@ -498,12 +508,19 @@ fn has_waiting_overrides(base: &Value) -> bool {
     meta::annotation(base, annotations::WAITING_OVERRIDES).is_some()
 }
 
-/// The overrides that a Base would be rendered with: a waiting edit counts only if the planned one releases it.
-fn in_force(base: &Value, after: &Value, overrides: &Overrides<'_>, live: &Live, world: &World) -> InForce {
+/// Returns the overrides that a Base would be rendered with. A waiting edit counts only if the planned edit releases
+/// it.
+fn in_force(
+    base: &Value,
+    after: &Value,
+    overrides: &Overrides<'_>,
+    live: &LiveState,
+    hub_objects: &HubObjects,
+) -> InForce {
     let feeds = Feed::all_from_spec(base);
     let templates = feeds
         .iter()
-        .filter_map(|it| Some((it, &**world.templates.get(it)?)));
+        .filter_map(|it| Some((it, &**hub_objects.templates.get(it)?)));
     deferred::plan(&deferred::View {
         base,
         subscription: after,
@@ -511,7 +528,8 @@ fn in_force(base: &Value, after: &Value, overrides: &Overrides<'_>, live: &Live,
         templates: &templates.collect::<Vec<_>>(),
         overrides,
         is_versioned: meta::annotation(base, annotations::VERSION).is_some(),
-        // These two are for a feed that the Base has no record of, and then no edit of its overrides is waiting.
+        // These two are used only for a feed that the Base has no record of, and such a feed has no waiting override
+        // edit.
         descriptions: &Vec::new,
         changes: &|_| BTreeSet::new(),
         secret: &|name| {
@@ -524,7 +542,7 @@ fn in_force(base: &Value, after: &Value, overrides: &Overrides<'_>, live: &Live,
     })
 }
 
-/// The feeds that are divided, and where their number of replicas is.
+/// Returns the divided feeds, each with the JSON pointer to its replica count.
 fn divided(after: &Value, inventory: Option<&Value>) -> Vec<(Feed, String)> {
     if after["spec"]["schedulingStrategy"] != "Dividing" {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! `label` and `annotate`.
+//! The `label` and `annotate` commands.
 
 use std::io::Write;
 
@@ -6,37 +6,37 @@ use kubeio::Patch;
 use machinery::patch::merge_patch;
 use serde_json::{Map, Value, json};
 
+use crate::data_loss::DataLoss;
 use crate::error::Failures;
-use crate::losses::Losses;
-use crate::output::Results;
-use crate::resolve::Named;
+use crate::output::ResultPrinter;
+use crate::resolve::ObjectRef;
 use crate::{Confirm, Error, Format, Hub, Selection, applied};
 
-/// `KEY=VALUE` sets, `KEY-` removes.
+/// Changes to labels or annotations: `KEY=VALUE` sets a key, and `KEY-` removes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Words(Vec<(String, Option<String>)>);
+pub struct MetadataChanges(Vec<(String, Option<String>)>);
 
-/// What becomes of a value that is there already.
+/// What happens to a key that already has a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Existing {
+pub enum ExistingValues {
     /// It stays, and setting another one is an error.
     Keep,
     /// It is replaced (`--overwrite`).
     Replace,
 }
 
-impl Words {
-    /// Reads the words of a command line.
+impl MetadataChanges {
+    /// Parses command-line arguments.
     ///
     /// # Errors
-    /// [`Error::Usage`] for a word of another form, and for a key that is named twice.
-    pub fn parse(words: &[String]) -> Result<Self, Error> {
+    /// Returns [`Error::Usage`] for an argument of another form, or a key that is named twice.
+    pub fn parse(args: &[String]) -> Result<Self, Error> {
         let mut parsed: Vec<(String, Option<String>)> = Vec::new();
-        for word in words {
-            let (key, value) = match (word.split_once('='), word.strip_suffix('-')) {
+        for arg in args {
+            let (key, value) = match (arg.split_once('='), arg.strip_suffix('-')) {
                 (Some((key, value)), _) if !key.is_empty() => (key, Some(value.to_owned())),
                 (None, Some(key)) if !key.is_empty() => (key, None),
-                _ => return Err(Error::Usage(format!("{word:?} is neither KEY=VALUE nor KEY-"))),
+                _ => return Err(Error::Usage(format!("{arg:?} is neither KEY=VALUE nor KEY-"))),
             };
             if parsed.iter().any(|(other, _)| other == key) {
                 return Err(Error::Usage(format!(
@@ -53,15 +53,20 @@ impl Words {
         Ok(Self(parsed))
     }
 
-    /// What has to change in an object's `field`; nothing if it is as wanted.
-    fn change(&self, live: &Value, field: &str, existing: Existing) -> Result<Map<String, Value>, String> {
+    /// Returns the patch for an object's metadata `field`; empty if nothing has to change.
+    fn change(
+        &self,
+        live: &Value,
+        field: &str,
+        existing: ExistingValues,
+    ) -> Result<Map<String, Value>, String> {
         let mut change = Map::new();
         for (key, value) in &self.0 {
             let before = live["metadata"][field][key].as_str();
             if before == value.as_deref() {
                 continue;
             }
-            if let (Some(before), Some(_), Existing::Keep) = (before, value, existing) {
+            if let (Some(before), Some(_), ExistingValues::Keep) = (before, value, existing) {
                 return Err(format!(
                     "{key:?} already has a value ({before}): --overwrite replaces it"
                 ));
@@ -71,47 +76,47 @@ impl Words {
         Ok(change)
     }
 
-    /// Asks, if the new labels of the ManagedClusters among `objects` would have data deleted in them.
+    /// Prompts if the new labels of the ManagedClusters in `objects` would delete data in those clusters.
     pub(crate) async fn confirm_labels(
         &self,
         hub: &Hub,
         objects: &[&Value],
-        existing: Existing,
+        existing: ExistingValues,
         confirm: Confirm,
     ) -> Result<(), Error> {
         if confirm == Confirm::Skip {
             return Ok(());
         }
         let subscriptions = applied::subscriptions(hub, None).await?;
-        let mut losses = Losses::new(&subscriptions);
+        let mut data_loss = DataLoss::new(&subscriptions);
         for live in objects {
             let (mut after, change) = (Value::clone(live), self.change(live, "labels", existing));
             merge_patch(
                 &mut after,
                 &json!({"metadata": {"labels": change.unwrap_or_default()}}),
             );
-            losses.write(Some(live), &after);
+            data_loss.write(Some(live), &after);
         }
-        losses.confirm(hub, confirm).await
+        data_loss.confirm(hub, confirm).await
     }
 }
 
 /// Sets and removes labels of templates.
 ///
 /// # Errors
-/// [`Error`] of those that are not there or have other values that are to stay; the others are changed.
+/// Returns an [`Error`] for those that are missing or have a value that may not be overwritten; the others are changed.
 pub async fn label(
     hub: &Hub,
     selection: &Selection,
-    words: &Words,
-    existing: Existing,
+    changes: &MetadataChanges,
+    existing: ExistingValues,
     output: Option<&Format>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     change(
         hub,
         selection,
-        words,
+        changes,
         existing,
         ("labels", "labeled"),
         output,
@@ -123,19 +128,19 @@ pub async fn label(
 /// Sets and removes annotations of templates.
 ///
 /// # Errors
-/// As those of [`label`].
+/// The same as for [`label`].
 pub async fn annotate(
     hub: &Hub,
     selection: &Selection,
-    words: &Words,
-    existing: Existing,
+    changes: &MetadataChanges,
+    existing: ExistingValues,
     output: Option<&Format>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     change(
         hub,
         selection,
-        words,
+        changes,
         existing,
         ("annotations", "annotated"),
         output,
@@ -147,35 +152,35 @@ pub async fn annotate(
 async fn change(
     hub: &Hub,
     selection: &Selection,
-    words: &Words,
-    existing: Existing,
+    changes: &MetadataChanges,
+    existing: ExistingValues,
     (field, done): (&str, &str),
     output: Option<&Format>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
-    let (mut failures, mut results) = (Failures::default(), Results::new(output));
-    for object in Named::find(hub, &discovery, selection, out).await? {
-        let changed = change_one(hub, &object, words, existing, (field, done)).await;
-        let report = |(verdict, live)| results.add(out, &format!("{} {verdict}", object.title()), live);
-        failures.take(changed.and_then(report))?;
+    let (mut failures, mut results) = (Failures::default(), ResultPrinter::new(output));
+    for object in ObjectRef::find(hub, &discovery, selection, out).await? {
+        let changed = change_one(hub, &object, changes, existing, (field, done)).await;
+        let report = |(action, live)| results.add(out, &format!("{} {action}", object.title()), live);
+        failures.record(changed.and_then(report))?;
     }
-    results.end(out)?;
-    failures.end()
+    results.finish(out)?;
+    failures.finish()
 }
 
 pub(crate) async fn change_one<'a>(
     hub: &Hub,
-    object: &Named,
-    words: &Words,
-    existing: Existing,
+    object: &ObjectRef,
+    changes: &MetadataChanges,
+    existing: ExistingValues,
     (field, done): (&str, &'a str),
 ) -> Result<(&'a str, Value), Error> {
     let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
     let failed = || format!("cannot update the {field} of {}", object.title());
     let live = hub.client.get(resource, namespace, name).await;
     let live = live.map_err(Error::hub(failed()))?;
-    let change = words.change(&live, field, existing);
+    let change = changes.change(&live, field, existing);
     let change = change.map_err(|problem| Error::Missing(format!("{}: {problem}", failed())))?;
     if change.is_empty() {
         return Ok(("unchanged", live));
@@ -194,42 +199,50 @@ pub(crate) async fn change_one<'a>(
 mod tests {
     use super::*;
 
-    fn words(line: &str) -> Result<Words, Error> {
-        let words: Vec<String> = line.split_whitespace().map(ToOwned::to_owned).collect();
-        Words::parse(&words)
+    fn parse(line: &str) -> Result<MetadataChanges, Error> {
+        let parse: Vec<String> = line.split_whitespace().map(ToOwned::to_owned).collect();
+        MetadataChanges::parse(&parse)
     }
 
     #[test]
-    fn reads_what_to_set_and_remove() {
+    fn rejects_invalid_arguments() {
         for bad in ["", "a", "=x", "-", "a=1 a=2", "a=1 a-"] {
-            assert!(words(bad).is_err(), "{bad:?}");
+            assert!(parse(bad).is_err(), "{bad:?}");
         }
     }
 
     #[test]
-    fn sets_and_removes_and_keeps_other_values_unless_told() {
+    fn sets_and_removes_keys_and_overwrites_only_on_request() {
         let live = json!({"metadata": {"labels": {"a": "1", "b": "2"}}});
         for (line, existing, expected) in [
-            ("c=x=y b- d-", Existing::Keep, Ok(json!({"c": "x=y", "b": null}))),
-            ("a=1 b=2", Existing::Keep, Ok(json!({}))),
-            ("a=", Existing::Replace, Ok(json!({"a": ""}))),
-            ("a=2 c=3", Existing::Replace, Ok(json!({"a": "2", "c": "3"}))),
+            (
+                "c=x=y b- d-",
+                ExistingValues::Keep,
+                Ok(json!({"c": "x=y", "b": null})),
+            ),
+            ("a=1 b=2", ExistingValues::Keep, Ok(json!({}))),
+            ("a=", ExistingValues::Replace, Ok(json!({"a": ""}))),
+            (
+                "a=2 c=3",
+                ExistingValues::Replace,
+                Ok(json!({"a": "2", "c": "3"})),
+            ),
             (
                 "c=3 a=2",
-                Existing::Keep,
+                ExistingValues::Keep,
                 Err("\"a\" already has a value (1): --overwrite replaces it"),
             ),
         ] {
-            let change = words(line).expect(line).change(&live, "labels", existing);
+            let change = parse(line).expect(line).change(&live, "labels", existing);
             assert_eq!(
                 change.map(Value::Object),
                 expected.map_err(ToOwned::to_owned),
                 "{line:?} {existing:?}"
             );
         }
-        let bare = words("a=1 b-")
+        let bare = parse("a=1 b-")
             .expect("fine")
-            .change(&json!({}), "labels", Existing::Keep);
+            .change(&json!({}), "labels", ExistingValues::Keep);
         assert_eq!(bare.map(Value::Object), Ok(json!({"a": "1"})));
     }
 }

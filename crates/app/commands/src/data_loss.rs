@@ -1,6 +1,7 @@
-//! The data that an edit of Subscriptions would delete in member clusters, for the [prompt](crate::confirm).
+//! Finds the data that an edit of Subscriptions would delete in member clusters, for the [prompt](crate::confirm).
 //!
-//! It is judged from the hub alone. The deployer decides, and may keep more, such as an object that existed before.
+//! The estimate uses only the hub's objects. The deployer decides, and may keep more, such as an object that existed
+//! before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,24 +14,24 @@ use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
-use crate::applied::{self, has, qualified};
+use crate::applied::{self, contains_feed, qualified_name};
 use crate::confirm::{Confirm, describe, holds_data};
 use crate::{Error, Hub};
 
-/// How many clusters a line names.
-const NAMED: usize = 3;
+/// The maximum number of clusters that a line names.
+const MAX_NAMED_CLUSTERS: usize = 3;
 
 /// All Subscriptions before and after a command.
-pub(crate) struct Losses<'a> {
+pub(crate) struct DataLoss<'a> {
     before: &'a [Value],
     pub(crate) after: Vec<Value>,
     /// Feeds whose objects are deleted, whichever Subscription has them.
     removed: Vec<Feed>,
-    /// The ManagedClusters whose labels change, as they will be.
+    /// The ManagedClusters whose labels change, with the new labels.
     relabeled: Vec<Value>,
 }
 
-impl<'a> Losses<'a> {
+impl<'a> DataLoss<'a> {
     pub(crate) fn new(before: &'a [Value]) -> Self {
         Self {
             before,
@@ -40,13 +41,15 @@ impl<'a> Losses<'a> {
         }
     }
 
-    /// Notes that an object of any kind is written.
+    /// Records a write of an object of any kind.
     pub(crate) fn write(&mut self, live: Option<&Value>, object: &Value) {
-        let (feed, home) = (Feed::from_object(object), &object["spec"]["targetNamespace"]);
+        let (feed, target_namespace) = (Feed::from_object(object), &object["spec"]["targetNamespace"]);
         if applied::is_subscription(&feed) {
-            self.after.retain(|it| qualified(it) != qualified(object));
+            self.after
+                .retain(|it| qualified_name(it) != qualified_name(object));
             self.after.push(object.clone());
-        } else if feed.is_chart() && live.is_some_and(|it| it["spec"]["targetNamespace"] != *home) {
+        } else if feed.is_chart() && live.is_some_and(|it| it["spec"]["targetNamespace"] != *target_namespace)
+        {
             self.removed.push(feed);
         } else if feed.kind == MANAGED_CLUSTERS.kind
             && live.is_some_and(|it| meta::labels(it) != meta::labels(object))
@@ -55,23 +58,24 @@ impl<'a> Losses<'a> {
         }
     }
 
-    /// Notes that an object of any kind is deleted.
+    /// Records a deletion of an object of any kind.
     pub(crate) fn delete(&mut self, object: &Value) {
-        let (feed, key) = (applied::feed_of(object), qualified(object));
+        let (feed, key) = (applied::feed_of(object), qualified_name(object));
         if applied::is_subscription(&feed) {
-            self.after.retain(|it| qualified(it) != key || is_kept(it));
+            self.after.retain(|it| qualified_name(it) != key || is_kept(it));
         } else if feed.kind == MANAGED_CLUSTERS.kind {
             let bound = self.after.iter_mut();
             for bound in bound.filter_map(|it| it["status"]["bindingClusters"].as_array_mut()) {
                 bound.retain(|it| *it != key);
             }
         } else if holds_data(&feed) {
-            // Without the gate `FeedInUseProtection`, a deleted template leaves the feeds.
+            // Without the feature gate `FeedInUseProtection`, a deleted template is removed from the feeds.
             self.removed.push(feed);
         }
     }
 
-    /// The clusters that a Subscription will be in. It stays where it is if its selectors match none afterwards.
+    /// Returns the clusters that a Subscription will be bound to. It keeps its clusters if its selectors will match
+    /// none.
     fn clusters_after(&self, subscription: &Value, clusters: &[Value]) -> BTreeSet<String> {
         let subscribers = &subscription["spec"]["subscribers"];
         let selectors: Vec<LabelSelector> = items(subscribers)
@@ -80,28 +84,28 @@ impl<'a> Losses<'a> {
         let is_selected = |it: &&Value| {
             selectors
                 .iter()
-                .any(|by| by.matches(|key| clusters::label(it, key)))
+                .any(|selector| selector.matches(|key| clusters::label(it, key)))
         };
         let is_same = |it: &Value| {
-            qualified(it) == qualified(subscription) && it["spec"]["subscribers"] == *subscribers
+            qualified_name(it) == qualified_name(subscription) && it["spec"]["subscribers"] == *subscribers
         };
         let is_unchanged = self.before.iter().any(is_same);
         let mut selected: BTreeSet<String> = if is_unchanged {
             bound(subscription).collect()
         } else {
-            clusters.iter().filter(is_selected).map(qualified).collect()
+            clusters.iter().filter(is_selected).map(qualified_name).collect()
         };
         for cluster in &self.relabeled {
-            selected.remove(&qualified(cluster));
+            selected.remove(&qualified_name(cluster));
         }
-        selected.extend(self.relabeled.iter().filter(is_selected).map(qualified));
+        selected.extend(self.relabeled.iter().filter(is_selected).map(qualified_name));
         if selected.is_empty() && (is_unchanged || !clusters.is_empty()) {
             selected.extend(bound(subscription));
         }
         selected
     }
 
-    /// The feeds that hold data, each with the clusters where no Subscription delivers it afterwards.
+    /// Returns the feeds that hold data, each with the clusters where no Subscription delivers it afterwards.
     fn lost(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
         let data = |it: &Value| Vec::from_iter(Feed::all_from_spec(it).into_iter().filter(holds_data));
         let after: Vec<_> = (self.after.iter())
@@ -112,9 +116,10 @@ impl<'a> Losses<'a> {
             for feed in data(subscription) {
                 let users = after
                     .iter()
-                    .filter(|it| has(&it.0, &feed) && !has(&self.removed, &feed));
+                    .filter(|it| contains_feed(&it.0, &feed) && !contains_feed(&self.removed, &feed));
                 let users: Vec<_> = users.map(|it| &it.1).collect();
-                for cluster in bound(subscription).filter(|it| !users.iter().any(|of| of.contains(it))) {
+                for cluster in bound(subscription).filter(|it| !users.iter().any(|names| names.contains(it)))
+                {
                     lost.entry(feed.clone()).or_default().insert(cluster);
                 }
             }
@@ -122,25 +127,25 @@ impl<'a> Losses<'a> {
         lost
     }
 
-    /// Asks, if data would be lost.
+    /// Prompts if data would be lost.
     pub(crate) async fn confirm(&self, hub: &Hub, confirm: Confirm) -> Result<(), Error> {
         if confirm == Confirm::Skip {
             return Ok(());
         }
-        // For a user who may not list clusters, a changed selector loses all of them.
+        // If the user may not list clusters, a changed selector is assumed to lose all of them.
         let options = ListOptions::default();
         let clusters = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
-        let (served, mut lines) = (hub.discover().await?, Vec::new());
+        let (discovery, mut lines) = (hub.discover().await?, Vec::new());
         for (feed, clusters) in self.lost(&clusters.unwrap_or_default().items) {
-            let template = applied::get(hub, &served, &feed).await;
+            let template = applied::get(hub, &discovery, &feed).await;
             if template.is_ok_and(|it| it.as_ref().is_some_and(is_kept)) {
                 continue;
             }
             let names = clusters.iter().filter_map(|it| it.rsplit('/').next());
             let mut names: Vec<String> = names.map(str::to_owned).collect();
             names.sort();
-            if names.len() > NAMED {
-                let more = names.split_off(NAMED).len();
+            if names.len() > MAX_NAMED_CLUSTERS {
+                let more = names.split_off(MAX_NAMED_CLUSTERS).len();
                 names.push(format!("{more} more"));
             }
             lines.push(format!("{} (in {})", describe(&feed), names.join(", ")));
@@ -175,7 +180,7 @@ mod tests {
         json!({"apiVersion": api_version, "kind": kind, "metadata": {"namespace": "n", "name": name}, "spec": spec})
     }
 
-    /// Feeds one object of each kind, and is bound to clusters that are named by one letter.
+    /// Returns a Subscription that feeds one object of each kind and is bound to clusters with one-letter names.
     fn subscription(name: &str, kinds: &str, labels: Value, bound: &str) -> Value {
         let feed = |kind| Feed::from_object(&object(kind, "x", Value::Null)).to_value();
         let feeds: Vec<Value> = kinds.split_whitespace().map(feed).collect();
@@ -198,16 +203,16 @@ mod tests {
             it["metadata"]["labels"] = json!({"zone": name});
             it
         };
-        let check = |edit: &dyn Fn(&mut Losses<'_>), expected: &str| {
-            let mut losses = Losses::new(&before);
-            edit(&mut losses);
-            let lost = losses.lost(&[cluster("a"), cluster("b")]).into_iter();
+        let check = |edit: &dyn Fn(&mut DataLoss<'_>), expected: &str| {
+            let mut data_loss = DataLoss::new(&before);
+            edit(&mut data_loss);
+            let lost = data_loss.lost(&[cluster("a"), cluster("b")]).into_iter();
             let lost: Vec<String> = lost
-                .map(|(feed, of)| format!("{}:{}", feed.kind, String::from_iter(of)))
+                .map(|(feed, names)| format!("{}:{}", feed.kind, String::from_iter(names)))
                 .collect();
             assert_eq!(lost.join(" ").replace("n/", ""), expected);
         };
-        let write = |object: Value| move |it: &mut Losses<'_>| it.write(None, &object);
+        let write = |object: Value| move |it: &mut DataLoss<'_>| it.write(None, &object);
         check(&write(app("HelmChart Namespace StatefulSet", json!({}))), "");
         check(&write(app("HelmChart", json!({}))), "Namespace:b StatefulSet:ab");
         check(
@@ -227,19 +232,20 @@ mod tests {
             &|it| it.delete(&object("StatefulSet", "x", Value::Null)),
             "StatefulSet:ab",
         );
-        let renamed = |it: &mut Losses<'_>| {
+        let renamed = |it: &mut DataLoss<'_>| {
             it.delete(&before[0]);
             it.write(None, &subscription("new", all, json!({}), ""));
         };
         check(&renamed, "");
-        let relabeled = |it: &mut Losses<'_>| {
+        let relabeled = |it: &mut DataLoss<'_>| {
             let mut moved = cluster("b");
             moved["metadata"]["labels"]["zone"] = json!("a");
             it.write(Some(&cluster("b")), &moved);
             it.delete(&before[0]);
         };
         check(&relabeled, "HelmChart:ab StatefulSet:ab");
-        let chart = |home: &str| object("HelmChart", "x", json!({"targetNamespace": home}));
+        let chart =
+            |target_namespace: &str| object("HelmChart", "x", json!({"targetNamespace": target_namespace}));
         check(&|it| it.write(Some(&chart("a")), &chart("a")), "");
         check(&|it| it.write(Some(&chart("a")), &chart("b")), "HelmChart:ab");
     }

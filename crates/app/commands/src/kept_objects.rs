@@ -1,5 +1,5 @@
-//! What stayed in the members when a Subscription was deleted, as the deployers' events say. A user who may not read
-//! Descriptions or events gets no such report.
+//! Reports the objects that stayed in the members when a Subscription was deleted, based on the deployers' events. A
+//! user who may not read Descriptions or events gets no report.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use kubeio::ListOptions;
 use machinery::meta;
 
 use crate::Hub;
-use crate::resolve::Named;
+use crate::resolve::ObjectRef;
 
-/// The UIDs of a Subscription's Descriptions.
-pub(crate) async fn descriptions(hub: &Hub, subscription: &Named) -> Vec<String> {
+/// Returns the UIDs of a Subscription's Descriptions.
+pub(crate) async fn description_uids(hub: &Hub, subscription: &ObjectRef) -> Vec<String> {
     let namespace = subscription.namespace.as_deref();
     let Ok(live) = hub
         .client
@@ -21,10 +21,10 @@ pub(crate) async fn descriptions(hub: &Hub, subscription: &Named) -> Vec<String>
     else {
         return Vec::new();
     };
-    let own = ListOptions::labels(format!("{}={}", labels::SUBSCRIPTION_UID, meta::uid(&live)));
+    let selector = ListOptions::labels(format!("{}={}", labels::SUBSCRIPTION_UID, meta::uid(&live)));
     let listed = hub
         .client
-        .list_all(&DESCRIPTIONS, None, &own)
+        .list_all(&DESCRIPTIONS, None, &selector)
         .await
         .unwrap_or_default();
     listed.items.iter().map(|it| meta::uid(it).to_owned()).collect()

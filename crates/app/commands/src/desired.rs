@@ -1,4 +1,4 @@
-//! The objects of files, each with the hub's resource that stores it.
+//! Pairs the objects from files with the hub resources that store them.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use kubeio::FieldValidation;
 use machinery::{ApiError, ApiResource, Gvk, meta};
 use serde_json::{Value, json};
 
-use crate::resolve::{SHADOW, Served, by_kind};
+use crate::resolve::{ApiDiscovery, SHADOW, by_kind};
 use crate::scope::Scope;
 use crate::{Error, Hub, Source};
 
@@ -22,8 +22,8 @@ const SERVER_METADATA: [&str; 8] = [
     "uid",
 ];
 
-/// An object as a file asks for it.
-pub(crate) struct Wanted {
+/// The desired state of an object, from a file.
+pub(crate) struct DesiredObject {
     pub(crate) resource: ApiResource,
     pub(crate) namespace: Option<String>,
     pub(crate) object: Value,
@@ -31,8 +31,13 @@ pub(crate) struct Wanted {
     pub(crate) crd: Option<Arc<Value>>,
 }
 
-impl Wanted {
-    fn new(discovery: &Served, scope: &Scope, crds: &[Arc<Value>], mut object: Value) -> Result<Self, Error> {
+impl DesiredObject {
+    fn new(
+        discovery: &ApiDiscovery,
+        scope: &Scope,
+        crds: &[Arc<Value>],
+        mut object: Value,
+    ) -> Result<Self, Error> {
         let gvk = meta::gvk(&object);
         let defined = crds
             .iter()
@@ -49,7 +54,7 @@ impl Wanted {
             )));
         }
         let namespace = scope
-            .of(&resource, meta::namespace(&object))?
+            .namespace_for(&resource, meta::namespace(&object))?
             .map(ToOwned::to_owned);
         let is_template = resource.group == SHADOW;
         if is_template {
@@ -92,7 +97,7 @@ impl Wanted {
     pub(crate) fn validate_locally(&self, hub: &Hub) -> Result<(), Error> {
         let skipped = meta::annotation(&self.object, api::annotations::SKIP_VALIDATING) == Some("true");
         let crd = self.crd.as_ref().filter(|_| !skipped);
-        // A CRD that cannot be read is reported by itself.
+        // An unreadable CRD is reported separately.
         let kind = crd.and_then(|crd| hub::shadow::kind_of_template(crd, &meta::gvk(&self.object).version));
         let Some((kind, schema)) = kind.as_ref().and_then(|kind| Some((kind, kind.schema()?))) else {
             return Ok(());
@@ -103,24 +108,24 @@ impl Wanted {
             .iter()
             .map(|path| format!("unknown field {path:?}"))
             .collect();
-        let refused =
+        let rejected =
             |error: ApiError| Error::hub(format!("{} does not match its CRD", self.title()))(error.into());
         match hub.validation {
             FieldValidation::Strict if !unknown.is_empty() => {
                 let message = format!("strict decoding error: {}", unknown.join(", "));
-                return Err(refused(ApiError::bad_request(message)));
+                return Err(rejected(ApiError::bad_request(message)));
             }
             FieldValidation::Warn => unknown.iter().for_each(|warning| hub.warn(warning)),
             FieldValidation::Strict | FieldValidation::Ignore => {}
         }
         schema.drop_nulls(&mut object);
-        kind.validate(&object).map(drop).map_err(refused)
+        kind.validate(&object).map(drop).map_err(rejected)
     }
 }
 
-/// Refuses a null in a selector of one of our kinds, which is what `env: $ENV` becomes if the variable is unset. An API
+/// Rejects a null in a selector of one of our kinds, which is what `env: $ENV` becomes if the variable is unset. An API
 /// server drops it before validation and admission, and the selector then matches more clusters, or all.
-pub(crate) fn refuse_null_selectors(object: &Value) -> Result<(), Error> {
+pub(crate) fn reject_null_selectors(object: &Value) -> Result<(), Error> {
     fn find(value: &Value, path: &str, in_selector: bool, found: &mut Vec<String>) {
         match value {
             Value::Null if in_selector => found.push(path.to_owned()),
@@ -153,7 +158,7 @@ pub(crate) fn refuse_null_selectors(object: &Value) -> Result<(), Error> {
         "{} {:?}: {} has no value, so the selector would ignore it; give it a value (\"\" for an empty label), or remove it",
         meta::kind(object),
         meta::name(object),
-        crate::output::plain(&found.join(", "))
+        crate::output::sanitize(&found.join(", "))
     )))
 }
 
@@ -161,7 +166,7 @@ fn is_crd(object: &Value) -> bool {
     meta::kind(object) == "CustomResourceDefinition" && meta::gvk(object).group == "apiextensions.k8s.io"
 }
 
-/// The shadow resource of a kind, if `crd` serves it.
+/// Returns the shadow resource of a kind, if `crd` serves it.
 fn defined_by(crd: &Value, gvk: &Gvk) -> Option<ApiResource> {
     let spec = &crd["spec"];
     if spec["group"] != gvk.group || spec["names"]["kind"] != gvk.kind {
@@ -178,19 +183,27 @@ fn defined_by(crd: &Value, gvk: &Gvk) -> Option<ApiResource> {
     })
 }
 
-/// What the files ask for; see [`resolve`].
-pub(crate) async fn wanted(hub: &Hub, sources: &[Source]) -> Result<Vec<Result<Wanted, Error>>, Error> {
+/// Reads and resolves the objects in the files; see [`resolve`].
+pub(crate) async fn read_desired(
+    hub: &Hub,
+    sources: &[Source],
+) -> Result<Vec<Result<DesiredObject, Error>>, Error> {
     let objects = hub.read(sources)?;
     Ok(resolve(&hub.discover().await?, &hub.scope, objects))
 }
 
-/// CRDs come first, then the rest in the files' order. An object that makes no sense is an error of its own.
-pub(crate) fn resolve(discovery: &Served, scope: &Scope, objects: Vec<Value>) -> Vec<Result<Wanted, Error>> {
+/// Resolves objects to their resources: CRDs first, then the rest in file order. Each invalid object yields its own
+/// error.
+pub(crate) fn resolve(
+    discovery: &ApiDiscovery,
+    scope: &Scope,
+    objects: Vec<Value>,
+) -> Vec<Result<DesiredObject, Error>> {
     let (crds, rest): (Vec<Value>, Vec<Value>) = objects.into_iter().partition(is_crd);
     let objects = crds.clone().into_iter().chain(rest);
     let crds: Vec<Arc<Value>> = crds.into_iter().map(Arc::new).collect();
     objects
-        .map(|object| Wanted::new(discovery, scope, &crds, object))
+        .map(|object| DesiredObject::new(discovery, scope, &crds, object))
         .collect()
 }
 
@@ -199,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_null_anywhere_in_a_selector_of_our_kinds_is_refused() {
+    fn rejects_a_null_anywhere_in_a_selector_of_our_kinds() {
         let (fleet, edge) = ("apps.clusternet.io", "apps.openyurt.io");
         for (group, spec, path) in [
             (
@@ -233,7 +246,7 @@ mod tests {
         ] {
             let spec = codec::yaml::parse_one(spec).unwrap();
             let object = json!({"apiVersion": format!("{group}/v1"), "kind": "K", "metadata": {"name": "n"}, "spec": spec});
-            let error = refuse_null_selectors(&object).err().map(|it| it.to_string());
+            let error = reject_null_selectors(&object).err().map(|it| it.to_string());
             let named = error
                 .as_deref()
                 .and_then(|it| it.strip_prefix("K \"n\": ")?.split(' ').next());
