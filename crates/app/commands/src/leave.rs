@@ -124,12 +124,13 @@ pub async fn leave(
 
 /// Returns the delivered claims, namespaces, CRDs, StatefulSets and releases in a member.
 async fn objects_with_data(member_client: &Client) -> Result<Vec<String>, Error> {
-    let found = deployer::find(member_client)
+    let found = deployer::find_applied(member_client)
         .await
         .map_err(Error::hub("cannot list the delivered objects"))?;
     let ids = found.objects.into_iter().map(|(_, id)| id);
     let holds_data = |id: &deployer::plan::ObjectId| {
-        deployer::release::is(id) || crate::confirm::holds_data(&api::feed::Feed::from_value(&id.to_feed()))
+        deployer::release::is_release(id)
+            || crate::confirm::holds_data(&api::feed::Feed::from_value(&id.to_json()))
     };
     Ok(ids.filter(holds_data).map(|id| id.to_string()).collect())
 }

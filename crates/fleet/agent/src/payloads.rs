@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::entry::{self, Reference};
 use api::proxies;
 use deployer::Contents;
-use deployer::contents::{LARGEST, Source};
+use deployer::contents::{MAX_PAYLOAD_BYTES, Source};
 use futures::future::BoxFuture;
 use http::{Request, StatusCode};
 use kubeio::{Client, ObjectKey};
@@ -46,7 +46,7 @@ impl Source for Hub {
             let request = Request::get(path)
                 .body(Vec::new())
                 .map_err(|error| error.to_string())?;
-            let limit = usize::try_from(LARGEST).unwrap_or(usize::MAX);
+            let limit = usize::try_from(MAX_PAYLOAD_BYTES).unwrap_or(usize::MAX);
             let response = self
                 .parent
                 .request_at_most(request, limit)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ::tunnel::Dialer;
 use api::{clusters, labels, names};
 use clock::Env;
-use deployer::{Deployer, Duty, Parts};
+use deployer::{Deployer, DeployerConfig, Mode};
 use distribution::sync;
 use kubeio::{Cache, CacheOptions, CancellationToken, Client};
 use serde_json::Value;
@@ -96,9 +96,9 @@ impl Session {
         // Cancelled when the session ends for whatever reason.
         let over = shutdown.child_token();
         let _end = over.clone().drop_guard();
-        let deployer = Arc::new(Deployer::new(Parts {
-            parent: parent.clone(),
-            child: child.clone(),
+        let deployer = Arc::new(Deployer::new(DeployerConfig {
+            hub: parent.clone(),
+            member: child.clone(),
             namespace: membership.namespace.clone(),
             contents: payloads::contents(&parent, &cluster_id, ring),
             demand: Arc::new(demand::Hub {
@@ -106,7 +106,7 @@ impl Session {
                 cluster_id: cluster_id.clone(),
             }),
             uninstall: config.helm.uninstaller(&child, &env, &over),
-            duty: duties,
+            mode: duties,
             recovery: config.gates.recovery,
             workers: config.workers,
             component: names::AGENT,
@@ -181,7 +181,7 @@ fn itself(parent: &Client, namespace: &str, cluster_id: &str) -> Cache {
 async fn follow_mode(
     config: &Config,
     managed: &Cache,
-    duty: &watch::Sender<Option<Duty>>,
+    duty: &watch::Sender<Option<Mode>>,
     chart_duty: &watch::Sender<Option<helm::Duty>>,
 ) {
     managed.ready().await;
@@ -190,9 +190,9 @@ async fn follow_mode(
         let now = Some(duty_of(config, managed.list().first().map(|cluster| &**cluster)));
         duty.send_if_modified(|told| std::mem::replace(told, now) != now);
         chart_duty.send_replace(match now {
-            Some(Duty::Deploy) => Some(helm::Duty::Deploy),
-            Some(Duty::Release) => Some(helm::Duty::Uninstall),
-            Some(Duty::Observe | Duty::Prune) | None => None,
+            Some(Mode::Deploy) => Some(helm::Duty::Deploy),
+            Some(Mode::Release) => Some(helm::Duty::Uninstall),
+            Some(Mode::Observe | Mode::Prune) | None => None,
         });
         changes.next().await;
     }
@@ -200,12 +200,12 @@ async fn follow_mode(
 
 /// What the agent has to do about Descriptions. The mode that it was started with counts until there is a
 /// ManagedCluster with another.
-fn duty_of(config: &Config, cluster: Option<&Value>) -> Duty {
+fn duty_of(config: &Config, cluster: Option<&Value>) -> Mode {
     let mode = cluster.and_then(sync::mode).unwrap_or(config.sync_mode);
     match sync::deployer(mode, Some(config.gates.app_pusher)) {
-        sync::Deployer::Agent => Duty::Deploy,
-        sync::Deployer::Parent => Duty::Observe,
-        sync::Deployer::Nobody(_) => Duty::Release,
+        sync::Deployer::Agent => Mode::Deploy,
+        sync::Deployer::Parent => Mode::Observe,
+        sync::Deployer::Nobody(_) => Mode::Release,
     }
 }
 
@@ -219,14 +219,14 @@ mod tests {
     #[test]
     fn the_managed_clusters_mode_counts_more_than_the_flag() {
         for (flag, cluster, pusher, expected) in [
-            (SyncMode::Pull, None, false, Duty::Deploy),
-            (SyncMode::Push, None, true, Duty::Observe),
-            (SyncMode::Push, Some("Pull"), true, Duty::Deploy),
-            (SyncMode::Pull, Some("Push"), true, Duty::Observe),
-            (SyncMode::Pull, Some("Push"), false, Duty::Release),
-            (SyncMode::Pull, Some("Dual"), true, Duty::Observe),
-            (SyncMode::Pull, Some("Dual"), false, Duty::Deploy),
-            (SyncMode::Push, Some("?"), true, Duty::Observe),
+            (SyncMode::Pull, None, false, Mode::Deploy),
+            (SyncMode::Push, None, true, Mode::Observe),
+            (SyncMode::Push, Some("Pull"), true, Mode::Deploy),
+            (SyncMode::Pull, Some("Push"), true, Mode::Observe),
+            (SyncMode::Pull, Some("Push"), false, Mode::Release),
+            (SyncMode::Pull, Some("Dual"), true, Mode::Observe),
+            (SyncMode::Pull, Some("Dual"), false, Mode::Deploy),
+            (SyncMode::Push, Some("?"), true, Mode::Observe),
         ] {
             let mut config = Config::new("https://parent", "a.b.c", "host_1");
             (config.sync_mode, config.gates.app_pusher) = (flag, pusher);

@@ -1,4 +1,4 @@
-//! Reconciles one object in the member: reads it, asks [`step`] what to do, does it.
+//! Reconciles one object in the member: reads it, chooses an action with [`step`] and performs it.
 
 use std::time::Duration;
 
@@ -14,38 +14,38 @@ use crate::desired::{self, Desired};
 use crate::disposal;
 use crate::drift::{self, Record};
 use crate::finished::{self, History};
-use crate::metrics::{Done, Metrics};
-use crate::outcome::{self, Problem, Sight};
+use crate::metrics::{Action, Metrics};
+use crate::outcome::{self, ObjectState, Problem};
 use crate::plan::ObjectId;
 use crate::step::{Step, is_plain_edit, step};
 use crate::watches::Watches;
-use crate::write::{NotWritten, Written, edit, write};
+use crate::write::{WriteError, Written, edit, write};
 
-/// How long a CRD may take to be established, and how often that is checked.
+/// The number of times, and the interval at which, a CRD is polled until it is established.
 const ESTABLISH_TRIES: u32 = 50;
 const ESTABLISH_PERIOD: Duration = Duration::from_millis(100);
-/// How often an object is read and written in one pass while others keep changing it.
+/// The maximum number of read-write attempts per pass for an object that others keep changing.
 const WRITE_TRIES: u32 = 5;
 
-/// Whether a Description exists.
-pub(crate) type Exists<'a> = &'a (dyn Fn(&ObjectKey) -> bool + Sync);
+/// Returns whether a Description exists.
+pub(crate) type DescriptionExists<'a> = &'a (dyn Fn(&ObjectKey) -> bool + Sync);
 
-/// What became of one object in a pass.
+/// The result of reconciling one object.
 pub(crate) struct Reconciled {
-    pub(crate) sight: Sight,
+    pub(crate) state: ObjectState,
     pub(crate) problem: Option<Problem>,
-    /// For the next pass.
+    /// The state to carry into the next pass.
     pub(crate) record: Option<Record>,
-    /// When a repair that is held back is due.
+    /// When a repair that was delayed by backoff is due.
     pub(crate) due: Option<Timestamp>,
-    /// Whether the watch has not shown the object yet, and so might not show its deletion.
+    /// Whether the watch has not delivered the object yet, and so might miss its deletion.
     pub(crate) unwatched: bool,
 }
 
 impl Reconciled {
     pub(crate) fn new(record: Option<Record>) -> Self {
         Self {
-            sight: Sight::Unknown,
+            state: ObjectState::Unknown,
             problem: None,
             record,
             due: None,
@@ -54,9 +54,9 @@ impl Reconciled {
     }
 }
 
-/// What applying needs.
+/// Applies objects to one member.
 pub(crate) struct Applier {
-    pub(crate) child: Client,
+    pub(crate) member: Client,
     pub(crate) mapper: Mapper,
     pub(crate) watches: Watches,
     pub(crate) metrics: Metrics,
@@ -64,7 +64,7 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// The resource of an object's kind.
+    /// Returns the API resource for an object's kind.
     pub(crate) async fn resource(&self, id: &ObjectId) -> Result<ApiResource, Problem> {
         match self.mapper.resource(&id.kind).await {
             Ok(Some(resource)) => Ok(resource),
@@ -76,25 +76,25 @@ impl Applier {
         }
     }
 
-    /// Brings one object to what its Description wants. `record` is what the last pass left.
+    /// Brings one object to its desired state. `record` is the state from the previous pass.
     pub(crate) async fn reconcile(
         &self,
         desired: &Desired,
         resource: &ApiResource,
         description: &Value,
         record: Option<Record>,
-        exists: Exists<'_>,
+        exists: DescriptionExists<'_>,
     ) -> Reconciled {
         let id = &desired.id;
-        let mut state = Reconciled::new(record.filter(|record| record.hash == desired.hash));
-        let lists = self.watches.lists(id);
+        let mut result = Reconciled::new(record.filter(|record| record.hash == desired.hash));
+        let list_count = self.watches.list_count(id);
         let cached = self.watches.get(id).flatten();
         let is_done = match cached {
-            Some(view) if self.concludes(desired, &view, exists, &mut state) => true,
+            Some(view) if self.skips_write(desired, &view, exists, &mut result) => true,
             Some(view) if is_plain_edit(desired, &view) => {
-                let written = edit(&self.child, resource, desired, &view).await;
+                let written = edit(&self.member, resource, desired, &view).await;
                 written
-                    .map(|written| self.note(desired, Some(&view), written, description, &mut state))
+                    .map(|written| self.record_write(desired, Some(&view), written, description, &mut result))
                     .is_some()
             }
             Some(_) | None => false,
@@ -102,157 +102,168 @@ impl Applier {
         if !is_done {
             let mut tries = 1;
             while !self
-                .attempt(desired, resource, description, exists, &mut state)
+                .try_apply(desired, resource, description, exists, &mut result)
                 .await
             {
                 if tries == WRITE_TRIES {
-                    state.problem = Some(Problem::Changing(id.clone()));
+                    result.problem = Some(Problem::Changing(id.clone()));
                     break;
                 }
                 tries += 1;
             }
-            state.unwatched |=
-                matches!(state.sight, Sight::Ours(_)) && self.watches.get(id).flatten().is_none();
+            result.unwatched |=
+                matches!(result.state, ObjectState::Owned(_)) && self.watches.get(id).flatten().is_none();
         }
-        if let Some(record) = &mut state.record {
-            if matches!(state.sight, Sight::Ours(_)) {
-                record.lists = lists;
+        if let Some(record) = &mut result.record {
+            if matches!(result.state, ObjectState::Owned(_)) {
+                record.list_count = list_count;
             }
             let problem = record.problem(id, self.env.now());
-            state.problem = state.problem.or(problem);
+            result.problem = result.problem.or(problem);
         }
-        state
+        result
     }
 
-    /// Takes note of a live object; answers whether there is nothing to write.
-    fn concludes(&self, desired: &Desired, view: &Value, exists: Exists<'_>, state: &mut Reconciled) -> bool {
+    /// Records a live object in `result` and returns whether no write is needed.
+    fn skips_write(
+        &self,
+        desired: &Desired,
+        view: &Value,
+        exists: DescriptionExists<'_>,
+        result: &mut Reconciled,
+    ) -> bool {
         let (id, now) = (desired.id.clone(), self.env.now());
-        state.sight = Sight::of(view.clone(), Some(&desired.owner));
-        match step(desired, view, state.record.as_ref(), exists, now) {
+        result.state = ObjectState::from_live(view.clone(), Some(&desired.owner));
+        match step(desired, view, result.record.as_ref(), exists, now) {
             Step::Write => return false,
-            Step::Nothing => {
-                let record = state
+            Step::InSync => {
+                let record = result
                     .record
                     .get_or_insert_with(|| Record::new(desired, view, Vec::new(), now));
-                record.release_brake();
+                record.clear_backoff();
             }
-            Step::Share => (state.sight, state.record) = (Sight::Shared(view.clone()), None),
+            Step::Share => (result.state, result.record) = (ObjectState::Shared(view.clone()), None),
             Step::Wait => {
                 let waits_for = disposal::waits_for(view);
-                state.problem = Some(Problem::Terminating { id, waits_for });
+                result.problem = Some(Problem::Terminating { id, waits_for });
             }
-            Step::Refuse(other) => {
-                (state.problem, state.record) = (Some(Problem::OwnedByAnother { id, other }), None);
+            Step::Conflict(other) => {
+                (result.problem, result.record) = (Some(Problem::OwnedByAnother { id, other }), None);
             }
         }
         true
     }
 
-    /// Reads the object and writes it if need be; answers `false` if it changed in between.
-    async fn attempt(
+    /// Reads the object and writes it if needed. Returns `false` if it changed between the read and the write.
+    async fn try_apply(
         &self,
         desired: &Desired,
         resource: &ApiResource,
         description: &Value,
-        exists: Exists<'_>,
-        state: &mut Reconciled,
+        exists: DescriptionExists<'_>,
+        result: &mut Reconciled,
     ) -> bool {
         let id = &desired.id;
         let live = match self
-            .child
+            .member
             .get_opt(resource, id.key.namespace(), &id.key.name)
             .await
         {
             Ok(live) => live.map(desired::unmark_copy),
             Err(error) => {
-                (state.sight, state.problem) = (
-                    Sight::Unknown,
+                (result.state, result.problem) = (
+                    ObjectState::Unknown,
                     Some(Problem::from_error(id, "get", resource, &error)),
                 );
                 return true;
             }
         };
-        let is_settled = match &live {
-            Some(live) => self.concludes(desired, &drift::view(live.clone()), exists, state),
-            None => self.was_cleaned_up(desired, description, state),
+        let is_done = match &live {
+            Some(live) => self.skips_write(desired, &drift::view(live.clone()), exists, result),
+            None => self.was_cleaned_up(desired, description, result),
         };
-        if is_settled {
+        if is_done {
             return true;
         }
-        state.due = state
+        result.due = result
             .record
             .as_mut()
-            .and_then(|record| record.brake(self.env.now()));
-        if state.due.is_some() {
+            .and_then(|record| record.repair_backoff(self.env.now()));
+        if result.due.is_some() {
             return true;
         }
-        match write(&self.child, resource, desired, live.as_ref()).await {
-            Ok(written) => self.note(desired, live.as_ref(), written, description, state),
-            Err(NotWritten::Stale) => return false,
-            Err(NotWritten::Missing(problem)) => {
-                // If it is the kind that went, discovery says so next time.
+        match write(&self.member, resource, desired, live.as_ref()).await {
+            Ok(written) => self.record_write(desired, live.as_ref(), written, description, result),
+            Err(WriteError::Stale) => return false,
+            Err(WriteError::Missing(problem)) => {
+                // The kind may have been removed, so repeat discovery next time.
                 self.mapper.forget(&id.kind);
-                state.problem = Some(problem);
+                result.problem = Some(problem);
             }
-            Err(NotWritten::Failed(problem)) => state.problem = Some(problem),
+            Err(WriteError::Failed(problem)) => result.problem = Some(problem),
         }
         true
     }
 
-    /// Takes note of a write.
-    fn note(
+    /// Records a successful write in `result`, the log and the metrics.
+    fn record_write(
         &self,
         desired: &Desired,
         before: Option<&Value>,
         written: Written,
         description: &Value,
-        state: &mut Reconciled,
+        result: &mut Reconciled,
     ) {
-        let culprit = drift::culprit(desired, before, &written.object);
-        if culprit.is_some() {
+        let conflict = drift::describe_conflict(desired, before, &written.object);
+        if conflict.is_some() {
             let id = &desired.id;
             tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name = id.key.name, "object applied");
-            self.metrics.done(done(desired, before, description));
+            self.metrics
+                .count_action(write_action(desired, before, description));
         }
         let view = drift::view(written.object);
         let record = Record::new(desired, &view, written.warnings, self.env.now());
-        state.record = Some(record.after(state.record.as_ref(), culprit));
-        state.sight = Sight::Ours(view);
+        result.record = Some(record.after_write(result.record.as_ref(), conflict));
+        result.state = ObjectState::Owned(view);
     }
 
-    /// Takes note of an absent object; answers whether it has run and is not to be created again.
-    fn was_cleaned_up(&self, desired: &Desired, description: &Value, state: &mut Reconciled) -> bool {
+    /// Records an absent object in `result` and returns whether it has already run and must not be recreated.
+    fn was_cleaned_up(&self, desired: &Desired, description: &Value, result: &mut Reconciled) -> bool {
         let id = &desired.id;
-        let (watched, lists) = (self.watches.last_status(id), self.watches.lists(id));
+        let (watched, list_count) = (self.watches.last_status(id), self.watches.list_count(id));
         let history = History {
             reported: outcome::last_seen(description, id),
-            applied: state.record.is_some(),
+            applied: result.record.is_some(),
             watched: watched.as_ref(),
-            gapless: lists.is_some()
-                && state.record.as_ref().is_some_and(|record| record.lists == lists)
+            gapless: list_count.is_some()
+                && result
+                    .record
+                    .as_ref()
+                    .is_some_and(|record| record.list_count == list_count)
                 && self.watches.get(id).flatten().is_none(),
         };
         let Some(status) = finished::cleaned_up(desired, &history) else {
-            state.sight = Sight::NotOurs;
+            result.state = ObjectState::NotOwned;
             return false;
         };
-        // Its last events may still be on their way.
-        state.unwatched = !finished::is_final(&status) && state.record.is_some();
-        state.sight = Sight::CleanedUp(status);
+        // Its last watch events may still be in flight.
+        result.unwatched = !finished::is_final(&status) && result.record.is_some();
+        result.state = ObjectState::CleanedUp(status);
         true
     }
 
-    /// Waits until a CRD is established. If that takes too long, applying its objects says what is missing.
-    pub(crate) async fn established(&self, resource: &ApiResource, definition: &Value) {
+    /// Waits until a CRD is established. A timeout is ignored, because applying the custom objects reports the missing
+    /// kind.
+    pub(crate) async fn wait_established(&self, resource: &ApiResource, crd: &Value) {
         let is_established = |live: &Value| {
             let mut conditions = items(&live["status"]["conditions"]);
             conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
         };
-        if is_established(definition) {
+        if is_established(crd) {
             return;
         }
         for _ in 0..ESTABLISH_TRIES {
-            match self.child.get(resource, None, meta::name(definition)).await {
+            match self.member.get(resource, None, meta::name(crd)).await {
                 Ok(live) if !is_established(&live) => tokio::time::sleep(ESTABLISH_PERIOD).await,
                 Ok(_) | Err(_) => return,
             }
@@ -260,15 +271,15 @@ impl Applier {
     }
 }
 
-/// How a write is counted.
-fn done(desired: &Desired, before: Option<&Value>, description: &Value) -> Done {
+/// Returns the metric label for a write.
+fn write_action(desired: &Desired, before: Option<&Value>, description: &Value) -> Action {
     let status = &description["status"];
     let was_applied =
         status["phase"] == "Success" && status["observedGeneration"] == meta::generation(description);
     match before {
-        Some(before) if desired.was_applied_to(before) => Done::Repaired,
-        Some(_) => Done::Changed,
-        None if was_applied => Done::Repaired,
-        None => Done::Created,
+        Some(before) if desired.was_applied_to(before) => Action::Repaired,
+        Some(_) => Action::Changed,
+        None if was_applied => Action::Repaired,
+        None => Action::Created,
     }
 }

@@ -1,7 +1,7 @@
-//! The contents of what only stands for an object in a Description.
+//! Resolves the referenced and sealed entries of a Description into objects.
 //!
-//! A payload is taken for what its digest says and for nothing else, wherever it comes from. Some are kept in memory:
-//! a Description is looked at more often than it changes.
+//! Every payload is verified against its digest, whatever its source. Recently used payloads are cached in memory,
+//! because a Description is reconciled more often than it changes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,49 +16,49 @@ use runtime::Chain;
 use sealing::KeyRing;
 use serde_json::Value;
 
-/// What is kept in memory, in bytes.
-const KEPT: usize = 16 << 20;
-/// The largest payload that is asked for: no object is larger.
-pub const LARGEST: u64 = 8 << 20;
+/// The capacity of the payload cache.
+const CACHE_BYTES: usize = 16 << 20;
+/// The size limit of a fetched payload. No object is larger.
+pub const MAX_PAYLOAD_BYTES: u64 = 8 << 20;
 
-/// Why the content of an object cannot be had.
+/// An error from resolving an entry into an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Obstacle {
-    /// Its payload does not come.
+pub enum ContentError {
+    /// The payload could not be fetched.
     Payload(String),
-    /// What is sealed does not open.
+    /// The sealed entry could not be decrypted.
     Sealed(sealing::Error),
-    /// What came is not what the Description says.
-    Wrong(String),
+    /// The content does not match the Description's entry.
+    Mismatch(String),
 }
 
-impl Obstacle {
-    /// One CamelCase word for a condition.
-    pub(crate) fn word(&self) -> &'static str {
+impl ContentError {
+    /// Returns the CamelCase reason for a condition.
+    pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::Payload(_) => "PayloadUnavailable",
             Self::Sealed(_) => "NotOpened",
-            Self::Wrong(_) => "PayloadWrong",
+            Self::Mismatch(_) => "PayloadWrong",
         }
     }
 }
 
-impl fmt::Display for Obstacle {
+impl fmt::Display for ContentError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Payload(why) => write!(f, "its content cannot be fetched: {why}"),
-            Self::Sealed(why) => write!(f, "its content cannot be read: {why}"),
-            Self::Wrong(why) => write!(f, "its content does not match the Description: {why}"),
+            Self::Payload(message) => write!(f, "its content cannot be fetched: {message}"),
+            Self::Sealed(message) => write!(f, "its content cannot be read: {message}"),
+            Self::Mismatch(message) => write!(f, "its content does not match the Description: {message}"),
         }
     }
 }
 
-/// Where payloads come from.
+/// A source of payloads.
 pub trait Source: Send + Sync {
-    /// The bytes of a payload that a Description refers to. They are checked by whoever asks.
+    /// Fetches a payload that a Description refers to. The caller verifies the bytes.
     ///
     /// # Errors
-    /// Why they cannot be had, for people.
+    /// A human-readable message if the payload cannot be fetched.
     fn fetch<'a>(
         &'a self,
         description: &'a ObjectKey,
@@ -66,12 +66,12 @@ pub trait Source: Send + Sync {
     ) -> BoxFuture<'a, Result<Vec<u8>, String>>;
 }
 
-/// Gets contents. Clones share what is kept.
+/// Resolves entries into objects. Clones share the payload cache.
 #[derive(Clone)]
 pub struct Contents {
     source: Arc<dyn Source>,
     keys: Arc<KeyRing>,
-    kept: Arc<Mutex<Kept>>,
+    cache: Arc<Mutex<PayloadCache>>,
 }
 
 impl fmt::Debug for Contents {
@@ -81,105 +81,112 @@ impl fmt::Debug for Contents {
 }
 
 impl Contents {
-    /// From a source, and with keys for what is sealed.
+    /// Creates a resolver that fetches payloads from `source` and decrypts sealed entries with `keys`.
     pub fn new(source: Arc<dyn Source>, keys: Arc<KeyRing>) -> Self {
         Self {
             source,
             keys,
-            kept: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
-    /// The object that an entry of a Description is, or stands for.
+    /// Returns the object for an entry of a Description.
     ///
     /// # Errors
-    /// [`Obstacle`].
-    pub async fn object(&self, description: &ObjectKey, entry: Entry) -> Result<Value, Obstacle> {
+    /// See [`ContentError`].
+    pub async fn object(&self, description: &ObjectKey, entry: Entry) -> Result<Value, ContentError> {
         match entry {
             Entry::Object(object) => Ok(object),
             Entry::Reference(reference) => self.payload(description, &reference).await,
             Entry::Sealed(sealed) => {
-                let bytes = self.keys.open(&sealed).map_err(Obstacle::Sealed)?;
-                read(&bytes, &sealed.object)
+                let bytes = self.keys.open(&sealed).map_err(ContentError::Sealed)?;
+                parse(&bytes, &sealed.object)
             }
         }
     }
 
-    async fn payload(&self, description: &ObjectKey, reference: &Reference) -> Result<Value, Obstacle> {
-        let known = self.kept.lock().expect("no holder panics").get(&reference.digest);
-        if let Some(bytes) = known {
-            return read(&bytes, &reference.object);
+    async fn payload(&self, description: &ObjectKey, reference: &Reference) -> Result<Value, ContentError> {
+        let cached = self
+            .cache
+            .lock()
+            .expect("no holder panics")
+            .get(&reference.digest);
+        if let Some(bytes) = cached {
+            return parse(&bytes, &reference.object);
         }
-        if reference.size > LARGEST {
-            let why = format!("too large: {} bytes (limit {LARGEST})", reference.size);
-            return Err(Obstacle::Wrong(why));
+        if reference.size > MAX_PAYLOAD_BYTES {
+            let message = format!("too large: {} bytes (limit {MAX_PAYLOAD_BYTES})", reference.size);
+            return Err(ContentError::Mismatch(message));
         }
         let fetched = self.source.fetch(description, reference).await;
-        let bytes = fetched.map_err(Obstacle::Payload)?;
-        let found = Digest::from_bytes(&bytes);
-        if found != reference.digest {
-            return Err(Obstacle::Wrong(format!(
-                "expected {}, got {found}",
+        let bytes = fetched.map_err(ContentError::Payload)?;
+        let actual = Digest::from_bytes(&bytes);
+        if actual != reference.digest {
+            return Err(ContentError::Mismatch(format!(
+                "expected {}, got {actual}",
                 reference.digest
             )));
         }
-        let object = read(&bytes, &reference.object)?;
-        self.kept
+        let object = parse(&bytes, &reference.object)?;
+        self.cache
             .lock()
             .expect("no holder panics")
-            .put(found, Arc::from(bytes));
+            .put(actual, Arc::from(bytes));
         Ok(object)
     }
 }
 
-/// The object that some bytes are, if it is the one that is asked for.
-fn read(bytes: &[u8], asked: &Feed) -> Result<Value, Obstacle> {
-    // Of a Secret nothing is repeated, not even what is wrong with it.
-    let object: Value =
-        serde_json::from_slice(bytes).map_err(|_| Obstacle::Wrong("it is not valid JSON".to_owned()))?;
-    let found = Feed::from_object(&object);
-    if found == *asked {
+/// Parses an object and checks that it is the expected one.
+fn parse(bytes: &[u8], expected: &Feed) -> Result<Value, ContentError> {
+    // Drop the parse error, which could quote a Secret's content.
+    let object: Value = serde_json::from_slice(bytes)
+        .map_err(|_| ContentError::Mismatch("it is not valid JSON".to_owned()))?;
+    let actual = Feed::from_object(&object);
+    if actual == *expected {
         Ok(object)
     } else {
-        Err(Obstacle::Wrong(format!("it is {found} in {}", found.api_version)))
+        Err(ContentError::Mismatch(format!(
+            "it is {actual} in {}",
+            actual.api_version
+        )))
     }
 }
 
-/// The payloads that were used last.
+/// An LRU cache of payloads.
 #[derive(Default)]
-struct Kept {
+struct PayloadCache {
     payloads: BTreeMap<Digest, (u64, Arc<[u8]>)>,
     bytes: usize,
-    uses: u64,
+    clock: u64,
 }
 
-impl Kept {
+impl PayloadCache {
     fn get(&mut self, digest: &Digest) -> Option<Arc<[u8]>> {
-        self.uses += 1;
-        let (used, bytes) = self.payloads.get_mut(digest)?;
-        *used = self.uses;
+        self.clock += 1;
+        let (last_used, bytes) = self.payloads.get_mut(digest)?;
+        *last_used = self.clock;
         Some(Arc::clone(bytes))
     }
 
     fn put(&mut self, digest: Digest, bytes: Arc<[u8]>) {
-        self.uses += 1;
+        self.clock += 1;
         self.bytes += bytes.len();
-        if let Some((_, old)) = self.payloads.insert(digest, (self.uses, bytes)) {
+        if let Some((_, old)) = self.payloads.insert(digest, (self.clock, bytes)) {
             self.bytes -= old.len();
         }
-        while self.bytes > KEPT {
-            let oldest = self.payloads.iter().min_by_key(|(_, (used, _))| *used);
+        while self.bytes > CACHE_BYTES {
+            let oldest = self.payloads.iter().min_by_key(|(_, (last_used, _))| *last_used);
             let Some(oldest) = oldest.map(|(digest, _)| digest.clone()) else {
                 return;
             };
-            if let Some((_, gone)) = self.payloads.remove(&oldest) {
-                self.bytes -= gone.len();
+            if let Some((_, evicted)) = self.payloads.remove(&oldest) {
+                self.bytes -= evicted.len();
             }
         }
     }
 }
 
-/// Reads payloads where they are kept.
+/// Reads payloads from the hub's Payload objects.
 #[derive(Debug, Clone)]
 pub struct Store(pub Client);
 
@@ -193,9 +200,9 @@ impl Source for Store {
             let mut bytes = Vec::new();
             for index in 0..payloads::count(reference.size) {
                 let name = payloads::name(&reference.digest, index);
-                let piece = self.0.get(&PAYLOADS, Some(payloads::NAMESPACE), &name).await;
-                let piece = piece.map_err(|error| Chain(&error).to_string())?;
-                let data = payloads::data(&piece)
+                let chunk = self.0.get(&PAYLOADS, Some(payloads::NAMESPACE), &name).await;
+                let chunk = chunk.map_err(|error| Chain(&error).to_string())?;
+                let data = payloads::data(&chunk)
                     .ok_or_else(|| format!("Payload {name}: spec.data is not valid base64"))?;
                 bytes.extend(data);
             }
@@ -210,21 +217,21 @@ mod tests {
 
     use super::*;
 
-    struct Fixed(Mutex<Vec<Result<Vec<u8>, String>>>);
+    struct FakeSource(Mutex<Vec<Result<Vec<u8>, String>>>);
 
-    impl Source for Fixed {
+    impl Source for FakeSource {
         fn fetch<'a>(&'a self, _: &'a ObjectKey, _: &'a Reference) -> BoxFuture<'a, Result<Vec<u8>, String>> {
-            let answer = self
+            let response = self
                 .0
                 .lock()
                 .unwrap()
                 .pop()
                 .unwrap_or_else(|| Err("asked again".to_owned()));
-            Box::pin(async move { answer })
+            Box::pin(async move { response })
         }
     }
 
-    fn map(name: &str) -> Value {
+    fn config_map(name: &str) -> Value {
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}})
     }
 
@@ -232,18 +239,18 @@ mod tests {
         Entry::Reference(Reference {
             digest: Digest::from_bytes(bytes),
             size,
-            object: Feed::from_object(&map("a")),
+            object: Feed::from_object(&config_map("a")),
         })
     }
 
     #[tokio::test]
-    async fn a_payload_is_what_its_digest_says_or_nothing() {
+    async fn verifies_payloads_against_their_digest() {
         let key = ObjectKey::new("ns", "d");
         let (good, other) = (
-            map("a").to_string().into_bytes(),
-            map("b").to_string().into_bytes(),
+            config_map("a").to_string().into_bytes(),
+            config_map("b").to_string().into_bytes(),
         );
-        for (case, entry, answer, expected) in [
+        for (case, entry, response, expected) in [
             ("good", reference(&good, 9), Ok(good.clone()), None),
             (
                 "nothing",
@@ -271,28 +278,32 @@ mod tests {
             ),
             (
                 "too large",
-                reference(&good, LARGEST + 1),
+                reference(&good, MAX_PAYLOAD_BYTES + 1),
                 Ok(good.clone()),
                 Some("too large"),
             ),
         ] {
-            let contents = Contents::new(Arc::new(Fixed(Mutex::new(vec![answer]))), Arc::default());
-            let found = contents.object(&key, entry.clone()).await;
+            let contents = Contents::new(Arc::new(FakeSource(Mutex::new(vec![response]))), Arc::default());
+            let actual = contents.object(&key, entry.clone()).await;
             match expected {
                 None => {
-                    assert_eq!(found, Ok(map("a")), "{case}");
-                    assert_eq!(contents.object(&key, entry).await, Ok(map("a")), "it is kept");
+                    assert_eq!(actual, Ok(config_map("a")), "{case}");
+                    assert_eq!(
+                        contents.object(&key, entry).await,
+                        Ok(config_map("a")),
+                        "it is kept"
+                    );
                 }
-                Some(words) => {
-                    let why = found.unwrap_err().to_string();
-                    assert!(why.contains(words), "{case}: {why}");
+                Some(substring) => {
+                    let message = actual.unwrap_err().to_string();
+                    assert!(message.contains(substring), "{case}: {message}");
                 }
             }
         }
     }
 
     #[tokio::test]
-    async fn what_is_sealed_opens_with_the_right_key_only() {
+    async fn opens_sealed_entries_only_with_the_right_key() {
         let key = ObjectKey::new("ns", "d");
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "data": {"a": "aHVudGVyMg=="}});
         let fingerprints = sealing::Fingerprints::new(&[7; 32]).unwrap();
@@ -304,7 +315,7 @@ mod tests {
             Entry::Sealed(sealed.unwrap())
         };
         let (good, wrong) = (sealed(&secret.to_string()), sealed("hunter2"));
-        let contents = |ring: KeyRing| Contents::new(Arc::new(Fixed(Mutex::default())), Arc::new(ring));
+        let contents = |ring: KeyRing| Contents::new(Arc::new(FakeSource(Mutex::default())), Arc::new(ring));
         let none = contents(KeyRing::default())
             .object(&key, good.clone())
             .await
@@ -317,27 +328,27 @@ mod tests {
         let ours = contents(KeyRing::of(pair));
         assert_eq!(ours.object(&key, good).await, Ok(secret));
         let wrong = ours.object(&key, wrong).await.unwrap_err();
-        for (why, word) in [
+        for (error, reason) in [
             (&none, "NotOpened"),
             (&other, "NotOpened"),
             (&wrong, "PayloadWrong"),
         ] {
-            assert_eq!(why.word(), word);
-            assert!(!format!("{why} {why:?}").contains("hunter2"), "{why}");
+            assert_eq!(error.reason(), reason);
+            assert!(!format!("{error} {error:?}").contains("hunter2"), "{error}");
         }
     }
 
     #[test]
-    fn what_is_kept_is_bounded_and_the_oldest_goes() {
-        let mut kept = Kept::default();
+    fn cache_evicts_the_least_recently_used_payload() {
+        let mut cache = PayloadCache::default();
         let digest = |index: usize| Digest::from_bytes(&index.to_be_bytes());
         for index in 0..40 {
-            kept.put(digest(index), vec![0; 1 << 20].into());
-            kept.get(&digest(0));
-            assert!(kept.bytes <= KEPT);
+            cache.put(digest(index), vec![0; 1 << 20].into());
+            cache.get(&digest(0));
+            assert!(cache.bytes <= CACHE_BYTES);
         }
-        assert!(kept.get(&digest(0)).is_some() && kept.get(&digest(39)).is_some());
-        assert!(kept.get(&digest(1)).is_none());
-        assert_eq!(kept.payloads.len(), 16);
+        assert!(cache.get(&digest(0)).is_some() && cache.get(&digest(39)).is_some());
+        assert!(cache.get(&digest(1)).is_none());
+        assert_eq!(cache.payloads.len(), 16);
     }
 }

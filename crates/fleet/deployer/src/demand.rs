@@ -1,9 +1,9 @@
-//! What the hub's Subscriptions want in one member, whether or not it is scheduled and rendered yet. Pure, but for
+//! Computes what the hub's Subscriptions need in one member, even before it is scheduled and rendered. Pure, except for
 //! [`Reader`].
 //!
-//! Descriptions lag behind Subscriptions, each by its own delay: the scheduler, a settle window, a wave, an outage. So a
-//! deployer asks for the demand before it deletes anything. It is computed from reads that begin after the question, which
-//! makes the answer independent of the order in which controllers see changes.
+//! Descriptions lag behind Subscriptions by varying delays: scheduling, a settle window, a wave, an outage. A deployer
+//! therefore requests the demand before it deletes anything. The demand is computed from reads that start after the
+//! request, so it does not depend on the order in which controllers observe changes.
 
 mod reader;
 
@@ -25,13 +25,13 @@ pub use self::reader::Reader;
 use crate::plan::ObjectId;
 use crate::release;
 
-/// Where a deployer gets the demand.
+/// A source of [`Demand`] for a deployer.
 pub trait Source: Send + Sync + std::fmt::Debug {
-    /// The demand in the member that has this namespace on the hub; `None` if the hub does not serve it.
+    /// Returns the demand in the member with this cluster namespace, or `None` if the hub does not serve it.
     fn demand<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Option<Demand>, String>>;
 }
 
-/// The answer of `sockets/{id}/demand`.
+/// The response of `sockets/{id}/demand`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Demand {
@@ -53,7 +53,7 @@ pub(crate) struct Entry {
     /// Whether it is annotated `keep`.
     pub(crate) keep: bool,
     pub(crate) base: Option<Base>,
-    /// Its objects and releases, in the form of feeds; empty if it is not wanted here.
+    /// The Subscription's objects and releases as feeds. Empty if the placement is `No`.
     pub(crate) objects: Vec<Value>,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct Base {
 }
 
 impl Demand {
-    /// The Subscription that a Description belongs to.
+    /// Returns the Subscription that a Description belongs to.
     pub(crate) fn owner(&self, description: &str) -> Option<&Entry> {
         let base = name_of_base(description)?;
         let mut all = self.subscriptions.iter();
@@ -96,17 +96,17 @@ impl Demand {
 
 /// The hub's Subscriptions, reduced to what a demand needs.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshot(Vec<Known>);
+pub(crate) struct Snapshot(Vec<SubscriptionInfo>);
 
 #[derive(Debug)]
-struct Known {
+struct SubscriptionInfo {
     uid: String,
-    /// With the fields that are the same for all members.
+    /// The fields that are the same for all members.
     entry: Entry,
     deleting: bool,
     /// The namespaces of its bound clusters.
     bound: BTreeSet<String>,
-    /// `None` if the scheduler cannot read it.
+    /// `None` if the scheduler cannot parse the Subscription.
     parsed: Option<Subscription>,
 }
 
@@ -115,17 +115,17 @@ impl Snapshot {
         let charts: BTreeMap<ObjectKey, &Value> = charts.iter().map(|it| (ObjectKey::of(it), it)).collect();
         let id = |feed: &Feed| {
             if !feed.is_chart() {
-                return Some(ObjectId::of_feed(feed));
+                return Some(ObjectId::from_feed(feed));
             }
             let chart = charts.get(&ObjectKey::new(&*feed.namespace, &*feed.name))?;
-            Some(release::of_chart(&feed.name, chart))
+            Some(release::for_chart(&feed.name, chart))
         };
         let mut names = placement::Names::default();
-        let known = |object: &Value| {
+        let info = |object: &Value| {
             let parsed = Subscription::read(object, &mut names).ok();
             let bound = items(&object["status"]["bindingClusters"]);
             let bound = bound.filter_map(|key| Some(key.as_str()?.split_once('/')?.0.to_owned()));
-            Known {
+            SubscriptionInfo {
                 uid: meta::uid(object).to_owned(),
                 entry: Entry {
                     namespace: meta::namespace(object).to_owned(),
@@ -139,7 +139,7 @@ impl Snapshot {
                     objects: Feed::all_from_spec(object)
                         .iter()
                         .filter_map(id)
-                        .map(|it| it.to_feed())
+                        .map(|it| it.to_json())
                         .collect(),
                     ..Entry::default()
                 },
@@ -148,21 +148,21 @@ impl Snapshot {
                 parsed,
             }
         };
-        Self(subscriptions.iter().map(known).collect())
+        Self(subscriptions.iter().map(info).collect())
     }
 
-    /// The demand in a ManagedCluster, given the Bases in its namespace.
+    /// Returns the demand in a ManagedCluster, given the Bases in its namespace.
     pub(crate) fn demand(&self, cluster: &Cluster, bases: &[Value]) -> Demand {
-        let entry = |known: &Known| {
-            let is_own = |it: &&Value| meta::label(it, labels::SUBSCRIPTION_UID) == Some(&known.uid);
+        let entry = |info: &SubscriptionInfo| {
+            let is_own = |it: &&Value| meta::label(it, labels::SUBSCRIPTION_UID) == Some(&info.uid);
             let base = bases.iter().filter(is_own).min_by_key(|it| meta::is_deleting(it));
-            let selects = known.parsed.as_ref().is_none_or(|it| {
+            let selects = info.parsed.as_ref().is_none_or(|it| {
                 let mut subscribers = it.subscribers.iter();
                 subscribers.any(|it| model::selects(&it.affinity, &cluster.labels))
             });
-            let placement = known.placement(cluster, selects);
+            let placement = info.placement(cluster, selects);
             (placement != Placement::No || base.is_some()).then(|| {
-                let mut entry = known.entry.clone();
+                let mut entry = info.entry.clone();
                 (entry.placement, entry.selects) = (placement, selects);
                 entry.base = base.map(|it| Base {
                     name: meta::name(it).to_owned(),
@@ -181,7 +181,7 @@ impl Snapshot {
     }
 }
 
-impl Known {
+impl SubscriptionInfo {
     fn placement(&self, cluster: &Cluster, selects: bool) -> Placement {
         if self.deleting || cluster.deleting {
             return Placement::No;
@@ -192,16 +192,16 @@ impl Known {
         let Some(subscription) = self.parsed.as_ref().filter(|_| selects) else {
             return Placement::No;
         };
-        let repelling = || {
+        let untolerated = || {
             let all = cluster.taints.iter();
             all.filter(|it| taints::keeps_off(it, &subscription.tolerations))
         };
         // Any other taint unbinds the cluster.
-        if repelling().any(|it| !it.means_not_ready() && !it.is_cordon()) {
+        if untolerated().any(|it| !it.means_not_ready() && !it.is_cordon()) {
             Placement::No
         } else if !self.entry.selective || subscription.bound.spec_hash.is_none() {
             Placement::Certain
-        } else if repelling().next().is_some() {
+        } else if untolerated().next().is_some() {
             Placement::Blocked
         } else {
             Placement::Possible

@@ -1,4 +1,4 @@
-//! The loop over Descriptions: applies, prunes, removes, reports.
+//! The Description controller: applies, prunes and removes objects, and reports their status.
 
 mod confirm;
 mod deploy;
@@ -33,122 +33,121 @@ use crate::metrics::Metrics;
 use crate::plan::{self, ObjectId};
 use crate::watches::Watches;
 
-/// Between two looks at objects that are to go.
+/// The interval between checks of objects that are being deleted.
 const REMOVAL_PERIOD: Duration = Duration::from_secs(2);
-/// Between two looks at objects whose kind cannot be watched, or that change for another Description.
-const BLIND_PERIOD: Duration = Duration::from_mins(1);
-/// Between two looks at everything, whatever the watches say.
+/// The polling interval for objects whose kind cannot be watched, or whose watch events go to another Description.
+const POLL_PERIOD: Duration = Duration::from_mins(1);
+/// The interval between full resyncs, regardless of watch events.
 const RESYNC_PERIOD: Duration = Duration::from_mins(30);
 
-/// What is to be done about the Descriptions.
+/// The deployer's responsibility for its Descriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Duty {
-    /// Apply, remove, report.
+pub enum Mode {
+    /// Applies and removes objects, and reports their status.
     Deploy,
-    /// Another applies and removes: report what is seen.
+    /// Only reports status. Another deployer applies and removes objects.
     Observe,
-    /// Nobody applies: report what is seen, and let Descriptions go that are deleted.
+    /// No deployer applies. Reports status and finalizes deleted Descriptions.
     Release,
-    /// Another applies, reports and removes, but not what a Description asks for no longer: remove that.
+    /// Only prunes objects that a Description no longer lists. Another deployer does everything else.
     Prune,
 }
 
 /// Runs `helm uninstall` in the member.
 pub type Uninstall = Arc<dyn Fn(Target) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// What a deployer is made of.
-pub struct Parts {
-    /// The parent, which has the Descriptions.
-    pub parent: Client,
-    /// The child, which is to have the objects.
-    pub child: Client,
-    /// The child's dedicated namespace on the parent.
+/// The dependencies and settings of a [`Deployer`].
+pub struct DeployerConfig {
+    /// The client for the hub, which holds the Descriptions.
+    pub hub: Client,
+    /// The client for the member cluster that receives the objects.
+    pub member: Client,
+    /// The member's cluster namespace on the hub.
     pub namespace: String,
-    /// Where the contents of what stands for objects come from.
+    /// Resolves referenced and sealed entries.
     pub contents: Contents,
-    /// Asked before anything is deleted.
+    /// Consulted before anything is deleted.
     pub demand: Arc<dyn demand::Source>,
-    /// For releases whose HelmRelease is gone.
+    /// Uninstalls releases whose HelmRelease no longer exists.
     pub uninstall: Uninstall,
-    /// What is to be done; nothing is done before that is known.
-    pub duty: watch::Receiver<Option<Duty>>,
-    /// Whether applied objects are watched, so that drift is undone and their status reported at once.
+    /// The current mode. The deployer is idle while it is `None`.
+    pub mode: watch::Receiver<Option<Mode>>,
+    /// Whether to watch applied objects, so that drift is repaired and status is reported immediately.
     pub recovery: bool,
-    /// How many Descriptions are worked on at once.
+    /// The number of Descriptions reconciled concurrently.
     pub workers: usize,
-    /// Who deploys: the source of the events.
+    /// The source component of recorded events.
     pub component: &'static str,
-    /// What is counted.
     pub metrics: Metrics,
-    /// Time and randomness.
+    /// The clock and the random number source.
     pub env: Env,
 }
 
-/// What is remembered of the objects of each Description.
+/// The per-object state of each Description, kept between passes.
 type Records = BTreeMap<ObjectKey, BTreeMap<ObjectId, Record>>;
 
-/// Applies the Descriptions of one child.
+/// Applies the Descriptions of one member.
 pub struct Deployer {
-    parts: Parts,
+    config: DeployerConfig,
     descriptions: Cache,
     applier: Applier,
     recorder: Recorder,
     queue: Queue<ObjectKey>,
-    /// Last told verdict of each Description, so that an event is recorded once.
-    told: Mutex<BTreeMap<ObjectKey, String>>,
-    /// What was last written into each Description about its objects.
+    /// The last result recorded as an event for each Description, to avoid duplicate events.
+    last_event: Mutex<BTreeMap<ObjectKey, String>>,
+    /// The `manifestStatuses` last written to each Description.
     reported: Mutex<BTreeMap<ObjectKey, Reported>>,
     records: Mutex<Records>,
     orphans: Orphans,
-    /// Since when the removals of each Description have waited for the scheduler.
-    undecided: Mutex<BTreeMap<ObjectKey, tokio::time::Instant>>,
+    /// When each Description's removals started waiting for the scheduler.
+    waiting_since: Mutex<BTreeMap<ObjectKey, tokio::time::Instant>>,
 }
 
 impl std::fmt::Debug for Deployer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Deployer")
-            .field("namespace", &self.parts.namespace)
+            .field("namespace", &self.config.namespace)
             .finish_non_exhaustive()
     }
 }
 
 impl Deployer {
-    /// A deployer that begins to read its Descriptions (on the current runtime) and does not run yet.
-    pub fn new(parts: Parts) -> Self {
+    /// Creates a deployer and starts its Description informer on the current runtime. Call [`Self::run`] to reconcile.
+    pub fn new(config: DeployerConfig) -> Self {
         let queue = Queue::new(QueueOptions {
             base: Duration::from_millis(500),
             max: Duration::from_mins(1),
         });
         Self {
             descriptions: Cache::start(
-                parts.parent.clone(),
+                config.hub.clone(),
                 apps::DESCRIPTIONS,
-                kubeio::CacheOptions::namespace(parts.namespace.clone()),
+                kubeio::CacheOptions::namespace(config.namespace.clone()),
             ),
             applier: Applier {
-                child: parts.child.clone(),
-                mapper: Mapper::new(parts.child.clone()),
-                watches: Watches::new(parts.child.clone(), queue.clone()),
-                metrics: parts.metrics.clone(),
-                env: parts.env.clone(),
+                member: config.member.clone(),
+                mapper: Mapper::new(config.member.clone()),
+                watches: Watches::new(config.member.clone(), queue.clone()),
+                metrics: config.metrics.clone(),
+                env: config.env.clone(),
             },
-            recorder: Recorder::start(parts.parent.clone(), parts.env.clone(), parts.component),
+            recorder: Recorder::start(config.hub.clone(), config.env.clone(), config.component),
             queue,
-            told: Mutex::default(),
+            last_event: Mutex::default(),
             reported: Mutex::default(),
             records: Mutex::default(),
             orphans: Orphans::default(),
-            undecided: Mutex::default(),
-            parts,
+            waiting_since: Mutex::default(),
+            config,
         }
     }
 
-    /// The child's Descriptions, for whoever deploys their charts.
+    /// Returns the cache of the member's Descriptions, which the Helm deployer shares.
     pub fn descriptions(&self) -> Cache {
         self.descriptions.clone()
     }
 
-    /// Works until `shutdown`, then finishes what is under way.
+    /// Runs until `shutdown`, then finishes the reconciles in progress.
     pub async fn run(&self, shutdown: CancellationToken) {
         tokio::select! {
             biased;
@@ -159,76 +158,76 @@ impl Deployer {
         let descriptions = async {
             loop {
                 let change = changes.next().await;
-                self.orphans.see(&change);
-                if self.duty() == Some(Duty::Prune) {
-                    self.orphans.see_dropped(&change);
+                self.orphans.on_change(&change);
+                if self.mode() == Some(Mode::Prune) {
+                    self.orphans.record_dropped(&change);
                 }
                 let recorded = |it: &Option<Arc<Value>>| it.as_deref().map(plan::recorded);
                 let is_helm = change.object()["spec"]["deployer"] == "Helm";
                 if change.old.is_some() && is_helm || recorded(&change.old) != recorded(&change.new) {
                     self.wake_waiting(&change.key);
                 }
-                if plan::asks_anew(change.old.as_deref(), change.new.as_deref()) {
+                if plan::needs_reconcile(change.old.as_deref(), change.new.as_deref()) {
                     self.queue.add(change.key);
                 } else if let Some(new) = change.new
-                    && let Some(pause) = self.overwritten(&change.key, &new)
+                    && let Some(delay) = self.delay_if_overwritten(&change.key, &new)
                 {
-                    self.queue.add_after(change.key, pause);
+                    self.queue.add_after(change.key, delay);
                 }
             }
         };
-        let mut duties = self.parts.duty.clone();
-        let duties = async {
-            // Whatever came before the first duty was passed over.
-            let mut duty = None;
-            // Whoever tells the duty may go; then it stays what it is.
-            while duties.changed().await.is_ok() {
-                let now = self.duty();
-                if now != duty {
-                    tracing::info!(namespace = %self.parts.namespace, duty = ?now, "deployer mode changed");
-                    duty = now;
+        let mut modes = self.config.mode.clone();
+        let modes = async {
+            // Descriptions queued before the first mode was set were skipped.
+            let mut mode = None;
+            // If the sender is dropped, the last mode stays in effect.
+            while modes.changed().await.is_ok() {
+                let current = self.mode();
+                if current != mode {
+                    tracing::info!(namespace = %self.config.namespace, duty = ?current, "deployer mode changed");
+                    mode = current;
                     for description in self.descriptions.list() {
                         self.queue.add(ObjectKey::of(&description));
                     }
-                    self.orphans.look_again();
+                    self.orphans.request_scan();
                 }
             }
             std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;
-            () = self.queue.serve(self.parts.workers, &shutdown, |key| self.reconcile(key)) => {}
+            () = self.queue.serve(self.config.workers, &shutdown, |key| self.reconcile(key)) => {}
             () = descriptions => {}
-            () = duties => {}
-            () = self.look_for_orphans() => {}
+            () = modes => {}
+            () = self.run_orphan_scans() => {}
         }
     }
 
-    fn duty(&self) -> Option<Duty> {
-        *self.parts.duty.borrow()
+    fn mode(&self) -> Option<Mode> {
+        *self.config.mode.borrow()
     }
 
-    /// Boxed, because the compiler cannot tell that a future behind a closure's borrow is `Send`.
+    /// Boxed because the compiler cannot prove that a future borrowed through a closure is `Send`.
     fn reconcile(&self, key: ObjectKey) -> BoxFuture<'_, Outcome> {
-        Box::pin(self.settle(key))
+        Box::pin(self.reconcile_inner(key))
     }
 
-    async fn settle(&self, key: ObjectKey) -> Outcome {
-        // It comes again when the duty is known.
-        let Some(duty) = self.duty() else {
+    async fn reconcile_inner(&self, key: ObjectKey) -> Outcome {
+        // The key is requeued once the mode is known.
+        let Some(mode) = self.mode() else {
             return Outcome::Done;
         };
         let result = match self.descriptions.get_key(&key) {
-            None => self.prune(&key, duty).await,
+            None => self.prune(&key, mode).await,
             Some(description) if description["spec"]["deployer"] != "Generic" => {
-                self.prune_releases(&key, &description, duty).await
+                self.prune_releases(&key, &description, mode).await
             }
-            Some(description) => match (duty, meta::is_deleting(&description)) {
-                (Duty::Deploy, false) => self.deploy(&key, &description).await,
-                (Duty::Deploy | Duty::Release, true) => self.remove(&key, &description).await,
-                (Duty::Observe | Duty::Release, false) => self.observe(&key, &description).await,
-                (Duty::Prune, false) => self.prune_for_another(&key, &description).await,
-                (Duty::Observe | Duty::Prune, true) => Ok(Outcome::Done),
+            Some(description) => match (mode, meta::is_deleting(&description)) {
+                (Mode::Deploy, false) => self.deploy(&key, &description).await,
+                (Mode::Deploy | Mode::Release, true) => self.remove(&key, &description).await,
+                (Mode::Observe | Mode::Release, false) => self.observe(&key, &description).await,
+                (Mode::Prune, false) => self.prune_only(&key, &description).await,
+                (Mode::Observe | Mode::Prune, true) => Ok(Outcome::Done),
             },
         };
         result.unwrap_or_else(|error| {
@@ -241,21 +240,21 @@ impl Deployer {
         self.records.lock().expect("no holder panics")
     }
 
-    /// Whether the child has a Description of this key.
-    fn is_there(&self, key: &ObjectKey) -> bool {
-        key.namespace == self.parts.namespace && self.descriptions.get_key(key).is_some()
+    /// Returns whether the member has a Description with this key.
+    fn description_exists(&self, key: &ObjectKey) -> bool {
+        key.namespace == self.config.namespace && self.descriptions.get_key(key).is_some()
     }
 
     async fn set_finalizer(
         &self,
         key: &ObjectKey,
         description: &Value,
-        wanted: bool,
+        present: bool,
     ) -> Result<(), kubeio::Error> {
         let mut list: Vec<&str> = meta::finalizers(description)
             .filter(|finalizer| *finalizer != finalizers::APP)
             .collect();
-        if wanted {
+        if present {
             list.push(finalizers::APP);
         }
         let patch = json!({"metadata": {
@@ -263,8 +262,8 @@ impl Deployer {
             "resourceVersion": meta::resource_version(description),
         }});
         let result = self
-            .parts
-            .parent
+            .config
+            .hub
             .patch(
                 &apps::DESCRIPTIONS,
                 key.namespace(),

@@ -1,4 +1,4 @@
-//! An object as a Description wants it in a member, and the marks that the deployer puts on it. Pure.
+//! The desired state of an object in a member, and the marker annotations that the deployer adds to it. Pure.
 
 use api::entry::Digest;
 use api::{annotations, labels, secret};
@@ -10,11 +10,11 @@ use crate::disposal::Origin;
 use crate::fields;
 use crate::plan::{self, ObjectId};
 
-/// With more than this, the last applied configuration would not fit into the annotations (256 KiB in all).
+/// A larger last applied configuration would not fit into the annotations (256 KiB in total).
 const LAST_APPLIED_LIMIT: usize = 200 << 10;
 
 /// The annotations that the deployer writes.
-pub(crate) const MARKS: [&str; 5] = [
+pub(crate) const MARKERS: [&str; 5] = [
     annotations::OWNED_BY_DESCRIPTION,
     annotations::LAST_APPLIED,
     annotations::APPLIED_HASH,
@@ -34,24 +34,24 @@ const SERVER_OWNED: [&str; 8] = [
     "uid",
 ];
 
-/// An object as it is to be in the member.
+/// The desired state of an object in the member.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Desired {
     pub(crate) id: ObjectId,
-    /// What the user wrote, with the label that the watches select by and without the [`MARKS`].
+    /// The user's object, with the label that the watches select and without the [`MARKERS`].
     pub(crate) object: Value,
-    /// The Description that wants it.
+    /// The Description that lists the object.
     pub(crate) owner: ObjectKey,
     /// A digest of `object`.
     pub(crate) hash: String,
 }
 
 impl Desired {
-    /// From an entry of a Description.
+    /// Normalizes an object from a Description.
     pub(crate) fn new(mut object: Value, owner: &ObjectKey) -> Self {
-        let id = ObjectId::of(&object);
-        // Templates that an earlier release or Clusternet's hub stored still hold such state. Owners stay: an override
-        // may name one in this very member.
+        let id = ObjectId::from_object(&object);
+        // Templates stored by an earlier release or by Clusternet's hub still hold server-side state. Keep the owner
+        // references, because an override may name an owner in this member.
         let owners = object["metadata"].get("ownerReferences").cloned();
         api::exported::strip(&mut object);
         meta::ensure_metadata(&mut object).extend(owners.map(|it| ("ownerReferences".to_owned(), it)));
@@ -69,7 +69,7 @@ impl Desired {
             meta::set_label(&mut object, labels::CREATED_BY, labels::CREATED_BY_CONTROLLERS);
         }
         meta::ensure_annotations(&mut object)
-            .retain(|key, _| key != annotations::KUBECTL_LAST_APPLIED && !MARKS.contains(&key.as_str()));
+            .retain(|key, _| key != annotations::KUBECTL_LAST_APPLIED && !MARKERS.contains(&key.as_str()));
         let hash = Digest::from_bytes(object.to_string().as_bytes()).hex()[..32].to_owned();
         Self {
             id,
@@ -79,24 +79,24 @@ impl Desired {
         }
     }
 
-    /// Whether the user asks for something by setting an annotation to `value`.
-    pub(crate) fn has(&self, annotation: &str, value: &str) -> bool {
+    /// Returns whether the template sets an annotation to `value`.
+    pub(crate) fn has_annotation(&self, annotation: &str, value: &str) -> bool {
         meta::annotation(&self.object, annotation) == Some(value)
     }
 
-    /// Whether a live object was last applied from this very content, for whichever Description.
+    /// Returns whether a live object was last applied from this exact content, by any Description.
     pub(crate) fn was_applied_to(&self, live: &Value) -> bool {
         meta::annotation(live, annotations::APPLIED_HASH) == Some(&self.hash)
     }
 
-    /// The configuration to apply to a live object, or to create it with.
+    /// Returns the configuration to apply to a live object, or to create it with.
     pub(crate) fn configuration(&self, live: Option<&Value>) -> Value {
         let mut object = self.object.clone();
         if let Some(live) = live {
             fields::carry_over(&mut object, live);
         }
-        // Clusternet's agent computes its patches from this, and so does the client-side fallback. It does not list the
-        // marks, which that agent would otherwise remove.
+        // Clusternet's agent and the client-side fallback compute their patches from this. It omits the markers, which
+        // that agent would otherwise remove.
         let applied = redacted(&object).as_ref().unwrap_or(&object).to_string();
         self.mark(&mut object, live);
         if applied.len() <= LAST_APPLIED_LIMIT {
@@ -105,9 +105,9 @@ impl Desired {
         object
     }
 
-    /// Writes into an object who applies it, from what content, and where it came from.
+    /// Sets the marker annotations: the owner, the content hash and the origin.
     pub(crate) fn mark(&self, object: &mut Value, live: Option<&Value>) {
-        let origin = live.map_or(Origin::Created, Origin::of);
+        let origin = live.map_or(Origin::Created, Origin::from_object);
         if let Some(live) = live.filter(|_| origin == Origin::Adopted) {
             meta::set_annotation(
                 object,
@@ -115,13 +115,13 @@ impl Desired {
                 &self.added_to(live).join(","),
             );
         }
-        let owner = plan::owner_text(&self.owner);
+        let owner = plan::owner_annotation(&self.owner);
         meta::set_annotation(object, annotations::OWNED_BY_DESCRIPTION, &owner);
         meta::set_annotation(object, annotations::APPLIED_HASH, &self.hash);
         meta::set_annotation(object, annotations::ORIGIN, origin.as_str());
     }
 
-    /// The labels and annotations that a live object has, or will have, only because of the deployer.
+    /// Returns the labels and annotations that a live object has, or will have, only because of the deployer.
     fn added_to(&self, live: &Value) -> Vec<String> {
         let before: Vec<(&str, &str)> = added_metadata(live).collect();
         let mut added = Vec::new();
@@ -139,22 +139,22 @@ impl Desired {
     }
 }
 
-/// What the deployer added to an adopted object: `labels` or `annotations`, and the key.
+/// Returns the metadata that the deployer added to an adopted object, as pairs of `labels` or `annotations` and a key.
 pub(crate) fn added_metadata(live: &Value) -> impl Iterator<Item = (&str, &str)> {
     let listed = meta::annotation(live, annotations::ADDED_METADATA).unwrap_or_default();
     let entries = listed.split(',').filter_map(|entry| entry.split_once('/'));
     entries.filter(|(map, _)| matches!(*map, "labels" | "annotations"))
 }
 
-/// The configuration that was last applied to an object; null if it is not recorded.
+/// Returns an object's last applied configuration, or null if none is recorded.
 pub(crate) fn last_applied(live: &Value) -> Value {
     let text = meta::annotation(live, annotations::LAST_APPLIED);
     text.and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
 }
 
-/// A Secret's configuration with its keys and empty values, since `kubectl describe` prints annotations. A three-way patch
-/// reads only which keys to remove from it. `None` if there is nothing to hide.
+/// Returns a Secret's configuration with empty values, because `kubectl describe` prints annotations. A three-way patch
+/// only needs the keys. Returns `None` if there is nothing to redact.
 fn redacted(configuration: &Value) -> Option<Value> {
     let mut secret = is_secret(configuration).then(|| configuration.clone())?;
     for field in ["data", "stringData"] {
@@ -176,15 +176,15 @@ pub(crate) fn exposes_values(live: &Value) -> bool {
     is_secret(live) && redacted(&last_applied(live)).is_some()
 }
 
-/// Takes the marks off an object that has them only because it was copied from an applied one, as replicators of
-/// Secrets, `kubectl get -o yaml | kubectl create` and the Deployment controller do. Such a copy is not ours.
+/// Removes the markers from an object that was copied from an applied one, as Secret replicators, `kubectl get -o yaml
+/// | kubectl create` and the Deployment controller do. The deployer does not own such a copy.
 pub(crate) fn unmark_copy(mut live: Value) -> Value {
     let source = last_applied(&live);
     let differs = |read: fn(&Value) -> &str| {
         !read(&source).is_empty() && !read(&live).is_empty() && read(&source) != read(&live)
     };
     if differs(meta::kind) || differs(meta::name) || differs(meta::namespace) {
-        meta::ensure_annotations(&mut live).retain(|key, _| !MARKS.contains(&key.as_str()));
+        meta::ensure_annotations(&mut live).retain(|key, _| !MARKERS.contains(&key.as_str()));
     }
     live
 }
@@ -205,7 +205,7 @@ fn encode_string_data(object: &mut Value) {
         return;
     };
     for (key, value) in texts {
-        // The member refuses what is no string.
+        // The member rejects values that are not strings.
         let value = value
             .as_str()
             .map_or(value.clone(), |text| json!(secret::encode(text)));
@@ -238,9 +238,9 @@ mod tests {
         let applied = last_applied(&object);
         assert_eq!(applied["data"], object["data"]);
         assert!(
-            MARKS
+            MARKERS
                 .iter()
-                .all(|mark| meta::annotation(&applied, mark).is_none())
+                .all(|marker| meta::annotation(&applied, marker).is_none())
         );
         assert_eq!(meta::annotation(&object, annotations::KUBECTL_LAST_APPLIED), None);
         assert_eq!((meta::uid(&object), meta::resource_version(&object)), ("", ""));
@@ -266,14 +266,17 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_nobodys() {
+    fn a_copy_has_no_owner() {
         let applied = desired(config_map(json!({"name": "c", "namespace": "a"}))).configuration(None);
         assert_eq!(unmark_copy(applied.clone()), applied);
         for pointer in ["/metadata/name", "/metadata/namespace", "/kind"] {
             let mut copy = applied.clone();
             *copy.pointer_mut(pointer).unwrap() = json!("other");
             let copy = unmark_copy(copy);
-            assert_eq!((plan::owner(&copy), Origin::of(&copy)), (None, Origin::Adopted));
+            assert_eq!(
+                (plan::owner(&copy), Origin::from_object(&copy)),
+                (None, Origin::Adopted)
+            );
         }
     }
 
@@ -302,20 +305,20 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_whose_annotation_holds_values_is_written_again() {
+    fn rewrites_a_secret_whose_annotation_exposes_values() {
         use crate::step::{Step, step};
-        let wanted = secret(json!({"a": "hunter2"}));
+        let desired = secret(json!({"a": "hunter2"}));
         let step = |live: &Value| {
             let view = crate::drift::view(live.clone());
-            step(&wanted, &view, None, |_| true, jiff::Timestamp::UNIX_EPOCH)
+            step(&desired, &view, None, |_| true, jiff::Timestamp::UNIX_EPOCH)
         };
         for field in ["data", "stringData"] {
-            let mut live = wanted.configuration(None);
-            assert_eq!(step(&live), Step::Nothing);
+            let mut live = desired.configuration(None);
+            assert_eq!(step(&live), Step::InSync);
             let earlier = json!({"apiVersion": "v1", "kind": "Secret", field: {"a": "aHVudGVyMg=="}});
             meta::set_annotation(&mut live, annotations::LAST_APPLIED, &earlier.to_string());
             assert_eq!(step(&live), Step::Write);
-            assert_eq!(step(&wanted.configuration(Some(&live))), Step::Nothing);
+            assert_eq!(step(&desired.configuration(Some(&live))), Step::InSync);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The one decision to delete: what becomes of an object or Helm release that its Description no longer wants. Pure.
+//! Decides whether to delete an object or Helm release that its Description no longer lists. No other code makes this
+//! decision. Pure.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::desired::{self, MARKS};
+use crate::desired::{self, MARKERS};
 use crate::order::Stage;
 use crate::plan::{self, ObjectId};
 
@@ -26,9 +27,9 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
-    pub(crate) fn of(live: &Value) -> Self {
+    pub(crate) fn from_object(live: &Value) -> Self {
         let has = |key| meta::annotation(live, key).is_some();
-        let id = ObjectId::of(live);
+        let id = ObjectId::from_object(live);
         match meta::annotation(live, annotations::ORIGIN) {
             Some("created") => Self::Created,
             Some("adopted") => Self::Adopted,
@@ -54,31 +55,31 @@ impl Origin {
 
 /// Why an object is not deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kept {
-    /// It has the annotation that says so.
+pub enum KeepReason {
+    /// It has a keep annotation.
     Annotated,
-    /// This, which it was delivered for, has the annotation.
+    /// The named object, such as its Subscription, has the keep annotation.
     Inherited(&'static str),
-    /// A release that cannot be uninstalled, and why.
+    /// A release that cannot be uninstalled, with the cause.
     NoHelm(String),
     /// It existed before it was first applied.
     Adopted,
-    /// Nobody recorded whether it did.
+    /// There is no record of whether it existed before it was first applied.
     UnknownOrigin,
     /// A namespace with an object that was kept.
     Pinned,
     /// A CRD or namespace with an object that must not be deleted with it.
     Instance(String),
-    /// A CRD whose objects cannot be listed, and why.
+    /// A CRD whose objects cannot be listed, with the cause.
     Unlisted(String),
 }
 
-impl fmt::Display for Kept {
+impl fmt::Display for KeepReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Annotated => write!(f, "it has the annotation {} or {}", annotations::KEEP, annotations::HELM_RESOURCE_POLICY),
             Self::Inherited(holder) => write!(f, "{holder} has the annotation {}", annotations::KEEP),
-            Self::NoHelm(why) => f.write_str(why),
+            Self::NoHelm(reason) => f.write_str(reason),
             Self::Adopted => f.write_str("it existed before it was first applied"),
             Self::UnknownOrigin => f.write_str(
                 "the agent that first applied it did not record whether it existed before; delete it by hand if it is \
@@ -86,7 +87,7 @@ impl fmt::Display for Kept {
             ),
             Self::Pinned => f.write_str("it contains an object that was kept"),
             Self::Instance(id) => write!(f, "deleting it would delete {id}"),
-            Self::Unlisted(why) => write!(f, "its objects cannot be listed: {why}"),
+            Self::Unlisted(reason) => write!(f, "its objects cannot be listed: {reason}"),
         }
     }
 }
@@ -94,29 +95,29 @@ impl fmt::Display for Kept {
 /// What is still needed in a member.
 #[derive(Debug, Clone, Default)]
 pub struct Needs {
-    /// What Descriptions ask for, with one of them.
-    pub(crate) asked: Vec<(ObjectId, ObjectKey)>,
-    /// The releases that HelmReleases look after, with their Descriptions.
+    /// The objects that Descriptions list, each with one such Description.
+    pub(crate) desired: Vec<(ObjectId, ObjectKey)>,
+    /// The releases that HelmReleases manage, with their Descriptions.
     pub(crate) claimed: Vec<(ObjectId, ObjectKey)>,
-    /// What Subscriptions want, rendered or not, with one of them.
-    pub(crate) wanted: Vec<(ObjectId, String)>,
-    /// What a Subscription may turn out to want in a moment.
+    /// The objects that Subscriptions need, rendered or not, each with one such Subscription.
+    pub(crate) demanded: Vec<(ObjectId, String)>,
+    /// The objects that a Subscription may need once it is scheduled.
     pub(crate) undecided: Vec<(ObjectId, String)>,
-    /// What other applications still have in the member.
+    /// The objects that other applications still have in the member.
     pub(crate) present: Vec<ObjectId>,
-    /// What the same application is removing through its other Description, or its other HelmReleases.
-    pub(crate) going: Vec<ObjectId>,
-    /// Annotated `keep` on the hub, which the member may not have seen.
+    /// The objects that the same application is removing through its other Description or HelmReleases.
+    pub(crate) removing: Vec<ObjectId>,
+    /// The objects annotated `keep` on the hub. The annotation may not have reached the member.
     pub(crate) kept: Vec<ObjectId>,
-    /// Why nothing may be deleted, if that is so.
-    pub(crate) keep: Option<Kept>,
+    /// If set, nothing may be deleted, for this reason.
+    pub(crate) keep: Option<KeepReason>,
 }
 
 impl Needs {
-    /// Nothing is needed, and nothing may be deleted.
-    pub fn keeping(why: Kept) -> Self {
+    /// Returns empty needs that forbid every deletion.
+    pub fn keeping(reason: KeepReason) -> Self {
         Self {
-            keep: Some(why),
+            keep: Some(reason),
             ..Self::default()
         }
     }
@@ -125,41 +126,48 @@ impl Needs {
 /// What to do with an object or release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Disposal {
-    /// Delete it, unless it is a namespace or CRD that contains something that must stay ([`crate::Removal`] looks).
+    /// Delete it, unless it is a namespace or CRD that contains something that must stay. [`crate::Removal`] checks
+    /// that.
     Delete,
-    /// Take our marks off and leave it.
-    Release(Kept),
-    /// Another Description asks for it.
+    /// Remove the markers and leave it in place.
+    Release(KeepReason),
+    /// Transfer it to another Description that lists it.
     HandOver(ObjectKey),
-    /// This Subscription wants it or something in it, and has not delivered that yet: leave it as it is.
+    /// Leave it unchanged. The named Subscription needs it or something in it, and has not delivered that yet.
     Hold(String),
-    /// A namespace or CRD that objects of a Description depend on: it goes after the last of them.
+    /// A namespace or CRD that a Description's objects depend on. It is deleted after the last of them.
     Defer,
-    /// Decide again after this.
+    /// Decide again after the described event.
     Wait(String),
 }
 
 pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
-    let id = ObjectId::of(live);
-    let mut heirs = needs.asked.iter().chain(&needs.claimed);
-    if let Some((_, heir)) = heirs.find(|(asked, _)| asked.is_same_object(&id)) {
-        return Disposal::HandOver(heir.clone());
+    let id = ObjectId::from_object(live);
+    let mut owners = needs.desired.iter().chain(&needs.claimed);
+    if let Some((_, new_owner)) = owners.find(|(desired, _)| desired.is_same_object(&id)) {
+        return Disposal::HandOver(new_owner.clone());
     }
-    let holder = needs.wanted.iter().find(|(wanted, _)| wanted.is_same_object(&id));
+    let demanded_by = needs
+        .demanded
+        .iter()
+        .find(|(demanded, _)| demanded.is_same_object(&id));
     let is_kept = needs.kept.iter().any(|it| it.is_same_object(&id));
-    let protected = is_kept.then_some(Kept::Annotated).or_else(|| protection(live));
-    if let Some(why) = needs.keep.clone().or(protected.filter(|_| holder.is_none())) {
-        return Disposal::Release(why);
+    let protected = is_kept
+        .then_some(KeepReason::Annotated)
+        .or_else(|| protection(live));
+    if let Some(reason) = needs.keep.clone().or(protected.filter(|_| demanded_by.is_none())) {
+        return Disposal::Release(reason);
     }
     let contains = |other: &ObjectId| {
         (id.is("", "Namespace") && other.key.namespace == id.key.name)
             || defined_kind(live).is_some_and(|(group, kind)| other.is(group, kind))
     };
-    let mut staying = needs.asked.iter().map(|it| &it.0).chain(&needs.present);
-    if holder.is_none() && staying.any(contains) {
+    let mut staying = needs.desired.iter().map(|it| &it.0).chain(&needs.present);
+    if demanded_by.is_none() && staying.any(contains) {
         return Disposal::Defer;
     }
-    if let Some((_, subscription)) = holder.or_else(|| needs.wanted.iter().find(|it| contains(&it.0))) {
+    if let Some((_, subscription)) = demanded_by.or_else(|| needs.demanded.iter().find(|it| contains(&it.0)))
+    {
         return Disposal::Hold(subscription.clone());
     }
     let mut undecided = needs.undecided.iter();
@@ -168,26 +176,30 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
             "Subscription {subscription} to be scheduled, which may need it"
         ));
     }
-    match needs.going.iter().find(|it| Stage::of(it) > Stage::of(&id)) {
+    match needs
+        .removing
+        .iter()
+        .find(|it| Stage::for_object(it) > Stage::for_object(&id))
+    {
         Some(first) => Disposal::Wait(format!("{first} to be deleted")),
         None => Disposal::Delete,
     }
 }
 
-/// Why an object may never be deleted by the deployer, if that is so.
-pub(crate) fn protection(live: &Value) -> Option<Kept> {
+/// Returns the reason why the deployer must never delete an object, if any.
+pub(crate) fn protection(live: &Value) -> Option<KeepReason> {
     if is_annotated(live) {
-        return Some(Kept::Annotated);
+        return Some(KeepReason::Annotated);
     }
-    match Origin::of(live) {
+    match Origin::from_object(live) {
         Origin::Created => None,
-        Origin::Adopted => Some(Kept::Adopted),
-        Origin::Unknown => Some(Kept::UnknownOrigin),
-        Origin::Pinned => Some(Kept::Pinned),
+        Origin::Adopted => Some(KeepReason::Adopted),
+        Origin::Unknown => Some(KeepReason::UnknownOrigin),
+        Origin::Pinned => Some(KeepReason::Pinned),
     }
 }
 
-/// The group and kind that a CRD defines.
+/// Returns the group and kind that a CRD defines.
 pub(crate) fn defined_kind(live: &Value) -> Option<(&str, &str)> {
     let spec = &live["spec"];
     let defined = spec["group"].as_str().zip(spec["names"]["kind"].as_str());
@@ -195,25 +207,25 @@ pub(crate) fn defined_kind(live: &Value) -> Option<(&str, &str)> {
 }
 
 /// Whether a kept object needs its namespace kept, too. Kubernetes puts two objects into every new namespace.
-pub(crate) fn pins_namespace(id: &ObjectId, why: &Kept) -> bool {
+pub(crate) fn pins_namespace(id: &ObjectId, reason: &KeepReason) -> bool {
     let is_automatic = (id.is("", "ServiceAccount") && id.key.name == "default")
         || (id.is("", "ConfigMap") && id.key.name == "kube-root-ca.crt");
-    id.key.namespace().is_some() && !(is_automatic && *why == Kept::Adopted)
+    id.key.namespace().is_some() && !(is_automatic && *reason == KeepReason::Adopted)
 }
 
-/// The merge patch that takes the deployer's marks off an object, which is the member's own from then on.
-fn unmark() -> Value {
+/// Returns the merge patch that removes the deployer's markers, leaving the object unmanaged.
+fn unmark_patch() -> Value {
     let mut metadata = json!({"labels": {labels::CREATED_BY: null}});
-    for mark in MARKS {
-        metadata["annotations"][mark] = Value::Null;
+    for marker in MARKERS {
+        metadata["annotations"][marker] = Value::Null;
     }
     json!({"metadata": metadata})
 }
 
-/// The merge patch that releases an object. Its content stays, apart from what was added to an adopted one's metadata.
-pub(crate) fn release(live: &Value, why: &Kept) -> Value {
-    let mut patch = unmark();
-    if !matches!(why, Kept::Annotated | Kept::Inherited(_)) {
+/// Returns the merge patch that releases an object. Its content stays, except for metadata added to an adopted object.
+pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
+    let mut patch = unmark_patch();
+    if !matches!(reason, KeepReason::Annotated | KeepReason::Inherited(_)) {
         for (map, key) in desired::added_metadata(live) {
             patch["metadata"][map][key] = Value::Null;
         }
@@ -221,17 +233,17 @@ pub(crate) fn release(live: &Value, why: &Kept) -> Value {
     patch
 }
 
-/// The merge patch that leaves an object to another Description.
-pub(crate) fn hand_over(heir: &ObjectKey) -> Value {
-    json!({"metadata": {"annotations": {annotations::OWNED_BY_DESCRIPTION: plan::owner_text(heir)}}})
+/// Returns the merge patch that transfers an object to another Description.
+pub(crate) fn hand_over_patch(new_owner: &ObjectKey) -> Value {
+    json!({"metadata": {"annotations": {annotations::OWNED_BY_DESCRIPTION: plan::owner_annotation(new_owner)}}})
 }
 
-/// What the deletion of an object waits for, in words.
+/// Describes what an object's deletion is waiting for.
 pub(crate) fn waits_for(live: &Value) -> String {
     let finalizers =
         meta::finalizers(live).chain(items(&live["spec"]["finalizers"]).filter_map(Value::as_str));
     let mut parts: Vec<String> = finalizers.map(|name| format!("finalizer {name}")).collect();
-    // A namespace and a CRD say which of their objects are left.
+    // The conditions of a namespace or CRD report which of its objects remain.
     let conditions = items(&live["status"]["conditions"]).filter(|condition| {
         let kind = condition["type"].as_str().unwrap_or_default();
         condition["status"] == "True" && (kind.starts_with("Namespace") || kind == "Terminating")
@@ -262,21 +274,21 @@ mod tests {
         let mut policy = origin("created");
         policy[annotations::HELM_RESOURCE_POLICY] = json!("keep");
         for (kind, annotations, expected) in [
-            ("PersistentVolumeClaim", policy, Some(Kept::Annotated)),
+            ("PersistentVolumeClaim", policy, Some(KeepReason::Annotated)),
             ("Namespace", origin("created"), None),
             ("PersistentVolumeClaim", origin("created"), None),
-            ("Secret", origin("adopted"), Some(Kept::Adopted)),
+            ("Secret", origin("adopted"), Some(KeepReason::Adopted)),
             (
                 "Secret",
                 origin("what a later release writes"),
-                Some(Kept::UnknownOrigin),
+                Some(KeepReason::UnknownOrigin),
             ),
-            ("Secret", json!({}), Some(Kept::Adopted)),
-            ("Secret", keep, Some(Kept::Annotated)),
+            ("Secret", json!({}), Some(KeepReason::Adopted)),
+            ("Secret", keep, Some(KeepReason::Annotated)),
             ("Secret", earlier.clone(), None),
-            ("Namespace", earlier.clone(), Some(Kept::UnknownOrigin)),
-            ("PersistentVolumeClaim", earlier, Some(Kept::UnknownOrigin)),
-            ("Namespace", origin("pinned"), Some(Kept::Pinned)),
+            ("Namespace", earlier.clone(), Some(KeepReason::UnknownOrigin)),
+            ("PersistentVolumeClaim", earlier, Some(KeepReason::UnknownOrigin)),
+            ("Namespace", origin("pinned"), Some(KeepReason::Pinned)),
         ] {
             let found = decide(&object(kind, annotations.clone()), &Needs::default());
             assert_eq!(

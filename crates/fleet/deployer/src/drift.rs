@@ -1,7 +1,7 @@
-//! Whether an applied object has to be applied again, and how often that may happen. Pure.
+//! Detects drift of applied objects and rate-limits its repair. Pure.
 //!
-//! A server normalizes what it stores (`1000m` becomes `1`, `false` is left out, webhooks mutate), so a live object may
-//! differ from its template for good. Drift is therefore a change of its [`fingerprint`] since the last write.
+//! A server normalizes what it stores (`1000m` becomes `1`, `false` is omitted, webhooks mutate), so a live object may
+//! differ from its template permanently. Drift is therefore a change of its [`fingerprint`] since the last write.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::fields;
 use crate::outcome::Problem;
 use crate::plan::ObjectId;
 
-/// Repairs in a row that are made at once.
-const FREE_REPAIRS: u32 = 3;
-/// The pause before the next one; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_secs(10);
-const LONGEST_PAUSE: Duration = Duration::from_mins(5);
-/// A repair that holds this long ends the fight.
-const TRUCE: Duration = Duration::from_mins(2);
-/// Before fields that the member dropped are sent again: it may know them by then.
+/// The number of consecutive repairs made without delay.
+const IMMEDIATE_REPAIRS: u32 = 3;
+/// The delay before the next repair. It doubles each time.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_mins(5);
+/// A repair that lasts this long ends the conflict and resets the backoff.
+const CONFLICT_RESET: Duration = Duration::from_mins(2);
+/// The delay before resending fields that the member dropped. Its schema may include them by then.
 const DROPPED_RETRY: Duration = Duration::from_mins(1);
 
 /// Holds a digest of our entry of `managedFields` in a [`view`].
@@ -34,8 +34,8 @@ pub(crate) const SERVER_SIDE_ONLY: &str = "serverSideOnly";
 /// Is `true` in a [`view`] of a Secret whose last applied configuration holds its values.
 pub(crate) const EXPOSES_VALUES: &str = "exposesValues";
 
-/// What the watches keep of an object: neither the last applied configuration nor `managedFields`, which together are
-/// larger than the rest.
+/// Returns the projection of an object that the watches cache. It omits the last applied configuration and
+/// `managedFields`, which together are larger than the rest.
 pub(crate) fn view(live: Value) -> Value {
     let mut live = desired::unmark_copy(live);
     if desired::exposes_values(&live) {
@@ -44,7 +44,7 @@ pub(crate) fn view(live: Value) -> Value {
     let managed = meta::ensure_metadata(&mut live).remove("managedFields");
     let managed = managed.unwrap_or_default();
     if let Some(ours) = items(&managed).find(|entry| fields::is_our_apply(entry)) {
-        // Clusternet's agent rewrites the last applied configuration even when the hub pushes. That is no drift.
+        // Clusternet's agent rewrites the last applied configuration even when the hub pushes. That is not drift.
         let mut owned = ours["fieldsV1"].clone();
         if let Some(Value::Object(all)) = owned.pointer_mut("/f:metadata/f:annotations") {
             all.remove(&format!("f:{}", annotations::LAST_APPLIED));
@@ -61,15 +61,15 @@ pub(crate) fn view(live: Value) -> Value {
     live
 }
 
-/// A digest of a value that is stable within this process.
+/// Returns a hash of a value that is stable within this process.
 pub(crate) fn hash_of(value: &Value) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.to_string().hash(&mut hasher);
     hasher.finish()
 }
 
-/// The fields of a template that a live object does not have as written, with the values that it has instead. What
-/// others added does not count, nor do ignored fields.
+/// Returns the template's fields whose live values differ, with those values. Ignored fields and fields that others
+/// added do not count.
 pub(crate) fn differences<'a>(desired: &Desired, live: &'a Value) -> Vec<(String, Option<&'a Value>)> {
     let carried = fields::ignored(&desired.object).next().map(|_| {
         let mut object = desired.object.clone();
@@ -89,14 +89,14 @@ pub(crate) fn differences<'a>(desired: &Desired, live: &'a Value) -> Vec<(String
 }
 
 fn compare<'a>(
-    wanted: &Value,
+    desired: &Value,
     live: Option<&'a Value>,
     path: &mut String,
     found: &mut Vec<(String, Option<&'a Value>)>,
 ) {
     use std::fmt::Write as _;
     let length = path.len();
-    match (wanted, live) {
+    match (desired, live) {
         (Value::Null, None) => {}
         // Servers drop empty lists and maps.
         (Value::Array(list), None) if list.is_empty() => {}
@@ -114,13 +114,13 @@ fn compare<'a>(
                 path.truncate(length);
             }
         }
-        _ if Some(wanted) == live => {}
+        _ if Some(desired) == live => {}
         _ => found.push((path.clone(), live)),
     }
 }
 
-/// What a write undid and who had done that, in words; `None` if it changed nothing.
-pub(crate) fn culprit(desired: &Desired, before: Option<&Value>, after: &Value) -> Option<String> {
+/// Describes the change that a write reverted and who made it. Returns `None` if the write changed nothing.
+pub(crate) fn describe_conflict(desired: &Desired, before: Option<&Value>, after: &Value) -> Option<String> {
     let Some(before) = before else {
         return Some("another writer keeps deleting it".to_owned());
     };
@@ -130,15 +130,15 @@ pub(crate) fn culprit(desired: &Desired, before: Option<&Value>, after: &Value) 
     if let Some((manager, paths)) = fields::taken_from_others(before, after) {
         return Some(format!(
             "field manager {manager:?} keeps changing {}",
-            first_few(paths)
+            format_paths(paths)
         ));
     }
     // Nobody owns a field that was removed.
-    let lasting = differences(desired, after);
+    let remaining = differences(desired, after);
     let undone = differences(desired, before)
         .into_iter()
-        .filter(|it| !lasting.contains(it));
-    let paths = first_few(undone.map(|(path, _)| path).collect());
+        .filter(|it| !remaining.contains(it));
+    let paths = format_paths(undone.map(|(path, _)| path).collect());
     Some(match fields::last_other_manager(before) {
         Some(manager) => {
             format!("another writer (last seen: field manager {manager:?}) keeps removing {paths}")
@@ -147,7 +147,7 @@ pub(crate) fn culprit(desired: &Desired, before: Option<&Value>, after: &Value) 
     })
 }
 
-fn first_few(mut paths: Vec<String>) -> String {
+fn format_paths(mut paths: Vec<String>) -> String {
     paths.truncate(5);
     if paths.is_empty() {
         "fields of the template".to_owned()
@@ -156,16 +156,16 @@ fn first_few(mut paths: Vec<String>) -> String {
     }
 }
 
-/// Changes when another writer changes a field of the template. Who does so also takes it out of our entry of
-/// `managedFields`, which shows what the values do not: an addition to an atomic map or list item.
+/// Returns a hash that changes when another writer changes a field of the template. Such a write also removes the field
+/// from our `managedFields` entry, which reveals what the values do not: an addition to an atomic map or list item.
 fn fingerprint(desired: &Desired, view: &Value) -> u64 {
     let has_ignored = fields::ignored(&desired.object).next().is_some();
-    // The writer of an ignored field takes it out of that entry, too.
+    // Writing an ignored field also removes it from that entry.
     let owned = Some(&view["metadata"][OWNED_FIELDS]).filter(|_| !has_ignored);
     hash_of(&json!([meta::uid(view), owned, differences(desired, view)]))
 }
 
-/// What is remembered of an object between passes, as long as its template stays the same.
+/// The state kept for an object between passes, until its template changes.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Record {
     /// [`Desired::hash`].
@@ -173,98 +173,110 @@ pub(crate) struct Record {
     fingerprint: u64,
     /// When it was last written, or first seen.
     written: Timestamp,
-    /// What the member warned of at that write.
+    /// The warnings that the member returned for that write.
     pub(crate) warnings: Vec<String>,
-    /// How often its watch had listed when it was last seen.
-    pub(crate) lists: Option<usize>,
-    fight: Option<Fight>,
+    /// The number of times its watch had listed when the object was last seen.
+    pub(crate) list_count: Option<usize>,
+    conflict: Option<Conflict>,
 }
 
-/// Another writer undoes our writes.
+/// A conflict with another writer that keeps reverting our writes.
 #[derive(Debug, Clone, PartialEq)]
-struct Fight {
-    /// How often in a row.
+struct Conflict {
+    /// The number of consecutive repairs.
     repairs: u32,
-    /// What it changed last, and who it is.
-    culprit: String,
-    /// When the next repair is due, once it is held back.
+    /// Describes the other writer and its last change.
+    summary: String,
+    /// When the next repair is due, if it is delayed.
     due: Option<Timestamp>,
 }
 
 impl Record {
-    /// Of an object that is as its template wants it.
+    /// Creates the record of an object that matches its template.
     pub(crate) fn new(desired: &Desired, view: &Value, warnings: Vec<String>, now: Timestamp) -> Self {
         Self {
             hash: desired.hash.clone(),
             fingerprint: fingerprint(desired, view),
             written: now,
             warnings,
-            lists: None,
-            fight: None,
+            list_count: None,
+            conflict: None,
         }
     }
 
-    /// The same, after a write that followed `before`. `culprit` says what that write undid, if it changed anything.
-    pub(crate) fn after(mut self, before: Option<&Self>, culprit: Option<String>) -> Self {
-        let Some(before) = before else { return self };
-        let fight = before.fight_at(self.written);
-        self.fight = culprit.map(|culprit| Fight {
-            repairs: fight.map_or(1, |fight| fight.repairs.saturating_add(1)),
-            culprit,
+    /// Carries the conflict state over from `previous`. `summary` describes what the write reverted, if it changed
+    /// anything.
+    pub(crate) fn after_write(mut self, previous: Option<&Self>, summary: Option<String>) -> Self {
+        let Some(previous) = previous else { return self };
+        let conflict = previous.active_conflict(self.written);
+        self.conflict = summary.map(|summary| Conflict {
+            repairs: conflict.map_or(1, |conflict| conflict.repairs.saturating_add(1)),
+            summary,
             due: None,
         });
         self
     }
 
-    /// Whether the object is as it was after the last write, and nothing is to be sent again.
-    pub(crate) fn holds(&self, desired: &Desired, view: &Value, now: Timestamp) -> bool {
-        let retries = self.dropped().next().is_some() && now >= later(self.written, DROPPED_RETRY);
+    /// Returns whether the object is unchanged since the last write and no dropped fields are due to be resent.
+    pub(crate) fn is_in_sync(&self, desired: &Desired, view: &Value, now: Timestamp) -> bool {
+        let retries = self.dropped_field_warnings().next().is_some()
+            && now >= saturating_add(self.written, DROPPED_RETRY);
         !retries && self.fingerprint == fingerprint(desired, view)
     }
 
-    /// The warnings that say that the member dropped a field.
-    fn dropped(&self) -> impl Iterator<Item = &String> {
+    /// Returns the warnings about fields that the member dropped.
+    fn dropped_field_warnings(&self) -> impl Iterator<Item = &String> {
         self.warnings.iter().filter(|it| it.starts_with("unknown field"))
     }
 
-    fn fight_at(&self, now: Timestamp) -> Option<&Fight> {
-        let fight = self.fight.as_ref();
-        fight.filter(|fight| fight.due.is_some() || now < later(self.written, TRUCE))
+    fn active_conflict(&self, now: Timestamp) -> Option<&Conflict> {
+        let conflict = self.conflict.as_ref();
+        conflict
+            .filter(|conflict| conflict.due.is_some() || now < saturating_add(self.written, CONFLICT_RESET))
     }
 
-    /// The object has drifted: until when its repair is held back, if it is.
-    pub(crate) fn brake(&mut self, now: Timestamp) -> Option<Timestamp> {
-        let excess = self.fight_at(now)?.repairs.checked_sub(FREE_REPAIRS)?;
-        let pause = FIRST_PAUSE.saturating_mul(1 << excess.min(8)).min(LONGEST_PAUSE);
-        let due = *self.fight.as_mut()?.due.get_or_insert(later(now, pause));
+    /// Returns the time until which the repair of a drifted object is delayed, or `None` to repair it now.
+    pub(crate) fn repair_backoff(&mut self, now: Timestamp) -> Option<Timestamp> {
+        let excess = self
+            .active_conflict(now)?
+            .repairs
+            .checked_sub(IMMEDIATE_REPAIRS)?;
+        let delay = INITIAL_BACKOFF
+            .saturating_mul(1 << excess.min(8))
+            .min(MAX_BACKOFF);
+        let due = *self
+            .conflict
+            .as_mut()?
+            .due
+            .get_or_insert(saturating_add(now, delay));
         (now < due).then_some(due)
     }
 
-    /// Who keeps undoing what, from the first repair that is held back until one has lasted.
-    fn contested(&self, now: Timestamp) -> Option<&str> {
-        let fight = self.fight_at(now)?;
-        (fight.due.is_some() || fight.repairs > FREE_REPAIRS).then_some(&fight.culprit)
+    /// Describes the conflict, from the first delayed repair until a repair lasts.
+    fn conflict_summary(&self, now: Timestamp) -> Option<&str> {
+        let conflict = self.active_conflict(now)?;
+        (conflict.due.is_some() || conflict.repairs > IMMEDIATE_REPAIRS).then_some(&conflict.summary)
     }
 
-    /// What is wrong with the object although it was written.
+    /// Returns the problem that remains although the object was written.
     pub(crate) fn problem(&self, id: &ObjectId, now: Timestamp) -> Option<Problem> {
         let id = id.clone();
-        if let Some(culprit) = self.contested(now).map(str::to_owned) {
-            return Some(Problem::Contested { id, culprit });
+        if let Some(summary) = self.conflict_summary(now).map(str::to_owned) {
+            return Some(Problem::Contested { id, summary });
         }
-        let warnings: Vec<String> = self.dropped().cloned().collect();
+        let warnings: Vec<String> = self.dropped_field_warnings().cloned().collect();
         (!warnings.is_empty()).then_some(Problem::FieldsDropped { id, warnings })
     }
 
-    /// The object is as it was after the last write: no repair is waiting.
-    pub(crate) fn release_brake(&mut self) {
-        if let Some(fight) = &mut self.fight {
-            fight.due = None;
+    /// Cancels the pending repair of an object that is in sync again.
+    pub(crate) fn clear_backoff(&mut self) {
+        if let Some(conflict) = &mut self.conflict {
+            conflict.due = None;
         }
     }
 }
 
-fn later(time: Timestamp, by: Duration) -> Timestamp {
+fn saturating_add(time: Timestamp, by: Duration) -> Timestamp {
     time.checked_add(by).unwrap_or(Timestamp::MAX)
 }
 
@@ -280,7 +292,7 @@ mod tests {
         Desired::new(object, &ObjectKey::new("edge", "app"))
     }
 
-    /// As a server hands it out: normalized, with defaults and a status.
+    /// Returns the object as a server would: normalized, with defaults and a status.
     fn live() -> Value {
         let mut live = desired().configuration(None);
         live["spec"] = json!({"replicas": 2, "strategy": {"type": "RollingUpdate"},
@@ -311,7 +323,7 @@ mod tests {
             let mut live = live();
             *live.pointer_mut(pointer).unwrap() = value.clone();
             assert_eq!(
-                !record.holds(&desired(), &view(live), at(1)),
+                !record.is_in_sync(&desired(), &view(live), at(1)),
                 is_drift,
                 "{pointer} = {value}"
             );
@@ -327,26 +339,29 @@ mod tests {
         };
         let all = json!({"f:a": {}, format!("f:{}", annotations::LAST_APPLIED): {}});
         let record = Record::new(&desired(), &owning(all), Vec::new(), at(0));
-        assert!(record.holds(&desired(), &owning(json!({"f:a": {}})), at(1)));
-        assert!(!record.holds(&desired(), &owning(json!({})), at(1)));
+        assert!(record.is_in_sync(&desired(), &owning(json!({"f:a": {}})), at(1)));
+        assert!(!record.is_in_sync(&desired(), &owning(json!({})), at(1)));
     }
 
     #[test]
-    fn repairs_slow_down_and_a_lasting_one_ends_the_fight() {
+    fn repairs_back_off_and_reset_once_one_lasts() {
         let written = |now| Record::new(&desired(), &live(), Vec::new(), now);
         let (mut record, mut now) = (written(at(0)), at(0));
-        let mut pauses = Vec::new();
+        let mut delays = Vec::new();
         for _ in 0..10 {
-            let due = record.brake(now).unwrap_or(now);
-            pauses.push(due.as_second() - now.as_second());
-            assert_eq!(record.contested(now).is_some(), due > now);
+            let due = record.repair_backoff(now).unwrap_or(now);
+            delays.push(due.as_second() - now.as_second());
+            assert_eq!(record.conflict_summary(now).is_some(), due > now);
             now = due;
-            assert_eq!(record.brake(now), None);
-            record = written(now).after(Some(&record), Some("x".to_owned()));
+            assert_eq!(record.repair_backoff(now), None);
+            record = written(now).after_write(Some(&record), Some("x".to_owned()));
         }
-        assert_eq!(pauses, [0, 0, 0, 10, 20, 40, 80, 160, 300, 300]);
-        assert_eq!(record.contested(now), Some("x"));
-        now = later(now, TRUCE);
-        assert_eq!((record.brake(now), record.contested(now)), (None, None));
+        assert_eq!(delays, [0, 0, 0, 10, 20, 40, 80, 160, 300, 300]);
+        assert_eq!(record.conflict_summary(now), Some("x"));
+        now = saturating_add(now, CONFLICT_RESET);
+        assert_eq!(
+            (record.repair_backoff(now), record.conflict_summary(now)),
+            (None, None)
+        );
     }
 }

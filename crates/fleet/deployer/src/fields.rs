@@ -13,14 +13,14 @@ use crate::plan::ObjectId;
 const CLIENT_SIDE_MANAGERS: [&str; 3] = [names::AGENT, names::CONTROLLERS, labels::CREATED_BY_HUB];
 
 /// Immutable fields that the member fills in. Older templates carried them, and they cannot be removed again.
-const FILLED_IN_ONCE: [(&str, &[&str]); 4] = [
+const IMMUTABLE_DEFAULTS: [(&str, &[&str]); 4] = [
     ("PersistentVolumeClaim", &["spec", "volumeName"]),
     ("PersistentVolumeClaim", &["spec", "storageClassName"]),
     ("Job", &["spec", "selector"]),
     ("Job", &["spec", "template", "metadata", "labels", "job-name"]),
 ];
 
-/// The JSON pointers of the fields that an object asks to ignore.
+/// Returns the JSON pointers in an object's ignore-fields annotation.
 pub(crate) fn ignored(object: &Value) -> impl Iterator<Item = &str> {
     let listed = meta::annotation(object, annotations::IGNORE_FIELDS).unwrap_or_default();
     listed
@@ -28,14 +28,14 @@ pub(crate) fn ignored(object: &Value) -> impl Iterator<Item = &str> {
         .filter(|pointer| !pointer.is_empty())
 }
 
-/// The first of them that is no JSON pointer.
+/// Returns the first ignored field that is not a JSON pointer.
 pub(crate) fn malformed_ignore(object: &Value) -> Option<String> {
     ignored(object)
         .find(|pointer| !pointer.starts_with('/'))
         .map(str::to_owned)
 }
 
-/// Gives a configuration the live values of the fields that it must not change.
+/// Copies the live values of the fields that must not change into a configuration.
 pub(crate) fn carry_over(object: &mut Value, live: &Value) {
     let pointers: Vec<String> = ignored(object).map(str::to_owned).collect();
     for pointer in pointers.iter().filter_map(|pointer| pointer.strip_prefix('/')) {
@@ -44,15 +44,15 @@ pub(crate) fn carry_over(object: &mut Value, live: &Value) {
             .map(|it| it.replace("~1", "/").replace("~0", "~"));
         copy(object, live, &steps.collect::<Vec<_>>());
     }
-    if !ObjectId::of(object).is_built_in() {
+    if !ObjectId::from_object(object).is_built_in() {
         return;
     }
-    for (_, path) in FILLED_IN_ONCE
+    for (_, path) in IMMUTABLE_DEFAULTS
         .iter()
         .filter(|(kind, _)| *kind == meta::kind(live))
     {
         let steps: Vec<PathElement> = path.iter().map(|field| PathElement::field(field)).collect();
-        let is_owned = entries(live).any(|entry| is_ours(entry) && set_of(entry).contains(&steps));
+        let is_owned = entries(live).any(|entry| is_ours(entry) && field_set(entry).contains(&steps));
         let pointer = format!("/{}", path.join("/"));
         if let Some(value) = live.pointer(&pointer)
             && let Some((last, parents)) = path.split_last()
@@ -64,12 +64,12 @@ pub(crate) fn carry_over(object: &mut Value, live: &Value) {
     }
 }
 
-/// Replaces what `wanted` has at a path with what `live` has there. List items are paired by name where they have one.
-fn copy(wanted: &mut Value, live: &Value, path: &[String]) {
+/// Replaces the value at `path` in `desired` with the one in `live`. List items are matched by name if they have one.
+fn copy(desired: &mut Value, live: &Value, path: &[String]) {
     let Some((step, rest)) = path.split_first() else {
-        return wanted.clone_from(live);
+        return desired.clone_from(live);
     };
-    if let Some(map) = wanted.as_object_mut() {
+    if let Some(map) = desired.as_object_mut() {
         map.retain(|key, value| match live.get(key) {
             _ if step != "*" && step != key => true,
             Some(live) => {
@@ -78,7 +78,7 @@ fn copy(wanted: &mut Value, live: &Value, path: &[String]) {
             }
             None => !rest.is_empty(),
         });
-    } else if let Some(list) = wanted.as_array_mut() {
+    } else if let Some(list) = desired.as_array_mut() {
         for (index, item) in list.iter_mut().enumerate() {
             let other = match item.get("name") {
                 Some(name) => items(live).find(|other| other["name"] == *name),
@@ -95,7 +95,7 @@ fn entries(live: &Value) -> impl Iterator<Item = &Value> {
     items(&live["metadata"]["managedFields"])
 }
 
-fn set_of(entry: &Value) -> FieldSet {
+fn field_set(entry: &Value) -> FieldSet {
     FieldSet::from_value(&entry["fieldsV1"]).unwrap_or_default()
 }
 
@@ -121,17 +121,17 @@ fn is_ours(entry: &Value) -> bool {
     is_our_apply(entry) || is_client_side(entry)
 }
 
-/// The manager that wrote to an object last, other than the deployer.
+/// Returns the field manager, other than the deployer, that last wrote to an object.
 pub(crate) fn last_other_manager(live: &Value) -> Option<&str> {
     let others = entries(live).filter(|entry| !is_ours(entry) && entry["subresource"] != "status");
     others.max_by_key(|entry| entry["time"].as_str())?["manager"].as_str()
 }
 
-/// The first other manager that a write took fields from, and those fields.
+/// Returns the first other manager that lost fields to a write, and those fields.
 pub(crate) fn taken_from_others<'a>(before: &'a Value, after: &Value) -> Option<(&'a str, Vec<String>)> {
     entries(before).filter(|entry| !is_ours(entry)).find_map(|entry| {
         let same = entries(after).filter(|other| other["manager"] == entry["manager"]);
-        let lost = same.fold(set_of(entry), |lost, other| lost.difference(&set_of(other)));
+        let lost = same.fold(field_set(entry), |lost, other| lost.difference(&field_set(other)));
         let paths = lost
             .paths()
             .into_iter()
@@ -140,13 +140,13 @@ pub(crate) fn taken_from_others<'a>(before: &'a Value, after: &Value) -> Option<
     })
 }
 
-/// The `managedFields` that an object needs before a configuration is applied, if they are not the ones that it has.
-/// Server-side apply removes only what our entry owns, so that entry takes over what was written client-side, and the
-/// defaults that the configuration makes stale.
+/// Returns the `managedFields` to set before a configuration is applied, or `None` if they need no change. Server-side
+/// apply removes only what our entry owns, so that entry takes over the fields written client-side and the defaults
+/// that the configuration makes stale.
 pub(crate) fn take_over(configuration: &Value, live: &Value) -> Option<Value> {
     let stale = entries(live).fold(
         stale_defaults(configuration, live, &desired::last_applied(live)),
-        |stale, entry| stale.difference(&set_of(entry)),
+        |stale, entry| stale.difference(&field_set(entry)),
     );
     let (ours, mut all): (Vec<&Value>, Vec<&Value>) = entries(live).partition(|entry| is_ours(entry));
     let first = ours.iter().find(|entry| is_our_apply(entry)).or(ours.first())?;
@@ -159,7 +159,7 @@ pub(crate) fn take_over(configuration: &Value, live: &Value) -> Option<Value> {
     merged["operation"] = json!("Apply");
     merged["fieldsV1"] = ours
         .iter()
-        .fold(stale, |set, entry| set.union(&set_of(entry)))
+        .fold(stale, |set, entry| set.union(&field_set(entry)))
         .to_value();
     all.push(&merged);
     Some(json!(all))
@@ -168,7 +168,9 @@ pub(crate) fn take_over(configuration: &Value, live: &Value) -> Option<Value> {
 /// Whether applying a configuration may depend on an object's `managedFields` or its last applied configuration, judged
 /// without either.
 pub(crate) fn needs_history(configuration: &Value, view: &Value) -> bool {
-    FILLED_IN_ONCE.iter().any(|(kind, _)| *kind == meta::kind(view))
+    IMMUTABLE_DEFAULTS
+        .iter()
+        .any(|(kind, _)| *kind == meta::kind(view))
         || !stale_defaults(configuration, view, view).is_empty()
 }
 
@@ -188,7 +190,7 @@ pub(crate) fn remove_stale_defaults(patch: &mut Value, configuration: &Value, li
     }
 }
 
-/// Sets a field, and makes the maps that lead to it. Nothing is set below a `null`.
+/// Sets a field, creating its parent maps. Nothing is set below a `null`.
 fn set(object: &mut Value, parents: &[&str], field: &str, value: Value) {
     let parent = parents.iter().try_fold(object, |at, name| {
         Some(at.as_object_mut()?.entry(*name).or_insert_with(|| json!({})))
@@ -201,8 +203,8 @@ fn set(object: &mut Value, parents: &[&str], field: &str, value: Value) {
 /// Defaults that the API server derived from fields that a configuration changes. It does not derive them again while
 /// they are there: `rollingUpdate` makes `type: Recreate` invalid, and `serviceAccount` brings a removed
 /// `serviceAccountName` back.
-fn stale_defaults(wanted: &Value, live: &Value, applied: &Value) -> FieldSet {
-    let id = ObjectId::of(wanted);
+fn stale_defaults(desired: &Value, live: &Value, applied: &Value) -> FieldSet {
+    let id = ObjectId::from_object(desired);
     let pod = match (id.kind.group.as_str(), id.kind.kind.as_str()) {
         ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet")
         | ("", "ReplicationController") => "/spec/template/spec",
@@ -218,7 +220,7 @@ fn stale_defaults(wanted: &Value, live: &Value, applied: &Value) -> FieldSet {
     };
     let mut stale = FieldSet::default();
     for strategy in ["strategy", "updateStrategy"] {
-        let kind = wanted["spec"][strategy]["type"].as_str();
+        let kind = desired["spec"][strategy]["type"].as_str();
         if kind.is_some_and(|kind| kind != "RollingUpdate")
             && let Some(rolling) = live["spec"][strategy]["rollingUpdate"].as_object()
         {
@@ -230,15 +232,15 @@ fn stale_defaults(wanted: &Value, live: &Value, applied: &Value) -> FieldSet {
         }
     }
     let had_account = applied.pointer(&format!("{pod}/serviceAccountName")).is_some();
-    let (Some(wanted), Some(live)) = (wanted.pointer(pod), live.pointer(pod)) else {
+    let (Some(desired), Some(live)) = (desired.pointer(pod), live.pointer(pod)) else {
         return stale;
     };
-    if had_account && wanted["serviceAccountName"].is_null() {
+    if had_account && desired["serviceAccountName"].is_null() {
         stale.insert(&fields(&format!("{pod}/serviceAccount")));
         stale.insert(&fields(&format!("{pod}/serviceAccountName")));
     }
     for list in ["containers", "initContainers"] {
-        for container in items(&wanted[list]) {
+        for container in items(&desired[list]) {
             let old = items(&live[list]).find(|old| old["name"] == container["name"]);
             if old.is_some_and(|old| is_latest(&old["image"]) != is_latest(&container["image"]))
                 && let Ok(Some(key)) =
@@ -268,7 +270,7 @@ mod tests {
     #[test]
     fn ignored_fields_keep_their_live_values() {
         let live = json!({"hooks": [{"name": "b", "ca": "live-b"}, {"name": "a", "ca": "live-a"}], "a/b": 2, "n": [5]});
-        let wanted = json!({"hooks": [{"name": "a", "ca": "x"}, {"name": "b", "ca": "x"}, {"name": "new", "ca": "x"}],
+        let desired = json!({"hooks": [{"name": "a", "ca": "x"}, {"name": "b", "ca": "x"}, {"name": "new", "ca": "x"}],
             "a/b": 1, "gone": 1, "n": [1, 2]});
         for (pointers, at, expected) in [
             ("/hooks/*/ca", "/hooks/0/ca", Some(json!("live-a"))),
@@ -280,7 +282,7 @@ mod tests {
             ("/gone", "/gone", None),
             ("/nothing/here", "/gone", Some(json!(1))),
         ] {
-            let mut object = wanted.clone();
+            let mut object = desired.clone();
             meta::set_annotation(&mut object, annotations::IGNORE_FIELDS, pointers);
             carry_over(&mut object, &live);
             assert_eq!(object.pointer(at), expected.as_ref(), "{pointers} at {at}");

@@ -23,32 +23,34 @@ pub(crate) fn is_final(status: &Value) -> bool {
     status["phase"] == "Succeeded" || items(&status["conditions"]).any(has_ended)
 }
 
-/// The `observedStatus` of a live object; empty for kinds without a status.
+/// Returns the `observedStatus` of a live object, which is empty for kinds without a status.
 pub(crate) fn observed_status(live: &Value) -> Value {
     let mut status = Some(&live["status"])
         .filter(|it| it.is_object())
         .map_or(json!({}), Value::clone);
-    if let Some(hash) = meta::annotation(live, APPLIED_HASH).filter(|_| runs_once(&ObjectId::of(live))) {
+    if let Some(hash) =
+        meta::annotation(live, APPLIED_HASH).filter(|_| runs_once(&ObjectId::from_object(live)))
+    {
         status[APPLIED_HASH] = json!(hash);
     }
     status
 }
 
-/// What is known of an object that is not in the member.
+/// The known history of an object that is absent from the member.
 #[derive(Debug, Default)]
 pub(crate) struct History<'a> {
     /// The `observedStatus` that was reported last.
     pub(crate) reported: Option<&'a Value>,
-    /// Whether this process has applied the present template.
+    /// Whether this process has applied the current template.
     pub(crate) applied: bool,
     /// The last `observedStatus` that the watch saw.
     pub(crate) watched: Option<&'a Value>,
-    /// Whether the watch has missed nothing since the object was known to be there.
+    /// Whether the watch has run without gaps since the object was last known to exist.
     pub(crate) gapless: bool,
 }
 
-/// The last status of an absent object that must not be created again. It is not final if a Job with
-/// `ttlSecondsAfterFinished` went while nobody watched: that one has most likely run, with an unknown result.
+/// Returns the last status of an absent object that must not be recreated. The status is not final if a Job with
+/// `ttlSecondsAfterFinished` was deleted while unwatched. Such a Job has most likely run, with an unknown result.
 pub(crate) fn cleaned_up(desired: &Desired, history: &History<'_>) -> Option<Value> {
     let is_current = |status: &&Value| status[APPLIED_HASH] == desired.hash.as_str();
     let (reported, watched) = (
@@ -77,8 +79,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_has_not_finished_is_created_again() {
-        // Reported and watched: `-` nothing, `r` running, `c` complete, `f` failed, `o` complete from another template.
+    fn recreates_only_unfinished_jobs() {
+        // Reported and watched status: `-` none, `r` running, `c` complete, `f` failed, `o` complete from another
+        // template.
         for (ttl, reported, watched, gapless, expected) in [
             (true, '-', '-', true, "create"),
             (true, '-', 'c', true, "create"),
@@ -109,9 +112,9 @@ mod tests {
                 watched: states.1.as_ref(),
                 gapless,
             };
-            let found = cleaned_up(&desired, &history)
+            let actual = cleaned_up(&desired, &history)
                 .map_or("create", |it| if is_final(&it) { "final" } else { "unknown" });
-            assert_eq!(found, expected, "{ttl} {reported} {watched} {gapless}");
+            assert_eq!(actual, expected, "{ttl} {reported} {watched} {gapless}");
         }
     }
 }

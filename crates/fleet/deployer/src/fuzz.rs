@@ -8,14 +8,14 @@ use serde_json::Value;
 use crate::desired::Desired;
 use crate::{drift, fields, plan, step};
 
-/// A Description from a parent that lies: whatever it asks for, planning and reporting hold.
+/// Checks that planning and reporting survive an arbitrary Description from an untrusted hub.
 pub fn fuzz_description(bytes: &[u8]) {
     let Ok(description) = serde_json::from_slice::<Value>(bytes) else {
         return;
     };
-    let (asked, _) = plan::asked(&description);
-    for asked in &asked {
-        let Entry::Object(object) = &asked.entry else {
+    let (entries, _) = plan::entries(&description);
+    for entry in &entries {
+        let Entry::Object(object) = &entry.entry else {
             continue;
         };
         let desired = &Desired::new(object.clone(), &ObjectKey::of(&description));
@@ -39,5 +39,5 @@ pub fn fuzz_description(bytes: &[u8]) {
             "an object does not differ from itself"
         );
     }
-    plan::leftovers(&description, plan::recorded(&description), &plan::ids(&asked));
+    plan::leftovers(&description, plan::recorded(&description), &plan::ids(&entries));
 }

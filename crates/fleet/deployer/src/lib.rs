@@ -1,13 +1,14 @@
-//! Brings the objects of Descriptions into a child and keeps them there: the same for the agent, which does it from
-//! inside (`Pull`), and for the controllers, which do it from the parent (`Push`).
+//! Applies the objects of Descriptions to a member cluster and keeps them in sync. The agent runs this code inside the
+//! member (`Pull`), and the controllers run it on the hub (`Push`).
 //!
-//! Pure: [`plan`] (which objects), `desired` (their content), `step` (what to do about one), `fields` (which fields are
-//! ours), `drift`, `finished`, `order`, `disposal` (the one decision to delete, for objects and Helm releases), `needs` and
-//! [`demand`] (what that decision knows of the hub) and [`outcome`]. With a client: `apply` and `write` for one object,
-//! [`Removal`], `watches`, [`contents`] for what a Description only refers to, [`find`] for everything that was applied, and
-//! [`Deployer`], the loop over Descriptions.
-//! Deliberately absent: whose turn it is (`distribution::sync`; here it comes in as a [`Duty`]), where the clients come
-//! from, and running Helm.
+//! - Pure modules: [`plan`] (which objects), `desired` (their content), `step` (the action for one object), `fields`
+//!   (field ownership), `drift`, `finished`, `order`, `disposal` (the only decision to delete an object or Helm
+//!   release), `needs` and [`demand`] (that decision's input from the hub) and [`outcome`].
+//! - Modules with a client: `apply` and `write` (one object), [`Removal`], `watches`, [`contents`] (referenced and
+//!   sealed objects), [`find_applied`] (lists all applied objects) and [`Deployer`], the Description controller.
+//!
+//! This crate does not build clients, run Helm or decide who deploys. `distribution::sync` decides that, and the caller
+//! passes the result as a [`Mode`].
 
 mod apply;
 pub mod contents;
@@ -18,7 +19,6 @@ mod disposal;
 mod drift;
 mod fields;
 mod finished;
-mod found;
 pub mod fuzz;
 mod metrics;
 mod needs;
@@ -28,13 +28,14 @@ pub mod plan;
 mod problem;
 pub mod release;
 mod removal;
+mod scan;
 mod step;
 mod watches;
 mod write;
 
 pub use crate::contents::Contents;
-pub use crate::deployer::{Deployer, Duty, Parts, Uninstall};
-pub use crate::disposal::{Kept, Needs};
-pub use crate::found::{Found, find};
+pub use crate::deployer::{Deployer, DeployerConfig, Mode, Uninstall};
+pub use crate::disposal::{KeepReason, Needs};
 pub use crate::metrics::Metrics;
-pub use crate::removal::{Fate, Removal};
+pub use crate::removal::{Removal, RemovalResult};
+pub use crate::scan::{AppliedObjects, find_applied};

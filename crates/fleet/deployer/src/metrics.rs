@@ -1,4 +1,4 @@
-//! What deployers count. Labels are bounded: no names of objects.
+//! The deployer's Prometheus metrics. Labels are bounded and never hold object names.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,20 +11,18 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// What was done to an object in a child.
+/// An action on an object in a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Done {
-    /// It was made.
+pub(crate) enum Action {
     Created,
-    /// It was changed.
     Changed,
-    /// It was made again or changed back, though its Description had been applied: somebody had interfered.
+    /// It was recreated or reverted after an outside change.
     Repaired,
-    /// Its removal was asked for.
+    /// Its deletion was requested.
     Removed,
 }
 
-impl EncodeLabelValue for Done {
+impl EncodeLabelValue for Action {
     fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), fmt::Error> {
         let text = match self {
             Self::Created => "created",
@@ -37,12 +35,12 @@ impl EncodeLabelValue for Done {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Objects {
-    action: Done,
+struct ObjectLabels {
+    action: Action,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Problems {
+struct ProblemLabels {
     reason: &'static str,
 }
 
@@ -50,8 +48,8 @@ struct Problems {
 #[derive(Debug, Clone)]
 pub struct Metrics {
     registry: Arc<Registry>,
-    objects: Family<Objects, Counter>,
-    problems: Family<Problems, Counter>,
+    objects: Family<ObjectLabels, Counter>,
+    problems: Family<ProblemLabels, Counter>,
     passes: Histogram,
 }
 
@@ -86,23 +84,23 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// The lines that Prometheus scrapes, among those of others.
+    /// Renders the metrics in the Prometheus text format, to be joined with those of other components.
     pub fn render(&self) -> String {
         let mut text = String::new();
         encode_registry(&mut text, &self.registry).expect("a string takes every write");
         text
     }
 
-    pub(crate) fn done(&self, action: Done) {
-        self.objects.get_or_create(&Objects { action }).inc();
+    pub(crate) fn count_action(&self, action: Action) {
+        self.objects.get_or_create(&ObjectLabels { action }).inc();
     }
 
-    pub(crate) fn problem(&self, reason: &'static str) {
-        self.problems.get_or_create(&Problems { reason }).inc();
+    pub(crate) fn count_problem(&self, reason: &'static str) {
+        self.problems.get_or_create(&ProblemLabels { reason }).inc();
     }
 
-    pub(crate) fn passed(&self, took: Duration) {
-        self.passes.observe(took.as_secs_f64());
+    pub(crate) fn observe_pass(&self, elapsed: Duration) {
+        self.passes.observe(elapsed.as_secs_f64());
     }
 }
 
@@ -111,13 +109,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_that_is_counted_is_shown() {
+    fn renders_all_metrics() {
         let metrics = Metrics::default();
-        for action in [Done::Created, Done::Changed, Done::Repaired, Done::Removed] {
-            metrics.done(action);
+        for action in [
+            Action::Created,
+            Action::Changed,
+            Action::Repaired,
+            Action::Removed,
+        ] {
+            metrics.count_action(action);
         }
-        metrics.problem("Forbidden");
-        metrics.passed(Duration::from_millis(3));
+        metrics.count_problem("Forbidden");
+        metrics.observe_pass(Duration::from_millis(3));
         let text = metrics.render();
         for line in [
             "tombolo_deployer_objects_total{action=\"created\"} 1\n",

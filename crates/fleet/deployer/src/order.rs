@@ -6,7 +6,7 @@ use crate::plan::ObjectId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     Namespaces,
-    Definitions,
+    Crds,
     /// What workloads refer to: accounts, roles, configuration, claims, Services, classes, quotas.
     Dependencies,
     /// After their roles, which the API server checks for escalation.
@@ -24,7 +24,7 @@ impl Stage {
     /// First to last.
     pub(crate) const ALL: [Self; 8] = [
         Self::Namespaces,
-        Self::Definitions,
+        Self::Crds,
         Self::Dependencies,
         Self::Bindings,
         Self::Workloads,
@@ -33,15 +33,15 @@ impl Stage {
         Self::Operands,
     ];
 
-    pub(crate) fn of(id: &ObjectId) -> Self {
+    pub(crate) fn for_object(id: &ObjectId) -> Self {
         match (id.kind.group.as_str(), id.kind.kind.as_str()) {
             ("", "Namespace") => Self::Namespaces,
-            ("apiextensions.k8s.io", _) => Self::Definitions,
+            ("apiextensions.k8s.io", _) => Self::Crds,
             ("rbac.authorization.k8s.io", "RoleBinding" | "ClusterRoleBinding") => Self::Bindings,
             ("apps" | "batch" | "autoscaling", _) | ("", "Pod" | "ReplicationController") => Self::Workloads,
             ("admissionregistration.k8s.io" | "apiregistration.k8s.io", _) => Self::Extensions,
             ("networking.k8s.io", "Ingress") => Self::Operands,
-            _ if crate::release::is(id) => Self::Releases,
+            _ if crate::release::is_release(id) => Self::Releases,
             _ if id.is_built_in() => Self::Dependencies,
             _ => Self::Operands,
         }
@@ -69,8 +69,9 @@ mod tests {
             ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
             ("v1", "Namespace"),
         ];
-        let stages =
-            deletion.map(|(api, kind)| Stage::of(&ObjectId::of(&json!({"apiVersion": api, "kind": kind}))));
+        let stages = deletion.map(|(api, kind)| {
+            Stage::for_object(&ObjectId::from_object(&json!({"apiVersion": api, "kind": kind})))
+        });
         assert!(stages.iter().eq(Stage::ALL.iter().rev()), "{stages:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! What became of a Description's objects, as its status says it. Pure.
+//! Builds a Description's status from the state of its objects. Pure.
 
 use api::apps::DescriptionPhase;
 use api::reasons::WARNINGS;
@@ -12,76 +12,79 @@ use crate::finished;
 use crate::plan::{self, ObjectId};
 pub use crate::problem::Problem;
 
-/// The longest reason that is written; a status is no log.
+/// The maximum length of the status reason, in bytes.
 const REASON_LIMIT: usize = 8 << 10;
 
-/// What is known of an object in the child.
+/// The observed state of an object in the member.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Sight {
-    /// It is there as the Description's.
-    Ours(Value),
-    /// It is there as another Description's, and as this one wants it.
+pub enum ObjectState {
+    /// It exists and belongs to the Description.
+    Owned(Value),
+    /// It belongs to another Description and matches this one's desired state.
     Shared(Value),
-    /// It has run and was cleaned up; this was its last `observedStatus`.
+    /// It has run and was cleaned up. Holds its last `observedStatus`.
     CleanedUp(Value),
-    /// It is not there, or it is somebody else's.
-    NotOurs,
-    /// Nobody could look.
+    /// It does not exist, or has another owner.
+    NotOwned,
+    /// It could not be read.
     Unknown,
 }
 
-impl Sight {
-    /// Of an object that is there, and the Description that asks.
-    pub fn of(live: Value, description: Option<&ObjectKey>) -> Self {
+impl ObjectState {
+    /// Returns the state of a live object from the point of view of `description`.
+    pub fn from_live(live: Value, description: Option<&ObjectKey>) -> Self {
         if description.is_some() && plan::owner(&live).as_ref() == description {
-            Self::Ours(live)
+            Self::Owned(live)
         } else {
-            Self::NotOurs
+            Self::NotOwned
         }
     }
 
-    /// Of what the child answers, whatever that is.
-    pub fn of_answer<E>(answer: Result<Option<Value>, E>, description: &ObjectKey) -> Self {
-        match answer {
-            Ok(Some(live)) => Self::of(live, Some(description)),
-            Ok(None) => Self::NotOurs,
+    /// Returns the state for the result of a get request.
+    pub fn from_response<E>(response: Result<Option<Value>, E>, description: &ObjectKey) -> Self {
+        match response {
+            Ok(Some(live)) => Self::from_live(live, Some(description)),
+            Ok(None) => Self::NotOwned,
             Err(_) => Self::Unknown,
         }
     }
 }
 
-/// What was found about one object.
+/// An object and its observed state.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Observed {
-    /// The object.
     pub id: ObjectId,
-    /// What is known of it.
-    pub sight: Sight,
+    pub state: ObjectState,
 }
 
-/// The entries of `manifestStatuses`. One with an `observedStatus`, empty for kinds that have none, was seen in the
-/// child as the Description's, or as it wants it; what cannot be seen any more keeps what was seen last.
+/// Returns the entries of `manifestStatuses`. An entry has an `observedStatus` (empty for kinds without a status) if
+/// the object is owned or shared. An object that cannot be read keeps its last reported status.
 pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Value> {
     observed
         .iter()
-        .map(|Observed { id, sight }| {
-            let mut entry = id.to_feed();
-            let status = match sight {
-                Sight::Ours(live) | Sight::Shared(live) => Some(finished::observed_status(live)),
-                Sight::CleanedUp(status) => Some(status.clone()),
-                Sight::NotOurs => None,
-                Sight::Unknown => last_seen(description, id).cloned(),
+        .map(|Observed { id, state }| {
+            let mut entry = id.to_json();
+            let status = match state {
+                ObjectState::Owned(live) | ObjectState::Shared(live) => Some(finished::observed_status(live)),
+                ObjectState::CleanedUp(status) => Some(status.clone()),
+                ObjectState::NotOwned => None,
+                ObjectState::Unknown => last_seen(description, id).cloned(),
             };
             if let Some(status) = status {
                 entry["observedStatus"] = status;
             }
-            // So that the parent can tell whether the status is about what was applied.
-            let generation = match sight {
-                Sight::Ours(live) | Sight::Shared(live) if live["status"]["observedGeneration"].is_i64() => {
+            // The generation lets the hub tell whether the status reflects what was applied.
+            let generation = match state {
+                ObjectState::Owned(live) | ObjectState::Shared(live)
+                    if live["status"]["observedGeneration"].is_i64() =>
+                {
                     json!(meta::generation(live))
                 }
-                Sight::Ours(_) | Sight::Shared(_) | Sight::CleanedUp(_) | Sight::NotOurs => Value::Null,
-                Sight::Unknown => {
+                ObjectState::Owned(_)
+                | ObjectState::Shared(_)
+                | ObjectState::CleanedUp(_)
+                | ObjectState::NotOwned => Value::Null,
+                ObjectState::Unknown => {
                     last_entry(description, id).map_or(Value::Null, |it| it["generation"].clone())
                 }
             };
@@ -93,56 +96,55 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
         .collect()
 }
 
-/// The status that an object had when it was last seen in the child as the Description's; `None` if it was not there
-/// then, or never.
+/// Returns an object's last reported status, or `None` if it was absent or not owned then, or was never observed.
 pub fn last_seen<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value> {
     last_entry(description, id)?
         .get("observedStatus")
         .filter(|status| status.is_object())
 }
 
-/// The entry of `manifestStatuses` that was last reported for an object.
+/// Returns an object's last reported entry of `manifestStatuses`.
 pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value> {
     let entries = description["status"]["manifestStatuses"].as_array();
     let mut entries = entries.into_iter().flatten();
-    entries.find(|entry| ObjectId::from_feed(entry).is_some_and(|other| other.is_same_object(id)))
+    entries.find(|entry| ObjectId::from_json(entry).is_some_and(|other| other.is_same_object(id)))
 }
 
-/// What a Description's status says after a pass, or before one.
+/// The stage of a pass that a Description's status reports.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Verdict<'a> {
+pub enum Progress<'a> {
     /// Objects that were not recorded yet are about to be applied.
-    Begun,
-    /// Everything was tried; these are the problems.
+    Started,
+    /// Every object was attempted, with these problems.
     Done(&'a [Problem]),
-    /// The Description is being deleted; this is what is in the way.
+    /// The Description is being deleted, and these problems block it.
     Removing(&'a [Problem]),
 }
 
-/// The new status of a Description; equal to the old one if nothing changed.
-pub fn status(description: &Value, verdict: Verdict<'_>, manifests: Vec<Value>, now: Timestamp) -> Value {
+/// Returns the new status of a Description, which equals the old one if nothing changed.
+pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>, now: Timestamp) -> Value {
     let old = &description["status"];
     let generation = meta::generation(description);
-    let (phase, condition, word, reason) = match verdict {
-        Verdict::Begun => (DescriptionPhase::Pending, "Unknown", "Applying", String::new()),
-        Verdict::Done([]) => (DescriptionPhase::Success, "True", "Applied", String::new()),
-        Verdict::Done(problems) => (
+    let (phase, condition, condition_reason, reason) = match progress {
+        Progress::Started => (DescriptionPhase::Pending, "Unknown", "Applying", String::new()),
+        Progress::Done([]) => (DescriptionPhase::Success, "True", "Applied", String::new()),
+        Progress::Done(problems) => (
             DescriptionPhase::Failure,
             "False",
-            problems[0].word(),
-            reason(problems),
+            problems[0].reason(),
+            join_messages(problems),
         ),
-        Verdict::Removing(problems) => (
+        Progress::Removing(problems) => (
             DescriptionPhase::Uninstalling,
             "False",
-            problems.first().map_or("Removing", Problem::word),
-            reason(problems),
+            problems.first().map_or("Removing", Problem::reason),
+            join_messages(problems),
         ),
     };
     let new = json!({
         "type": "Applied",
         "status": condition,
-        "reason": word,
+        "reason": condition_reason,
         "message": reason,
         "observedGeneration": generation,
         "lastTransitionTime": conditions::time(now),
@@ -163,21 +165,21 @@ pub fn status(description: &Value, verdict: Verdict<'_>, manifests: Vec<Value>, 
     status
 }
 
-/// Puts what does not keep anything from being applied into a status, as the condition `Warnings`.
+/// Sets or clears the `Warnings` condition, which holds issues that do not block applying.
 pub(crate) fn set_warnings(status: &mut Value, warnings: &[String], now: Timestamp) {
     let all = &status["conditions"];
     status["conditions"] = if warnings.is_empty() {
         items(all).filter(|it| it["type"] != WARNINGS).cloned().collect()
     } else {
         let new = json!({
-            "type": WARNINGS, "status": "True", "reason": "MemberWarnings", "message": reason(warnings),
+            "type": WARNINGS, "status": "True", "reason": "MemberWarnings", "message": join_messages(warnings),
             "observedGeneration": status["observedGeneration"], "lastTransitionTime": conditions::time(now),
         });
         conditions::merge(list(all), new).into()
     };
 }
 
-fn reason(problems: &[impl ToString]) -> String {
+fn join_messages(problems: &[impl ToString]) -> String {
     let mut text = String::new();
     for (index, problem) in problems.iter().enumerate() {
         let next = problem.to_string();
@@ -193,8 +195,8 @@ fn reason(problems: &[impl ToString]) -> String {
     text
 }
 
-/// The merge patch of the status subresource, or `None` if the Description says all that already. A parent whose
-/// definition of the kind lacks our further fields drops them: they alone are no reason to write.
+/// Returns the merge patch for the status subresource, or `None` if the status is up to date. A hub whose CRD lacks
+/// Tombolo's additional fields drops them, so they alone do not cause a write.
 pub fn status_patch(description: &Value, status: Value) -> Option<Value> {
     let old = &description["status"];
     let knows_conditions = old.get("conditions").is_some();
@@ -239,21 +241,21 @@ mod tests {
     }
 
     #[test]
-    fn writing_twice_asks_for_nothing() {
+    fn an_unchanged_status_needs_no_patch() {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let later: Timestamp = "2026-01-01T00:01:00Z".parse().unwrap();
         let observed = [Observed {
             id: id(),
-            sight: Sight::Ours(json!({"status": {"replicas": 3}})),
+            state: ObjectState::Owned(json!({"status": {"replicas": 3}})),
         }];
         let mut description = json!({"metadata": {"generation": 2}});
         for problems in [&[][..], &[Problem::Changing(id())][..]] {
-            let verdict = Verdict::Done(problems);
+            let progress = Progress::Done(problems);
             let manifests = manifest_statuses(&observed, &description);
-            let first = status(&description, verdict, manifests.clone(), now);
+            let first = status(&description, progress, manifests.clone(), now);
             let patch = status_patch(&description, first).expect("a change");
             machinery::patch::merge_patch(&mut description, &patch);
-            let again = status(&description, verdict, manifests, later);
+            let again = status(&description, progress, manifests, later);
             assert_eq!(status_patch(&description, again), None);
         }
         assert_eq!(description["status"]["phase"], "Failure");
@@ -264,52 +266,52 @@ mod tests {
     }
 
     #[test]
-    fn what_was_seen_last_is_remembered_until_somebody_looks() {
+    fn keeps_the_last_status_while_the_state_is_unknown() {
         let mut description = json!({});
         let with_status = json!({"status": {"replicas": 3}});
-        for (sight, expected) in [
-            (Sight::Unknown, None),
-            (Sight::Ours(json!({})), Some(json!({}))),
-            (Sight::Unknown, Some(json!({}))),
-            (Sight::Ours(with_status), Some(json!({"replicas": 3}))),
-            (Sight::Unknown, Some(json!({"replicas": 3}))),
-            (Sight::NotOurs, None),
-            (Sight::Unknown, None),
+        for (state, expected) in [
+            (ObjectState::Unknown, None),
+            (ObjectState::Owned(json!({})), Some(json!({}))),
+            (ObjectState::Unknown, Some(json!({}))),
+            (ObjectState::Owned(with_status), Some(json!({"replicas": 3}))),
+            (ObjectState::Unknown, Some(json!({"replicas": 3}))),
+            (ObjectState::NotOwned, None),
+            (ObjectState::Unknown, None),
         ] {
             let observed = [Observed {
                 id: id(),
-                sight: sight.clone(),
+                state: state.clone(),
             }];
             let entries = manifest_statuses(&observed, &description);
             description["status"]["manifestStatuses"] = json!(entries);
-            assert_eq!(last_seen(&description, &id()), expected.as_ref(), "{sight:?}");
+            assert_eq!(last_seen(&description, &id()), expected.as_ref(), "{state:?}");
         }
     }
 
     #[test]
-    fn the_generation_stands_beside_a_status_that_observed_one() {
+    fn reports_generation_only_with_observed_generation() {
         let mut description = json!({"status": {"phase": "Success", "conditions": []}});
         let live = |generation: i64| json!({"metadata": {"generation": generation}, "status": {"observedGeneration": 4}});
-        for (sight, expected) in [
-            (Sight::Ours(live(5)), json!(5)),
-            (Sight::Unknown, json!(5)),
+        for (state, expected) in [
+            (ObjectState::Owned(live(5)), json!(5)),
+            (ObjectState::Unknown, json!(5)),
             (
-                Sight::Ours(json!({"metadata": {"generation": 5}, "status": {"x": 1}})),
+                ObjectState::Owned(json!({"metadata": {"generation": 5}, "status": {"x": 1}})),
                 Value::Null,
             ),
-            (Sight::Unknown, Value::Null),
-            (Sight::Ours(live(6)), json!(6)),
-            (Sight::NotOurs, Value::Null),
+            (ObjectState::Unknown, Value::Null),
+            (ObjectState::Owned(live(6)), json!(6)),
+            (ObjectState::NotOwned, Value::Null),
         ] {
             let observed = [Observed {
                 id: id(),
-                sight: sight.clone(),
+                state: state.clone(),
             }];
             let entries = manifest_statuses(&observed, &description);
-            assert_eq!(entries[0]["generation"], expected, "{sight:?}");
+            assert_eq!(entries[0]["generation"], expected, "{state:?}");
             description["status"]["manifestStatuses"] = json!(entries);
         }
-        // A parent that drops it is not written to again for it alone.
+        // A hub that drops `generation` is not patched again for that field alone.
         let status = |entry: Value| json!({"phase": "Success", "manifestStatuses": [entry]});
         let entry = json!({"kind": "Deployment", "generation": 5});
         for (old, writes) in [
@@ -331,39 +333,45 @@ mod tests {
     }
 
     #[test]
-    fn only_what_carries_the_mark_is_ours() {
+    fn only_annotated_objects_are_owned() {
         let key = ObjectKey::new("edge", "app");
         let marked = json!({"metadata": {"annotations":
-            {api::annotations::OWNED_BY_DESCRIPTION: plan::owner_text(&key)}}});
-        assert_eq!(Sight::of(marked.clone(), Some(&key)), Sight::Ours(marked.clone()));
-        for (answer, expected) in [
-            (Ok(Some(marked.clone())), Sight::Ours(marked.clone())),
-            (Ok(Some(json!({}))), Sight::NotOurs),
-            (Ok(None), Sight::NotOurs),
-            (Err(()), Sight::Unknown),
+            {api::annotations::OWNED_BY_DESCRIPTION: plan::owner_annotation(&key)}}});
+        assert_eq!(
+            ObjectState::from_live(marked.clone(), Some(&key)),
+            ObjectState::Owned(marked.clone())
+        );
+        for (response, expected) in [
+            (Ok(Some(marked.clone())), ObjectState::Owned(marked.clone())),
+            (Ok(Some(json!({}))), ObjectState::NotOwned),
+            (Ok(None), ObjectState::NotOwned),
+            (Err(()), ObjectState::Unknown),
         ] {
-            assert_eq!(Sight::of_answer(answer, &key), expected);
+            assert_eq!(ObjectState::from_response(response, &key), expected);
         }
-        for (live, asking) in [
+        for (live, owner) in [
             (marked.clone(), Some(ObjectKey::new("edge", "other"))),
             (marked, None),
             (json!({}), Some(key)),
             (json!({}), None),
         ] {
-            assert_eq!(Sight::of(live, asking.as_ref()), Sight::NotOurs);
+            assert_eq!(
+                ObjectState::from_live(live, owner.as_ref()),
+                ObjectState::NotOwned
+            );
         }
     }
 
     #[test]
     fn reasons_are_bounded() {
         let problems = vec![
-            Problem::Refused {
+            Problem::Rejected {
                 id: id(),
                 message: "x".repeat(3_000)
             };
             10
         ];
-        let text = reason(&problems);
+        let text = join_messages(&problems);
         assert!(
             text.len() < REASON_LIMIT + 100 && text.ends_with("and 8 more"),
             "{}",

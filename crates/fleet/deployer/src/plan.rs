@@ -1,4 +1,4 @@
-//! Which objects a Description asks for, and which it has brought. Pure.
+//! Lists the objects that a Description specifies and those it has applied. Pure.
 
 use std::fmt;
 
@@ -11,34 +11,30 @@ use serde_json::{Value, json};
 
 use crate::outcome::Problem;
 
-/// Names an object of any kind in a child.
+/// Identifies an object of any kind in a member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectId {
-    /// Its kind.
     pub kind: Gvk,
-    /// Its namespace and name.
     pub key: ObjectKey,
 }
 
 impl ObjectId {
-    /// An object's id.
-    pub fn of(object: &Value) -> Self {
+    pub fn from_object(object: &Value) -> Self {
         Self {
             kind: meta::gvk(object),
             key: ObjectKey::of(object),
         }
     }
 
-    /// The id of the object that a feed is.
-    pub fn of_feed(feed: &Feed) -> Self {
+    pub fn from_feed(feed: &Feed) -> Self {
         Self {
             kind: Gvk::new(&feed.api_version, &feed.kind),
             key: ObjectKey::new(&*feed.namespace, &*feed.name),
         }
     }
 
-    /// From an entry of `manifestStatuses`.
-    pub fn from_feed(feed: &Value) -> Option<Self> {
+    /// Parses an entry of `manifestStatuses`.
+    pub fn from_json(feed: &Value) -> Option<Self> {
         let text = |field: &str| feed[field].as_str().unwrap_or_default();
         let id = Self {
             kind: Gvk::new(text("apiVersion"), text("kind")),
@@ -47,8 +43,8 @@ impl ObjectId {
         (!id.kind.kind.is_empty() && !id.key.name.is_empty()).then_some(id)
     }
 
-    /// As an entry of `manifestStatuses`.
-    pub fn to_feed(&self) -> Value {
+    /// Returns the ID as an entry of `manifestStatuses`.
+    pub fn to_json(&self) -> Value {
         let mut feed = json!({
             "apiVersion": self.kind.api_version(),
             "kind": self.kind.kind,
@@ -70,7 +66,7 @@ impl ObjectId {
         builtin::resources().iter().any(|it| it.group == self.kind.group)
     }
 
-    /// Whether it is the same object, whatever the version it is spoken of in.
+    /// Returns whether both IDs name the same object, ignoring the API version.
     pub fn is_same_object(&self, other: &Self) -> bool {
         self.kind.group == other.kind.group && self.kind.kind == other.kind.kind && self.key == other.key
     }
@@ -82,61 +78,60 @@ impl fmt::Display for ObjectId {
     }
 }
 
-/// What a Description asks for about one object.
+/// One entry of a Description's `spec.raw`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Asked {
-    /// Which object.
+pub struct DesiredEntry {
     pub id: ObjectId,
-    /// The object, or what stands for it.
+    /// The object itself, a reference to it or its sealed form.
     pub entry: Entry,
 }
 
-/// What a Description asks for, in order, and what in it cannot be used. Of two entries for one object the later counts.
-pub fn asked(description: &Value) -> (Vec<Asked>, Vec<Problem>) {
-    let mut all: Vec<Asked> = Vec::new();
+/// Returns a Description's entries in order, and a problem for each undecodable one. Of two entries for one object, the
+/// later wins.
+pub fn entries(description: &Value) -> (Vec<DesiredEntry>, Vec<Problem>) {
+    let mut all: Vec<DesiredEntry> = Vec::new();
     let mut problems = Vec::new();
     for (index, raw) in entry::raw(description).iter().enumerate() {
         match Entry::read(raw) {
-            Err(why) => problems.push(Problem::Undecodable { index, why }),
+            Err(why) => problems.push(Problem::Undecodable { index, cause: why }),
             Ok(entry) => {
-                let id = ObjectId::of_feed(&entry.feed());
+                let id = ObjectId::from_feed(&entry.feed());
                 all.retain(|other| !other.id.is_same_object(&id));
-                all.push(Asked { id, entry });
+                all.push(DesiredEntry { id, entry });
             }
         }
     }
     (all, problems)
 }
 
-/// The objects of which something is asked.
-pub fn ids(asked: &[Asked]) -> Vec<ObjectId> {
-    asked.iter().map(|asked| asked.id.clone()).collect()
+pub fn ids(entries: &[DesiredEntry]) -> Vec<ObjectId> {
+    entries.iter().map(|entry| entry.id.clone()).collect()
 }
 
-/// The objects, or the releases, that a Description asks for.
-pub fn wanted(description: &Value) -> Vec<ObjectId> {
+/// Returns the objects, or the Helm releases, that a Description specifies.
+pub fn desired_ids(description: &Value) -> Vec<ObjectId> {
     if description["spec"]["deployer"] == "Helm" {
-        crate::release::of_description(description)
+        crate::release::for_description(description)
     } else {
-        ids(&asked(description).0)
+        ids(&entries(description).0)
     }
 }
 
-/// The value of the owned-by annotation.
-pub fn owner_text(description: &ObjectKey) -> String {
+/// Returns the value of the owned-by annotation.
+pub fn owner_annotation(description: &ObjectKey) -> String {
     format!("{}.{}", description.namespace, description.name)
 }
 
-/// The Description that an object says it comes from. Namespaces have no dots, so the first one ends it; names may
-/// have some.
+/// Returns the Description in an object's owned-by annotation. The first dot ends the namespace, because only names can
+/// contain dots.
 pub fn owner(object: &Value) -> Option<ObjectKey> {
     let text = meta::annotation(object, annotations::OWNED_BY_DESCRIPTION)?;
     let (namespace, name) = text.split_once('.')?;
     (!namespace.is_empty() && !name.is_empty()).then(|| ObjectKey::new(namespace, name))
 }
 
-/// Whether a change of a Description asks for a pass: all but its status does.
-pub fn asks_anew(old: Option<&Value>, new: Option<&Value>) -> bool {
+/// Returns whether a change to a Description needs a reconcile. A change to its status does not.
+pub fn needs_reconcile(old: Option<&Value>, new: Option<&Value>) -> bool {
     let (Some(old), Some(new)) = (old, new) else {
         return true;
     };
@@ -147,11 +142,11 @@ pub fn asks_anew(old: Option<&Value>, new: Option<&Value>) -> bool {
         || meta::uid(old) != meta::uid(new)
 }
 
-/// What was applied for a Description and is wanted no longer: what its status names and what says that it is owned.
+/// Returns the objects in a Description's status or in `owned` that are no longer desired.
 pub fn leftovers(
     description: &Value,
     owned: impl IntoIterator<Item = ObjectId>,
-    wanted: &[ObjectId],
+    desired: &[ObjectId],
 ) -> Vec<ObjectId> {
     let mut all: Vec<ObjectId> = recorded(description);
     for id in owned {
@@ -159,13 +154,13 @@ pub fn leftovers(
             all.push(id);
         }
     }
-    all.retain(|id| !wanted.iter().any(|wanted| wanted.is_same_object(id)));
+    all.retain(|id| !desired.iter().any(|desired| desired.is_same_object(id)));
     all
 }
 
-/// Why what only the child knows of has to stay in it, if it has to: so says a ManagedCluster of its namespace, or there
-/// is none, and the parent may not know the child yet.
-pub fn hold(clusters: &[Value]) -> Option<&str> {
+/// Returns the reason to keep objects that only the member knows of, if any. Either a ManagedCluster in the namespace
+/// has the hold annotation, or there is none and the hub may not know the member yet.
+pub fn hold_reason(clusters: &[Value]) -> Option<&str> {
     if clusters.is_empty() {
         return Some("the hub has no ManagedCluster for it");
     }
@@ -174,20 +169,20 @@ pub fn hold(clusters: &[Value]) -> Option<&str> {
         .find_map(|cluster| meta::annotation(cluster, annotations::HOLD_ORPHANS))
 }
 
-/// What an earlier state of a Description asked for and a later one does not.
+/// Returns the objects that `old` lists and `new` does not.
 pub fn dropped(old: &Value, new: &Value) -> Vec<ObjectId> {
     if old["spec"]["raw"] == new["spec"]["raw"] {
         return Vec::new();
     }
-    let (old, new) = (ids(&asked(old).0), ids(&asked(new).0));
+    let (old, new) = (ids(&entries(old).0), ids(&entries(new).0));
     old.into_iter()
         .filter(|id| !new.iter().any(|other| other.is_same_object(id)))
         .collect()
 }
 
-/// Everything that a Description may have brought: what it asks for, what its status names, what says that it is owned.
-pub fn brought(description: &Value, owned: impl IntoIterator<Item = ObjectId>) -> Vec<ObjectId> {
-    let mut all = wanted(description);
+/// Returns every object that a Description may have applied: those in its spec, in its status and in `owned`.
+pub fn managed_ids(description: &Value, owned: impl IntoIterator<Item = ObjectId>) -> Vec<ObjectId> {
+    let mut all = desired_ids(description);
     for id in leftovers(description, owned, &[]) {
         if !all.iter().any(|other| other.is_same_object(&id)) {
             all.push(id);
@@ -196,13 +191,13 @@ pub fn brought(description: &Value, owned: impl IntoIterator<Item = ObjectId>) -
     all
 }
 
-/// The objects that a Description's status names.
+/// Returns the objects in a Description's status.
 pub fn recorded(description: &Value) -> Vec<ObjectId> {
     description["status"]["manifestStatuses"]
         .as_array()
         .into_iter()
         .flatten()
-        .filter_map(ObjectId::from_feed)
+        .filter_map(ObjectId::from_json)
         .filter(|_| description["spec"]["deployer"] != "Helm")
         .collect()
 }

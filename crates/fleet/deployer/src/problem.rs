@@ -1,4 +1,4 @@
-//! Why an object is not as its Description wants it, and what to do about that. Pure.
+//! The reasons why an object is not in its desired state, with messages that suggest a fix. Pure.
 
 use std::fmt;
 
@@ -8,106 +8,77 @@ use machinery::{ApiResource, Reason};
 use runtime::Chain;
 use serde_json::Value;
 
-use crate::contents::Obstacle;
-use crate::disposal::{self, Kept};
+use crate::contents::ContentError;
+use crate::disposal::{self, KeepReason};
 use crate::plan::ObjectId;
 
-/// Why an object is not as it is to be.
+/// The reason why an object is not in its desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Problem {
-    /// An entry of `spec.raw` is no object.
-    Undecodable {
-        /// Which entry.
-        index: usize,
-        /// Why not.
-        why: String,
-    },
-    /// What stands for the object cannot be had as the object itself.
-    Unavailable {
-        /// The object.
-        id: ObjectId,
-        /// What is in the way.
-        why: Obstacle,
-    },
-    /// The child serves no such kind.
+    /// An entry of `spec.raw` is not an object.
+    Undecodable { index: usize, cause: String },
+    /// A referenced or sealed entry cannot be resolved.
+    Unavailable { id: ObjectId, cause: ContentError },
+    /// The member does not serve the kind.
     NoSuchKind(ObjectId),
-    /// The deployer lacks a right in the child.
+    /// The deployer lacks an RBAC permission in the member.
     Forbidden {
-        /// The object.
         id: ObjectId,
-        /// `create`, `patch`…
         verb: &'static str,
-        /// The resource.
         resource: ApiResource,
     },
-    /// Another Description has the object.
-    OwnedByAnother {
-        /// The object.
-        id: ObjectId,
-        /// The other Description.
-        other: ObjectKey,
-    },
+    /// Another Description owns the object.
+    OwnedByAnother { id: ObjectId, other: ObjectKey },
     /// The object is being deleted.
     Terminating {
-        /// The object.
         id: ObjectId,
-        /// Its finalizers, in words.
+        /// Describes its finalizers.
         waits_for: String,
     },
-    /// Another writer keeps undoing what is applied.
+    /// Another writer keeps reverting the applied object.
     Contested {
-        /// The object.
         id: ObjectId,
-        /// Which manager and which fields, in words.
-        culprit: String,
+        /// Describes the field manager and the fields.
+        summary: String,
     },
     /// The object changed between every read and the write that followed.
     Changing(ObjectId),
     /// The member stored the object without some of its fields.
     FieldsDropped {
-        /// The object.
         id: ObjectId,
         /// The member's warnings.
         warnings: Vec<String>,
     },
     /// The object is valid, but the one in the member cannot be updated to it.
     Immutable {
-        /// The object.
         id: ObjectId,
-        /// In the member's words.
+        /// The member's error message.
         message: String,
-        /// Why it may not be replaced either, if that is so.
-        kept: Option<Kept>,
+        /// The reason why it may not be recreated either, if any.
+        kept: Option<KeepReason>,
     },
-    /// Its namespace could not be made.
+    /// Its namespace could not be created.
     NoNamespace(ObjectId),
-    /// The child refuses it.
-    Refused {
-        /// The object.
+    /// The member rejected the request.
+    Rejected {
         id: ObjectId,
-        /// In the child's words.
+        /// The member's error message.
         message: String,
     },
-    /// The child does not answer.
-    Unreachable {
-        /// The object.
+    /// The member does not respond.
+    Unreachable { id: ObjectId, message: String },
+    /// An object that is no longer desired still exists.
+    DeletionPending {
         id: ObjectId,
-        /// What happened.
-        message: String,
-    },
-    /// An object that is wanted no longer is still there.
-    NotGone {
-        /// The object.
-        id: ObjectId,
-        /// Its finalizers, in words.
+        /// Describes its finalizers.
         waits_for: String,
     },
-    /// Nobody can bring anything into the child, or take it out, and why.
-    NoWay(String),
+    /// No deployer can apply or remove objects in the member, for the given reason.
+    NoDeployer(String),
 }
 
 impl Problem {
-    /// From a failed request about an object.
+    /// Converts a failed request for an object.
     pub fn from_error(
         id: &ObjectId,
         verb: &'static str,
@@ -116,14 +87,12 @@ impl Problem {
     ) -> Self {
         let id = id.clone();
         match error.api() {
-            Some(api) if api.reason == Reason::Forbidden && is_missing_right(&api.message) => {
-                Self::Forbidden {
-                    id,
-                    verb,
-                    resource: resource.clone(),
-                }
-            }
-            Some(api) => Self::Refused {
+            Some(api) if api.reason == Reason::Forbidden && is_rbac_denial(&api.message) => Self::Forbidden {
+                id,
+                verb,
+                resource: resource.clone(),
+            },
+            Some(api) => Self::Rejected {
                 id,
                 message: api.message.clone(),
             },
@@ -134,27 +103,27 @@ impl Problem {
         }
     }
 
-    /// From an object whose deletion is under way.
-    pub fn not_gone(live: &Value) -> Self {
-        Self::NotGone {
-            id: ObjectId::of(live),
+    /// Returns the problem for an object whose deletion is in progress.
+    pub fn deletion_pending(live: &Value) -> Self {
+        Self::DeletionPending {
+            id: ObjectId::from_object(live),
             waits_for: disposal::waits_for(live),
         }
     }
 
-    /// A problem with a kind, about another object of it.
-    pub(crate) fn about(mut self, other: &ObjectId) -> Self {
+    /// Retargets a problem with a whole kind at another object of that kind.
+    pub(crate) fn for_object(mut self, other: &ObjectId) -> Self {
         if let Self::NoSuchKind(id) | Self::Unreachable { id, .. } = &mut self {
             other.clone_into(id);
         }
         self
     }
 
-    /// One CamelCase word for the condition.
-    pub fn word(&self) -> &'static str {
+    /// Returns the CamelCase reason for the condition.
+    pub fn reason(&self) -> &'static str {
         match self {
             Self::Undecodable { .. } => "Undecodable",
-            Self::Unavailable { why, .. } => why.word(),
+            Self::Unavailable { cause, .. } => cause.reason(),
             Self::NoSuchKind(_) => "NoSuchKind",
             Self::Forbidden { .. } => "Forbidden",
             Self::OwnedByAnother { .. } => "OwnedByAnother",
@@ -163,24 +132,24 @@ impl Problem {
             Self::FieldsDropped { .. } => "FieldsDropped",
             Self::Immutable { .. } => "Immutable",
             Self::NoNamespace(_) => "NoNamespace",
-            Self::Refused { .. } => "Refused",
+            Self::Rejected { .. } => "Refused",
             Self::Unreachable { .. } => "Unreachable",
-            Self::NotGone { .. } => "Removing",
-            Self::NoWay(_) => "NoWay",
+            Self::DeletionPending { .. } => "Removing",
+            Self::NoDeployer(_) => "NoWay",
         }
     }
 }
 
-/// Admission also answers 403 (quotas, a namespace that is going): that is no missing right.
-fn is_missing_right(message: &str) -> bool {
+/// Distinguishes an RBAC denial from the 403s of admission, such as an exceeded quota or a terminating namespace.
+fn is_rbac_denial(message: &str) -> bool {
     message.contains(" cannot ") && message.contains(" resource ")
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Undecodable { index, why } => write!(f, "spec.raw[{index}] is not an object: {why}"),
-            Self::Unavailable { id, why } => write!(f, "{id}: {why}"),
+            Self::Undecodable { index, cause } => write!(f, "spec.raw[{index}] is not an object: {cause}"),
+            Self::Unavailable { id, cause } => write!(f, "{id}: {cause}"),
             Self::NoSuchKind(id) => write!(
                 f,
                 "{id}: the cluster does not serve the kind {} in {}",
@@ -220,9 +189,9 @@ impl fmt::Display for Problem {
                     "{id}: is terminating and waiting for {waits_for}; it will be recreated once it is deleted"
                 )
             }
-            Self::Contested { id, culprit } => write!(
+            Self::Contested { id, summary } => write!(
                 f,
-                "{id}: {culprit}; backing off (to leave a field to the member cluster, remove it from the \
+                "{id}: {summary}; backing off (to leave a field to the member cluster, remove it from the \
                  template or list it in the annotation {})",
                 annotations::IGNORE_FIELDS
             ),
@@ -235,8 +204,8 @@ impl fmt::Display for Problem {
                     && (kept.is_some() || message.contains("storedVersions")) =>
             {
                 write!(f, "{id}: {message} (")?;
-                if let Some(why) = kept {
-                    write!(f, "it is not recreated: {why}; ")?;
+                if let Some(cause) = kept {
+                    write!(f, "it is not recreated: {cause}; ")?;
                 }
                 f.write_str(
                     "to drop a stored version, do a storage migration: deliver both versions, rewrite every object, then \
@@ -246,8 +215,8 @@ impl fmt::Display for Problem {
             Self::Immutable {
                 id,
                 message,
-                kept: Some(why),
-            } => write!(f, "{id}: {message} (it is not recreated: {why})"),
+                kept: Some(cause),
+            } => write!(f, "{id}: {message} (it is not recreated: {cause})"),
             Self::Immutable {
                 id,
                 message,
@@ -257,7 +226,7 @@ impl fmt::Display for Problem {
                 "{id}: {message} (to have it deleted and recreated, annotate the template with {}=true)",
                 annotations::RECREATE
             ),
-            Self::Refused { id, message } if message.contains("permissions not currently held") => {
+            Self::Rejected { id, message } if message.contains("permissions not currently held") => {
                 let first = message.lines().next().unwrap_or_default().trim_end_matches(':');
                 write!(
                     f,
@@ -265,10 +234,12 @@ impl fmt::Display for Problem {
                 )
             }
             Self::NoNamespace(id) => write!(f, "{id}: its namespace could not be created"),
-            Self::Refused { id, message } => write!(f, "{id}: {message}"),
+            Self::Rejected { id, message } => write!(f, "{id}: {message}"),
             Self::Unreachable { id, message } => write!(f, "{id}: the cluster is not responding: {message}"),
-            Self::NotGone { id, waits_for } => write!(f, "{id}: its deletion is waiting for {waits_for}"),
-            Self::NoWay(why) => f.write_str(why),
+            Self::DeletionPending { id, waits_for } => {
+                write!(f, "{id}: its deletion is waiting for {waits_for}")
+            }
+            Self::NoDeployer(cause) => f.write_str(cause),
         }
     }
 }
@@ -293,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_right_is_named() {
+    fn names_the_missing_permission() {
         let problem = problem(
             Reason::Forbidden,
             r#"deployments.apps is forbidden: User "a" cannot create resource "deployments" in API group "apps" in the namespace "shop""#,
@@ -305,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_no_missing_right() {
+    fn a_quota_error_is_not_an_rbac_denial() {
         let problem = problem(Reason::Forbidden, "exceeded quota: q");
         assert_eq!(problem.to_string(), "Deployment shop/web: exceeded quota: q");
     }

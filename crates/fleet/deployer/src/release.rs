@@ -1,4 +1,5 @@
-//! A Helm release as an object of the kind `Release`, so that one decision and one order cover releases and objects. Pure.
+//! Represents a Helm release as an object of kind `Release`, so that releases and objects share one deletion decision
+//! and order. Pure.
 
 use api::{annotations, secret};
 use charts::spec::Target;
@@ -26,7 +27,7 @@ fn named(namespace: &str, name: &str) -> ObjectId {
 }
 
 /// Whether an id is that of a release.
-pub fn is(id: &ObjectId) -> bool {
+pub fn is_release(id: &ObjectId) -> bool {
     id.is(GROUP, KIND)
 }
 
@@ -38,20 +39,20 @@ pub fn target(id: &ObjectId) -> Target {
     }
 }
 
-/// The release of the HelmChart `name`.
-pub(crate) fn of_chart(name: &str, chart: &Value) -> ObjectId {
+/// Returns the release of the HelmChart `name`.
+pub(crate) fn for_chart(name: &str, chart: &Value) -> ObjectId {
     named(
         chart["spec"]["targetNamespace"].as_str().unwrap_or_default(),
         name,
     )
 }
 
-/// The releases that a Description of charts asks for.
-pub(crate) fn of_description(description: &Value) -> Vec<ObjectId> {
+/// Returns the releases that a Helm Description specifies.
+pub(crate) fn for_description(description: &Value) -> Vec<ObjectId> {
     let spec = &description["spec"];
     let release = |(reference, raw): (&Value, &Value)| {
         let chart = serde_json::from_slice(&secret::decode(raw)?).ok()?;
-        Some(of_chart(reference["name"].as_str()?, &chart))
+        Some(for_chart(reference["name"].as_str()?, &chart))
     };
     items(&spec["charts"])
         .zip(items(&spec["chartRaw"]))
@@ -59,15 +60,15 @@ pub(crate) fn of_description(description: &Value) -> Vec<ObjectId> {
         .collect()
 }
 
-/// The release that installed a live object.
-pub(crate) fn of_part(live: &Value) -> Option<ObjectId> {
+/// Returns the release that installed a live object.
+pub(crate) fn installed_by(live: &Value) -> Option<ObjectId> {
     Some(named(
         meta::annotation(live, "meta.helm.sh/release-namespace")?,
         meta::annotation(live, "meta.helm.sh/release-name")?,
     ))
 }
 
-/// The release of a revision's Secret, with that Secret's marks.
+/// Returns the `Release` object for a revision's Secret, with that Secret's markers.
 pub(crate) fn object(secret: &Value) -> Value {
     let mut object = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": KIND,
@@ -84,6 +85,6 @@ pub(crate) fn object(secret: &Value) -> Value {
 /// Whether a manifest has custom objects of a CRD that it does not define. Their operator may be another release.
 pub(crate) fn has_operands(objects: &[Value]) -> bool {
     let defined: Vec<_> = objects.iter().filter_map(defined_kind).collect();
-    let mut ids = objects.iter().map(ObjectId::of);
+    let mut ids = objects.iter().map(ObjectId::from_object);
     ids.any(|id| !id.is_built_in() && !defined.iter().any(|(group, kind)| id.is(group, kind)))
 }

@@ -1,4 +1,4 @@
-//! Takes objects and Helm releases out of a member in reverse order of dependency, each as [`disposal`] decides.
+//! Removes objects and Helm releases from a member in reverse dependency order, as [`disposal`] decides.
 
 mod collateral;
 mod releases;
@@ -14,45 +14,45 @@ use machinery::{ApiResource, Gvk, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
 
-use crate::disposal::{self, Disposal, Kept, Needs, Origin};
+use crate::disposal::{self, Disposal, KeepReason, Needs, Origin};
 use crate::order::Stage;
 use crate::outcome::Problem;
 use crate::plan::{self, ObjectId};
 use crate::{desired, release};
 
-/// Objects in flight.
+/// The number of objects removed concurrently.
 const PARALLEL: usize = 8;
 
-/// What became of an object that was to go.
+/// The result of one attempt to remove an object.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Fate {
-    /// It was not there, or not ours.
+pub enum RemovalResult {
+    /// It did not exist, or had another owner.
     Absent,
     /// It was deleted and is gone.
     Deleted,
-    /// It stays without our marks.
-    Released(Kept),
+    /// It stays in the member, without the markers.
+    Released(KeepReason),
     /// It belongs to another Description now.
     HandedOver(ObjectKey),
-    /// This Subscription wants it, and has not delivered it yet.
+    /// The named Subscription needs it and has not delivered it yet.
     Held(String),
     /// A release that the caller is to uninstall now.
     Uninstall,
-    /// Its deletion has not begun, and waits for this.
+    /// Its deletion has not started, and waits for the described event.
     Waiting(String),
     /// Objects of a Description still depend on it.
     Deferred,
-    /// It is still there, in this state; usually its deletion waits for a finalizer.
+    /// It still exists in this state, usually because of a finalizer.
     Pending(Value),
-    /// An object that depends on it has to go first.
+    /// An object that depends on it must be removed first.
     Queued,
     /// A request failed.
     Failed(Problem),
 }
 
-impl Fate {
+impl RemovalResult {
     /// Whether another pass is needed.
-    pub fn is_open(&self) -> bool {
+    pub fn is_unfinished(&self) -> bool {
         matches!(
             self,
             Self::Pending(_) | Self::Queued | Self::Failed(_) | Self::Uninstall | Self::Waiting(_)
@@ -60,27 +60,28 @@ impl Fate {
     }
 }
 
-/// What is needed in the member as the hub says now, read when it is first awaited; or why the hub cannot say.
+/// The member's [`Needs`] according to the hub, read when first awaited, or the error from reading them.
 pub(crate) type Confirmed<'a> = Shared<BoxFuture<'a, Result<Arc<Needs>, String>>>;
 
-/// One pass over objects that are to go.
+/// One removal pass over a set of objects.
 pub struct Removal<'a> {
-    pub(crate) child: &'a Client,
+    pub(crate) member: &'a Client,
     pub(crate) ids: &'a [ObjectId],
-    /// Whose they must be; `None` for any Description's.
+    /// The Description that must own the objects, or `None` for any Description.
     pub(crate) owner: Option<&'a ObjectKey>,
-    /// What stays in the member, as far as caches know. That is enough to keep an object, never to delete one.
+    /// The needs according to the caches. They suffice to keep an object, but never to delete one.
     pub(crate) needs: &'a Needs,
     pub(crate) confirmed: Confirmed<'a>,
-    /// Whether an object was ever seen in the member. One that was not and may not be read holds nothing up.
+    /// Returns whether an object was ever observed in the member. If not, being forbidden to read it does not block the
+    /// removal.
     pub(crate) was_applied: &'a (dyn Fn(&ObjectId) -> bool + Sync),
 }
 
 impl<'a> Removal<'a> {
-    /// A removal of any Description's objects that asks no hub.
-    pub fn new(child: &'a Client, ids: &'a [ObjectId], needs: &'a Needs) -> Self {
+    /// Creates a removal of any Description's objects that does not query the hub.
+    pub fn new(member: &'a Client, ids: &'a [ObjectId], needs: &'a Needs) -> Self {
         Self {
-            child,
+            member,
             ids,
             owner: None,
             needs,
@@ -90,18 +91,18 @@ impl<'a> Removal<'a> {
     }
 }
 
-/// Why an object may not be deleted in order to create it again, if that is so.
-pub(crate) async fn obstacle(child: &Client, live: &Value) -> Result<Option<Kept>, Error> {
+/// Returns the reason why an object may not be deleted and recreated, if any.
+pub(crate) async fn recreate_blocker(member: &Client, live: &Value) -> Result<Option<KeepReason>, Error> {
     let needs = Needs::default();
     match disposal::decide(live, &needs) {
-        Disposal::Release(why) => Ok(Some(why)),
+        Disposal::Release(reason) => Ok(Some(reason)),
         Disposal::Delete
         | Disposal::HandOver(_)
         | Disposal::Hold(_)
         | Disposal::Defer
         | Disposal::Wait(_) => {
-            let discovery = child.discover().await?;
-            Removal::new(child, &[], &needs)
+            let discovery = member.discover().await?;
+            Removal::new(member, &[], &needs)
                 .collateral(live, &needs, &discovery)
                 .await
         }
@@ -109,24 +110,24 @@ pub(crate) async fn obstacle(child: &Client, live: &Value) -> Result<Option<Kept
 }
 
 impl Removal<'_> {
-    /// Goes as far as it can without waiting.
-    pub async fn run(&self) -> Vec<(ObjectId, Fate)> {
+    /// Removes as many objects as possible without waiting.
+    pub async fn run(&self) -> Vec<(ObjectId, RemovalResult)> {
         if self.ids.is_empty() {
             return Vec::new();
         }
-        // Asked anew: the version that an object was applied in may no longer be served.
-        let discovery = self.child.discover().await;
-        let mut fates: Vec<(ObjectId, Fate)> = Vec::new();
+        // Repeat discovery, because the version that an object was applied in may no longer be served.
+        let discovery = self.member.discover().await;
+        let mut results: Vec<(ObjectId, RemovalResult)> = Vec::new();
         for stage in Stage::ALL.into_iter().rev() {
-            let ids = self.ids.iter().filter(|id| Stage::of(id) == stage);
-            if fates.iter().any(|(_, fate)| fate.is_open()) {
-                fates.extend(ids.map(|id| (id.clone(), Fate::Queued)));
+            let ids = self.ids.iter().filter(|id| Stage::for_object(id) == stage);
+            if results.iter().any(|(_, result)| result.is_unfinished()) {
+                results.extend(ids.map(|id| (id.clone(), RemovalResult::Queued)));
                 continue;
             }
             match &discovery {
                 Ok(discovery) => {
                     let removing: Vec<_> = ids.map(|id| self.remove(id, discovery)).collect();
-                    fates.extend(
+                    results.extend(
                         futures::stream::iter(removing)
                             .buffered(PARALLEL)
                             .collect::<Vec<_>>()
@@ -134,38 +135,45 @@ impl Removal<'_> {
                     );
                 }
                 Err(error) => {
-                    fates.extend(ids.map(|id| {
+                    results.extend(ids.map(|id| {
                         (
                             id.clone(),
-                            Fate::Failed(unreachable(id, Chain(error).to_string())),
+                            RemovalResult::Failed(unreachable(id, Chain(error).to_string())),
                         )
                     }));
                 }
             }
         }
-        fates
+        results
     }
 
-    /// Boxed, because the compiler cannot tell that a future behind a closure's borrow is `Send`.
-    fn remove<'a>(&'a self, id: &'a ObjectId, discovery: &'a Discovery) -> BoxFuture<'a, (ObjectId, Fate)> {
+    /// Boxed because the compiler cannot prove that a future borrowed through a closure is `Send`.
+    fn remove<'a>(
+        &'a self,
+        id: &'a ObjectId,
+        discovery: &'a Discovery,
+    ) -> BoxFuture<'a, (ObjectId, RemovalResult)> {
         Box::pin(async move {
-            let is_away = |version: &String| version.split('/').next() == Some(&id.kind.group);
-            let fate = match served(discovery, &id.kind) {
-                _ if release::is(id) => self
+            let is_same_group = |version: &String| version.split('/').next() == Some(&id.kind.group);
+            let result = match served(discovery, &id.kind) {
+                _ if release::is_release(id) => self
                     .dispose_release(id, discovery)
                     .await
-                    .unwrap_or_else(Fate::Failed),
+                    .unwrap_or_else(RemovalResult::Failed),
                 Some(resource) => self
                     .dispose(id, resource, discovery)
                     .await
-                    .unwrap_or_else(Fate::Failed),
-                None if discovery.failed.iter().any(is_away) && (self.was_applied)(id) => Fate::Failed(
-                    unreachable(id, format!("the API server for {} is unavailable", id.kind.group)),
-                ),
-                // With its kind the object went, too.
-                None => Fate::Absent,
+                    .unwrap_or_else(RemovalResult::Failed),
+                None if discovery.failed.iter().any(is_same_group) && (self.was_applied)(id) => {
+                    RemovalResult::Failed(unreachable(
+                        id,
+                        format!("the API server for {} is unavailable", id.kind.group),
+                    ))
+                }
+                // The object was deleted together with its kind.
+                None => RemovalResult::Absent,
             };
-            (id.clone(), fate)
+            (id.clone(), result)
         })
     }
 
@@ -174,38 +182,44 @@ impl Removal<'_> {
         id: &ObjectId,
         resource: &ApiResource,
         discovery: &Discovery,
-    ) -> Result<Fate, Problem> {
+    ) -> Result<RemovalResult, Problem> {
         let failed = |verb| move |error| Problem::from_error(id, verb, resource, &error);
-        let live = match self.get_ours(resource, &id.key).await.map_err(failed("get")) {
+        let live = match self.get_owned(resource, &id.key).await.map_err(failed("get")) {
             Ok(Some(live)) => live,
-            Err(Problem::Forbidden { .. }) if !(self.was_applied)(id) => return Ok(Fate::Absent),
+            Err(Problem::Forbidden { .. }) if !(self.was_applied)(id) => return Ok(RemovalResult::Absent),
             Err(problem) => return Err(problem),
-            Ok(None) => return Ok(Fate::Absent),
+            Ok(None) => return Ok(RemovalResult::Absent),
         };
-        let (patch, fate) = match self.decide(&live, resource, discovery).await? {
-            Disposal::Defer => return Ok(Fate::Deferred),
-            Disposal::Hold(subscription) => return Ok(Fate::Held(subscription)),
-            Disposal::Wait(what) => return Ok(Fate::Waiting(what)),
-            Disposal::Delete if meta::is_deleting(&live) => return Ok(Fate::Pending(live)),
+        let (patch, result) = match self.decide(&live, resource, discovery).await? {
+            Disposal::Defer => return Ok(RemovalResult::Deferred),
+            Disposal::Hold(subscription) => return Ok(RemovalResult::Held(subscription)),
+            Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
+            Disposal::Delete if meta::is_deleting(&live) => return Ok(RemovalResult::Pending(live)),
             Disposal::Delete => {
-                delete(self.child, resource, &live)
+                delete(self.member, resource, &live)
                     .await
                     .map_err(failed("delete"))?;
-                let left = self.get_ours(resource, &id.key).await.map_err(failed("get"))?;
-                return Ok(left.map_or(Fate::Deleted, Fate::Pending));
+                let remaining = self.get_owned(resource, &id.key).await.map_err(failed("get"))?;
+                return Ok(remaining.map_or(RemovalResult::Deleted, RemovalResult::Pending));
             }
-            Disposal::HandOver(heir) => (disposal::hand_over(&heir), Fate::HandedOver(heir)),
-            Disposal::Release(why) => {
-                self.pin_for(id, &why).await?;
-                (disposal::release(&live, &why), Fate::Released(why))
+            Disposal::HandOver(new_owner) => (
+                disposal::hand_over_patch(&new_owner),
+                RemovalResult::HandedOver(new_owner),
+            ),
+            Disposal::Release(reason) => {
+                self.pin_for(id, &reason).await?;
+                (
+                    disposal::release_patch(&live, &reason),
+                    RemovalResult::Released(reason),
+                )
             }
         };
-        self.patch(resource, &live, patch, fate)
+        self.patch(resource, &live, patch, result)
             .await
             .map_err(failed("patch"))
     }
 
-    /// [`disposal::decide`], confirmed by the hub and by what a namespace or CRD contains.
+    /// Runs [`disposal::decide`] and confirms it against the hub and the contents of a namespace or CRD.
     async fn decide(
         &self,
         live: &Value,
@@ -222,7 +236,7 @@ impl Removal<'_> {
         }
         let needs = match self.confirmed.clone().await {
             Ok(needs) => needs,
-            Err(why) => return Ok(Disposal::Wait(format!("the hub to confirm it: {why}"))),
+            Err(reason) => return Ok(Disposal::Wait(format!("the hub to confirm it: {reason}"))),
         };
         let disposal = disposal::decide(live, &needs);
         if disposal != Disposal::Delete {
@@ -230,59 +244,64 @@ impl Removal<'_> {
         }
         match self.collateral(live, &needs, discovery).await {
             Ok(kept) => Ok(kept.map_or(Disposal::Delete, Disposal::Release)),
-            Err(error) => Err(Problem::from_error(&ObjectId::of(live), "list", resource, &error)),
+            Err(error) => Err(Problem::from_error(
+                &ObjectId::from_object(live),
+                "list",
+                resource,
+                &error,
+            )),
         }
     }
 
-    /// Patches the very state that was read, which gives the object this fate.
+    /// Patches the object at the resource version that was read, and returns `result` on success.
     async fn patch(
         &self,
         resource: &ApiResource,
         live: &Value,
         mut patch: Value,
-        fate: Fate,
-    ) -> Result<Fate, Error> {
+        result: RemovalResult,
+    ) -> Result<RemovalResult, Error> {
         meta::set_text(&mut patch, "resourceVersion", meta::resource_version(live));
         let key = ObjectKey::of(live);
         match self
-            .child
+            .member
             .patch(resource, key.namespace(), &key.name, None, Patch::Merge, &patch)
             .await
         {
-            Ok(_) => Ok(fate),
-            Err(error) if error.is_not_found() => Ok(Fate::Absent),
-            Err(error) if error.is_conflict() => Ok(Fate::Waiting("a concurrent change".to_owned())),
+            Ok(_) => Ok(result),
+            Err(error) if error.is_not_found() => Ok(RemovalResult::Absent),
+            Err(error) if error.is_conflict() => Ok(RemovalResult::Waiting("a concurrent change".to_owned())),
             Err(error) => Err(error),
         }
     }
 
-    fn is_ours(&self, live: &Value) -> bool {
+    fn is_owned(&self, live: &Value) -> bool {
         plan::owner(live).is_some_and(|owner| self.owner.is_none_or(|it| *it == owner))
     }
 
-    async fn get_ours(&self, resource: &ApiResource, key: &ObjectKey) -> Result<Option<Value>, Error> {
-        let live = self.child.get_opt(resource, key.namespace(), &key.name).await?;
-        Ok(live.map(desired::unmark_copy).filter(|it| self.is_ours(it)))
+    async fn get_owned(&self, resource: &ApiResource, key: &ObjectKey) -> Result<Option<Value>, Error> {
+        let live = self.member.get_opt(resource, key.namespace(), &key.name).await?;
+        Ok(live.map(desired::unmark_copy).filter(|it| self.is_owned(it)))
     }
 
-    async fn pin_for(&self, kept: &ObjectId, why: &Kept) -> Result<(), Problem> {
-        if !disposal::pins_namespace(kept, why) {
+    async fn pin_for(&self, kept: &ObjectId, reason: &KeepReason) -> Result<(), Problem> {
+        if !disposal::pins_namespace(kept, reason) {
             return Ok(());
         }
         let pinned = self.pin(&kept.key.namespace).await;
         pinned.map_err(|error| Problem::from_error(kept, "patch", &kubernetes::NAMESPACES, &error))
     }
 
-    /// Keeps a namespace from being deleted with an object in it that stays, whichever Description has the namespace.
+    /// Protects a namespace that holds a kept object from deletion, whichever Description owns the namespace.
     async fn pin(&self, namespace: &str) -> Result<(), Error> {
         let namespaces = &kubernetes::NAMESPACES;
-        let live = match self.child.get_opt(namespaces, None, namespace).await {
+        let live = match self.member.get_opt(namespaces, None, namespace).await {
             Err(error) if error.is_forbidden() => None,
-            answer => answer?,
+            response => response?,
         };
-        if live.is_some_and(|live| Origin::of(&live) == Origin::Created) {
+        if live.is_some_and(|live| Origin::from_object(&live) == Origin::Created) {
             let patch = json!({"metadata": {"annotations": {ORIGIN: Origin::Pinned.as_str()}}});
-            self.child
+            self.member
                 .patch(namespaces, None, namespace, None, Patch::Merge, &patch)
                 .await?;
         }
@@ -295,7 +314,7 @@ fn unreachable(id: &ObjectId, message: String) -> Problem {
     Problem::Unreachable { id, message }
 }
 
-/// The resource of a kind: in its version if that is served, else in the preferred one.
+/// Returns the resource for a kind in its own version if that is served, or else in the preferred version.
 fn served<'a>(discovery: &'a Discovery, kind: &Gvk) -> Option<&'a ApiResource> {
     let all = discovery.resources.iter().map(|found| &found.resource);
     let mut versions = all.filter(|it| it.group == kind.group.as_str() && it.kind == kind.kind.as_str());
@@ -305,9 +324,10 @@ fn served<'a>(discovery: &'a Discovery, kind: &Gvk) -> Option<&'a ApiResource> {
         .or(versions.next())
 }
 
-/// Deletes the very object that was read; that may take its time.
-pub(crate) async fn delete(child: &Client, resource: &ApiResource, live: &Value) -> Result<(), Error> {
-    // What may not run twice is there until its last pod is gone: only then does another cluster get it.
+/// Requests the deletion of an object, with its UID as a precondition. Does not wait for it to finish.
+pub(crate) async fn delete(member: &Client, resource: &ApiResource, live: &Value) -> Result<(), Error> {
+    // A workload that must not run twice has to exist until its last pod is gone. Only then may another cluster get
+    // it.
     let propagation = if stateful::is_stateful_object(live) {
         Propagation::Foreground
     } else {
@@ -319,9 +339,12 @@ pub(crate) async fn delete(child: &Client, resource: &ApiResource, live: &Value)
         ..DeleteOptions::default()
     };
     let key = ObjectKey::of(live);
-    match child.delete(resource, key.namespace(), &key.name, &options).await {
-        // Gone, or another object of the same name by now.
+    match member
+        .delete(resource, key.namespace(), &key.name, &options)
+        .await
+    {
+        // The object is gone, or was replaced by another with the same name.
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-        answer => answer,
+        response => response,
     }
 }

@@ -1,4 +1,4 @@
-//! What has to be done about one desired object. Pure.
+//! Chooses the action for one desired object. Pure.
 
 use api::annotations;
 use jiff::Timestamp;
@@ -26,22 +26,22 @@ const REPLACEABLE: [&str; 11] = [
     "StorageClass",
 ];
 
-/// What has to be done about an object that is in the member.
+/// The action for an object that exists in the member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// It is as it is to be.
-    Nothing,
+    /// It is in the desired state.
+    InSync,
     /// Apply it.
     Write,
     /// It is being deleted: wait until it is gone.
     Wait,
-    /// Another Description has it, and as this one wants it.
+    /// Another Description owns it, and it matches this one's desired state.
     Share,
-    /// Another Description has it, and wants it otherwise.
-    Refuse(ObjectKey),
+    /// Another Description owns it with different content.
+    Conflict(ObjectKey),
 }
 
-/// Decides by the [`drift::view`] of the live object. `exists` tells whether a Description does.
+/// Chooses the action from the [`drift::view`] of the live object. `exists` returns whether a Description exists.
 pub(crate) fn step(
     desired: &Desired,
     view: &Value,
@@ -54,20 +54,21 @@ pub(crate) fn step(
     if meta::is_deleting(view) && !(is_current && has_finished) {
         return Step::Wait;
     }
-    let is_as_written = || drift::differences(desired, view).is_empty();
+    let matches_template = || drift::differences(desired, view).is_empty();
     match plan::owner(view) {
         Some(owner) if owner == desired.owner => {
-            let holds = || record.map_or_else(is_as_written, |record| record.holds(desired, view, now));
-            // Only once: while Clusternet's agent runs in the member, it writes the values back.
+            let is_in_sync =
+                || record.map_or_else(matches_template, |record| record.is_in_sync(desired, view, now));
+            // Rewrite only once, because Clusternet's agent writes the values back while it runs in the member.
             let exposes_values = record.is_none() && view["metadata"][drift::EXPOSES_VALUES] == true;
-            if is_current && !exposes_values && (meta::is_deleting(view) || holds()) {
-                Step::Nothing
+            if is_current && !exposes_values && (meta::is_deleting(view) || is_in_sync()) {
+                Step::InSync
             } else {
                 Step::Write
             }
         }
-        Some(other) if exists(&other) && (is_current || is_as_written()) => Step::Share,
-        Some(other) if exists(&other) => Step::Refuse(other),
+        Some(other) if exists(&other) && (is_current || matches_template()) => Step::Share,
+        Some(other) if exists(&other) => Step::Conflict(other),
         Some(_) | None => Step::Write,
     }
 }
@@ -85,28 +86,28 @@ pub(crate) fn is_edited(desired: &Desired, live: &Value) -> bool {
     !desired.was_applied_to(live) && Desired::new(applied, &desired.owner).hash != desired.hash
 }
 
-/// Whether an object may be deleted and created again because the member refuses to update it.
-pub(crate) fn is_replaceable(desired: &Desired, refusal: &ApiError) -> bool {
+/// Returns whether an object may be deleted and recreated after the member rejected its update.
+pub(crate) fn is_replaceable(desired: &Desired, rejection: &ApiError) -> bool {
     // The share of a divided Job changes with the fleet, which is no reason to run it again.
     let is_share = |cause: &machinery::Cause| cause.field == "spec.completions";
-    let is_redivided = !refusal.causes.is_empty() && refusal.causes.iter().all(is_share);
+    let is_redivided = !rejection.causes.is_empty() && rejection.causes.iter().all(is_share);
     let by_kind = desired.id.is_built_in() && REPLACEABLE.contains(&desired.id.kind.kind.as_str());
-    desired.has(annotations::RECREATE, "true")
-        || (by_kind && !is_redivided && !desired.has(annotations::RECREATE, "false"))
+    desired.has_annotation(annotations::RECREATE, "true")
+        || (by_kind && !is_redivided && !desired.has_annotation(annotations::RECREATE, "false"))
 }
 
-/// Whether server-side apply refuses an object that `kubectl apply` gets in: one with a field that the member does not
-/// know or with a list key twice, or one of an aggregated API without server-side apply.
-pub(crate) fn needs_client_side(refusal: &ApiError) -> bool {
-    refusal.code == 415 || refusal.message.contains("failed to create typed")
+/// Returns whether server-side apply rejected an object that `kubectl apply` accepts: one with an unknown field or a
+/// duplicate list key, or one of an aggregated API without server-side apply.
+pub(crate) fn needs_client_side(rejection: &ApiError) -> bool {
+    rejection.code == 415 || rejection.message.contains("failed to create typed")
 }
 
 /// Whether an edit can be applied from the watch's view of the object, which saves reading it.
 pub(crate) fn is_plain_edit(desired: &Desired, view: &Value) -> bool {
     view["metadata"][drift::SERVER_SIDE_ONLY] == true
-        && Origin::of(view) == Origin::Created
+        && Origin::from_object(view) == Origin::Created
         && !desired.was_applied_to(view)
-        && !desired.has(annotations::SERVER_SIDE, "false")
+        && !desired.has_annotation(annotations::SERVER_SIDE, "false")
         && !fields::needs_history(&desired.object, view)
 }
 
@@ -114,10 +115,10 @@ pub(crate) fn is_plain_edit(desired: &Desired, view: &Value) -> bool {
 /// owns too, and whoever installed an adopted object owns all that the template repeats.
 pub(crate) fn has_shared_fields(desired: &Desired, live: &Value) -> bool {
     let applied = meta::annotation(live, annotations::APPLIED_HASH);
-    Origin::of(live) == Origin::Adopted && applied.is_some_and(|hash| hash != desired.hash)
+    Origin::from_object(live) == Origin::Adopted && applied.is_some_and(|hash| hash != desired.hash)
 }
 
-/// The three-way patch from a live object to a configuration, as `kubectl apply` computes it.
+/// Returns the three-way patch from a live object to a configuration, as `kubectl apply` computes it.
 pub(crate) fn client_side_patch(configuration: &Value, live: &Value) -> (Patch, Value) {
     let original = desired::last_applied(live);
     let strategic = builtin::schema(&meta::gvk(configuration))
@@ -185,7 +186,7 @@ mod tests {
         };
         let other = ObjectKey::new("edge", "other");
         for (live, others_exist, expected) in [
-            (good.clone(), true, Step::Nothing),
+            (good.clone(), true, Step::InSync),
             (changed("/spec", "a", json!(2)), true, Step::Write),
             (applied(json!({"a": 1, "removed": 1}), "app"), true, Step::Write),
             (changed("/metadata", "annotations", json!({})), true, Step::Write),
@@ -195,14 +196,14 @@ mod tests {
                 Step::Wait,
             ),
             (applied(json!({"a": 1}), "other"), true, Step::Share),
-            (applied(json!({"a": 2}), "other"), true, Step::Refuse(other)),
+            (applied(json!({"a": 2}), "other"), true, Step::Conflict(other)),
             (applied(json!({"a": 2}), "other"), false, Step::Write),
         ] {
             assert_eq!(decide(&desired, &live, others_exist), expected, "{live}");
         }
     }
 
-    /// Values without `null`: an object that asks for null asks for nothing.
+    /// Generates objects without `null`, which would mean "not set".
     fn object() -> impl Strategy<Value = Value> {
         let leaf = prop_oneof![
             any::<bool>().prop_map(Value::from),
@@ -227,7 +228,7 @@ mod tests {
             let (kind, body) = client_side_patch(&desired.configuration(Some(&live)), &live);
             prop_assert_eq!(kind, Patch::Merge);
             patch::merge_patch(&mut live, &body);
-            prop_assert_eq!(decide(&desired, &live, false), Step::Nothing);
+            prop_assert_eq!(decide(&desired, &live, false), Step::InSync);
         }
 
         #[test]
@@ -237,7 +238,7 @@ mod tests {
             live["more"] = added.clone();
             live["status"] = added;
             live["metadata"]["generation"] = json!(7);
-            prop_assert_eq!(decide(&desired, &live, false), Step::Nothing);
+            prop_assert_eq!(decide(&desired, &live, false), Step::InSync);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Follows the kinds that Descriptions use, and only while one uses them.
+//! Watches the kinds that Descriptions use, for as long as one uses them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,17 +10,17 @@ use serde_json::Value;
 use tokio_util::sync::DropGuard;
 
 use crate::plan::{self, ObjectId};
-use crate::{drift, finished, found};
+use crate::{drift, finished, scan};
 
-/// Changes in the child that come together make one pass.
-const SETTLE: Duration = Duration::from_millis(100);
+/// Changes in the member within this window trigger a single reconcile.
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
-/// How long a first list is waited for.
-const START: Duration = Duration::from_secs(5);
+/// How long to wait for the initial list.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The watches of the kinds in use.
 pub(crate) struct Watches {
-    child: Client,
+    member: Client,
     queue: Queue<ObjectKey>,
     watched: Mutex<BTreeMap<Gvk, Watched>>,
 }
@@ -32,15 +32,15 @@ struct Watched {
     cache: Cache,
     statuses: Arc<Statuses>,
     users: BTreeSet<ObjectKey>,
-    /// Ends the task that tells the queue.
+    /// Stops the task that enqueues owners.
     _stop: DropGuard,
 }
 
 impl Watches {
-    /// Watches of nothing yet; owners of changed objects go into the queue.
-    pub(crate) fn new(child: Client, queue: Queue<ObjectKey>) -> Self {
+    /// Creates an empty set of watches that adds the owners of changed objects to `queue`.
+    pub(crate) fn new(member: Client, queue: Queue<ObjectKey>) -> Self {
         Self {
-            child,
+            member,
             queue,
             watched: Mutex::default(),
         }
@@ -63,13 +63,13 @@ impl Watches {
             (is_new && finished::runs_once(id)).then(|| watched.cache.clone())
         };
         if let Some(cache) = starting
-            && tokio::time::timeout(START, cache.ready()).await.is_err()
+            && tokio::time::timeout(SYNC_TIMEOUT, cache.ready()).await.is_err()
         {
             tracing::debug!(kind = id.kind.kind, "applying before the watch has started");
         }
     }
 
-    /// Says which kinds a Description uses now: new ones are watched, those that nobody uses any more are not.
+    /// Sets the kinds that a Description uses. Starts watches for new kinds and stops those that are no longer used.
     pub(crate) fn set(&self, user: &ObjectKey, kinds: &BTreeMap<Gvk, ApiResource>) {
         let mut watched = self.lock();
         for (kind, resource) in kinds {
@@ -90,20 +90,20 @@ impl Watches {
     fn watch(&self, resource: ApiResource) -> Watched {
         let options = CacheOptions {
             project: drift::view,
-            ..CacheOptions::labels(found::selector())
+            ..CacheOptions::labels(scan::selector())
         };
         let statuses = Arc::new(Statuses::default());
-        let noted = Arc::clone(&statuses);
-        // Subscribers skip states, but this sees each one.
+        let recorded = Arc::clone(&statuses);
+        // Subscribers may skip states, but this callback sees each one.
         let read = move |view: Value| {
-            let id = ObjectId::of(&view);
+            let id = ObjectId::from_object(&view);
             if finished::runs_once(&id) && plan::owner(&view).is_some() {
                 let status = finished::observed_status(&view);
-                noted.lock().expect("no holder panics").insert(id.key, status);
+                recorded.lock().expect("no holder panics").insert(id.key, status);
             }
             view
         };
-        let cache = Cache::start_reading(self.child.clone(), resource, options, read);
+        let cache = Cache::start_reading(self.member.clone(), resource, options, read);
         let mut changes = cache.subscribe();
         let queue = self.queue.clone();
         let stop = CancellationToken::new();
@@ -115,13 +115,13 @@ impl Watches {
                     () = stopped.cancelled() => return,
                     change = changes.next() => change,
                 };
-                // An object that changes hands concerns both.
+                // A change of owner concerns both Descriptions.
                 let owners = [&change.old, &change.new]
                     .into_iter()
                     .flatten()
                     .filter_map(|object| plan::owner(object));
                 for owner in owners.collect::<BTreeSet<_>>() {
-                    queue.add_after(owner, SETTLE);
+                    queue.add_after(owner, DEBOUNCE);
                 }
             }
         });
@@ -133,45 +133,45 @@ impl Watches {
         }
     }
 
-    /// What the watch knows about an object: `None` if it does not know, `Some(None)` if there is none (of ours).
+    /// Returns the cached object: `None` if the watch has not synced, `Some(None)` if no such labelled object exists.
     pub(crate) fn get(&self, id: &ObjectId) -> Option<Option<Arc<Value>>> {
         let watched = self.lock();
         let cache = &watched.get(&id.kind)?.cache;
         cache.is_ready().then(|| cache.get_key(&id.key))
     }
 
-    /// How often the watch of an object's kind has listed; `None` if it is not running.
-    pub(crate) fn lists(&self, id: &ObjectId) -> Option<usize> {
+    /// Returns the number of times the watch of an object's kind has listed, or `None` if it has not synced.
+    pub(crate) fn list_count(&self, id: &ObjectId) -> Option<usize> {
         let watched = self.lock();
         let cache = &watched.get(&id.kind)?.cache;
         cache.is_ready().then(|| cache.lists())
     }
 
-    /// The last `observedStatus` that the watch saw of a Job or Pod.
+    /// Returns the last `observedStatus` that the watch saw for a Job or Pod.
     pub(crate) fn last_status(&self, id: &ObjectId) -> Option<Value> {
         let statuses = Arc::clone(&self.lock().get(&id.kind)?.statuses);
         statuses.lock().expect("no holder panics").get(&id.key).cloned()
     }
 
-    /// Forgets that, when the object is no longer wanted.
+    /// Forgets the last status of an object that is no longer desired.
     pub(crate) fn forget_status(&self, id: &ObjectId) {
         if let Some(watched) = self.lock().get(&id.kind) {
             watched.statuses.lock().expect("no holder panics").remove(&id.key);
         }
     }
 
-    /// The objects in sight that say that they come from a Description.
+    /// Returns the cached objects that name a Description as their owner.
     pub(crate) fn owned(&self, description: &ObjectKey) -> Vec<ObjectId> {
         let watched = self.lock();
         let objects = watched.values().flat_map(|watched| watched.cache.list());
         objects
             .filter(|object| plan::owner(object).as_ref() == Some(description))
-            .map(|object| ObjectId::of(&object))
+            .map(|object| ObjectId::from_object(&object))
             .collect()
     }
 
-    /// Whether every kind that a Description uses is in sight; if not, drift has to be looked for.
-    pub(crate) fn sees_all(&self, user: &ObjectKey) -> bool {
+    /// Returns whether the watches of all kinds that a Description uses have synced. If not, drift must be polled for.
+    pub(crate) fn is_synced(&self, user: &ObjectKey) -> bool {
         self.lock()
             .values()
             .all(|watched| !watched.users.contains(user) || watched.cache.is_ready())

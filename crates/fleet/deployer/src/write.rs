@@ -10,18 +10,18 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use crate::desired::Desired;
-use crate::disposal::Kept;
+use crate::disposal::KeepReason;
 use crate::outcome::Problem;
 use crate::{disposal, fields, removal, step};
 
-/// An object after a write, and what the member warned of.
+/// An object after a write, with the member's warnings.
 pub(crate) struct Written {
     pub(crate) object: Value,
     pub(crate) warnings: Vec<String>,
 }
 
 /// Why an object was not written.
-pub(crate) enum NotWritten {
+pub(crate) enum WriteError {
     /// It changed since it was read.
     Stale,
     /// Its namespace or its kind is missing.
@@ -31,29 +31,31 @@ pub(crate) enum NotWritten {
 
 /// Creates an object, or updates it from the state in which it was just read.
 pub(crate) async fn write(
-    child: &Client,
+    member: &Client,
     resource: &ApiResource,
     desired: &Desired,
     live: Option<&Value>,
-) -> Result<Written, NotWritten> {
-    let writer = Writer::new(child, resource, desired);
+) -> Result<Written, WriteError> {
+    let writer = Writer::new(member, resource, desired);
     let object = match (writer.apply(live).await, live) {
-        (Err(refusal), Some(live)) if refusal.is_invalid() => writer.overcome(live, refusal).await?,
-        (Err(error), Some(_)) if error.is_not_found() => return Err(NotWritten::Stale),
-        (answer, None) => answer.map_err(|error| writer.failed("create", &error))?,
-        (answer, Some(_)) => answer.map_err(|error| writer.failed("patch", &error))?,
+        (Err(rejection), Some(live)) if rejection.is_invalid() => {
+            writer.handle_invalid(live, rejection).await?
+        }
+        (Err(error), Some(_)) if error.is_not_found() => return Err(WriteError::Stale),
+        (response, None) => response.map_err(|error| writer.write_error("create", &error))?,
+        (response, Some(_)) => response.map_err(|error| writer.write_error("patch", &error))?,
     };
     Ok(writer.finish(object))
 }
 
 /// Applies an edit server-side over the watch's view of an object; `None` if that is stale, or anything else fails.
 pub(crate) async fn edit(
-    child: &Client,
+    member: &Client,
     resource: &ApiResource,
     desired: &Desired,
     view: &Value,
 ) -> Option<Written> {
-    let writer = Writer::new(child, resource, desired);
+    let writer = Writer::new(member, resource, desired);
     let object = writer
         .server_side(desired.configuration(Some(view)), Some(view))
         .await;
@@ -61,24 +63,24 @@ pub(crate) async fn edit(
 }
 
 struct Writer<'a> {
-    child: Client,
+    member: Client,
     resource: &'a ApiResource,
     desired: &'a Desired,
     warnings: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl<'a> Writer<'a> {
-    fn new(child: &Client, resource: &'a ApiResource, desired: &'a Desired) -> Self {
+    fn new(member: &Client, resource: &'a ApiResource, desired: &'a Desired) -> Self {
         let warnings = Arc::new(Mutex::new(BTreeSet::new()));
         let collected = Arc::clone(&warnings);
-        let child = child.clone().with_warning_handler(move |text| {
+        let member = member.clone().with_warning_handler(move |text| {
             collected
                 .lock()
                 .expect("no holder panics")
                 .insert(text.to_owned());
         });
         Self {
-            child,
+            member,
             resource,
             desired,
             warnings,
@@ -98,14 +100,14 @@ impl<'a> Writer<'a> {
 
     async fn patch(&self, patch: Patch, body: &Value) -> Result<Value, Error> {
         let key = &self.desired.id.key;
-        self.child
+        self.member
             .patch(self.resource, key.namespace(), &key.name, None, patch, body)
             .await
     }
 
     async fn apply(&self, live: Option<&Value>) -> Result<Value, Error> {
         let configuration = self.desired.configuration(live);
-        if self.desired.has(annotations::SERVER_SIDE, "false") {
+        if self.desired.has_annotation(annotations::SERVER_SIDE, "false") {
             return self.client_side(&configuration, live).await;
         }
         let patched = match live.filter(|live| step::has_shared_fields(self.desired, live)) {
@@ -120,14 +122,14 @@ impl<'a> Writer<'a> {
                 Some(patched) => Ok(patched),
                 None => self.client_side(&configuration, live).await,
             },
-            answer => answer,
+            response => response,
         }
     }
 
     async fn client_side(&self, configuration: &Value, live: Option<&Value>) -> Result<Value, Error> {
         let Some(live) = live else {
             let namespace = self.desired.id.key.namespace();
-            return self.child.create(self.resource, namespace, configuration).await;
+            return self.member.create(self.resource, namespace, configuration).await;
         };
         let (patch, body) = step::client_side_patch(configuration, live);
         self.patch(patch, &body).await
@@ -151,51 +153,51 @@ impl<'a> Writer<'a> {
         self.patch(apply, &configuration).await
     }
 
-    /// The member calls an update invalid.
-    async fn overcome(&self, live: &Value, refusal: Error) -> Result<Value, NotWritten> {
+    /// Handles an update that the member rejected as invalid, by recreating the object where that is allowed.
+    async fn handle_invalid(&self, live: &Value, rejection: Error) -> Result<Value, WriteError> {
         let (desired, id) = (self.desired, &self.desired.id);
-        let refused = || self.failed("patch", &refusal);
+        let rejected = || self.write_error("patch", &rejection);
         if desired.was_applied_to(live) {
-            return Err(refused());
+            return Err(rejected());
         }
         if !step::is_edited(desired, live) {
-            // An earlier agent applied this template with state that is left out now and cannot be removed.
-            let mut marks = json!({});
-            desired.mark(&mut marks, Some(live));
-            return self.patch(Patch::Merge, &marks).await.map_err(|_| refused());
+            // An earlier agent applied this template with state that is now omitted and cannot be removed.
+            let mut markers = json!({});
+            desired.mark(&mut markers, Some(live));
+            return self.patch(Patch::Merge, &markers).await.map_err(|_| rejected());
         }
-        // Validation comes before the check of the name: a valid object fails on that alone.
+        // Validation precedes the name check, so a valid object fails only with AlreadyExists.
         let fresh = desired.configuration(None);
-        let trial = self
-            .child
+        let dry_run = self
+            .member
             .try_create(self.resource, id.key.namespace(), &fresh)
             .await;
-        let is_valid = trial.is_err_and(|error| error.is_already_exists());
-        let Some(api) = refusal.api().filter(|_| is_valid) else {
-            return Err(refused());
+        let is_valid = dry_run.is_err_and(|error| error.is_already_exists());
+        let Some(api) = rejection.api().filter(|_| is_valid) else {
+            return Err(rejected());
         };
-        let kept = removal::obstacle(&self.child, live)
+        let kept = removal::recreate_blocker(&self.member, live)
             .await
-            .map_err(|error| self.failed("list", &error))?;
-        let kept = kept.or_else(|| disposal::is_annotated(&desired.object).then_some(Kept::Annotated));
+            .map_err(|error| self.write_error("list", &error))?;
+        let kept = kept.or_else(|| disposal::is_annotated(&desired.object).then_some(KeepReason::Annotated));
         if kept.is_some() || !step::is_replaceable(desired, api) {
             let (id, message) = (id.clone(), api.message.clone());
-            return Err(NotWritten::Failed(Problem::Immutable { id, message, kept }));
+            return Err(WriteError::Failed(Problem::Immutable { id, message, kept }));
         }
         tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name = id.key.name, "replacing an immutable object");
-        let deleted = removal::delete(&self.child, self.resource, live).await;
-        deleted.map_err(|error| self.failed("delete", &error))?;
-        Err(NotWritten::Stale)
+        let deleted = removal::delete(&self.member, self.resource, live).await;
+        deleted.map_err(|error| self.write_error("delete", &error))?;
+        Err(WriteError::Stale)
     }
 
-    fn failed(&self, verb: &'static str, error: &Error) -> NotWritten {
+    fn write_error(&self, verb: &'static str, error: &Error) -> WriteError {
         let problem = Problem::from_error(&self.desired.id, verb, self.resource, error);
         if error.is_conflict() || error.is_already_exists() {
-            NotWritten::Stale
+            WriteError::Stale
         } else if error.is_not_found() {
-            NotWritten::Missing(problem)
+            WriteError::Missing(problem)
         } else {
-            NotWritten::Failed(problem)
+            WriteError::Failed(problem)
         }
     }
 }

@@ -10,7 +10,7 @@ use charts::spec::Target;
 use charts::stored::{self, Stored};
 use clock::Env;
 use deployer::outcome::Problem;
-use deployer::{Fate, Kept, Needs, Removal, release};
+use deployer::{KeepReason, Needs, Removal, RemovalResult, release};
 use kubeio::{CancellationToken, Client, ListOptions};
 use machinery::meta;
 use tokio::time::Instant;
@@ -90,7 +90,7 @@ async fn mark_releases(child: &Client, parent: &Client, cluster_id: &str) -> Res
 /// Removes or releases everything that comes from a Description, by the deployer's decision and in its order; answers
 /// whether nothing of that is left.
 pub(super) async fn dispose(child: &Client, leaving: &Leaving, left: &mut Left) -> bool {
-    let found = match deployer::find(child).await {
+    let found = match deployer::find_applied(child).await {
         Ok(found) => found,
         Err(error) => {
             left.note("the applied objects".to_owned(), Err(error));
@@ -104,7 +104,7 @@ pub(super) async fn dispose(child: &Client, leaving: &Leaving, left: &mut Left) 
     let needs = if leaving.remove_objects {
         Needs::default()
     } else {
-        Needs::keeping(Kept::Inherited("the cluster"))
+        Needs::keeping(KeepReason::Inherited("the cluster"))
     };
     let uninstall = leaving
         .helm
@@ -114,38 +114,48 @@ pub(super) async fn dispose(child: &Client, leaving: &Leaving, left: &mut Left) 
     let mut requested = BTreeSet::new();
     while !ids.is_empty() {
         let mut fates = Removal::new(child, &ids, &needs).run().await;
-        for (id, fate) in fates.iter_mut().filter(|(_, fate)| *fate == Fate::Uninstall) {
+        for (id, fate) in fates
+            .iter_mut()
+            .filter(|(_, fate)| *fate == RemovalResult::Uninstall)
+        {
             *fate = match uninstall(release::target(id)).await {
-                Ok(()) => Fate::Deleted,
-                Err(message) => Fate::Failed(Problem::Refused {
+                Ok(()) => RemovalResult::Deleted,
+                Err(message) => RemovalResult::Failed(Problem::Rejected {
                     id: id.clone(),
                     message,
                 }),
             };
             deadline = Instant::now() + REMOVAL_TIMEOUT;
         }
-        let gives_up =
-            Instant::now() >= deadline || fates.iter().any(|(_, fate)| matches!(fate, Fate::Failed(_)));
+        let gives_up = Instant::now() >= deadline
+            || fates
+                .iter()
+                .any(|(_, fate)| matches!(fate, RemovalResult::Failed(_)));
         ids.clear();
         for (id, fate) in fates {
             match fate {
-                Fate::Absent if !requested.contains(&id) => {}
-                Fate::Absent | Fate::Deleted => left.removed.push(id.to_string()),
-                Fate::Released(_) if left.kept.contains(&id.to_string()) => {}
-                Fate::Released(Kept::Inherited(_)) => left.kept.push(id.to_string()),
-                Fate::Released(why) => left.kept.push(format!("{id}: {why}")),
-                Fate::Failed(problem) => left.remaining.push(problem.to_string()),
-                Fate::Pending(live) if gives_up => left.remaining.push(Problem::not_gone(&live).to_string()),
-                Fate::Queued | Fate::Waiting(_) if gives_up => {
+                RemovalResult::Absent if !requested.contains(&id) => {}
+                RemovalResult::Absent | RemovalResult::Deleted => left.removed.push(id.to_string()),
+                RemovalResult::Released(_) if left.kept.contains(&id.to_string()) => {}
+                RemovalResult::Released(KeepReason::Inherited(_)) => left.kept.push(id.to_string()),
+                RemovalResult::Released(why) => left.kept.push(format!("{id}: {why}")),
+                RemovalResult::Failed(problem) => left.remaining.push(problem.to_string()),
+                RemovalResult::Pending(live) if gives_up => {
+                    left.remaining.push(Problem::deletion_pending(&live).to_string())
+                }
+                RemovalResult::Queued | RemovalResult::Waiting(_) if gives_up => {
                     left.remaining
                         .push(format!("{id}: other objects must be deleted first"));
                 }
-                Fate::Pending(_) | Fate::Queued | Fate::Waiting(_) => {
+                RemovalResult::Pending(_) | RemovalResult::Queued | RemovalResult::Waiting(_) => {
                     requested.insert(id.clone());
                     ids.push(id);
                 }
                 // Nothing is needed any more.
-                Fate::HandedOver(_) | Fate::Held(_) | Fate::Deferred | Fate::Uninstall => {}
+                RemovalResult::HandedOver(_)
+                | RemovalResult::Held(_)
+                | RemovalResult::Deferred
+                | RemovalResult::Uninstall => {}
             }
         }
         if !ids.is_empty() {

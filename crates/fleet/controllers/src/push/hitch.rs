@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ::deployer::outcome::{self, Problem, Verdict};
+use ::deployer::outcome::{self, Problem, Progress};
 use api::{apps, clusters, finalizers, reasons};
 use distribution::sync::{self, Impasse};
 use distribution::{Action, Plan, Target};
@@ -130,11 +130,14 @@ fn plan(description: &Value, why: String, now: Timestamp) -> Plan {
     if deleting && !meta::has_finalizer(description, finalizers::APP) {
         return plan;
     }
-    let problems = [Problem::NoWay(why.clone())];
+    let problems = [Problem::NoDeployer(why.clone())];
     let (verdict, reason) = if deleting {
-        (Verdict::Removing(&problems), reasons::FAILED_DELETING_DESCRIPTION)
+        (
+            Progress::Removing(&problems),
+            reasons::FAILED_DELETING_DESCRIPTION,
+        )
     } else {
-        (Verdict::Done(&problems), reasons::UNSUCCESSFULLY_DEPLOYED)
+        (Progress::Done(&problems), reasons::UNSUCCESSFULLY_DEPLOYED)
     };
     let seen = description["status"]["manifestStatuses"].as_array().cloned();
     let status = outcome::status(description, verdict, seen.unwrap_or_default(), now);

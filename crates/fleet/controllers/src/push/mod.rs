@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::deployer::contents::Store;
-use ::deployer::{Contents, Deployer, Duty, Metrics, Parts, demand};
+use ::deployer::{Contents, Deployer, DeployerConfig, Metrics, Mode, demand};
 use api::{apps, clusters, kubernetes, names};
 use distribution::sync;
 use kubeio::{Bounds, Cache, CacheOptions, Changes, ObjectKey};
@@ -106,7 +106,7 @@ struct Pusher {
 /// A cluster that is pushed to.
 struct Pushed {
     link: Link,
-    duty: Duty,
+    duty: Mode,
     stop: CancellationToken,
     /// Cancelled when its task is over.
     over: CancellationToken,
@@ -143,7 +143,7 @@ impl Pusher {
         }
     }
 
-    fn start(&mut self, namespace: String, link: Link, duty: Duty, earlier: Option<Pushed>) -> Pushed {
+    fn start(&mut self, namespace: String, link: Link, duty: Mode, earlier: Option<Pushed>) -> Pushed {
         while self.tasks.try_join_next().is_some() {}
         let (stop, over) = (CancellationToken::new(), CancellationToken::new());
         let pushed = Pushed {
@@ -182,10 +182,10 @@ impl Pusher {
 }
 
 /// What the parent does in the child of a ManagedCluster, if anything.
-fn duty_of(cluster: &Value) -> Option<Duty> {
+fn duty_of(cluster: &Value) -> Option<Mode> {
     match sync::deployer_of(cluster) {
-        sync::Deployer::Parent => Some(Duty::Deploy),
-        sync::Deployer::Agent => sync::parent_prunes(cluster).then_some(Duty::Prune),
+        sync::Deployer::Parent => Some(Mode::Deploy),
+        sync::Deployer::Agent => sync::parent_prunes(cluster).then_some(Mode::Prune),
         sync::Deployer::Nobody(_) => None,
     }
 }
@@ -201,7 +201,7 @@ struct Child<'a> {
 }
 
 /// Does its duty about the Descriptions of one namespace until `stop`.
-async fn push(child: &Child<'_>, duty: Duty, metrics: &Metrics, stop: &CancellationToken) {
+async fn push(child: &Child<'_>, duty: Mode, metrics: &Metrics, stop: &CancellationToken) {
     let Child {
         shared,
         namespace,
@@ -223,14 +223,14 @@ async fn push(child: &Child<'_>, duty: Duty, metrics: &Metrics, stop: &Cancellat
             reached = reach(child, &published, &mut changes) => reached,
         };
         let over = stop.child_token();
-        let deployer = Arc::new(Deployer::new(Parts {
-            parent: shared.client.clone(),
-            child: client.clone(),
+        let deployer = Arc::new(Deployer::new(DeployerConfig {
+            hub: shared.client.clone(),
+            member: client.clone(),
             namespace: namespace.to_owned(),
             contents: contents.clone(),
             demand: demand.clone(),
             uninstall: shared.helm.uninstaller(&client, &shared.env, &over),
-            duty: watch::channel(Some(duty)).1,
+            mode: watch::channel(Some(duty)).1,
             recovery: true,
             workers: WORKERS,
             component: names::CONTROLLERS,
@@ -251,7 +251,7 @@ async fn push(child: &Child<'_>, duty: Duty, metrics: &Metrics, stop: &Cancellat
             component: names::CONTROLLERS,
             env: shared.env.clone(),
         };
-        let chart_duty = watch::channel((duty == Duty::Deploy).then_some(helm::Duty::Deploy)).1;
+        let chart_duty = watch::channel((duty == Mode::Deploy).then_some(helm::Duty::Deploy)).1;
         let deploying = async {
             tokio::join!(deployer.run(over.clone()), releases.run(chart_duty, over.clone()));
         };

@@ -18,18 +18,18 @@ use super::{Demand, Snapshot, Source};
 #[derive(Debug)]
 pub struct Reader {
     client: Client,
-    /// How many lists of the Subscriptions have begun.
-    begun: AtomicU64,
-    /// The latest of them, with its number.
+    /// The number of Subscription list requests started so far.
+    lists_started: AtomicU64,
+    /// The latest snapshot and its sequence number.
     latest: Mutex<(u64, Arc<Snapshot>)>,
 }
 
 impl Reader {
-    /// Reads nothing before it is asked.
+    /// Creates a reader. It sends no request until a demand is needed.
     pub fn new(client: Client) -> Self {
         Self {
             client,
-            begun: AtomicU64::new(0),
+            lists_started: AtomicU64::new(0),
             latest: Mutex::default(),
         }
     }
@@ -45,12 +45,12 @@ impl Reader {
         }
     }
 
-    /// A list that began after this call. Callers that wait together share one.
+    /// Returns a snapshot from a list request that started after this call. Concurrent callers share one request.
     async fn snapshot(&self) -> Result<Arc<Snapshot>, String> {
-        let before = self.begun.load(Ordering::SeqCst);
+        let before = self.lists_started.load(Ordering::SeqCst);
         let mut latest = self.latest.lock().await;
         if latest.0 <= before {
-            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            let number = self.lists_started.fetch_add(1, Ordering::SeqCst) + 1;
             let subscriptions = self.list(&apps::SUBSCRIPTIONS, None).await?;
             let charts = self.list(&apps::HELM_CHARTS, None).await?;
             *latest = (number, Arc::new(Snapshot::new(&subscriptions, &charts)));

@@ -1,4 +1,4 @@
-//! Runs a [`Removal`] with what the hub says at that moment.
+//! Runs a [`Removal`] that is confirmed against the hub's current state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,66 +15,66 @@ use tokio::time::Instant;
 
 use super::Deployer;
 use crate::demand::Demand;
-use crate::disposal::{Kept, Needs};
-use crate::needs::{self, View};
+use crate::disposal::{KeepReason, Needs};
+use crate::needs::{self, HubState};
 use crate::plan::ObjectId;
 use crate::release;
-use crate::removal::{Fate, Removal};
+use crate::removal::{Removal, RemovalResult};
 
-/// How long a removal waits for a Subscription that may want its objects.
+/// How long a removal waits for an unscheduled Subscription that may need its objects.
 const SCHEDULING_GRACE: Duration = Duration::from_secs(15);
 
 impl Deployer {
-    /// What the hub's Subscriptions want in the member; nothing if the hub does not serve that.
+    /// Returns what the hub's Subscriptions need in the member. The demand is empty if the hub does not serve it.
     ///
     /// # Errors
-    /// Why the hub cannot say now.
+    /// A message if the hub cannot be queried.
     pub async fn demand(&self) -> Result<Demand, String> {
         Ok(self
-            .parts
+            .config
             .demand
-            .demand(&self.parts.namespace)
+            .demand(&self.config.namespace)
             .await?
             .unwrap_or_default())
     }
 
-    /// Decides about the release that a HelmRelease has abandoned, and does all but uninstall it. It must have its marks.
-    /// One that stays for now is looked after here from then on.
-    pub async fn remove_release(&self, helm_release: &Value, target: &Target) -> Fate {
+    /// Decides what happens to a release that its HelmRelease has abandoned, and does everything except uninstall it.
+    /// The release must carry the ownership markers. If it is held for now, the deployer tracks it as an orphan.
+    pub async fn remove_release(&self, helm_release: &Value, target: &Target) -> RemovalResult {
         let name = meta::name(helm_release);
         let description = meta::controller(helm_release).map_or_else(|| name.to_owned(), |it| it.name);
-        let key = ObjectKey::new(&*self.parts.namespace, description);
+        let key = ObjectKey::new(&*self.config.namespace, description);
         let ids = [release::id(target)];
-        let mut fates = self.run_removal(&key, &ids, Some(name), &|_| true).await;
-        let fate = fates.pop().map_or(Fate::Absent, |(_, fate)| fate);
-        if matches!(fate, Fate::Held(_)) {
+        let mut results = self.run_removal(&key, &ids, Some(name), &|_| true).await;
+        let result = results.pop().map_or(RemovalResult::Absent, |(_, result)| result);
+        if matches!(result, RemovalResult::Held(_)) {
             self.orphans.remember(&key, &ids);
             self.queue.add(key);
         }
-        fate
+        result
     }
 
-    /// Leaves a release in the member as its own.
-    pub async fn keep_release(&self, target: &Target, why: Kept) -> Fate {
-        let (ids, needs) = ([release::id(target)], Needs::keeping(why));
-        let mut fates = Removal::new(&self.parts.child, &ids, &needs).run().await;
-        fates.pop().map_or(Fate::Absent, |(_, fate)| fate)
+    /// Gives up ownership of a release and leaves it installed in the member.
+    pub async fn keep_release(&self, target: &Target, reason: KeepReason) -> RemovalResult {
+        let (ids, needs) = ([release::id(target)], Needs::keeping(reason));
+        let mut results = Removal::new(&self.config.member, &ids, &needs).run().await;
+        results.pop().map_or(RemovalResult::Absent, |(_, result)| result)
     }
 
-    /// One pass over objects of the Description `key`, or over the release of its HelmRelease `remover`.
+    /// Runs one removal pass over objects of the Description `key`, or over the release of its HelmRelease `remover`.
     pub(super) async fn run_removal(
         &self,
         key: &ObjectKey,
         ids: &[ObjectId],
         remover: Option<&str>,
         was_applied: &(dyn Fn(&ObjectId) -> bool + Sync),
-    ) -> Vec<(ObjectId, Fate)> {
+    ) -> Vec<(ObjectId, RemovalResult)> {
         // The cache may not show yet that the application's other Description is being deleted too.
         let mut descriptions = self.descriptions.list();
         descriptions.retain(|it| {
             meta::name(it) == key.name || name_of_base(meta::name(it)) != name_of_base(&key.name)
         });
-        let cached = View {
+        let cached = HubState {
             owner: key,
             ids,
             remover,
@@ -85,32 +85,32 @@ impl Deployer {
             demand: &Demand::default(),
         };
         let removal = Removal {
-            child: &self.parts.child,
+            member: &self.config.member,
             ids,
-            // A shared release names one of its Descriptions.
+            // A shared release names only one of its Descriptions as the owner.
             owner: Some(key).filter(|_| remover.is_none()),
-            needs: &needs::of(&cached),
+            needs: &needs::collect(&cached),
             confirmed: self.confirm(cached).boxed().shared(),
             was_applied,
         };
-        let fates = removal.run().await;
-        for (id, fate) in &fates {
-            if let Fate::HandedOver(heir) = fate {
-                // The heir may drop it again before it has applied it.
-                self.orphans.remember(heir, std::slice::from_ref(id));
-                if heir != key {
-                    self.queue.add(heir.clone());
+        let results = removal.run().await;
+        for (id, result) in &results {
+            if let RemovalResult::HandedOver(new_owner) = result {
+                // The new owner may drop the object again before it has applied it.
+                self.orphans.remember(new_owner, std::slice::from_ref(id));
+                if new_owner != key {
+                    self.queue.add(new_owner.clone());
                 }
             }
         }
-        if !fates.iter().any(|(_, fate)| fate.is_open()) {
-            self.undecided.lock().expect("no holder panics").remove(key);
+        if !results.iter().any(|(_, result)| result.is_unfinished()) {
+            self.waiting_since.lock().expect("no holder panics").remove(key);
         }
-        fates
+        results
     }
 
-    /// Reads the hub, past all caches.
-    async fn confirm(&self, cached: View<'_>) -> Result<Arc<Needs>, String> {
+    /// Computes the [`Needs`] from uncached reads of the hub.
+    async fn confirm(&self, cached: HubState<'_>) -> Result<Arc<Needs>, String> {
         let demand = self.demand().await?;
         let descriptions: Vec<_> = self
             .list(&apps::DESCRIPTIONS)
@@ -123,7 +123,7 @@ impl Deployer {
         if clusters.is_empty() {
             return Err("it has no ManagedCluster for this cluster".to_owned());
         }
-        let mut needs = needs::of(&View {
+        let mut needs = needs::collect(&HubState {
             descriptions: &descriptions,
             releases: &releases,
             clusters: &clusters,
@@ -131,7 +131,7 @@ impl Deployer {
             ..cached
         });
         if !needs.undecided.is_empty() {
-            let mut since = self.undecided.lock().expect("no holder panics");
+            let mut since = self.waiting_since.lock().expect("no holder panics");
             if since
                 .entry(cached.owner.clone())
                 .or_insert_with(Instant::now)
@@ -145,10 +145,10 @@ impl Deployer {
     }
 
     async fn list(&self, resource: &ApiResource) -> Result<Vec<Value>, String> {
-        let namespace = Some(self.parts.namespace.as_str());
+        let namespace = Some(self.config.namespace.as_str());
         match self
-            .parts
-            .parent
+            .config
+            .hub
             .list_all(resource, namespace, &ListOptions::default())
             .await
         {

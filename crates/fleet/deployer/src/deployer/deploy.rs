@@ -1,4 +1,4 @@
-//! One pass over a Description that is to be applied.
+//! Reconciles a Description in `Deploy` mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,103 +10,107 @@ use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{BLIND_PERIOD, Deployer, RESYNC_PERIOD};
+use super::{Deployer, POLL_PERIOD, RESYNC_PERIOD};
 use crate::apply::Reconciled;
 use crate::desired::Desired;
 use crate::drift::Record;
 use crate::order::Stage;
-use crate::outcome::{self, Observed, Problem, Sight, Verdict};
-use crate::plan::{self, Asked, ObjectId};
+use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
+use crate::plan::{self, DesiredEntry, ObjectId};
 use crate::{fields, finished};
 
-/// Objects of one Description in flight.
+/// The number of a Description's objects that are applied concurrently.
 const PARALLEL: usize = 8;
 
-/// What a pass found about the objects that are wanted.
+/// The results of one pass over the desired objects.
 #[derive(Default)]
 struct Pass {
-    sights: BTreeMap<ObjectId, Sight>,
+    states: BTreeMap<ObjectId, ObjectState>,
     problems: Vec<Problem>,
     warnings: Vec<String>,
-    /// Whether an object has not shown in its watch yet.
+    /// Whether some object has not appeared in its watch yet.
     unwatched: bool,
 }
 
 impl Deployer {
-    /// Applies what is wanted, removes what is no longer wanted, reports.
+    /// Applies the desired objects, prunes the others and reports the status.
     pub(super) async fn deploy(
         &self,
         key: &ObjectKey,
         description: &Value,
     ) -> Result<Outcome, kubeio::Error> {
         if !meta::has_finalizer(description, finalizers::APP) {
-            // Its answer comes back as a change.
+            // The resulting watch event requeues the Description.
             self.set_finalizer(key, description, true).await?;
             return Ok(Outcome::Done);
         }
-        let (asked, mut problems) = plan::asked(description);
-        let asked_for = plan::ids(&asked);
-        let wanted = self.obtain(key, asked, &mut problems).await;
+        let (entries, mut problems) = plan::entries(description);
+        let desired_ids = plan::ids(&entries);
+        let desired_objects = self.resolve_entries(key, entries, &mut problems).await;
         for problem in &problems {
             self.warn(description, reasons::FAILED_MARSHALING_RESOURCE, problem);
         }
         let started = Instant::now();
-        let left = self.left(key, description).await?;
-        let held = left.held;
-        let leftovers = plan::leftovers(description, left.ids.iter().cloned(), &asked_for);
-        self.record_first(key, description, &asked_for, &leftovers)
+        let candidates = self.removal_candidates(key, description).await?;
+        let held = candidates.held;
+        let leftovers = plan::leftovers(description, candidates.ids.iter().cloned(), &desired_ids);
+        self.record_before_apply(key, description, &desired_ids, &leftovers)
             .await?;
-        let mut pass = self.apply_all(key, description, &wanted, &[]).await;
-        let yielding = self.yielding(key, &pass.problems).await;
+        let mut pass = self.apply_all(key, description, &desired_objects, &[]).await;
+        let yielding = self.yielding_owners(key, &pass.problems).await;
         if !yielding.is_empty() {
-            pass = self.apply_all(key, description, &wanted, &yielding).await;
+            pass = self
+                .apply_all(key, description, &desired_objects, &yielding)
+                .await;
         }
-        let mut removed = self.prune_leftovers(key, description, &asked_for, left).await;
+        let mut removed = self
+            .prune_leftovers(key, description, &desired_ids, candidates)
+            .await;
         let removal = removed.outcome();
         problems.append(&mut pass.problems);
         problems.append(&mut removed.problems);
         pass.warnings
             .extend(removed.waits.iter().map(ToString::to_string));
-        let shares = pass
-            .sights
+        let has_shared = pass
+            .states
             .values()
-            .any(|sight| matches!(sight, Sight::Shared(_)));
-        // What could not be obtained stays as it is in the member.
-        let observed = asked_for.into_iter().map(|id| {
-            let sight = pass.sights.remove(&id).unwrap_or(Sight::Unknown);
-            Observed { id, sight }
+            .any(|state| matches!(state, ObjectState::Shared(_)));
+        // An object whose entry could not be resolved stays unchanged in the member.
+        let observed = desired_ids.into_iter().map(|id| {
+            let state = pass.states.remove(&id).unwrap_or(ObjectState::Unknown);
+            Observed { id, state }
         });
-        let observed: Vec<Observed> = observed.chain(removed.left).collect();
+        let observed: Vec<Observed> = observed.chain(removed.remaining).collect();
         let manifests = outcome::manifest_statuses(&observed, description);
         self.report(
             key,
             description,
-            Verdict::Done(&problems),
+            Progress::Done(&problems),
             &pass.warnings,
             manifests,
         )
         .await?;
-        self.tell(key, description, &problems);
+        self.record_result(key, description, &problems);
         for problem in &problems {
-            self.parts.metrics.problem(problem.word());
+            self.config.metrics.count_problem(problem.reason());
         }
-        self.parts.metrics.passed(started.elapsed());
-        if let Outcome::After(pause) = removal {
-            self.queue.add_after(key.clone(), pause);
+        self.config.metrics.observe_pass(started.elapsed());
+        if let Outcome::After(delay) = removal {
+            self.queue.add_after(key.clone(), delay);
         }
         Ok(
-            if !problems.is_empty() || removal == Outcome::Retry || (pass.unwatched && self.parts.recovery) {
+            if !problems.is_empty() || removal == Outcome::Retry || (pass.unwatched && self.config.recovery) {
                 Outcome::Retry
-            } else if !held && !shares && self.applier.watches.sees_all(key) {
+            } else if !held && !has_shared && self.applier.watches.is_synced(key) {
                 Outcome::After(RESYNC_PERIOD)
             } else {
-                Outcome::After(BLIND_PERIOD)
+                Outcome::After(POLL_PERIOD)
             },
         )
     }
 
-    /// The Descriptions that own objects which this one wants, although their Subscriptions no longer select the cluster.
-    async fn yielding(&self, key: &ObjectKey, problems: &[Problem]) -> Vec<ObjectKey> {
+    /// Returns the Descriptions that own objects this one needs, but whose Subscriptions no longer select the cluster.
+    async fn yielding_owners(&self, key: &ObjectKey, problems: &[Problem]) -> Vec<ObjectKey> {
         let mut owners = Vec::new();
         for problem in problems {
             if let Problem::OwnedByAnother { other, .. } = problem {
@@ -114,56 +118,61 @@ impl Deployer {
             }
         }
         if !owners.is_empty() {
-            // Without an answer the conflict stays, and is retried.
+            // If the demand is unavailable, the conflict remains and is retried.
             let demand = self.demand().await.unwrap_or_default();
             owners.retain(|it| demand.yields(&it.name) && !demand.yields(&key.name));
         }
         owners
     }
 
-    /// The objects that are asked for, as far as their contents can be had.
-    async fn obtain(&self, key: &ObjectKey, asked: Vec<Asked>, problems: &mut Vec<Problem>) -> Vec<Desired> {
-        let mut wanted = Vec::new();
-        for Asked { id, entry } in asked {
-            match self.parts.contents.object(key, entry).await {
+    /// Resolves entries into desired objects. Failures are appended to `problems`.
+    async fn resolve_entries(
+        &self,
+        key: &ObjectKey,
+        entries: Vec<DesiredEntry>,
+        problems: &mut Vec<Problem>,
+    ) -> Vec<Desired> {
+        let mut desired_objects = Vec::new();
+        for DesiredEntry { id, entry } in entries {
+            match self.config.contents.object(key, entry).await {
                 Ok(object) => match fields::malformed_ignore(&object) {
-                    None => wanted.push(Desired::new(object, key)),
+                    None => desired_objects.push(Desired::new(object, key)),
                     Some(pointer) => {
                         let annotation = annotations::IGNORE_FIELDS;
                         let message = format!(
                             "annotation {annotation}: {pointer:?} is not a JSON pointer like /spec/replicas"
                         );
-                        problems.push(Problem::Refused { id, message });
+                        problems.push(Problem::Rejected { id, message });
                     }
                 },
-                Err(why) => problems.push(Problem::Unavailable { id, why }),
+                Err(error) => problems.push(Problem::Unavailable { id, cause: error }),
             }
         }
-        wanted
+        desired_objects
     }
 
-    /// Before an object is applied for the first time its name is in the status: whatever happens, it is found again.
-    async fn record_first(
+    /// Lists new objects in the status before they are first applied, so that they can be found after any failure.
+    async fn record_before_apply(
         &self,
         key: &ObjectKey,
         description: &Value,
-        wanted: &[ObjectId],
+        desired: &[ObjectId],
         leftovers: &[ObjectId],
     ) -> Result<(), kubeio::Error> {
         let recorded = plan::recorded(description);
-        if wanted
+        if desired
             .iter()
-            .all(|wanted| recorded.iter().any(|id| id.is_same_object(wanted)))
+            .all(|desired| recorded.iter().any(|id| id.is_same_object(desired)))
         {
             return Ok(());
         }
-        let entries = wanted.iter().chain(leftovers);
+        let entries = desired.iter().chain(leftovers);
         let entries = entries.map(|id| {
             outcome::last_entry(description, id)
                 .cloned()
-                .unwrap_or_else(|| id.to_feed())
+                .unwrap_or_else(|| id.to_json())
         });
-        self.report(key, description, Verdict::Begun, &[], entries.collect())
+        self.report(key, description, Progress::Started, &[], entries.collect())
             .await
     }
 
@@ -171,30 +180,35 @@ impl Deployer {
         &self,
         key: &ObjectKey,
         description: &Value,
-        wanted: &[Desired],
+        desired_objects: &[Desired],
         yielding: &[ObjectKey],
     ) -> Pass {
-        let mut before = self.records().remove(key).unwrap_or_default();
+        let mut previous = self.records().remove(key).unwrap_or_default();
         let (mut pass, mut records) = (Pass::default(), BTreeMap::new());
         let mut resources: BTreeMap<Gvk, Result<ApiResource, Problem>> = BTreeMap::new();
-        let mut broken_namespaces: BTreeSet<&str> = BTreeSet::new();
+        let mut failed_namespaces: BTreeSet<&str> = BTreeSet::new();
         for stage in Stage::ALL {
             let mut applying = Vec::new();
-            for desired in wanted.iter().filter(|desired| Stage::of(&desired.id) == stage) {
+            for desired in desired_objects
+                .iter()
+                .filter(|desired| Stage::for_object(&desired.id) == stage)
+            {
                 let id = &desired.id;
                 if !resources.contains_key(&id.kind) {
-                    resources.insert(id.kind.clone(), self.follow(key, id).await);
+                    resources.insert(id.kind.clone(), self.resolve_and_watch(key, id).await);
                 }
-                let resource = if broken_namespaces.contains(id.key.namespace.as_str()) {
+                let resource = if failed_namespaces.contains(id.key.namespace.as_str()) {
                     Err(Problem::NoNamespace(id.clone()))
                 } else {
-                    resources[&id.kind].clone().map_err(|problem| problem.about(id))
+                    resources[&id.kind]
+                        .clone()
+                        .map_err(|problem| problem.for_object(id))
                 };
-                applying.push(self.apply_one(desired, resource, description, before.remove(id), yielding));
+                applying.push(self.apply_one(desired, resource, description, previous.remove(id), yielding));
             }
-            let done: Vec<_> = futures::stream::iter(applying).buffered(PARALLEL).collect().await;
-            for (Desired { id, .. }, state) in done {
-                // One that somebody else has, or keeps changing, is there all the same.
+            let results: Vec<_> = futures::stream::iter(applying).buffered(PARALLEL).collect().await;
+            for (Desired { id, .. }, result) in results {
+                // A namespace that has another owner, or that another writer keeps changing, still exists.
                 let is_usable = |it: &Problem| {
                     matches!(
                         it,
@@ -203,31 +217,31 @@ impl Deployer {
                             | Problem::FieldsDropped { .. }
                     )
                 };
-                if stage == Stage::Namespaces && !state.problem.as_ref().is_none_or(is_usable) {
-                    broken_namespaces.insert(&id.key.name);
+                if stage == Stage::Namespaces && !result.problem.as_ref().is_none_or(is_usable) {
+                    failed_namespaces.insert(&id.key.name);
                 }
-                if let Some(pause) = state
+                if let Some(delay) = result
                     .due
-                    .and_then(|due| due.duration_since(self.parts.env.now()).try_into().ok())
+                    .and_then(|due| due.duration_since(self.config.env.now()).try_into().ok())
                 {
-                    self.queue.add_after(key.clone(), pause);
+                    self.queue.add_after(key.clone(), delay);
                 }
-                let warnings = state.record.iter().flat_map(|record| &record.warnings);
+                let warnings = result.record.iter().flat_map(|record| &record.warnings);
                 pass.warnings
                     .extend(warnings.map(|warning| format!("{id}: {warning}")));
-                if matches!(&state.sight, Sight::CleanedUp(status) if !finished::is_final(status)) {
+                if matches!(&result.state, ObjectState::CleanedUp(status) if !finished::is_final(status)) {
                     pass.warnings.push(format!(
                         "{id}: was cleaned up before its result was seen; it runs again when its template changes"
                     ));
                 }
-                pass.unwatched |= state.unwatched;
-                pass.problems.extend(state.problem);
-                pass.sights.insert(id.clone(), state.sight);
-                records.extend(state.record.map(|record| (id.clone(), record)));
+                pass.unwatched |= result.unwatched;
+                pass.problems.extend(result.problem);
+                pass.states.insert(id.clone(), result.state);
+                records.extend(result.record.map(|record| (id.clone(), record)));
             }
         }
         self.records().insert(key.clone(), records);
-        if self.parts.recovery {
+        if self.config.recovery {
             let served = resources
                 .into_iter()
                 .filter_map(|(kind, it)| Some((kind, it.ok()?)));
@@ -236,10 +250,10 @@ impl Deployer {
         pass
     }
 
-    /// The resource of an object, which is watched from before the object is written.
-    async fn follow(&self, key: &ObjectKey, id: &ObjectId) -> Result<ApiResource, Problem> {
+    /// Returns an object's API resource, and starts watching it before the object is written.
+    async fn resolve_and_watch(&self, key: &ObjectKey, id: &ObjectId) -> Result<ApiResource, Problem> {
         let resource = self.applier.resource(id).await?;
-        if self.parts.recovery {
+        if self.config.recovery {
             self.applier.watches.add(key, id, &resource).await;
         }
         Ok(resource)
@@ -258,25 +272,25 @@ impl Deployer {
             let resource = match resource {
                 Ok(resource) => resource,
                 Err(problem) => {
-                    let mut state = Reconciled::new(record);
+                    let mut result = Reconciled::new(record);
                     if matches!(problem, Problem::NoSuchKind(_)) {
-                        state.sight = Sight::NotOurs;
+                        result.state = ObjectState::NotOwned;
                     }
-                    state.problem = Some(problem);
-                    return (desired, state);
+                    result.problem = Some(problem);
+                    return (desired, result);
                 }
             };
-            let exists = |key: &ObjectKey| self.is_there(key) && !yielding.contains(key);
-            let state = self
+            let exists = |key: &ObjectKey| self.description_exists(key) && !yielding.contains(key);
+            let result = self
                 .applier
                 .reconcile(desired, &resource, description, record, &exists)
                 .await;
-            if let (Stage::Definitions, Sight::Ours(live), None) =
-                (Stage::of(&desired.id), &state.sight, &state.problem)
+            if let (Stage::Crds, ObjectState::Owned(live), None) =
+                (Stage::for_object(&desired.id), &result.state, &result.problem)
             {
-                self.applier.established(&resource, live).await;
+                self.applier.wait_established(&resource, live).await;
             }
-            (desired, state)
+            (desired, result)
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Where another applies: what is seen is reported.
+//! Reports the status of objects that another deployer applies.
 
 use std::collections::BTreeMap;
 
@@ -6,91 +6,91 @@ use api::entry::Entry;
 use kubeio::{ObjectKey, Outcome};
 use serde_json::{Value, json};
 
-use super::{BLIND_PERIOD, Deployer};
+use super::{Deployer, POLL_PERIOD};
 use crate::desired::Desired;
-use crate::outcome::{self, Observed, Sight};
-use crate::plan::{self, Asked};
+use crate::outcome::{self, ObjectState, Observed};
+use crate::plan::{self, DesiredEntry};
 use crate::step::{Step, step};
 use crate::{drift, finished};
 
 impl Deployer {
-    /// Another applies: only the objects' status is reported.
+    /// Reports the status of a Description's objects without changing them.
     pub(super) async fn observe(
         &self,
         key: &ObjectKey,
         description: &Value,
     ) -> Result<Outcome, kubeio::Error> {
-        if !self.parts.recovery {
+        if !self.config.recovery {
             return Ok(Outcome::Done);
         }
-        let wanted = plan::asked(description).0;
-        // What whoever applies has still to remove stays on record.
-        let leftovers = plan::leftovers(description, [], &plan::ids(&wanted));
+        let entries = plan::entries(description).0;
+        // Keep the entries of objects that the applying deployer has yet to remove.
+        let leftovers = plan::leftovers(description, [], &plan::ids(&entries));
         let mut resources = BTreeMap::new();
         let mut observed = Vec::new();
-        let mut blind = false;
-        for Asked { id, entry } in wanted {
+        let mut needs_polling = false;
+        for DesiredEntry { id, entry } in entries {
             let Ok(resource) = self.applier.resource(&id).await else {
-                blind = true;
-                let sight = Sight::Unknown;
-                observed.push(Observed { id, sight });
+                needs_polling = true;
+                let state = ObjectState::Unknown;
+                observed.push(Observed { id, state });
                 continue;
             };
-            let seen = self.applier.watches.get(&id);
-            blind |= seen.is_none();
-            let live = match seen.flatten() {
+            let cached = self.applier.watches.get(&id);
+            needs_polling |= cached.is_none();
+            let live = match cached.flatten() {
                 Some(live) => Ok(Some((*live).clone())),
-                // Not in sight, or without the label that the watch goes by.
+                // The object is not cached, or lacks the label that the watch selects.
                 None => {
                     let (namespace, name) = (id.key.namespace(), id.key.name.as_str());
-                    let live = self.parts.child.get_opt(&resource, namespace, name).await;
+                    let live = self.config.member.get_opt(&resource, namespace, name).await;
                     live.map(|live| live.map(drift::view))
                 }
             };
             resources.insert(id.kind.clone(), resource);
-            let sight = match live {
-                Ok(Some(live)) if self.shares(key, entry, &live).await => Sight::Shared(live),
-                // Whoever applies knows whether it has finished.
-                Ok(None) if finished::runs_once(&id) => Sight::Unknown,
-                live => Sight::of_answer(live, key),
+            let state = match live {
+                Ok(Some(live)) if self.is_shared(key, entry, &live).await => ObjectState::Shared(live),
+                // Only the applying deployer knows whether it has finished.
+                Ok(None) if finished::runs_once(&id) => ObjectState::Unknown,
+                live => ObjectState::from_response(live, key),
             };
-            blind |= matches!(sight, Sight::Unknown | Sight::Shared(_));
-            observed.push(Observed { id, sight });
+            needs_polling |= matches!(state, ObjectState::Unknown | ObjectState::Shared(_));
+            observed.push(Observed { id, state });
         }
         self.applier.watches.set(key, &resources);
         observed.extend(leftovers.into_iter().map(|id| Observed {
             id,
-            sight: Sight::Unknown,
+            state: ObjectState::Unknown,
         }));
         let manifests = json!(outcome::manifest_statuses(&observed, description));
         if description["status"]["manifestStatuses"] == manifests {
-            self.note_reported(key, description);
+            self.remember_reported(key, description);
         } else {
             self.patch_status(key, &json!({"status": {"manifestStatuses": manifests}}))
                 .await?;
         }
-        Ok(if blind {
-            Outcome::After(BLIND_PERIOD)
+        Ok(if needs_polling {
+            Outcome::After(POLL_PERIOD)
         } else {
             Outcome::Done
         })
     }
 
-    /// Whether an object that is there is another Description's, and as this one wants it.
-    pub(super) async fn shares(&self, key: &ObjectKey, entry: Entry, live: &Value) -> bool {
+    /// Returns whether a live object belongs to another Description and matches this one's desired state.
+    pub(super) async fn is_shared(&self, key: &ObjectKey, entry: Entry, live: &Value) -> bool {
         let Some(owner) = plan::owner(live).filter(|owner| owner != key) else {
             return false;
         };
-        let wanted = self.parts.contents.object(key, entry).await;
+        let resolved = self.config.contents.object(key, entry).await;
         let step = |object| {
             step(
                 &Desired::new(object, key),
                 live,
                 None,
                 |_| true,
-                self.parts.env.now(),
+                self.config.env.now(),
             )
         };
-        self.is_there(&owner) && wanted.map(step) == Ok(Step::Share)
+        self.description_exists(&owner) && resolved.map(step) == Ok(Step::Share)
     }
 }

@@ -1,8 +1,10 @@
-//! Objects whose Description is gone. The parent lets a Description go without its child when that was not ready for
-//! too long, and its deletion may be missed altogether; the objects stay until somebody looks for them.
+//! Removes objects whose Description no longer exists.
 //!
-//! A parent that was restored from a backup does not know what was applied since: then they stay, and it is told, until
-//! somebody says that its word counts ([`HOLD_ORPHANS`]).
+//! The hub finalizes a Description on its own when the member has not been ready for too long, and the deployer can
+//! also miss a deletion. The objects then remain until a scan finds them.
+//!
+//! A hub that was restored from a backup does not know what was applied since. In that case orphans are kept and
+//! reported until an operator removes [`HOLD_ORPHANS`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -16,67 +18,67 @@ use runtime::Chain;
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use super::{BLIND_PERIOD, Deployer, Duty, REMOVAL_PERIOD, RESYNC_PERIOD};
+use super::{Deployer, Mode, POLL_PERIOD, REMOVAL_PERIOD, RESYNC_PERIOD};
 use crate::disposal::Needs;
 use crate::plan::{self, ObjectId};
 use crate::removal::Removal;
-use crate::{found, release};
+use crate::{release, scan};
 
-/// What is known of such objects. It is not trusted: every object is read once more before it is removed.
+/// The suspected orphans. This is only a hint: every object is read again before it is removed.
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
-    known: Mutex<Known>,
-    /// Told when it is worth looking again.
-    look: Notify,
+    state: Mutex<State>,
+    /// Notified when a new scan is needed.
+    rescan: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    /// By the Description that they name.
+struct State {
+    /// Keyed by the owning Description.
     objects: BTreeMap<ObjectKey, BTreeSet<ObjectId>>,
-    /// Descriptions (by UID) that may go, since nothing of theirs is left.
+    /// The UIDs of finalized Descriptions that left no objects behind.
     released: BTreeSet<String>,
-    /// What stays, as it was told.
+    /// The held orphans, as last reported.
     held: BTreeMap<ObjectKey, Vec<ObjectId>>,
 }
 
-/// What may be removed of a Description besides what it knows itself.
-pub(super) struct Left {
+/// The objects that may be removed for a Description, in addition to those it lists itself.
+pub(super) struct RemovalCandidates {
     pub(super) ids: Vec<ObjectId>,
-    /// Whether there is more, which has to stay.
+    /// Whether further objects exist that must be kept.
     pub(super) held: bool,
 }
 
 impl Orphans {
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().expect("no holder panics")
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
     }
 
-    /// Takes note of a Description that went, and what it had brought.
-    pub(super) fn see(&self, change: &Change) {
+    /// Records the objects of a Description that was deleted or replaced.
+    pub(super) fn on_change(&self, change: &Change) {
         let Some(old) = change.old.as_deref() else {
             return;
         };
-        let stays = change
+        let still_exists = change
             .new
             .as_deref()
             .is_some_and(|new| meta::uid(new) == meta::uid(old));
-        if stays {
+        if still_exists {
             return;
         }
-        let mut known = self.lock();
-        if !known.released.remove(meta::uid(old)) {
-            let brought = plan::brought(old, []);
-            known
+        let mut state = self.lock();
+        if !state.released.remove(meta::uid(old)) {
+            let managed = plan::managed_ids(old, []);
+            state
                 .objects
                 .entry(change.key.clone())
                 .or_default()
-                .extend(brought);
+                .extend(managed);
         }
     }
 
-    /// Takes note of what a Description asks for no longer.
-    pub(super) fn see_dropped(&self, change: &Change) {
+    /// Records the objects that an update dropped from a Description.
+    pub(super) fn record_dropped(&self, change: &Change) {
         let (Some(old), Some(new)) = (change.old.as_deref(), change.new.as_deref()) else {
             return;
         };
@@ -86,13 +88,13 @@ impl Orphans {
         }
     }
 
-    /// Nothing is left of a Description, which brought these: when it goes now, nothing of it needs to be looked for.
+    /// Records that a Description's objects `ids` are all dealt with, so that its deletion adds no orphans.
     pub(super) fn release(&self, key: &ObjectKey, description: &Value, ids: &[ObjectId]) {
         self.forget(key, ids);
         self.lock().released.insert(meta::uid(description).to_owned());
     }
 
-    /// Keeps objects in mind that are to be looked at again.
+    /// Records objects to check again later.
     pub(super) fn remember(&self, key: &ObjectKey, ids: &[ObjectId]) {
         if !ids.is_empty() {
             self.lock()
@@ -103,81 +105,81 @@ impl Orphans {
         }
     }
 
-    /// The Descriptions of which something may be left.
+    /// Returns the Descriptions that may have orphans.
     pub(super) fn keys(&self) -> Vec<ObjectKey> {
         self.lock().objects.keys().cloned().collect()
     }
 
-    /// All that may be left, by Description.
+    /// Returns all suspected orphans by Description.
     pub(super) fn all(&self) -> BTreeMap<ObjectKey, BTreeSet<ObjectId>> {
         self.lock().objects.clone()
     }
 
-    /// The objects that may be left of earlier Descriptions of this name.
-    pub(super) fn of(&self, key: &ObjectKey) -> Vec<ObjectId> {
-        let known = self.lock();
-        known.objects.get(key).into_iter().flatten().cloned().collect()
+    /// Returns the suspected orphans of earlier Descriptions with this key.
+    pub(super) fn get(&self, key: &ObjectKey) -> Vec<ObjectId> {
+        let state = self.lock();
+        state.objects.get(key).into_iter().flatten().cloned().collect()
     }
 
-    /// Of these nothing is left. What was found meanwhile is looked at next.
+    /// Forgets these objects. Orphans that were found in the meantime remain for the next pass.
     pub(super) fn forget(&self, key: &ObjectKey, ids: &[ObjectId]) {
-        let mut known = self.lock();
-        if let Some(objects) = known.objects.get_mut(key) {
+        let mut state = self.lock();
+        if let Some(objects) = state.objects.get_mut(key) {
             objects.retain(|id| !ids.contains(id));
             if objects.is_empty() {
-                known.objects.remove(key);
+                state.objects.remove(key);
             }
         }
-        known.held.remove(key);
+        state.held.remove(key);
     }
 
-    /// Keeps in mind what stays; answers whether that is news.
+    /// Records held orphans and returns whether the list changed.
     fn hold(&self, key: &ObjectKey, ids: &[ObjectId]) -> bool {
         self.remember(key, ids);
-        let mut known = self.lock();
-        known.held.insert(key.clone(), ids.to_vec()).as_deref() != Some(ids)
+        let mut state = self.lock();
+        state.held.insert(key.clone(), ids.to_vec()).as_deref() != Some(ids)
     }
 
-    /// Asks for a look at everything.
-    pub(super) fn look_again(&self) {
-        self.look.notify_one();
+    /// Requests a full scan.
+    pub(super) fn request_scan(&self) {
+        self.rescan.notify_one();
     }
 }
 
 impl Deployer {
-    /// Looks through the child once, and again when asked to or when something could not be looked at.
-    pub(super) async fn look_for_orphans(&self) {
+    /// Scans the member once, then again on request or, with backoff, after an incomplete scan.
+    pub(super) async fn run_orphan_scans(&self) {
         let mut backoff = Backoff::new(REMOVAL_PERIOD, RESYNC_PERIOD);
         loop {
-            if self.duty() != Some(Duty::Deploy) || self.look().await {
+            if self.mode() != Some(Mode::Deploy) || self.scan().await {
                 backoff.reset();
-                self.orphans.look.notified().await;
+                self.orphans.rescan.notified().await;
             } else {
-                tokio::time::sleep(backoff.next_delay(self.parts.env.random_u64())).await;
+                tokio::time::sleep(backoff.next_delay(self.config.env.random_u64())).await;
             }
         }
     }
 
-    /// Queues the Descriptions that objects name and that are not there, or do not name them; answers whether everything
-    /// was seen.
-    async fn look(&self) -> bool {
-        let found = match found::find(&self.parts.child).await {
+    /// Queues every owner Description that is missing or does not list one of its objects. Returns whether the scan was
+    /// complete.
+    async fn scan(&self) -> bool {
+        let found = match scan::find_applied(&self.config.member).await {
             Ok(found) => found,
             Err(error) => {
                 tracing::debug!(error = %Chain(&error), "the child was not looked through for leftovers");
                 return false;
             }
         };
-        let mut brought: BTreeMap<ObjectKey, Vec<ObjectId>> = BTreeMap::new();
+        let mut by_owner: BTreeMap<ObjectKey, Vec<ObjectId>> = BTreeMap::new();
         for (owner, id) in found.objects {
-            // Another parent's objects are none of our business.
-            if owner.namespace == self.parts.namespace {
-                brought.entry(owner).or_default().push(id);
+            // Skip objects that belong to another hub.
+            if owner.namespace == self.config.namespace {
+                by_owner.entry(owner).or_default().push(id);
             }
         }
-        for (owner, mut ids) in brought {
+        for (owner, mut ids) in by_owner {
             if let Some(description) = self.descriptions.get_key(&owner) {
-                let known = plan::brought(&description, []);
+                let known = plan::managed_ids(&description, []);
                 ids.retain(|id| !known.iter().any(|known| known.is_same_object(id)));
             }
             if !ids.is_empty() {
@@ -188,34 +190,34 @@ impl Deployer {
         found.missed.is_empty() && found.unavailable.is_empty()
     }
 
-    /// A Description is not there: removes what it has left, once the parent confirms.
-    pub(super) async fn prune(&self, key: &ObjectKey, duty: Duty) -> Result<Outcome, kubeio::Error> {
-        self.told.lock().expect("no holder panics").remove(key);
+    /// Removes the orphans of a Description that is not in the cache, once the hub confirms its deletion.
+    pub(super) async fn prune(&self, key: &ObjectKey, mode: Mode) -> Result<Outcome, kubeio::Error> {
+        self.last_event.lock().expect("no holder panics").remove(key);
         self.reported.lock().expect("no holder panics").remove(key);
         self.records().remove(key);
-        let mut ids = self.orphans.of(key);
+        let mut ids = self.orphans.get(key);
         ids.extend(self.applier.watches.owned(key));
         ids.sort();
         ids.dedup();
         self.forget_uninstalled(key, &mut ids).await;
-        if ids.is_empty() || key.namespace != self.parts.namespace {
-            return Ok(self.pruned(key, &ids));
+        if ids.is_empty() || key.namespace != self.config.namespace {
+            return Ok(self.finish_prune(key, &ids));
         }
-        if matches!(duty, Duty::Observe | Duty::Prune) {
-            return Ok(self.pruned(key, &ids));
+        if matches!(mode, Mode::Observe | Mode::Prune) {
+            return Ok(self.finish_prune(key, &ids));
         }
-        if self.parent_has(key).await? {
-            // It will be in the cache soon, and is settled then.
+        if self.exists_on_hub(key).await? {
+            // It will reach the cache soon and be reconciled then.
             return Ok(Outcome::After(REMOVAL_PERIOD));
         }
         if self.hold(key, &ids).await? {
-            return Ok(Outcome::After(BLIND_PERIOD));
+            return Ok(Outcome::After(POLL_PERIOD));
         }
         let removed = self.remove_all(key, &Value::Null, &ids).await;
         for problem in &removed.problems {
             tracing::warn!(description = %key, error = %problem, "cannot remove an orphaned object");
         }
-        if !removed.left.is_empty() {
+        if !removed.remaining.is_empty() {
             return Ok(removed.outcome());
         }
         if !removed.deferred.is_empty() {
@@ -223,24 +225,24 @@ impl Deployer {
                 .into_iter()
                 .filter(|id| !removed.deferred.contains(id))
                 .collect();
-            self.pruned(key, &gone);
+            self.finish_prune(key, &gone);
             self.orphans.remember(key, &removed.deferred);
             self.queue.add_after(key.clone(), RESYNC_PERIOD);
             return Ok(removed.outcome());
         }
         tracing::info!(description = %key, objects = ids.len(), "removed the orphaned objects of a Description");
-        Ok(self.pruned(key, &ids))
+        Ok(self.finish_prune(key, &ids))
     }
 
-    /// Forgets the releases that their HelmReleases have dealt with.
+    /// Forgets the releases that their HelmReleases have already uninstalled or given up.
     async fn forget_uninstalled(&self, key: &ObjectKey, ids: &mut Vec<ObjectId>) {
         let needs = Needs::default();
-        let mut reader = Removal::new(&self.parts.child, &[], &needs);
+        let mut reader = Removal::new(&self.config.member, &[], &needs);
         reader.was_applied = &|_| false;
         let mut gone = Vec::new();
-        for id in ids.iter().filter(|id| release::is(id)) {
+        for id in ids.iter().filter(|id| release::is_release(id)) {
             if reader
-                .read(id)
+                .read_release(id)
                 .await
                 .is_ok_and(|it| it.and_then(|it| plan::owner(&it.secret)).as_ref() != Some(key))
             {
@@ -249,16 +251,20 @@ impl Deployer {
         }
         if !gone.is_empty() {
             ids.retain(|id| !gone.contains(id));
-            self.pruned(key, &gone);
+            self.finish_prune(key, &gone);
         }
     }
 
-    /// What says that it comes from a Description, or may have come from an earlier one of its name, as far as it may be
-    /// removed.
-    pub(super) async fn left(&self, key: &ObjectKey, description: &Value) -> Result<Left, kubeio::Error> {
+    /// Returns the removable objects that name a Description as their owner, or may come from an earlier one with its
+    /// name.
+    pub(super) async fn removal_candidates(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+    ) -> Result<RemovalCandidates, kubeio::Error> {
         let mut ids = self.applier.watches.owned(key);
-        ids.extend(self.orphans.of(key));
-        let known = plan::brought(description, []);
+        ids.extend(self.orphans.get(key));
+        let known = plan::managed_ids(description, []);
         let is_known = |id: &ObjectId| known.iter().any(|known| known.is_same_object(id));
         let mut unknown: Vec<ObjectId> = ids.iter().filter(|id| !is_known(id)).cloned().collect();
         unknown.sort();
@@ -267,31 +273,31 @@ impl Deployer {
         if held {
             ids.retain(is_known);
         }
-        Ok(Left { ids, held })
+        Ok(RemovalCandidates { ids, held })
     }
 
-    /// Whether objects have to stay that only the child knows of, which is told then. The parent is asked after it was
-    /// asked for the Description, so that both answers are of one parent.
+    /// Returns whether objects that only the member knows of must be kept, and reports them if so. The hub is queried
+    /// after the Description was read, so that both responses come from the same hub.
     async fn hold(&self, key: &ObjectKey, ids: &[ObjectId]) -> Result<bool, kubeio::Error> {
-        let own = self.parts.namespace.as_str();
+        let namespace = self.config.namespace.as_str();
         let everything = ListOptions::default();
         let members = self
-            .parts
-            .parent
-            .list_all(&clusters::MANAGED_CLUSTERS, Some(own), &everything)
+            .config
+            .hub
+            .list_all(&clusters::MANAGED_CLUSTERS, Some(namespace), &everything)
             .await?
             .items;
-        let Some(why) = plan::hold(&members) else {
+        let Some(reason) = plan::hold_reason(&members) else {
             return Ok(false);
         };
         if self.orphans.hold(key, ids) {
             let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
             let note = format!(
-                "not removed, although the hub does not list them in Description \"{key}\": {} ({why}); to \
+                "not removed, although the hub does not list them in Description \"{key}\": {} ({reason}); to \
                  have them removed, remove the annotation {HOLD_ORPHANS} from the ManagedCluster",
                 ids.join(", ")
             );
-            tracing::warn!(description = %key, objects = ids.len(), why, "keeping orphaned objects that the hub does not know");
+            tracing::warn!(description = %key, objects = ids.len(), why = reason, "keeping orphaned objects that the hub does not know");
             for member in &members {
                 self.recorder
                     .record(member, EventType::Warning, reasons::ORPHANS_HELD, &note);
@@ -300,7 +306,7 @@ impl Deployer {
         Ok(true)
     }
 
-    fn pruned(&self, key: &ObjectKey, ids: &[ObjectId]) -> Outcome {
+    fn finish_prune(&self, key: &ObjectKey, ids: &[ObjectId]) -> Outcome {
         self.orphans.forget(key, ids);
         self.applier.watches.set(key, &BTreeMap::new());
         if !ids.is_empty() {
@@ -309,15 +315,16 @@ impl Deployer {
         Outcome::Done
     }
 
-    /// Whether the parent has a Description now. A list, because its 404 may only mean that the kind is not served.
-    async fn parent_has(&self, key: &ObjectKey) -> Result<bool, kubeio::Error> {
+    /// Returns whether a Description exists on the hub. This uses a list, because a 404 from a get may only mean that
+    /// the kind is not served.
+    async fn exists_on_hub(&self, key: &ObjectKey) -> Result<bool, kubeio::Error> {
         let options = ListOptions {
             field_selector: format!("metadata.name={}", key.name),
             ..ListOptions::default()
         };
         let listed = self
-            .parts
-            .parent
+            .config
+            .hub
             .list_all(&apps::DESCRIPTIONS, key.namespace(), &options)
             .await?;
         Ok(listed.items.iter().any(|item| meta::name(item) == key.name))
@@ -347,7 +354,7 @@ mod tests {
             description("2", "Generic"),
             description("1", "Helm"),
         );
-        for (what, old, new, released, expected) in [
+        for (case, old, new, released, expected) in [
             ("comes", None, Some(&one), false, 0),
             ("changes", Some(&one), Some(&one), false, 0),
             ("goes", Some(&one), None, false, 1),
@@ -359,18 +366,18 @@ mod tests {
             if released {
                 orphans.release(&key, &one, &[]);
             }
-            orphans.see(&Change {
+            orphans.on_change(&Change {
                 key: key.clone(),
                 old: old.cloned(),
                 new: new.cloned(),
             });
-            assert_eq!(orphans.of(&key).len(), expected, "{what}");
-            assert!(orphans.lock().released.is_empty(), "{what}");
-            let found = ObjectId::from_feed(&json!({"apiVersion": "v1", "kind": "Secret", "name": "found"}));
-            let seen = orphans.of(&key);
+            assert_eq!(orphans.get(&key).len(), expected, "{case}");
+            assert!(orphans.lock().released.is_empty(), "{case}");
+            let found = ObjectId::from_json(&json!({"apiVersion": "v1", "kind": "Secret", "name": "found"}));
+            let seen = orphans.get(&key);
             orphans.hold(&key, found.as_slice());
             orphans.forget(&key, &seen);
-            assert_eq!(orphans.of(&key), found.as_slice(), "what was found meanwhile");
+            assert_eq!(orphans.get(&key), found.as_slice(), "what was found meanwhile");
             orphans.forget(&key, found.as_slice());
             assert!(orphans.lock().objects.is_empty());
         }

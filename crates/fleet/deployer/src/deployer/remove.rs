@@ -1,4 +1,4 @@
-//! Removes what a Description no longer wants, or all of it.
+//! Prunes objects that a Description no longer lists, and removes all objects of a deleted Description.
 
 use std::collections::BTreeMap;
 
@@ -7,105 +7,111 @@ use kubeio::{EventType, ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
 
-use super::orphans::Left;
-use super::{BLIND_PERIOD, Deployer, Duty, REMOVAL_PERIOD};
-use crate::metrics::Done;
-use crate::outcome::{self, Observed, Problem, Sight, Verdict};
+use super::orphans::RemovalCandidates;
+use super::{Deployer, Mode, POLL_PERIOD, REMOVAL_PERIOD};
+use crate::metrics::Action;
+use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, ObjectId};
 use crate::release;
-use crate::removal::Fate;
+use crate::removal::RemovalResult;
 
-/// The state after one pass over objects that are to go.
+/// The results of one removal pass.
 #[derive(Default)]
-pub(super) struct Removed {
-    /// What needs another pass.
-    pub(super) left: Vec<Observed>,
-    /// What failed.
+pub(super) struct RemovalPass {
+    /// The objects that need another pass.
+    pub(super) remaining: Vec<Observed>,
     pub(super) problems: Vec<Problem>,
-    /// Which deletions are under way, and what they wait for.
+    /// The deletions in progress, and what they are waiting for.
     pub(super) waits: Vec<Problem>,
-    /// What is gone from the member.
-    pub(super) gone: Vec<ObjectId>,
-    /// What stays until nothing wants it or depends on it.
+    /// The objects that no longer exist in the member.
+    pub(super) deleted: Vec<ObjectId>,
+    /// The objects that stay until nothing needs or depends on them.
     pub(super) deferred: Vec<ObjectId>,
-    /// Whether something depends on the hub's state, which is asked again with back-off.
+    /// Whether a result depends on the hub's state, which is polled with backoff.
     polls_hub: bool,
 }
 
 impl Deployer {
-    /// One pass over objects of a Description, which is null if it is gone.
-    pub(super) async fn remove_all(&self, key: &ObjectKey, description: &Value, ids: &[ObjectId]) -> Removed {
-        let mut removed = Removed::default();
+    /// Runs one removal pass. `description` is null if the Description no longer exists.
+    pub(super) async fn remove_all(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        ids: &[ObjectId],
+    ) -> RemovalPass {
+        let mut removed = RemovalPass::default();
         if ids.is_empty() {
             return removed;
         }
-        let in_sight = self.applier.watches.owned(key);
+        let watched = self.applier.watches.owned(key);
         let was_applied = |id: &ObjectId| {
             outcome::last_seen(description, id).is_some()
-                || in_sight.iter().any(|other| other.is_same_object(id))
+                || watched.iter().any(|other| other.is_same_object(id))
         };
-        let note = |text: String| {
+        let record_kept = |text: String| {
             if !description.is_null() {
                 self.recorder
                     .record(description, EventType::Normal, reasons::OBJECT_KEPT, &text);
             }
         };
-        for (id, mut fate) in self.run_removal(key, ids, None, &was_applied).await {
-            if fate == Fate::Uninstall
-                && let Err(message) = (self.parts.uninstall)(release::target(&id)).await
+        for (id, mut result) in self.run_removal(key, ids, None, &was_applied).await {
+            if result == RemovalResult::Uninstall
+                && let Err(message) = (self.config.uninstall)(release::target(&id)).await
             {
-                fate = Fate::Failed(Problem::Refused {
+                result = RemovalResult::Failed(Problem::Rejected {
                     id: id.clone(),
                     message,
                 });
             }
-            if !fate.is_open() {
+            if !result.is_unfinished() {
                 self.applier.watches.forget_status(&id);
             }
-            let sight = Sight::Unknown;
-            match fate {
-                Fate::Absent => removed.gone.push(id),
-                Fate::Deleted => {
-                    self.parts.metrics.done(Done::Removed);
-                    removed.gone.push(id);
+            let state = ObjectState::Unknown;
+            match result {
+                RemovalResult::Absent => removed.deleted.push(id),
+                RemovalResult::Deleted => {
+                    self.config.metrics.count_action(Action::Removed);
+                    removed.deleted.push(id);
                 }
-                Fate::Released(why) => {
-                    tracing::info!(description = %key, object = %id, %why, "object kept");
-                    note(format!("{id} is not deleted: {why}"));
+                RemovalResult::Released(reason) => {
+                    tracing::info!(description = %key, object = %id, why = %reason, "object kept");
+                    record_kept(format!("{id} is not deleted: {reason}"));
                 }
-                Fate::HandedOver(_) => {}
-                Fate::Held(subscription) => {
-                    note(format!(
+                RemovalResult::HandedOver(_) => {}
+                RemovalResult::Held(subscription) => {
+                    record_kept(format!(
                         "{id} is not deleted: Subscription {subscription} needs it in this cluster"
                     ));
                     removed.polls_hub = true;
                     removed.deferred.push(id);
                 }
-                Fate::Waiting(waits_for) => {
+                RemovalResult::Waiting(waits_for) => {
                     removed.polls_hub = true;
-                    removed.waits.push(Problem::NotGone {
+                    removed.waits.push(Problem::DeletionPending {
                         id: id.clone(),
                         waits_for,
                     });
-                    removed.left.push(Observed { id, sight });
+                    removed.remaining.push(Observed { id, state });
                 }
-                Fate::Deferred => removed.deferred.push(id),
-                Fate::Pending(live) => {
-                    removed.waits.push(Problem::not_gone(&live));
-                    let sight = Sight::Ours(live);
-                    removed.left.push(Observed { id, sight });
+                RemovalResult::Deferred => removed.deferred.push(id),
+                RemovalResult::Pending(live) => {
+                    removed.waits.push(Problem::deletion_pending(&live));
+                    let state = ObjectState::Owned(live);
+                    removed.remaining.push(Observed { id, state });
                 }
-                Fate::Queued | Fate::Uninstall => removed.left.push(Observed { id, sight }),
-                Fate::Failed(problem) => {
+                RemovalResult::Queued | RemovalResult::Uninstall => {
+                    removed.remaining.push(Observed { id, state })
+                }
+                RemovalResult::Failed(problem) => {
                     removed.problems.push(problem);
-                    removed.left.push(Observed { id, sight });
+                    removed.remaining.push(Observed { id, state });
                 }
             }
         }
         removed
     }
 
-    /// Follows the deletion of a Description to its end, then lets it go.
+    /// Removes the objects of a terminating Description, then removes its finalizer.
     pub(super) async fn remove(
         &self,
         key: &ObjectKey,
@@ -114,10 +120,10 @@ impl Deployer {
         if !meta::has_finalizer(description, finalizers::APP) {
             return Ok(Outcome::Done);
         }
-        let Left { ids, held } = self.left(key, description).await?;
-        let ids = plan::brought(description, ids);
+        let RemovalCandidates { ids, held } = self.removal_candidates(key, description).await?;
+        let ids = plan::managed_ids(description, ids);
         let mut removed = self.remove_all(key, description, &ids).await;
-        if removed.left.is_empty() {
+        if removed.remaining.is_empty() {
             self.applier.watches.set(key, &BTreeMap::new());
             self.records().remove(key);
             if !held {
@@ -132,12 +138,12 @@ impl Deployer {
         }
         let outcome = removed.outcome();
         removed.problems.append(&mut removed.waits);
-        let manifests = outcome::manifest_statuses(&removed.left, description);
+        let manifests = outcome::manifest_statuses(&removed.remaining, description);
         match self
             .report(
                 key,
                 description,
-                Verdict::Removing(&removed.problems),
+                Progress::Removing(&removed.problems),
                 &[],
                 manifests,
             )
@@ -148,54 +154,59 @@ impl Deployer {
         }
     }
 
-    /// Removes the releases that a Description of charts has left without a HelmRelease.
+    /// Removes the releases of a Helm Description that no longer have a HelmRelease.
     pub(super) async fn prune_releases(
         &self,
         key: &ObjectKey,
         description: &Value,
-        duty: Duty,
+        mode: Mode,
     ) -> Result<Outcome, kubeio::Error> {
-        if self.orphans.of(key).is_empty() || matches!(duty, Duty::Observe | Duty::Prune) {
+        if self.orphans.get(key).is_empty() || matches!(mode, Mode::Observe | Mode::Prune) {
             return Ok(Outcome::Done);
         }
-        let wanted = Some(plan::wanted(description)).filter(|_| !meta::is_deleting(description));
-        let left = self.left(key, description).await?;
-        let is_held = left.held;
+        let desired = Some(plan::desired_ids(description)).filter(|_| !meta::is_deleting(description));
+        let candidates = self.removal_candidates(key, description).await?;
+        let is_held = candidates.held;
         let removed = self
-            .prune_leftovers(key, description, &wanted.unwrap_or_default(), left)
+            .prune_leftovers(key, description, &desired.unwrap_or_default(), candidates)
             .await;
         Ok(if is_held {
-            Outcome::After(BLIND_PERIOD)
+            Outcome::After(POLL_PERIOD)
         } else {
             removed.outcome()
         })
     }
 
-    /// Removes what is no longer wanted, for an agent that applies and does not prune.
-    pub(super) async fn prune_for_another(
+    /// Prunes on behalf of an agent that applies objects but does not prune them.
+    pub(super) async fn prune_only(
         &self,
         key: &ObjectKey,
         description: &Value,
     ) -> Result<Outcome, kubeio::Error> {
-        let asked_for = plan::ids(&plan::asked(description).0);
-        let removed = self.prune_leftovers(key, description, &asked_for, self.left(key, description).await?);
+        let desired_ids = plan::ids(&plan::entries(description).0);
+        let removed = self.prune_leftovers(
+            key,
+            description,
+            &desired_ids,
+            self.removal_candidates(key, description).await?,
+        );
         Ok(removed.await.outcome())
     }
 
-    /// Removes what a Description brought and no longer asks for.
+    /// Removes the objects that a Description applied and no longer lists.
     pub(super) async fn prune_leftovers(
         &self,
         key: &ObjectKey,
         description: &Value,
-        asked_for: &[ObjectId],
-        Left { ids, held }: Left,
-    ) -> Removed {
-        let leftovers = plan::leftovers(description, ids.iter().cloned(), asked_for);
+        desired_ids: &[ObjectId],
+        RemovalCandidates { ids, held }: RemovalCandidates,
+    ) -> RemovalPass {
+        let leftovers = plan::leftovers(description, ids.iter().cloned(), desired_ids);
         let removed = self.remove_all(key, description, &leftovers).await;
         for problem in &removed.problems {
             self.warn(description, reasons::UNSUCCESSFULLY_PRUNING_FEED, problem);
         }
-        for id in &removed.gone {
+        for id in &removed.deleted {
             let note = format!("{id} is no longer desired and was deleted");
             self.recorder.record(
                 description,
@@ -204,7 +215,7 @@ impl Deployer {
                 &note,
             );
         }
-        if removed.left.is_empty() && !held {
+        if removed.remaining.is_empty() && !held {
             self.orphans.forget(key, &ids);
         }
         self.orphans.remember(key, &removed.deferred);
@@ -212,12 +223,12 @@ impl Deployer {
     }
 }
 
-impl Removed {
-    /// When to come back for these objects.
+impl RemovalPass {
+    /// Returns when to requeue the Description.
     pub(super) fn outcome(&self) -> Outcome {
         if !self.problems.is_empty() || self.polls_hub {
             Outcome::Retry
-        } else if !self.left.is_empty() {
+        } else if !self.remaining.is_empty() {
             Outcome::After(REMOVAL_PERIOD)
         } else {
             Outcome::Done

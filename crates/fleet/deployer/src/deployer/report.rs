@@ -1,4 +1,4 @@
-//! What a deployer says of its Descriptions, in their status and in events.
+//! Writes the status of Descriptions and records their events.
 
 use std::time::Duration;
 
@@ -9,17 +9,16 @@ use serde_json::Value;
 
 use super::{Deployer, RESYNC_PERIOD};
 use crate::drift::hash_of;
-use crate::outcome::{self, Problem, Verdict};
+use crate::outcome::{self, Problem, Progress};
 
-/// Before a report is repeated that another has overwritten: two who report may see the child at different times. It
-/// doubles, for two who report differently would never end.
-const OVERWRITTEN_PAUSE: Duration = Duration::from_secs(1);
+/// The delay before rewriting a status that another writer overwrote, since two writers may observe the member at
+/// different times. It doubles each time, because two writers that disagree would otherwise loop forever.
+const OVERWRITTEN_DELAY: Duration = Duration::from_secs(1);
 
-/// What was last written into a Description about its objects.
+/// The `manifestStatuses` last written to a Description.
 pub(super) struct Reported {
-    /// It, hashed.
-    says: u64,
-    /// How often another has overwritten it.
+    hash: u64,
+    /// The number of times another writer has overwritten it.
     overwritten: u32,
 }
 
@@ -28,54 +27,54 @@ impl Deployer {
         &self,
         key: &ObjectKey,
         description: &Value,
-        verdict: Verdict<'_>,
+        progress: Progress<'_>,
         warnings: &[String],
         manifests: Vec<Value>,
     ) -> Result<(), kubeio::Error> {
-        // An earlier report of this very pass is in the cache, not in the snapshot that the pass began with.
-        let mut basis = description.clone();
+        // An earlier report from this pass is in the cache, but not in the snapshot that the pass started from.
+        let mut current = description.clone();
         if let Some(latest) = self.descriptions.get_key(key) {
-            basis["status"] = latest["status"].clone();
+            current["status"] = latest["status"].clone();
         }
-        let now = self.parts.env.now();
-        let mut status = outcome::status(&basis, verdict, manifests, now);
+        let now = self.config.env.now();
+        let mut status = outcome::status(&current, progress, manifests, now);
         outcome::set_warnings(&mut status, warnings, now);
-        match outcome::status_patch(&basis, status) {
+        match outcome::status_patch(&current, status) {
             Some(patch) => self.patch_status(key, &patch).await,
             None => {
-                self.note_reported(key, &basis);
+                self.remember_reported(key, &current);
                 Ok(())
             }
         }
     }
 
-    /// Notes what a Description, or a patch of its status, says about its objects: that is how the child is seen.
-    pub(super) fn note_reported(&self, key: &ObjectKey, description: &Value) {
-        let says = hash_of(&description["status"]["manifestStatuses"]);
+    /// Remembers the `manifestStatuses` of a Description or status patch as this deployer's view of the member.
+    pub(super) fn remember_reported(&self, key: &ObjectKey, description: &Value) {
+        let hash = hash_of(&description["status"]["manifestStatuses"]);
         let mut reported = self.reported.lock().expect("no holder panics");
-        if reported.get(key).is_none_or(|it| it.says != says) {
+        if reported.get(key).is_none_or(|it| it.hash != hash) {
             let overwritten = 0;
-            reported.insert(key.clone(), Reported { says, overwritten });
+            reported.insert(key.clone(), Reported { hash, overwritten });
         }
     }
 
-    /// After what time to look again at a Description that says something else about its objects than was last
-    /// reported: another reported, or an older report of this deployer came late.
-    pub(super) fn overwritten(&self, key: &ObjectKey, description: &Value) -> Option<Duration> {
+    /// Returns the requeue delay if a Description's `manifestStatuses` differ from the last report. That happens when
+    /// another writer reported, or when an older report from this deployer arrived late.
+    pub(super) fn delay_if_overwritten(&self, key: &ObjectKey, description: &Value) -> Option<Duration> {
         let mut reported = self.reported.lock().expect("no holder panics");
-        let says = hash_of(&description["status"]["manifestStatuses"]);
-        let reported = reported.get_mut(key).filter(|it| it.says != says)?;
-        let pause = OVERWRITTEN_PAUSE.saturating_mul(1 << reported.overwritten.min(16));
+        let hash = hash_of(&description["status"]["manifestStatuses"]);
+        let reported = reported.get_mut(key).filter(|it| it.hash != hash)?;
+        let delay = OVERWRITTEN_DELAY.saturating_mul(1 << reported.overwritten.min(16));
         reported.overwritten += 1;
-        Some(pause.min(RESYNC_PERIOD))
+        Some(delay.min(RESYNC_PERIOD))
     }
 
     pub(super) async fn patch_status(&self, key: &ObjectKey, patch: &Value) -> Result<(), kubeio::Error> {
-        // Before it is sent: its event may be here before its answer.
-        self.note_reported(key, patch);
-        let answer = self
-            .parts
-            .parent
+        // Remember it first, because the watch event may arrive before the response.
+        self.remember_reported(key, patch);
+        let response = self
+            .config
+            .hub
             .patch(
                 &apps::DESCRIPTIONS,
                 key.namespace(),
@@ -85,7 +84,7 @@ impl Deployer {
                 patch,
             )
             .await?;
-        self.descriptions.put(answer);
+        self.descriptions.put(response);
         Ok(())
     }
 
@@ -94,7 +93,7 @@ impl Deployer {
             .record(description, EventType::Warning, reason, &problem.to_string());
     }
 
-    pub(super) fn tell(&self, key: &ObjectKey, description: &Value, problems: &[Problem]) {
+    pub(super) fn record_result(&self, key: &ObjectKey, description: &Value, problems: &[Problem]) {
         let text = match problems {
             [] => "all objects are applied".to_owned(),
             problems => problems
@@ -103,17 +102,17 @@ impl Deployer {
                 .collect::<Vec<_>>()
                 .join("; "),
         };
-        let verdict = format!("{} {text}", meta::generation(description));
-        let told = self
-            .told
+        let summary = format!("{} {text}", meta::generation(description));
+        let previous = self
+            .last_event
             .lock()
             .expect("no holder panics")
-            .insert(key.clone(), verdict.clone());
-        if told.as_ref() == Some(&verdict) {
+            .insert(key.clone(), summary.clone());
+        if previous.as_ref() == Some(&summary) {
             return;
         }
-        // After a restart, success that was told before is not told again.
-        if told.is_none() && problems.is_empty() && description["status"]["phase"] == "Success" {
+        // Do not repeat the success event after a restart.
+        if previous.is_none() && problems.is_empty() && description["status"]["phase"] == "Success" {
             return;
         }
         if problems.is_empty() {

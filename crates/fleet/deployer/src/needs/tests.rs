@@ -1,4 +1,5 @@
-//! From the hub's objects to the decision about a claim that Subscription `a` delivered.
+//! Tests the decision to delete a PersistentVolumeClaim that Subscription `a` delivered, starting from the hub's
+//! objects.
 
 use api::annotations::{KEEP, ORIGIN};
 use api::reasons::{TAINT_CORDONED, TAINT_UNSCHEDULABLE};
@@ -27,11 +28,11 @@ fn with(mut object: Value, changes: &Value) -> Value {
     object
 }
 
-/// Feeds the claim to `env=ENV`.
+/// Returns a Subscription that feeds the claim to clusters labelled `env=ENV`.
 fn subscription(name: &str, env: &str, changes: &Value) -> Value {
     let subscription = json!({"metadata": {"namespace": "default", "name": name, "uid": name}, "spec": {
         "subscribers": [{"clusterAffinity": {"matchLabels": {"env": env}}}],
-        "feeds": [ObjectId::of(&claim()).to_feed()]}});
+        "feeds": [ObjectId::from_object(&claim()).to_json()]}});
     with(subscription, changes)
 }
 
@@ -74,9 +75,9 @@ impl Hub {
 
     fn decide_for(&self, owner: &str, live: &Value) -> &'static str {
         let descriptions: Vec<_> = self.descriptions.iter().cloned().map(Arc::new).collect();
-        let needs = of(&View {
+        let needs = collect(&HubState {
             owner: &ObjectKey::new("ns", owner),
-            ids: &[ObjectId::of(live)],
+            ids: &[ObjectId::from_object(live)],
             remover: None,
             descriptions: &descriptions,
             releases: &self.releases,
@@ -100,7 +101,7 @@ impl Hub {
 }
 
 #[test]
-fn what_any_subscription_still_wants_is_not_deleted() {
+fn keeps_objects_that_a_subscription_still_needs() {
     let bound = json!({"status": {"bindingClusters": ["ns/c"]}});
     let dividing =
         json!({"spec": {"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Static"}}});
@@ -143,14 +144,14 @@ fn what_any_subscription_still_wants_is_not_deleted() {
 }
 
 #[test]
-fn a_description_that_drops_a_feed_on_purpose_is_believed() {
+fn deletes_a_feed_that_a_description_drops_on_purpose() {
     let version = |name: &str| json!({"metadata": {"annotations": {VERSION: name}}});
     let live = json!({"metadata": {"deletionTimestamp": null}});
     let overridden = with(
         live.clone(),
         &json!({"metadata": {"annotations": {OVERRIDES: "rename"}}}),
     );
-    for (what, base, description, expected) in [
+    for (case, base, description, expected) in [
         ("deleted by hand", json!({}), json!({}), "hold"),
         ("deleted by hand in a rollout", version("1"), version("1"), "hold"),
         ("deleted by a rollback", version("1"), version("2"), "delete"),
@@ -166,7 +167,7 @@ fn a_description_that_drops_a_feed_on_purpose_is_believed() {
         let mut hub = Hub::new(&[subscription("a", "b", &json!({}))]);
         hub.base = with(with(hub.base, &live), &base);
         merge_patch(&mut hub.descriptions[0], &description);
-        assert_eq!(hub.decide(&claim()), expected, "{what}");
+        assert_eq!(hub.decide(&claim()), expected, "{case}");
     }
 }
 
@@ -185,7 +186,7 @@ fn keep_on_a_subscription_or_cluster_releases_everything() {
 fn keep_counts_before_it_has_reached_the_member() {
     let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "name": "db"});
     let mut hub = Hub::new(&[]);
-    let listed = json!([ObjectId::of(&claim()).to_feed(), chart]).to_string();
+    let listed = json!([ObjectId::from_object(&claim()).to_json(), chart]).to_string();
     meta::set_annotation(&mut hub.descriptions[0], distribution::kept::ANNOTATION, &listed);
     assert_eq!([hub.decide(&claim()), hub.decide(&release())], ["release"; 2]);
     assert_eq!(hub.decide(&created("Secret", "shop", "data")), "delete");
@@ -218,7 +219,7 @@ fn custom_objects_go_before_releases_and_releases_before_the_rest() {
         &json!({"apiVersion": "example.com/v1"}),
     );
     let mut hub = Hub::new(&[subscription("a", "b", &deleting())]);
-    hub.descriptions[0]["status"] = json!({"manifestStatuses": [ObjectId::of(&vault).to_feed()]});
+    hub.descriptions[0]["status"] = json!({"manifestStatuses": [ObjectId::from_object(&vault).to_json()]});
     assert_eq!(hub.decide_for("a-xxxxx-helm", &release()), "wait");
     hub.releases.push(json!({
         "metadata": {"namespace": "ns", "name": "r", "ownerReferences": [

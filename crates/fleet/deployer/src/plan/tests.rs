@@ -20,13 +20,13 @@ fn deployment(replicas: u32) -> Value {
 }
 
 #[test]
-fn what_cannot_be_used_is_told_by_its_index() {
+fn reports_undecodable_entries_by_index() {
     let mut description = description(&[deployment(1), json!({"apiVersion": "v1", "kind": "ConfigMap"})]);
     description["spec"]["raw"]
         .as_array_mut()
         .unwrap()
         .push(json!("!"));
-    let (objects, problems) = asked(&description);
+    let (objects, problems) = entries(&description);
     assert_eq!(objects.len(), 1);
     let indexes: Vec<usize> = problems
         .iter()
@@ -43,7 +43,7 @@ fn what_cannot_be_used_is_told_by_its_index() {
 
 #[test]
 fn the_later_of_two_entries_counts() {
-    let (objects, _) = asked(&description(&[deployment(1), deployment(5)]));
+    let (objects, _) = entries(&description(&[deployment(1), deployment(5)]));
     assert_eq!(objects.len(), 1);
     assert_eq!(objects[0].entry, Entry::Object(deployment(5)));
 }
@@ -57,12 +57,12 @@ fn leftovers_are_found_by_record_and_by_mark_and_kept_apart_by_kind() {
         feed("apps/v1", "StatefulSet", "web"),
         feed("v1", "Service", "old")
     ]);
-    let wanted = ids(&asked(&description).0);
+    let desired = ids(&entries(&description).0);
     let owned = [ObjectId {
         kind: Gvk::new("v1", "ConfigMap"),
         key: ObjectKey::new("shop", "c"),
     }];
-    let left: Vec<String> = leftovers(&description, owned, &wanted)
+    let left: Vec<String> = leftovers(&description, owned, &desired)
         .iter()
         .map(ToString::to_string)
         .collect();
@@ -73,7 +73,7 @@ fn leftovers_are_found_by_record_and_by_mark_and_kept_apart_by_kind() {
 }
 
 #[test]
-fn what_stands_for_an_object_is_that_object_to_everything_but_applying() {
+fn referenced_and_sealed_entries_have_their_objects_ids() {
     let feed = Feed {
         api_version: "v1".to_owned(),
         kind: "ConfigMap".to_owned(),
@@ -99,15 +99,15 @@ fn what_stands_for_an_object_is_that_object_to_everything_but_applying() {
     description["spec"]["raw"] = json!([reference.to_raw(), sealed.to_raw()]);
     let names = |ids: Vec<ObjectId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>();
     let expected = ["ConfigMap shop/big", "Secret shop/big"];
-    assert_eq!(names(brought(&description, [])), expected);
-    let (asked, problems) = asked(&description);
+    assert_eq!(names(managed_ids(&description, [])), expected);
+    let (parsed, problems) = entries(&description);
     assert_eq!(problems, []);
-    description["status"]["manifestStatuses"] = asked.iter().map(|asked| asked.id.to_feed()).collect();
-    assert_eq!(leftovers(&description, [], &ids(&asked)), []);
+    description["status"]["manifestStatuses"] = parsed.iter().map(|entry| entry.id.to_json()).collect();
+    assert_eq!(leftovers(&description, [], &ids(&parsed)), []);
 }
 
 #[test]
-fn what_is_asked_for_no_longer_is_known_by_what_was() {
+fn finds_objects_dropped_by_an_update() {
     let map = |version: &str, name: &str, value: &str| {
         json!({"apiVersion": version, "kind": "ConfigMap", "metadata": {"name": name, "namespace": "shop"},
             "data": {"key": value}})

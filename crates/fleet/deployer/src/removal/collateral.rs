@@ -1,4 +1,4 @@
-//! Looks into a namespace or CRD for objects that must not be deleted with it.
+//! Checks a namespace or CRD for objects that must not be deleted with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,56 +8,68 @@ use machinery::{Gvk, meta};
 use serde_json::Value;
 
 use super::{Removal, served};
-use crate::disposal::{self, Disposal, Kept, Needs};
+use crate::disposal::{self, Disposal, KeepReason, Needs};
 use crate::plan::ObjectId;
-use crate::{found, release};
+use crate::{release, scan};
 
 /// How far a chain of owners is followed.
 const OWNER_DEPTH: usize = 8;
 
 impl Removal<'_> {
-    /// Why an object has to stay for the sake of others that would be deleted with it.
+    /// Returns the reason to keep a namespace or CRD for the sake of objects that would be deleted with it.
     pub(super) async fn collateral(
         &self,
         live: &Value,
         needs: &Needs,
         discovery: &Discovery,
-    ) -> Result<Option<Kept>, Error> {
-        if ObjectId::of(live).is("", "Namespace") {
+    ) -> Result<Option<KeepReason>, Error> {
+        if ObjectId::from_object(live).is("", "Namespace") {
             self.annotated_in(meta::name(live), discovery).await
         } else {
             self.foreign_instance(live, needs, discovery).await
         }
     }
 
-    /// An object in a namespace that asks to be kept, whoever created it, among the kinds that the deployer may list.
-    async fn annotated_in(&self, namespace: &str, discovery: &Discovery) -> Result<Option<Kept>, Error> {
+    /// Finds an object with a keep annotation in a namespace, whoever created it, among the kinds that the deployer may
+    /// list.
+    async fn annotated_in(
+        &self,
+        namespace: &str,
+        discovery: &Discovery,
+    ) -> Result<Option<KeepReason>, Error> {
         let mut seen = BTreeSet::new();
-        for resource in found::listable(discovery).filter(|it| it.namespaced && it.kind != "Event") {
+        for resource in scan::listable(discovery).filter(|it| it.namespaced && it.kind != "Event") {
             if !seen.insert((&resource.group, &resource.plural)) {
                 continue;
             }
             let listed = match self
-                .child
+                .member
                 .list_all(resource, Some(namespace), &ListOptions::default())
                 .await
             {
-                Err(error) if found::is_final(&error) => continue,
-                answer => answer?,
+                Err(error) if scan::is_permanent(&error) => continue,
+                response => response?,
             };
             if let Some(kept) = listed
                 .items
                 .iter()
                 .find(|it| disposal::is_annotated(it) && !meta::is_deleting(it))
             {
-                return Ok(Some(Kept::Instance(ObjectId::of(kept).to_string())));
+                return Ok(Some(KeepReason::Instance(
+                    ObjectId::from_object(kept).to_string(),
+                )));
             }
         }
         Ok(None)
     }
 
     /// Whether a namespace is about to be deleted.
-    async fn is_doomed(&self, namespace: &str, needs: &Needs, discovery: &Discovery) -> Result<bool, Error> {
+    async fn will_be_deleted(
+        &self,
+        namespace: &str,
+        needs: &Needs,
+        discovery: &Discovery,
+    ) -> Result<bool, Error> {
         let Some(id) = self
             .ids
             .iter()
@@ -65,20 +77,20 @@ impl Removal<'_> {
         else {
             return Ok(false);
         };
-        let live = self.get_ours(&kubernetes::NAMESPACES, &id.key).await?;
+        let live = self.get_owned(&kubernetes::NAMESPACES, &id.key).await?;
         Ok(
             live.is_some_and(|live| disposal::decide(&live, needs) == Disposal::Delete)
                 && self.annotated_in(namespace, discovery).await?.is_none(),
         )
     }
 
-    /// Why a CRD has to stay, if deleting it would delete an object that does not go anyway.
+    /// Returns the reason to keep a CRD, if deleting it would delete an object that is not being deleted anyway.
     async fn foreign_instance(
         &self,
         live: &Value,
         needs: &Needs,
         discovery: &Discovery,
-    ) -> Result<Option<Kept>, Error> {
+    ) -> Result<Option<KeepReason>, Error> {
         let Some((group, kind)) = disposal::defined_kind(live) else {
             return Ok(None);
         };
@@ -87,29 +99,36 @@ impl Removal<'_> {
         let Some(resource) = served(discovery, &Gvk::new(&format!("{group}/{version}"), kind)) else {
             return Ok(None);
         };
-        let instances = match self.child.list_all(resource, None, &ListOptions::default()).await {
+        let instances = match self
+            .member
+            .list_all(resource, None, &ListOptions::default())
+            .await
+        {
             Ok(listed) => listed.items,
             Err(Error::Api(error)) if matches!(error.code, 403 | 500) => {
-                return Ok(Some(Kept::Unlisted(error.message)));
+                return Ok(Some(KeepReason::Unlisted(error.message)));
             }
             Err(error) => return Err(error),
         };
-        let mut doomed = BTreeMap::new();
+        let mut deleted_namespaces = BTreeMap::new();
         for instance in instances {
-            let id = ObjectId::of(&instance);
+            let id = ObjectId::from_object(&instance);
             let namespace = &id.key.namespace;
-            if !doomed.contains_key(namespace) {
-                doomed.insert(
+            if !deleted_namespaces.contains_key(namespace) {
+                deleted_namespaces.insert(
                     namespace.clone(),
-                    self.is_doomed(namespace, needs, discovery).await?,
+                    self.will_be_deleted(namespace, needs, discovery).await?,
                 );
             }
             // An uninstall deletes the objects of a CRD before the CRD.
-            let is_uninstalled = release::of_part(&instance)
-                .is_some_and(|it| self.ids.contains(&it) && release::of_part(live) == Some(it))
+            let is_uninstalled = release::installed_by(&instance)
+                .is_some_and(|it| self.ids.contains(&it) && release::installed_by(live) == Some(it))
                 && !disposal::is_annotated(&instance);
-            if !doomed[namespace] && !is_uninstalled && !self.is_garbage(instance, discovery).await? {
-                return Ok(Some(Kept::Instance(id.to_string())));
+            if !deleted_namespaces[namespace]
+                && !is_uninstalled
+                && !self.is_garbage(instance, discovery).await?
+            {
+                return Ok(Some(KeepReason::Instance(id.to_string())));
             }
         }
         Ok(None)
@@ -127,7 +146,7 @@ impl Removal<'_> {
                 return Ok(true);
             };
             let scope = resource.namespaced.then_some(namespace.as_str());
-            match self.child.get_opt(resource, scope, &owner.name).await {
+            match self.member.get_opt(resource, scope, &owner.name).await {
                 Ok(Some(found)) if meta::uid(&found) == owner.uid => object = found,
                 Ok(_) => return Ok(true),
                 Err(error) if error.is_forbidden() => break,

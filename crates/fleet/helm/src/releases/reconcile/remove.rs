@@ -5,7 +5,7 @@ use charts::command::Operation;
 use charts::spec::Target;
 use charts::status::State;
 use charts::{marks, plan};
-use deployer::{Fate, Kept};
+use deployer::{KeepReason, RemovalResult};
 use kubeio::{EventType, Outcome, Patch};
 use machinery::meta;
 use serde_json::json;
@@ -50,33 +50,35 @@ impl Pass<'_> {
         // A failed upgrade leaves them guarded.
         self.unguard_claims(&stored).await?;
         let mut fate = parts.deployer.remove_release(&self.release, target).await;
-        if fate == Fate::Uninstall
+        if fate == RemovalResult::Uninstall
             && let Err(error @ crate::Error::NoProgram(_)) = parts.helm.check().await
         {
             fate = parts
                 .deployer
-                .keep_release(target, Kept::NoHelm(error.to_string()))
+                .keep_release(target, KeepReason::NoHelm(error.to_string()))
                 .await;
         }
         let stays = |why: &dyn std::fmt::Display| format!("release {target} stays in the cluster: {why}");
         match fate {
-            Fate::Uninstall => return self.uninstall(target).await,
-            Fate::Waiting(what) => return Err(Halt::Waiting(format!("its uninstall is waiting for {what}"))),
-            Fate::Failed(problem) => return Err(failed(problem.word(), problem)),
-            Fate::Released(why @ Kept::NoHelm(_)) => {
+            RemovalResult::Uninstall => return self.uninstall(target).await,
+            RemovalResult::Waiting(what) => {
+                return Err(Halt::Waiting(format!("its uninstall is waiting for {what}")));
+            }
+            RemovalResult::Failed(problem) => return Err(failed(problem.reason(), problem)),
+            RemovalResult::Released(why @ KeepReason::NoHelm(_)) => {
                 self.event(EventType::Warning, reasons::HELM_RELEASE_FAILURE, &stays(&why));
             }
-            Fate::Released(why) => self.event(EventType::Normal, reasons::OBJECT_KEPT, &stays(&why)),
-            Fate::Held(subscription) => {
+            RemovalResult::Released(why) => self.event(EventType::Normal, reasons::OBJECT_KEPT, &stays(&why)),
+            RemovalResult::Held(subscription) => {
                 let note = stays(&format_args!("Subscription {subscription} needs it"));
                 self.event(EventType::Normal, reasons::OBJECT_KEPT, &note);
             }
-            Fate::Absent
-            | Fate::Deleted
-            | Fate::HandedOver(_)
-            | Fate::Deferred
-            | Fate::Pending(_)
-            | Fate::Queued => {}
+            RemovalResult::Absent
+            | RemovalResult::Deleted
+            | RemovalResult::HandedOver(_)
+            | RemovalResult::Deferred
+            | RemovalResult::Pending(_)
+            | RemovalResult::Queued => {}
         }
         Ok(())
     }

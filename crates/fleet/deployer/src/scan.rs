@@ -1,4 +1,4 @@
-//! What is in the child and says that it comes from a Description: the record that outlives agent and parent.
+//! Scans a member for objects that name a Description as their owner. These markers outlive both the agent and the hub.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use serde_json::Value;
 use crate::plan::{self, ObjectId};
 use crate::{desired, release};
 
-/// Applied objects that a child may have; with more, the rest is missed.
-const MAX_FOUND: usize = 200_000;
+/// The scan stops once it has found more objects than this.
+const MAX_OBJECTS: usize = 200_000;
 
-/// Selects applied objects.
+/// Returns the label selector for applied objects.
 pub(crate) fn selector() -> String {
     format!(
         "{} in ({},{})",
@@ -24,61 +24,66 @@ pub(crate) fn selector() -> String {
     )
 }
 
-/// The applied objects of a child.
+/// The applied objects of a member.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Found {
-    /// The objects and Helm releases, each with the Description that it names.
+pub struct AppliedObjects {
+    /// The objects and Helm releases, each with its owner Description.
     pub objects: Vec<(ObjectKey, ObjectId)>,
-    /// The kinds that could not be listed, with the cause, though it may be possible later.
+    /// The kinds that could not be listed, with the cause. A later scan may succeed.
     pub missed: Vec<String>,
     /// The aggregated APIs whose servers are unavailable.
     pub unavailable: Vec<String>,
 }
 
-/// Looks at every kind that can be listed and deleted.
+/// Lists the applied objects of every kind that can be listed and deleted.
 ///
 /// # Errors
-/// If the child does not tell its kinds.
-pub async fn find(child: &Client) -> Result<Found, kubeio::Error> {
-    let discovery = child.discover().await?;
-    let mut found = Found {
+/// If API discovery fails.
+pub async fn find_applied(member: &Client) -> Result<AppliedObjects, kubeio::Error> {
+    let discovery = member.discover().await?;
+    let mut found = AppliedObjects {
         unavailable: discovery.failed.clone(),
-        ..Found::default()
+        ..AppliedObjects::default()
     };
     let selector = ListOptions::labels(selector());
     for resource in listable(&discovery) {
-        if found.objects.len() > MAX_FOUND {
+        if found.objects.len() > MAX_OBJECTS {
             found.missed.push(resource.kind.to_string());
             break;
         }
-        match child.list_all(resource, None, &selector).await {
-            Ok(listed) => found.objects.extend(listed.items.into_iter().filter_map(applied)),
-            // What may not be listed was not applied by an agent with these rights either.
-            Err(error) if is_final(&error) => {}
+        match member.list_all(resource, None, &selector).await {
+            Ok(listed) => found
+                .objects
+                .extend(listed.items.into_iter().filter_map(owner_and_id)),
+            // An agent with these RBAC permissions could not have applied a kind that it may not list.
+            Err(error) if is_permanent(&error) => {}
             Err(error) => found
                 .missed
                 .push(format!("{} ({})", resource.kind, Chain(&error))),
         }
     }
-    match releases(child).await {
+    match releases(member).await {
         Ok(releases) => found.objects.extend(releases),
-        Err(error) if is_final(&error) => {}
+        Err(error) if is_permanent(&error) => {}
         Err(error) => found.missed.push(format!("Helm release ({})", Chain(&error))),
     }
     Ok(found)
 }
 
-/// The marked Helm releases, each with the Description that it names.
-async fn releases(child: &Client) -> Result<BTreeSet<(ObjectKey, ObjectId)>, kubeio::Error> {
+/// Returns the marked Helm releases, each with its owner Description.
+async fn releases(member: &Client) -> Result<BTreeSet<(ObjectKey, ObjectId)>, kubeio::Error> {
     let selector = ListOptions::labels(charts::marks::selector());
-    let secrets = child.list_all(&kubernetes::SECRETS, None, &selector).await?.items;
+    let secrets = member
+        .list_all(&kubernetes::SECRETS, None, &selector)
+        .await?
+        .items;
     Ok(secrets
         .iter()
-        .filter_map(|it| applied(release::object(it)))
+        .filter_map(|it| owner_and_id(release::object(it)))
         .collect())
 }
 
-/// The resources whose objects may have been applied.
+/// Returns the resources whose objects may have been applied.
 pub(crate) fn listable(discovery: &Discovery) -> impl Iterator<Item = &ApiResource> {
     discovery.resources.iter().filter_map(|discovered| {
         let can = |verb: &str| discovered.verbs.iter().any(|other| other == verb);
@@ -86,19 +91,19 @@ pub(crate) fn listable(discovery: &Discovery) -> impl Iterator<Item = &ApiResour
     })
 }
 
-/// Whether asking again is of no use: no right, no such kind, no such verb.
-pub(crate) fn is_final(error: &kubeio::Error) -> bool {
+/// Returns whether a retry is pointless: the request is forbidden, or the kind or verb is not served.
+pub(crate) fn is_permanent(error: &kubeio::Error) -> bool {
     error.is_forbidden() || error.is_not_found() || error.api().is_some_and(|error| error.code == 405)
 }
 
-/// An object that was applied. What a controller makes from one may have copied its annotations; the garbage collector
-/// looks after that.
-fn applied(object: Value) -> Option<(ObjectKey, ObjectId)> {
+/// Returns the owner and ID of an applied object. Objects with a controller are skipped: they may have copied the
+/// annotations of their parent, and the garbage collector deletes them.
+fn owner_and_id(object: Value) -> Option<(ObjectKey, ObjectId)> {
     let object = &desired::unmark_copy(object);
     let owner = plan::owner(object)?;
     meta::controller(object)
         .is_none()
-        .then(|| (owner, ObjectId::of(object)))
+        .then(|| (owner, ObjectId::from_object(object)))
 }
 
 #[cfg(test)]
@@ -110,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_no_copy_for_an_applied_object() {
+    fn ignores_copies_of_applied_objects() {
         let object = |owner: Option<&str>, controller: bool| {
             let mut object =
                 json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c", "namespace": "n"}});
@@ -129,13 +134,13 @@ mod tests {
             (Some("junk"), false, None),
             (None, false, None),
         ] {
-            let found = applied(object(owner, controller)).map(|(owner, _)| owner);
+            let found = owner_and_id(object(owner, controller)).map(|(owner, _)| owner);
             assert_eq!(found, expected, "{owner:?} {controller}");
         }
     }
 
     #[test]
-    fn looks_only_at_what_it_could_remove() {
+    fn scans_only_listable_and_deletable_kinds() {
         let resource = |plural: &'static str, verbs: &[&str]| Discovered {
             resource: ApiResource::namespaced("", "v1", plural, plural),
             verbs: verbs.iter().map(ToString::to_string).collect(),
