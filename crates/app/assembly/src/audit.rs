@@ -1,4 +1,4 @@
-//! Joins a control plane to its audit log.
+//! Connects a control plane to its audit log.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use runtime::{CancellationToken, Supervisor};
 
 use crate::Error;
 
-/// What is audited, and where that is written.
+/// The audit policy and the destination of the audit log.
 #[derive(Debug, Clone)]
 pub struct AuditSettings {
-    /// What is recorded.
     pub policy: Policy,
     /// The file; `-` for standard output.
     pub path: PathBuf,
-    /// What becomes of it when it is full.
+    /// How the file is rotated when it is full.
     pub rotation: Rotation,
 }
 
 impl AuditSettings {
-    /// Audits a server until every clone of what this answers is dropped: the last requests end after the shutdown.
+    /// Audits a server until every clone of the returned guard is dropped, since the last requests finish after the
+    /// shutdown.
     pub(crate) fn start(
         &self,
         server: &ApiServer,

@@ -1,8 +1,9 @@
-//! Backups of a hub: made by the hub that runs, or of its folder at rest, and the folder that one becomes again.
+//! Backs up a hub, either through the running hub or from its data directory, and restores a data directory from a
+//! backup.
 //!
-//! A backup holds what makes a hub this hub to its agents: all objects at one revision, and its keys. It does not hold
-//! the simulated members of `up`, which are clusters of their own, nor the keys of encryption at rest: what is encrypted
-//! in the store is encrypted in the backup.
+//! A backup holds the hub's identity as its agents see it: all objects at one revision, and its keys. It does not hold
+//! the simulated members of `up`, which are separate clusters, nor the keys for encryption at rest. Objects that are
+//! encrypted in the store stay encrypted in the backup.
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write};
@@ -27,43 +28,43 @@ use store::{Copied, Mode, OpenError, Options, Store};
 use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 
-use crate::plane::{KEYS, OBJECTS, Plane, serve_source};
+use crate::plane::{ControlPlane, PKI_DIR, STORE_DIR, start_api_server};
 use crate::{DataDir, Error, Settings, data_dir, encryption};
 
-/// Where a hub that runs hands out its backup. It holds keys: only whoever may `get` this path is answered, which no
-/// role but `cluster-admin` says.
+/// The path at which a running hub serves its backup. The backup contains keys, so the caller needs permission to `get`
+/// this path, which only `cluster-admin` has.
 pub const BACKUP_PATH: &str = "/tombolo/backup";
 
-/// How much is sent at once, and how many such pieces wait for a slow reader.
-const PIECE: usize = 64 << 10;
-const PIECES: usize = 8;
+/// The size of a response chunk, and the number of chunks that are buffered for a slow reader.
+const CHUNK_BYTES: usize = 64 << 10;
+const CHUNK_QUEUE_LEN: usize = 8;
 
-/// What a hub cannot be without.
-const NEEDED: [&str; 3] = ["ca.key", "ca.crt", "sa.key"];
+/// The key files that a hub requires.
+const REQUIRED_KEY_FILES: [&str; 3] = ["ca.key", "ca.crt", "sa.key"];
 
 /// Where a backup is taken from.
 #[derive(Debug)]
-pub enum Origin {
-    /// A hub that runs.
+pub enum BackupSource {
+    /// A running hub.
     Running(Client),
-    /// The folder of one that does not, and how it is encrypted.
-    AtRest(DataDir, Encryption),
+    /// The data directory of a stopped hub, and its encryption configuration.
+    Offline(DataDir, Encryption),
 }
 
-impl Origin {
-    /// The folder of a hub if nobody uses it; `None` if its hub runs and has to be asked.
+impl BackupSource {
+    /// Locks a hub's data directory. Returns `None` if the hub is running and must be backed up through its API.
     ///
     /// # Errors
-    /// [`Error::NoHub`] if no hub ever was there, [`Error::Folder`] if the folder cannot be used.
-    pub fn at_rest(root: &Path, encryption_config: Option<&Path>) -> Result<Option<Self>, Error> {
-        if !root.join(OBJECTS).is_dir() {
+    /// Returns [`Error::NoHub`] if the directory never held a hub, and [`Error::Directory`] if it cannot be used.
+    pub fn offline(root: &Path, encryption_config: Option<&Path>) -> Result<Option<Self>, Error> {
+        if !root.join(STORE_DIR).is_dir() {
             return Err(Error::NoHub {
                 path: root.to_owned(),
             });
         }
         match DataDir::lock(root) {
-            Ok(folder) => Ok(Some(Self::AtRest(
-                folder,
+            Ok(dir) => Ok(Some(Self::Offline(
+                dir,
                 encryption::read(encryption_config, root)?,
             ))),
             Err(Error::Locked { .. }) => Ok(None),
@@ -72,35 +73,35 @@ impl Origin {
     }
 }
 
-/// What becomes of a file that is there already.
+/// What happens if the backup file already exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Earlier {
-    /// It stays, and there is no backup.
+pub enum ExistingFile {
+    /// The file is kept, and the backup fails.
     Keep,
-    /// The backup takes its place once it is whole.
+    /// The backup replaces the file once it is complete.
     Replace,
 }
 
-/// Lets a control plane that runs hand out backups of itself.
-pub(crate) fn serve(plane: &Plane) {
-    // Whoever answers requests may outlive the control plane, which has its folder for itself.
+/// Makes a running control plane serve backups of itself.
+pub(crate) fn serve(plane: &ControlPlane) {
+    // The handler may outlive the control plane, so it must not keep the data directory open.
     let (keys, store) = (Arc::downgrade(&plane.keys), plane.store.clone());
-    let answer = move || {
+    let handler = move || {
         let Some(keys) = keys.upgrade() else {
             let mut response = Response::new(Body::from("the hub is shutting down\n"));
             *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
             return response;
         };
-        let (sender, mut receiver) = mpsc::channel(PIECES);
+        let (sender, mut receiver) = mpsc::channel(CHUNK_QUEUE_LEN);
         let store = store.clone();
         tokio::task::spawn_blocking(move || {
-            let out = Pieces {
+            let out = ChunkWriter {
                 sender: sender.clone(),
-                piece: BytesMut::new(),
+                chunk: BytesMut::new(),
             };
-            if let Err(error) = write(out, keys.as_ref(), |disk| store.backup(disk)) {
+            if let Err(error) = write_archive(out, keys.as_ref(), |disk| store.backup(disk)) {
                 tracing::warn!(%error, "backup failed");
-                // Nobody may be there to be told.
+                // The client may have disconnected.
                 sender.blocking_send(Err(error)).ok();
             }
         });
@@ -108,58 +109,58 @@ pub(crate) fn serve(plane: &Plane) {
             receiver.poll_recv(context)
         })))
     };
-    plane.server.add_path(BACKUP_PATH, Arc::new(answer));
+    plane.server.add_path(BACKUP_PATH, Arc::new(handler));
 }
 
-/// An answer under way.
-struct Pieces {
+/// Writes the response body to a channel in chunks.
+struct ChunkWriter {
     sender: mpsc::Sender<Result<Bytes, BoxError>>,
-    piece: BytesMut,
+    chunk: BytesMut,
 }
 
-impl Write for Pieces {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.piece.extend_from_slice(bytes);
-        if self.piece.len() >= PIECE {
+        self.chunk.extend_from_slice(bytes);
+        if self.chunk.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let piece = self.piece.split().freeze();
+        let chunk = self.chunk.split().freeze();
         self.sender
-            .blocking_send(Ok(piece))
+            .blocking_send(Ok(chunk))
             .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
     }
 }
 
-fn write(
+fn write_archive(
     out: impl Write + Send + 'static,
     keys: &dyn Disk,
     objects: impl FnOnce(&dyn Disk) -> Result<Copied, OpenError>,
 ) -> Result<(), BoxError> {
     let archive = Archive::begin(out)?;
-    let folder = archive.folder(KEYS)?;
-    let is_kept = |name: &String| name.ends_with(".key") || name.ends_with(".crt");
-    for name in keys.list()?.into_iter().filter(is_kept) {
-        folder.create(&name)?.write_at(0, &keys.read(&name)?)?;
+    let dir = archive.folder(PKI_DIR)?;
+    let is_key_file = |name: &String| name.ends_with(".key") || name.ends_with(".crt");
+    for name in keys.list()?.into_iter().filter(is_key_file) {
+        dir.create(&name)?.write_at(0, &keys.read(&name)?)?;
     }
-    let copied = objects(&archive.folder(OBJECTS)?)?;
+    let copied = objects(&archive.folder(STORE_DIR)?)?;
     archive.end(copied)?;
     Ok(())
 }
 
-/// Writes a backup to a file that only its owner can read: whole, checked and durable, or not at all. `progress` hears
-/// how many bytes there are.
+/// Writes a backup to a file that only its owner can read. The file is complete, verified and durable, or not created
+/// at all. `progress` is called with the number of bytes so far.
 ///
 /// # Errors
-/// [`Error::Exists`] if there is such a file, [`Error::File`] if it cannot be written, [`Error::Client`] of the hub,
-/// [`Error::Archive`] for a backup that was cut off on its way.
+/// Returns [`Error::Exists`] if the file exists, [`Error::File`] if it cannot be written, [`Error::Client`] if the hub
+/// fails, and [`Error::Archive`] if the download was truncated.
 pub async fn backup(
-    origin: Origin,
+    backup_source: BackupSource,
     path: &Path,
-    earlier: Earlier,
+    existing: ExistingFile,
     progress: &mut (dyn FnMut(u64) + Send),
 ) -> Result<Contents, Error> {
     let failed = |source| Error::File {
@@ -169,53 +170,53 @@ pub async fn backup(
     let exists = || Error::Exists {
         path: path.to_owned(),
     };
-    if earlier == Earlier::Keep && path.symlink_metadata().is_ok() {
+    if existing == ExistingFile::Keep && path.symlink_metadata().is_ok() {
         return Err(exists());
     }
-    let home = match path.parent() {
-        Some(home) if !home.as_os_str().is_empty() => home,
+    let parent_dir = match path.parent() {
+        Some(parent_dir) if !parent_dir.as_os_str().is_empty() => parent_dir,
         _ => Path::new("."),
     };
-    let mut file = NamedTempFile::new_in(home).map_err(failed)?;
-    match origin {
-        Origin::Running(client) => {
-            let mut pieces = client.download(BACKUP_PATH).await?;
+    let mut file = NamedTempFile::new_in(parent_dir).map_err(failed)?;
+    match backup_source {
+        BackupSource::Running(client) => {
+            let mut chunks = client.download(BACKUP_PATH).await?;
             let mut bytes = 0;
-            while let Some(piece) = pieces.try_next().await? {
-                file.write_all(&piece).map_err(failed)?;
-                bytes += piece.len() as u64;
+            while let Some(chunk) = chunks.try_next().await? {
+                file.write_all(&chunk).map_err(failed)?;
+                bytes += chunk.len() as u64;
                 progress(bytes);
             }
         }
-        Origin::AtRest(folder, encryption) => {
-            let open = |part| SystemDisk::open(&folder.root().join(part)).map_err(failed);
-            let (keys, objects) = (open(KEYS)?, open(OBJECTS)?);
+        BackupSource::Offline(dir, encryption) => {
+            let open = |part| SystemDisk::open(&dir.root().join(part)).map_err(failed);
+            let (keys, objects) = (open(PKI_DIR)?, open(STORE_DIR)?);
             let out = io::BufWriter::new(file.reopen().map_err(failed)?);
-            write(out, &keys, |disk| {
+            write_archive(out, &keys, |disk| {
                 Store::backup_closed(&objects, disk, &encryption)
             })
             .map_err(|error| failed(io::Error::other(error)))?;
         }
     }
     file.as_file().sync_all().map_err(failed)?;
-    let contents = check(file.as_file_mut(), path)?;
+    let contents = verify(file.as_file_mut(), path)?;
     progress(contents.bytes);
-    match earlier {
-        Earlier::Keep => file.persist_noclobber(path).map_err(|error| {
+    match existing {
+        ExistingFile::Keep => file.persist_noclobber(path).map_err(|error| {
             if error.error.kind() == io::ErrorKind::AlreadyExists {
                 exists()
             } else {
                 failed(error.error)
             }
         })?,
-        Earlier::Replace => file.persist(path).map_err(|error| failed(error.error))?,
+        ExistingFile::Replace => file.persist(path).map_err(|error| failed(error.error))?,
     };
-    data_dir::sync(home).map_err(failed)?;
+    data_dir::sync_dir(parent_dir).map_err(failed)?;
     Ok(contents)
 }
 
-/// Whether a file is a whole backup.
-fn check(file: &mut File, path: &Path) -> Result<Contents, Error> {
+/// Verifies that a file is a complete backup.
+fn verify(file: &mut File, path: &Path) -> Result<Contents, Error> {
     file.rewind().map_err(|source| Error::File {
         path: path.to_owned(),
         source,
@@ -226,67 +227,69 @@ fn check(file: &mut File, path: &Path) -> Result<Contents, Error> {
     })
 }
 
-/// What a restore made.
+/// The result of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
-    /// What the backup held.
     pub contents: Contents,
-    /// How many clusters keep what the backup does not know, until somebody says otherwise.
+    /// The number of clusters that keep objects unknown to the backup until a user releases them.
     pub clusters: usize,
 }
 
-/// Makes the data folder of a hub of a backup. All of it is read and checked in a folder beside it, which then gets its
-/// name. The hub begins a new incarnation, and its clusters keep what it does not know ([`HOLD_ORPHANS`]).
+/// Creates a hub's data directory from a backup. The backup is unpacked and checked in a staging directory beside it,
+/// which is then renamed. The hub begins a new incarnation, and its clusters keep the objects that it does not know
+/// ([`HOLD_ORPHANS`]).
 ///
 /// # Errors
-/// [`Error::NotEmpty`] if something is in the folder, [`Error::Archive`] and [`Error::Incomplete`] for what is no whole
-/// backup of a hub, and what the parts of a hub say that cannot be opened.
+/// Returns [`Error::NotEmpty`] if the directory is not empty, [`Error::Archive`] or [`Error::Incomplete`] if the file
+/// is not a complete backup of a hub, or the error of a component that cannot be opened.
 pub async fn restore(
     path: &Path,
     root: &Path,
     encryption_config: Option<&Path>,
     env: &Env,
 ) -> Result<Restored, Error> {
-    let unusable = |source| Error::File {
+    let file_error = |source| Error::File {
         path: path.to_owned(),
         source,
     };
-    refuse_what_is_there(root)?;
-    check(&mut File::open(path).map_err(unusable)?, path)?;
+    ensure_empty(root)?;
+    verify(&mut File::open(path).map_err(file_error)?, path)?;
     let encryption = encryption::read(encryption_config, root)?;
-    let beside = beside(root)?;
-    let folder = DataDir::lock(&beside)?;
-    let failed = |source| Error::Folder {
+    let staging_dir = staging_dir(root)?;
+    let dir = DataDir::lock(&staging_dir)?;
+    let failed = |source| Error::Directory {
         path: root.to_owned(),
         source,
     };
-    for part in [KEYS, OBJECTS] {
-        // Of a restore that was interrupted.
-        match std::fs::remove_dir_all(beside.join(part)) {
+    for part in [PKI_DIR, STORE_DIR] {
+        // Remove the leftovers of an interrupted restore.
+        match std::fs::remove_dir_all(staging_dir.join(part)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
         }
     }
-    let filled = fill(path, &beside, encryption, env).await.and_then(|filled| {
-        refuse_what_is_there(root)?;
-        std::fs::rename(&beside, root)
-            .and_then(|()| data_dir::sync(root.parent().unwrap_or(Path::new(""))))
-            .map_err(failed)?;
-        Ok(filled)
-    });
-    if filled.is_err() {
-        // It holds keys. What failed is told, and not what comes of this.
-        std::fs::remove_dir_all(&beside).ok();
+    let unpacked = unpack_into(path, &staging_dir, encryption, env)
+        .await
+        .and_then(|unpacked| {
+            ensure_empty(root)?;
+            std::fs::rename(&staging_dir, root)
+                .and_then(|()| data_dir::sync_dir(root.parent().unwrap_or(Path::new(""))))
+                .map_err(failed)?;
+            Ok(unpacked)
+        });
+    if unpacked.is_err() {
+        // The staging directory holds keys. The original error is returned even if this cleanup fails.
+        std::fs::remove_dir_all(&staging_dir).ok();
     }
-    drop(folder);
-    let (contents, clusters) = filled?;
+    drop(dir);
+    let (contents, clusters) = unpacked?;
     Ok(Restored { contents, clusters })
 }
 
-/// Puts what a backup holds into a folder, and opens it once.
-async fn fill(
+/// Unpacks a backup into a directory, and opens its store once.
+async fn unpack_into(
     path: &Path,
-    folder: &Path,
+    dir: &Path,
     encryption: Encryption,
     env: &Env,
 ) -> Result<(Contents, usize), Error> {
@@ -296,19 +299,19 @@ async fn fill(
         source,
     })?);
     let contents = unpack(&mut file, &mut |name| {
-        if ![KEYS, OBJECTS].contains(&name) {
+        if ![PKI_DIR, STORE_DIR].contains(&name) {
             return Err(io::Error::other(format!(
                 "its entry {name:?} was written by a newer version"
             )));
         }
-        let disk = Arc::new(SystemDisk::open(&folder.join(name))?);
+        let disk = Arc::new(SystemDisk::open(&dir.join(name))?);
         disks.push((name.to_owned(), disk.clone()));
         Ok(Some(disk))
     })
     .map_err(|source| {
         if let ArchiveError::Unpacked(source) = source {
-            let path = folder.to_owned();
-            return Error::Folder { path, source };
+            let path = dir.to_owned();
+            return Error::Directory { path, source };
         }
         let path = path.to_owned();
         Error::Archive { path, source }
@@ -318,17 +321,20 @@ async fn fill(
         missing: missing.to_owned(),
     };
     let mut take = |name: &str| {
-        let place = disks.iter().position(|(found, _)| found == name);
-        place
-            .map(|place| disks.swap_remove(place).1)
+        let index = disks.iter().position(|(found, _)| found == name);
+        index
+            .map(|index| disks.swap_remove(index).1)
             .ok_or_else(|| incomplete(name))
     };
-    let (keys, objects) = (take(KEYS)?, take(OBJECTS)?);
-    let found = keys.list().map_err(|source| Error::Folder {
-        path: folder.join(KEYS),
+    let (keys, objects) = (take(PKI_DIR)?, take(STORE_DIR)?);
+    let found = keys.list().map_err(|source| Error::Directory {
+        path: dir.join(PKI_DIR),
         source,
     })?;
-    if let Some(missing) = NEEDED.iter().find(|name| !found.iter().any(|it| it == *name)) {
+    if let Some(missing) = REQUIRED_KEY_FILES
+        .iter()
+        .find(|name| !found.iter().any(|it| it == *name))
+    {
         return Err(incomplete(missing));
     }
     let pki = Pki::load_or_create(keys.as_ref(), &[], env)?;
@@ -338,29 +344,29 @@ async fn fill(
         ..Options::new(env.clone())
     };
     let store = Store::open(objects, options, Mode::Inline).map_err(|source| Error::Store {
-        path: folder.join(OBJECTS),
+        path: dir.join(STORE_DIR),
         source,
     })?;
-    let held = apiserver::starting(hold(&store, &pki, env)).await;
+    let annotated = apiserver::starting(hold_orphans(&store, &pki, env)).await;
     store.close().await;
-    Ok((contents, held?))
+    Ok((contents, annotated?))
 }
 
-/// Marks all clusters: what they have and this hub does not know may be younger than the backup.
-async fn hold(store: &Arc<Store>, pki: &Pki, env: &Env) -> Result<usize, Error> {
-    let server = serve_source(store, pki, env, None, &Settings::default()).await?;
+/// Annotates all clusters to keep their orphans, which may be newer than the backup.
+async fn hold_orphans(store: &Arc<Store>, pki: &Pki, env: &Env) -> Result<usize, Error> {
+    let server = start_api_server(store, pki, env, None, &Settings::default()).await?;
     let client = Client::from_service(server.client_service(UserInfo::loopback()));
-    let why = format!(
+    let reason = format!(
         "restored from a backup at {}",
         machinery::conditions::time(env.now())
     );
-    let mark = json!({"metadata": {"annotations": {HOLD_ORPHANS: why}}});
+    let patch = json!({"metadata": {"annotations": {HOLD_ORPHANS: reason}}});
     let mut clusters = 0;
     for resource in [&MANAGED_CLUSTERS, &REGISTRATION_REQUESTS] {
         let listed = client.list_all(resource, None, &ListOptions::default()).await;
         let objects = match listed {
             Ok(listed) => listed.items,
-            // Of a hub that was never prepared.
+            // The hub's CRDs were never installed.
             Err(error) if error.is_not_found() => continue,
             Err(error) => return Err(error.into()),
         };
@@ -373,7 +379,7 @@ async fn hold(store: &Arc<Store>, pki: &Pki, env: &Env) -> Result<usize, Error> 
                     meta::name(&object),
                     None,
                     Patch::Merge,
-                    &mark,
+                    &patch,
                 )
                 .await
                 .map_err(|source| Error::Object {
@@ -390,8 +396,8 @@ async fn hold(store: &Arc<Store>, pki: &Pki, env: &Env) -> Result<usize, Error> 
     Ok(clusters)
 }
 
-fn refuse_what_is_there(root: &Path) -> Result<(), Error> {
-    let failed = |source| Error::Folder {
+fn ensure_empty(root: &Path) -> Result<(), Error> {
+    let failed = |source| Error::Directory {
         path: root.to_owned(),
         source,
     };
@@ -413,16 +419,16 @@ fn refuse_what_is_there(root: &Path) -> Result<(), Error> {
     })
 }
 
-/// The folder in which the one that is wanted is made.
-fn beside(root: &Path) -> Result<PathBuf, Error> {
-    let name = root.file_name().ok_or_else(|| Error::Folder {
+/// Returns the staging directory for restoring into `root`.
+fn staging_dir(root: &Path) -> Result<PathBuf, Error> {
+    let name = root.file_name().ok_or_else(|| Error::Directory {
         path: root.to_owned(),
         source: io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"),
     })?;
-    let mut beside = std::ffi::OsString::from(".");
-    beside.push(name);
-    beside.push(".restoring");
-    Ok(root.with_file_name(beside))
+    let mut staging_dir = std::ffi::OsString::from(".");
+    staging_dir.push(name);
+    staging_dir.push(".restoring");
+    Ok(root.with_file_name(staging_dir))
 }
 
 #[cfg(test)]
@@ -432,18 +438,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_no_hub_leaves_no_keys_behind() {
+    async fn a_failed_restore_leaves_no_keys_behind() {
         let copied = Copied {
             revision: Revision(7),
             objects: 0,
         };
         for (parts, part) in [
-            (&[KEYS, OBJECTS][..], "ca.key"),
-            (&[KEYS], OBJECTS),
-            (&[KEYS, "later"], "later"),
+            (&[PKI_DIR, STORE_DIR][..], "ca.key"),
+            (&[PKI_DIR], STORE_DIR),
+            (&[PKI_DIR, "later"], "later"),
         ] {
-            let folder = tempfile::tempdir().expect("a temporary folder");
-            let (file, root) = (folder.path().join("file"), folder.path().join("hub"));
+            let dir = tempfile::tempdir().expect("a temporary folder");
+            let (file, root) = (dir.path().join("file"), dir.path().join("hub"));
             let archive = Archive::begin(File::create(&file).expect("a file")).expect("it is written");
             for part in parts {
                 let disk = archive.folder(part).expect("it is written");
@@ -453,10 +459,10 @@ mod tests {
             let error = restore(&file, &root, None, &Env::system())
                 .await
                 .expect_err("it is no hub");
-            let told = runtime::Chain(&error).to_string();
-            assert!(told.contains(part), "{told}");
-            let left = std::fs::read_dir(folder.path()).expect("it is there").count();
-            assert_eq!(left, 1, "nothing but the file: {told}");
+            let message = runtime::Chain(&error).to_string();
+            assert!(message.contains(part), "{message}");
+            let left = std::fs::read_dir(dir.path()).expect("it is there").count();
+            assert_eq!(left, 1, "nothing but the file: {message}");
         }
     }
 }

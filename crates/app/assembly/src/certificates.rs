@@ -1,4 +1,4 @@
-//! Keeps the certificates of a running control plane young: what its listener shows, and what its kubeconfigs hold.
+//! Renews the certificates of a running control plane: its serving certificate and those in its kubeconfigs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,48 +13,48 @@ use tokio::sync::watch;
 
 use crate::data_dir::{Files, KUBECONFIG};
 
-/// The longest time between two looks at the wall clock: it may jump (a machine that slept), and no timer tells.
-const LOOK_PERIOD: Duration = Duration::from_hours(1);
-/// After a renewal that failed.
+/// The maximum time between two checks of the wall clock, which may jump unnoticed by timers, as when a machine sleeps.
+const CHECK_PERIOD: Duration = Duration::from_hours(1);
+/// The delay after a failed renewal.
 const RETRY_PERIOD: Duration = Duration::from_mins(5);
 
-/// How long a control plane runs at least before one authority takes another's place by itself: whoever came by last
-/// before it was stopped comes by again, and hears of the one that was announced.
-pub(crate) const SETTLING: SignedDuration = SignedDuration::from_hours(24);
+/// How long a control plane must run before it switches to a new CA automatically. This gives clients that last
+/// connected before it was stopped time to reconnect and learn the announced CA.
+pub(crate) const MIN_UPTIME_BEFORE_ROTATION: SignedDuration = SignedDuration::from_hours(24);
 
 /// Renews the certificates of one control plane.
-pub(crate) struct Certificates {
+pub(crate) struct CertificateRenewer {
     pub(crate) name: String,
     pub(crate) url: String,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) env: Env,
     pub(crate) serving: Arc<ServingCertificate>,
-    /// What the serving certificate is for, besides the usual.
+    /// Additional subject alternative names of the serving certificate.
     pub(crate) names: Vec<String>,
     pub(crate) components: Components,
     pub(crate) kubeconfigs: watch::Sender<Files>,
-    /// What aggregated API servers are shown.
+    /// The client certificate that is presented to aggregated API servers.
     pub(crate) front_proxy: Arc<ServingCertificate>,
-    /// The authorities that are trusted, PEM.
+    /// The trusted CAs, in PEM.
     pub(crate) trusted: watch::Sender<String>,
-    /// When this has run for [`SETTLING`].
-    pub(crate) settled: Timestamp,
+    /// The time at which the control plane has run for [`MIN_UPTIME_BEFORE_ROTATION`].
+    pub(crate) rotation_allowed_at: Timestamp,
 }
 
-impl Certificates {
-    /// Renews what nears its end until the token is cancelled; `due` is when the first does.
+impl CertificateRenewer {
+    /// Renews certificates as they near expiry, until the token is cancelled. `due` is the time of the first renewal.
     pub(crate) async fn run(self, mut due: Timestamp, shutdown: CancellationToken) {
         let mut failed = false;
         loop {
-            let pause = match pause(self.env.now(), due) {
-                Some(pause) => pause,
+            let next_wait = match next_wait(self.env.now(), due) {
+                Some(next_wait) => next_wait,
                 None if failed => RETRY_PERIOD,
                 None => Duration::ZERO,
             };
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(next_wait) => {}
             }
             if self.env.now() < due {
                 continue;
@@ -72,25 +72,26 @@ impl Certificates {
         }
     }
 
-    /// Renews, and puts the new ones where they are used. A handful of small files is written, a few times a year.
+    /// Renews the certificates and distributes them. This writes a handful of small files, a few times a year.
     fn renew(&self) -> Result<Timestamp, PkiError> {
         let load = || Pki::load_or_create(&*self.disk, &self.names, &self.env);
         let mut pki = load()?;
-        if self.step_at(&pki) <= self.env.now() {
+        if self.next_rotation_step_at(&pki) <= self.env.now() {
             let step = Pki::succeed(&*self.disk, &self.env)?;
             tracing::info!(control_plane = self.name, ?step, "CA rotation advanced");
             pki = load()?;
         }
-        self.trusted
-            .send_if_modified(|now| std::mem::replace(now, pki.trusted_pem.clone()) != pki.trusted_pem);
+        self.trusted.send_if_modified(|current| {
+            std::mem::replace(current, pki.trusted_pem.clone()) != pki.trusted_pem
+        });
         self.serving.replace(&pki.serving)?;
         self.front_proxy.replace(&pki.front_proxy)?;
-        self.hand_out(&pki)?;
+        self.publish_kubeconfigs(&pki)?;
         Ok(self.due(&pki))
     }
 
-    /// Makes the kubeconfigs. The administrator's is the last: whoever finds it finds the others.
-    pub(crate) fn hand_out(&self, pki: &Pki) -> Result<(), PkiError> {
+    /// Publishes the kubeconfigs. The administrator's is written last, so that its presence implies the others.
+    pub(crate) fn publish_kubeconfigs(&self, pki: &Pki) -> Result<(), PkiError> {
         let admin = pki.admin_kubeconfig(&self.name, &self.url);
         let mut files = Files::new();
         if self.components == Components::Expected {
@@ -110,23 +111,23 @@ impl Certificates {
         Ok(())
     }
 
-    /// When the first thing is to be done about them.
+    /// Returns the time of the next renewal or CA rotation step.
     pub(crate) fn due(&self, pki: &Pki) -> Timestamp {
-        pki.renewal_at().min(self.step_at(pki))
+        pki.renewal_at().min(self.next_rotation_step_at(pki))
     }
 
-    fn step_at(&self, pki: &Pki) -> Timestamp {
+    fn next_rotation_step_at(&self, pki: &Pki) -> Timestamp {
         match pki.next_step {
             (Step::Announce, due) => due,
-            (Step::Succeed | Step::Forget, due) => due.max(self.settled),
+            (Step::Succeed | Step::Forget, due) => due.max(self.rotation_allowed_at),
         }
     }
 }
 
-/// How long to wait before the next look; `None` when it is time.
-fn pause(now: Timestamp, due: Timestamp) -> Option<Duration> {
+/// Returns how long to wait before the next check, or `None` if the renewal is due.
+fn next_wait(now: Timestamp, due: Timestamp) -> Option<Duration> {
     let left = Duration::try_from(due.duration_since(now)).ok()?;
-    (!left.is_zero()).then(|| left.min(LOOK_PERIOD))
+    (!left.is_zero()).then(|| left.min(CHECK_PERIOD))
 }
 
 #[cfg(test)]
@@ -137,24 +138,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looks_now_and_then_and_exactly_when_it_is_time() {
+    fn checks_periodically_and_exactly_when_due() {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         for (due, expected) in [
-            ("2026-02-01T00:00:00Z", Some(LOOK_PERIOD)),
-            ("2026-01-01T01:00:00Z", Some(LOOK_PERIOD)),
+            ("2026-02-01T00:00:00Z", Some(CHECK_PERIOD)),
+            ("2026-01-01T01:00:00Z", Some(CHECK_PERIOD)),
             ("2026-01-01T00:10:00Z", Some(Duration::from_mins(10))),
             ("2026-01-01T00:00:00Z", None),
             ("2025-12-31T00:00:00Z", None),
         ] {
-            assert_eq!(pause(now, due.parse().unwrap()), expected, "{due}");
+            assert_eq!(next_wait(now, due.parse().unwrap()), expected, "{due}");
         }
     }
 
-    /// Wall time that goes with the paused clock.
+    /// A wall clock that follows tokio's paused time.
     #[derive(Debug)]
-    struct Wall(tokio::time::Instant);
+    struct PausedWallClock(tokio::time::Instant);
 
-    impl clock::Clock for Wall {
+    impl clock::Clock for PausedWallClock {
         fn now(&self) -> Timestamp {
             Timestamp::from_second(1_800_000_000).unwrap()
                 + SignedDuration::try_from(self.0.elapsed()).unwrap()
@@ -162,9 +163,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_shown_and_handed_out_never_ends_while_it_runs() {
+    async fn renews_certificates_and_kubeconfigs_before_they_expire() {
         let env = Env {
-            clock: Arc::new(Wall(tokio::time::Instant::now())),
+            clock: Arc::new(PausedWallClock(tokio::time::Instant::now())),
             ..Env::system()
         };
         let disk = Arc::new(SimDisk::new(1));
@@ -174,9 +175,9 @@ mod tests {
             CancellationToken::new(),
         );
         let (sender, mut kubeconfig) = watch::channel(Files::new());
-        let certificates = certificates(&disk, &env, &serving, sender, watch::channel(String::new()).0);
+        let renewer = renewer(&disk, &env, &serving, sender, watch::channel(String::new()).0);
         let mut due = pki.renewal_at();
-        let running = tokio::spawn(certificates.run(due, shutdown.clone()));
+        let running = tokio::spawn(renewer.run(due, shutdown.clone()));
         for _ in 0..3 {
             let before = serving.current();
             tokio::time::sleep(
@@ -200,14 +201,14 @@ mod tests {
         running.await.unwrap();
     }
 
-    fn certificates(
+    fn renewer(
         disk: &Arc<SimDisk>,
         env: &Env,
         serving: &Arc<ServingCertificate>,
         kubeconfigs: watch::Sender<Files>,
         trusted: watch::Sender<String>,
-    ) -> Certificates {
-        Certificates {
+    ) -> CertificateRenewer {
+        CertificateRenewer {
             name: "test".to_owned(),
             url: "https://127.0.0.1".to_owned(),
             disk: disk.clone(),
@@ -218,34 +219,34 @@ mod tests {
             kubeconfigs,
             front_proxy: ServingCertificate::new(&Pki::ephemeral(&[], env).unwrap().front_proxy).unwrap(),
             trusted,
-            settled: env.now() + SETTLING,
+            rotation_allowed_at: env.now() + MIN_UPTIME_BEFORE_ROTATION,
         }
     }
 
-    /// Whether a client that trusts these authorities believes what is shown.
-    fn believes(trusted: &str, shown: &ServingCertificate, now: Timestamp) -> bool {
+    /// Whether a client that trusts these CAs accepts the serving certificate.
+    fn is_trusted(trusted: &str, served: &ServingCertificate, now: Timestamp) -> bool {
         use rustls::pki_types::pem::PemObject as _;
         use rustls::pki_types::{CertificateDer, UnixTime};
         let mut roots = rustls::RootCertStore::empty();
-        for authority in CertificateDer::pem_slice_iter(trusted.as_bytes()) {
-            roots.add(authority.unwrap()).unwrap();
+        for ca in CertificateDer::pem_slice_iter(trusted.as_bytes()) {
+            roots.add(ca.unwrap()).unwrap();
         }
         let provider = rest::pki::provider();
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let seconds = u64::try_from(now.as_second()).unwrap();
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        let (name, shown) = ("localhost".try_into().unwrap(), shown.current());
-        let verdict = verifier
+        let (name, served) = ("localhost".try_into().unwrap(), served.current());
+        let result = verifier
             .build()
             .unwrap()
-            .verify_server_cert(&shown.cert[0], &[], &name, &[], time);
-        verdict.is_ok()
+            .verify_server_cert(&served.cert[0], &[], &name, &[], time);
+        result.is_ok()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_comes_by_once_in_four_weeks_never_loses_sight_of_it() {
+    async fn a_client_that_connects_every_four_weeks_follows_ca_rotation() {
         let env = Env {
-            clock: Arc::new(Wall(tokio::time::Instant::now())),
+            clock: Arc::new(PausedWallClock(tokio::time::Instant::now())),
             ..Env::system()
         };
         let disk = Arc::new(SimDisk::new(1));
@@ -253,25 +254,28 @@ mod tests {
         let first = pki.trusted_pem.clone();
         let serving = ServingCertificate::new(&pki.serving).unwrap();
         let (sender, trusted) = watch::channel(first.clone());
-        let certificates = certificates(&disk, &env, &serving, watch::channel(Files::new()).0, sender);
+        let renewer = renewer(&disk, &env, &serving, watch::channel(Files::new()).0, sender);
         let shutdown = CancellationToken::new();
-        let due = certificates.due(&pki);
-        let running = tokio::spawn(certificates.run(due, shutdown.clone()));
+        let due = renewer.due(&pki);
+        let running = tokio::spawn(renewer.run(due, shutdown.clone()));
         let mut bundles = vec![first.clone()];
         for visit in 0..(12 * 13) {
-            let held = trusted.borrow().clone();
-            if bundles.last() != Some(&held) {
-                bundles.push(held.clone());
+            let bundle = trusted.borrow().clone();
+            if bundles.last() != Some(&bundle) {
+                bundles.push(bundle.clone());
             }
             for _ in 0..28 {
                 tokio::time::sleep(Duration::from_hours(24)).await;
-                assert!(believes(&held, &serving, env.now()), "visit {visit}");
+                assert!(is_trusted(&bundle, &serving, env.now()), "visit {visit}");
             }
         }
         let count = |bundle: &String| bundle.matches("BEGIN").count();
         let counts: Vec<usize> = bundles.iter().map(count).collect();
         assert_eq!(counts, [1, 2, 2, 1], "alone, announced, succeeded, alone");
-        assert!(!believes(&first, &serving, env.now()), "the old one is forgotten");
+        assert!(
+            !is_trusted(&first, &serving, env.now()),
+            "the old one is forgotten"
+        );
         shutdown.cancel();
         running.await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! The sample application: stored as templates, sent out by a Subscription, followed until it runs everywhere.
+//! The demo's sample application: stores its templates and Subscription, and waits until it runs in every member.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use crate::Error;
 use crate::fleet::{Row, is_ready, rows};
 
-/// Tunnels tell nobody when they come up: they are looked at that often.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// The interval for polling the tunnels, which send no notification when they connect.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The label that the sample Subscription selects.
 pub(crate) const LABEL: (&str, &str) = ("demo", "nginx");
@@ -30,23 +30,23 @@ pub(crate) fn documents(text: &str) -> Vec<Value> {
     codec::yaml::parse(text).expect("the sample application is valid YAML")
 }
 
-/// Says in a cluster that the sample was stored once: what a person deletes of it stays deleted.
-pub(crate) const STORED: &str = "tombolo-demo";
+/// The ConfigMap that records that the sample was stored once, so that objects that a user deletes stay deleted.
+pub(crate) const MARKER_CONFIG_MAP: &str = "tombolo-demo";
 
-/// What the sample application is on the hub.
+/// The state of the sample application on the hub.
 pub(crate) struct Sample {
-    /// Whether all of it was stored by an earlier start.
+    /// Whether an earlier start stored all of it.
     pub(crate) was_stored: bool,
-    /// The templates and the Subscription, as they are now.
+    /// The current templates and Subscription.
     pub(crate) objects: Vec<Value>,
-    /// What somebody deleted since, as `Kind "name"`.
+    /// The objects that were deleted since, as `Kind "name"`.
     pub(crate) deleted: Vec<String>,
 }
 
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = if self.was_stored { "unchanged" } else { "stored" };
-        write!(f, "sample application {verdict}")?;
+        let action = if self.was_stored { "unchanged" } else { "stored" };
+        write!(f, "sample application {action}")?;
         if !self.deleted.is_empty() {
             write!(f, ", except these deleted objects: {}", self.deleted.join(", "))?;
         }
@@ -54,10 +54,10 @@ impl fmt::Display for Sample {
     }
 }
 
-/// Stores the templates and the Subscription, once: what a person changed or deleted stays so.
+/// Stores the templates and the Subscription once. A user's later changes and deletions are preserved.
 ///
 /// # Errors
-/// [`Error::Object`] of the first that cannot be made.
+/// Returns [`Error::Object`] for the first object that cannot be created.
 pub(crate) async fn distribute(administrator: &Client) -> Result<Sample, Error> {
     const SHADOW: &str = "shadow";
     let resources: BTreeMap<&str, ApiResource> = [
@@ -76,16 +76,16 @@ pub(crate) async fn distribute(administrator: &Client) -> Result<Sample, Error> 
         ("Subscription", SUBSCRIPTIONS),
     ]
     .into();
-    let about_mark = |source| Error::Object {
-        object: format!("ConfigMap {STORED:?}"),
+    let marker_error = |source| Error::Object {
+        object: format!("ConfigMap {MARKER_CONFIG_MAP:?}"),
         source,
     };
-    let mark = administrator
-        .get_opt(&CONFIG_MAPS, Some("kube-system"), STORED)
+    let marker = administrator
+        .get_opt(&CONFIG_MAPS, Some("kube-system"), MARKER_CONFIG_MAP)
         .await
-        .map_err(about_mark)?;
+        .map_err(marker_error)?;
     let mut sample = Sample {
-        was_stored: mark.is_some(),
+        was_stored: marker.is_some(),
         objects: Vec::new(),
         deleted: Vec::new(),
     };
@@ -111,17 +111,17 @@ pub(crate) async fn distribute(administrator: &Client) -> Result<Sample, Error> 
         }
     }
     if !sample.was_stored {
-        let mark = json!({"metadata": {"name": STORED, "namespace": "kube-system"}});
+        let marker = json!({"metadata": {"name": MARKER_CONFIG_MAP, "namespace": "kube-system"}});
         administrator
-            .create(&CONFIG_MAPS, Some("kube-system"), &mark)
+            .create(&CONFIG_MAPS, Some("kube-system"), &marker)
             .await
-            .map_err(about_mark)?;
+            .map_err(marker_error)?;
     }
     Ok(sample)
 }
 
-/// How many replicas the templates ask for of a feed, in each cluster.
-fn desired(templates: &[Value], feed: &Value) -> Option<i64> {
+/// Returns the number of replicas that a feed's template requests in each cluster.
+fn desired_replicas(templates: &[Value], feed: &Value) -> Option<i64> {
     templates
         .iter()
         .find(|object| {
@@ -131,7 +131,7 @@ fn desired(templates: &[Value], feed: &Value) -> Option<i64> {
         .and_then(|object| object["spec"]["replicas"].as_i64())
 }
 
-/// What is waited for, seen from the parent.
+/// Watches the hub for the members and the sample to become ready.
 pub(crate) struct Watcher {
     clusters: Cache,
     subscriptions: Cache,
@@ -157,20 +157,20 @@ impl Watcher {
         }
     }
 
-    /// Says what is to run everywhere.
+    /// Sets the templates that should run in every member.
     pub(crate) fn expect(&mut self, templates: Vec<Value>) {
         self.templates = templates;
     }
 
-    /// Waits until `missing` finds nothing any more; `None` if it still does at the deadline.
-    async fn until(
+    /// Waits until `missing` returns nothing. At the deadline, fails with what is still missing.
+    async fn wait_until(
         &mut self,
         deadline: Option<Instant>,
         missing: fn(&Self) -> Vec<String>,
     ) -> Result<(), Vec<String>> {
         loop {
-            let lacking = missing(self);
-            if lacking.is_empty() {
+            let unmet = missing(self);
+            if unmet.is_empty() {
                 return Ok(());
             }
             let [clusters, subscriptions] = &mut self.changes;
@@ -178,19 +178,19 @@ impl Watcher {
                 tokio::select! {
                     _ = clusters.next() => {}
                     _ = subscriptions.next() => {}
-                    () = tokio::time::sleep(LOOK_AGAIN) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             };
             change.await;
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-                return Err(lacking);
+                return Err(unmet);
             }
         }
     }
 
     /// Waits until every member is ready and its tunnel is up.
-    pub(crate) async fn clusters_ready(&mut self, deadline: Option<Instant>) -> Result<(), Vec<String>> {
-        self.until(deadline, |watcher| {
+    pub(crate) async fn wait_for_clusters(&mut self, deadline: Option<Instant>) -> Result<(), Vec<String>> {
+        self.wait_until(deadline, |watcher| {
             let clusters = watcher.clusters.list();
             let ready = |name: &String| {
                 clusters.iter().any(|cluster| {
@@ -211,8 +211,8 @@ impl Watcher {
     }
 
     /// Waits until every object of the sample runs in every member.
-    pub(crate) async fn distributed(&mut self, deadline: Option<Instant>) -> Result<(), Vec<String>> {
-        self.until(deadline, |watcher| {
+    pub(crate) async fn wait_for_sample(&mut self, deadline: Option<Instant>) -> Result<(), Vec<String>> {
+        self.wait_until(deadline, |watcher| {
             watcher
                 .rows()
                 .iter()
@@ -223,10 +223,10 @@ impl Watcher {
         .await
     }
 
-    /// Every object of the sample in every member.
+    /// Returns a row for every object of the sample in every member.
     pub(crate) fn rows(&self) -> Vec<Row> {
         let members: Vec<&str> = self.members.iter().map(String::as_str).collect();
-        let desired = |feed: &Value| desired(&self.templates, feed);
+        let desired = |feed: &Value| desired_replicas(&self.templates, feed);
         match self.subscriptions.get(Some("default"), "nginx") {
             Some(subscription) => rows(&subscription, &members, desired),
             None => rows(&documents(SUBSCRIPTION)[0], &members, desired),
@@ -237,14 +237,10 @@ impl Watcher {
 /// Prints each cluster with its objects.
 ///
 /// # Errors
-/// The output's.
+/// Fails if the output cannot be written.
 pub(crate) fn print_rows(out: &mut (dyn Write + Send), rows: &[Row]) -> std::io::Result<()> {
-    let width = |cell: fn(&Row) -> &str, least: usize| {
-        rows.iter()
-            .map(|row| cell(row).len())
-            .max()
-            .unwrap_or(0)
-            .max(least)
+    let width = |cell: fn(&Row) -> &str, min: usize| {
+        rows.iter().map(|row| cell(row).len()).max().unwrap_or(0).max(min)
     };
     let (clusters, objects) = (width(|row| &row.cluster, 7), width(|row| &row.object, 6));
     writeln!(out, "  {:clusters$}  {:objects$}  READY", "CLUSTER", "OBJECT")?;
@@ -263,7 +259,6 @@ pub(crate) fn print_rows(out: &mut (dyn Write + Send), rows: &[Row]) -> std::io:
     Ok(())
 }
 
-/// A duration for people.
-pub(crate) fn shown(duration: Duration) -> String {
+pub(crate) fn format_duration(duration: Duration) -> String {
     format!("{:.2} s", duration.as_secs_f64())
 }

@@ -13,8 +13,8 @@ use machinery::meta;
 use runtime::Supervisor;
 use serde_json::{Value, json};
 
-use crate::demo::{STORED, documents};
-use crate::{Error, Plane, parent, pools};
+use crate::demo::{MARKER_CONFIG_MAP, documents};
+use crate::{ControlPlane, Error, hub_roles, pools};
 
 /// The member that is an edge cluster.
 pub(crate) const MEMBER: &str = "member-3";
@@ -24,38 +24,40 @@ const WORKLOAD: &str = include_str!("../../../../examples/edge/web.yaml");
 /// The pool of each of its nodes.
 const NODE_POOL_NAMES: [&str; 3] = ["harbor", "harbor", "airport"];
 /// How long the demo waits for a workload that was just created.
-const READY_LIMIT: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The sample in the edge cluster.
-pub(crate) struct Edge {
+pub(crate) struct EdgeDemo {
     client: Client,
     is_new: bool,
 }
 
 /// Runs the pool controllers in a member, for the demo or because an earlier demo installed their webhooks. The demo
-/// creates its sample once: what a user changes or deletes stays so.
+/// creates its sample once, so a user's changes and deletions are preserved.
 pub(crate) async fn start(
-    plane: &Plane,
+    plane: &ControlPlane,
     is_demo: bool,
     env: &Env,
     tasks: &mut Supervisor,
-) -> Result<Option<Edge>, Error> {
-    let client = plane.administrator();
-    let mark = client.get_opt(&CONFIG_MAPS, Some("kube-system"), STORED).await?;
-    if !is_demo && mark.is_none() {
+) -> Result<Option<EdgeDemo>, Error> {
+    let client = plane.admin_client();
+    let marker = client
+        .get_opt(&CONFIG_MAPS, Some("kube-system"), MARKER_CONFIG_MAP)
+        .await?;
+    if !is_demo && marker.is_none() {
         return Ok(None);
     }
-    parent::prepare(&client, pools::manifests, tasks).await?;
+    hub_roles::prepare(&client, pools::manifests, tasks).await?;
     let mut config = pools::config();
     // A simulated node has no machine to convert.
     config.controllers.insert(0, "-yurtnodeconversion".to_owned());
     pools::start(plane, config, env, &Metrics::default(), tasks).await?;
-    if mark.is_none() {
+    if marker.is_none() {
         create_sample(&client).await?;
     }
-    Ok(Some(Edge {
+    Ok(Some(EdgeDemo {
         client,
-        is_new: mark.is_none(),
+        is_new: marker.is_none(),
     }))
 }
 
@@ -81,13 +83,13 @@ async fn create_sample(client: &Client) -> Result<(), Error> {
             .create_or_get(&YURT_APP_SETS, Some("default"), &set)
             .await?;
     }
-    let mark = json!({"metadata": {"name": STORED}});
-    client.create(&CONFIG_MAPS, Some("kube-system"), &mark).await?;
+    let marker = json!({"metadata": {"name": MARKER_CONFIG_MAP}});
+    client.create(&CONFIG_MAPS, Some("kube-system"), &marker).await?;
     Ok(())
 }
 
-impl Edge {
-    /// Waits for a new sample to run, and says what runs in each pool.
+impl EdgeDemo {
+    /// Waits for a new sample to run, and describes what runs in each pool.
     pub(crate) async fn summary(&self) -> String {
         let workloads = Cache::start(
             self.client.clone(),
@@ -110,7 +112,7 @@ impl Edge {
             }
         };
         // The summary shows what is missing.
-        tokio::time::timeout(READY_LIMIT, running).await.ok();
+        tokio::time::timeout(READY_TIMEOUT, running).await.ok();
         let pools = workloads.list().into_iter().map(|it| {
             let [set, pool] =
                 [APP_SET_LABEL, POOL_NAME_LABEL].map(|key| meta::label(&it, key).unwrap_or_default());

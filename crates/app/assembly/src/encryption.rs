@@ -1,4 +1,4 @@
-//! Kubernetes' `EncryptionConfiguration`, read into what the store encrypts by. No error quotes a secret.
+//! Parses Kubernetes' `EncryptionConfiguration` into the store's encryption rules. No error quotes a secret.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,10 +13,11 @@ use store::encryption::{Encryption, NamedKey, Provider, Resources, Rule};
 
 use crate::Error;
 
-/// Reads the configuration for the hub in a folder; without a file nothing is encrypted.
+/// Reads the configuration for the hub in `data_dir`. Without a file nothing is encrypted.
 ///
 /// # Errors
-/// [`Error::File`] if it cannot be read, [`Error::Encryption`] if it lies in the folder or cannot be followed.
+/// Returns [`Error::File`] if it cannot be read, and [`Error::Encryption`] if it is invalid or inside the data
+/// directory.
 pub(crate) fn read(file: Option<&Path>, data_dir: &Path) -> Result<Encryption, Error> {
     let Some(path) = file else {
         return Ok(Encryption::default());
@@ -25,20 +26,20 @@ pub(crate) fn read(file: Option<&Path>, data_dir: &Path) -> Result<Encryption, E
         path: path.to_owned(),
         source,
     };
-    let refused = |problem| Error::Encryption {
+    let invalid = |problem| Error::Encryption {
         path: path.to_owned(),
         problem,
     };
     let text = std::fs::read_to_string(path).map_err(unreadable)?;
-    if let (Ok(path), Ok(folder)) = (path.canonicalize(), data_dir.canonicalize())
-        && path.starts_with(folder)
+    if let (Ok(path), Ok(dir)) = (path.canonicalize(), data_dir.canonicalize())
+        && path.starts_with(dir)
     {
-        return Err(refused(
+        return Err(invalid(
             "it is inside the data directory, next to the data that its keys protect: move it elsewhere"
                 .to_owned(),
         ));
     }
-    parse(&text).map_err(refused)
+    parse(&text).map_err(invalid)
 }
 
 fn parse(text: &str) -> Result<Encryption, String> {
@@ -68,23 +69,25 @@ fn parse(text: &str) -> Result<Encryption, String> {
             });
         }
     }
-    let of_secrets = rules
+    let secrets_rule = rules
         .iter()
         .find(|rule| rule.resources.include(&Resource::new("", "secrets")));
-    if let Some(providers) = of_secrets.map(|rule| rule.providers.clone()) {
-        // Before `*.*`, which can only be the last: what is said of them by name or group counts first.
-        let place = rules.partition_point(|rule| rule.resources != Resources::All);
-        let carried = carriers().map(|resource| Rule {
+    if let Some(providers) = secrets_rule.map(|rule| rule.providers.clone()) {
+        // Insert before `*.*`, which can only be last, so that rules for these resources by name or group take
+        // precedence.
+        let index = rules.partition_point(|rule| rule.resources != Resources::All);
+        let derived = secret_bearing_resources().map(|resource| Rule {
             resources: Resources::One(resource),
             providers: providers.clone(),
         });
-        rules.splice(place..place, carried);
+        rules.splice(index..index, derived);
     }
     Ok(Encryption::new(rules))
 }
 
-/// Our resources that carry Secrets, overrides of them, values of charts or tokens: they are treated as Secrets are.
-fn carriers() -> [Resource; 7] {
+/// Returns our resources that can contain Secrets, overrides of them, chart values or tokens. They are encrypted like
+/// Secrets.
+fn secret_bearing_resources() -> [Resource; 7] {
     [
         apps::MANIFESTS,
         apps::DESCRIPTIONS,
@@ -97,7 +100,7 @@ fn carriers() -> [Resource; 7] {
     .map(|it| Resource::new(&it.group, &it.plural))
 }
 
-/// The items of a list that must have some, with their field paths.
+/// Returns the items of a list that must not be empty, with their field paths.
 fn items<'a>(
     path: &str,
     parent: &'a Value,
@@ -172,7 +175,8 @@ mod tests {
 
     const SECRET: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 
-    /// The keys of Secrets, Manifests, ConfigMaps and Deployments under entries of resources and providers.
+    /// Returns the key names for Secrets, Manifests, ConfigMaps and Deployments, given entries of resources and
+    /// providers.
     fn keys(entries: &[(&str, &str)]) -> Result<String, String> {
         let mut text =
             "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n".to_owned();
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_entry_for_a_resource_counts_and_templates_go_with_secrets() {
+    fn the_first_matching_entry_wins_and_templates_follow_secrets() {
         for (entries, expected) in [
             (&[("secrets", "KEY, identity: {}")][..], "kk--"),
             (&[("secrets", "identity: {}, KEY")], "----"),
@@ -218,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_followed_is_refused_without_a_word_of_the_secret() {
+    fn rejects_invalid_configurations_without_quoting_the_secret() {
         for (resources, providers, expected) in [
             ("", "KEY", ".resources[0].resources: at least one"),
             ("Secrets", "KEY", "resources[0]: must be PLURAL"),
@@ -234,8 +238,11 @@ mod tests {
             ),
             ("secrets", "'SECRET", "neither YAML"),
         ] {
-            let told = keys(&[(resources, providers)]).unwrap_err();
-            assert!(told.contains(expected) && !told.contains(SECRET), "{told}");
+            let message = keys(&[(resources, providers)]).unwrap_err();
+            assert!(
+                message.contains(expected) && !message.contains(SECRET),
+                "{message}"
+            );
         }
     }
 

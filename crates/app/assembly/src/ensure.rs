@@ -1,4 +1,4 @@
-//! Brings objects to a wanted state, writing only what differs.
+//! Brings objects to a desired state, writing only those that differ.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,23 @@ use serde_json::Value;
 
 use crate::Error;
 
-/// What happened to the objects.
+/// The number of objects that [`ensure`] wrote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Ensured {
-    /// How many were made.
+pub struct EnsureCounts {
     pub created: usize,
-    /// How many were changed.
     pub changed: usize,
 }
 
-/// Makes or changes each object, in order. `resources` says how a kind is addressed.
+/// Creates or updates each object, in order. `resources` maps each kind to its resource.
 ///
 /// # Errors
-/// [`Error::Object`] of the first that fails.
+/// Returns [`Error::Object`] for the first object that fails.
 pub async fn ensure(
     client: &Client,
     resources: &BTreeMap<&str, ApiResource>,
     objects: &[Value],
-) -> Result<Ensured, Error> {
-    let mut ensured = Ensured::default();
+) -> Result<EnsureCounts, Error> {
+    let mut counts = EnsureCounts::default();
     for object in objects {
         let (kind, name) = (meta::kind(object), meta::name(object));
         let failed = |source| Error::Object {
@@ -40,7 +38,7 @@ pub async fn ensure(
         match client.get_opt(resource, namespace, name).await.map_err(failed)? {
             None => {
                 client.create(resource, namespace, object).await.map_err(failed)?;
-                ensured.created += 1;
+                counts.created += 1;
             }
             Some(live) if covers(&live, object) => {}
             Some(_) => {
@@ -48,29 +46,33 @@ pub async fn ensure(
                     .patch(resource, namespace, name, None, Patch::Merge, object)
                     .await
                     .map_err(failed)?;
-                ensured.changed += 1;
+                counts.changed += 1;
             }
         }
     }
-    Ok(ensured)
+    Ok(counts)
 }
 
-/// Whether everything that is wanted is there; what is there besides does not matter. Lists must be equal in
-/// length, and cover each other entry by entry.
-fn covers(live: &Value, wanted: &Value) -> bool {
-    match (live, wanted) {
-        (Value::Object(live), Value::Object(wanted)) => wanted.iter().all(|(key, value)| {
+/// Whether `live` contains everything in `desired`; extra fields are ignored. Lists must have equal lengths and are
+/// compared item by item.
+fn covers(live: &Value, desired: &Value) -> bool {
+    match (live, desired) {
+        (Value::Object(live), Value::Object(desired)) => desired.iter().all(|(key, value)| {
             live.get(key)
                 .map_or(is_empty(value), |found| covers(found, value))
         }),
-        (Value::Array(live), Value::Array(wanted)) => {
-            live.len() == wanted.len() && live.iter().zip(wanted).all(|(found, value)| covers(found, value))
+        (Value::Array(live), Value::Array(desired)) => {
+            live.len() == desired.len()
+                && live
+                    .iter()
+                    .zip(desired)
+                    .all(|(found, value)| covers(found, value))
         }
-        (live, wanted) => live == wanted,
+        (live, desired) => live == desired,
     }
 }
 
-/// What a server leaves out when it stores an object.
+/// Whether a server omits this value when it stores an object.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_besides_does_not_matter() {
+    fn ignores_extra_live_fields() {
         let live = json!({"a": 1, "b": {"c": [1, 2]}, "status": {}});
         assert!(covers(&live, &json!({"a": 1, "b": {"c": [1, 2]}})));
         assert!(covers(&live, &json!({"b": {}, "gone": [], "none": {"x": null}})));

@@ -1,26 +1,23 @@
 use std::io;
 use std::path::PathBuf;
 
-/// Why a fleet does not start, or stops.
+/// The reason that a fleet fails to start, or stops.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The data folder cannot be used.
+    /// The data directory cannot be used.
     #[error("cannot use the data directory {path:?}")]
-    Folder {
-        /// Which folder.
+    Directory {
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// Somebody else uses the data folder.
+    /// Another process uses the data directory.
     #[error(
         "the data directory {path:?} is in use by {holder}: stop that first, or choose another with --data-dir"
     )]
     Locked {
-        /// Which folder.
         path: PathBuf,
-        /// Who holds its lock.
+        /// The holder of the lock.
         holder: String,
     },
     /// The search database cannot be opened.
@@ -29,114 +26,92 @@ pub enum Error {
     /// A file cannot be used.
     #[error("cannot use the file {path:?}")]
     File {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// An `EncryptionConfiguration` is refused.
+    /// An `EncryptionConfiguration` is invalid.
     #[error("cannot use the encryption configuration {path:?}: {problem}")]
     Encryption {
-        /// Which file.
         path: PathBuf,
         /// What is wrong, and in which field.
         problem: String,
     },
-    /// The file of a backup is there already.
+    /// The backup file already exists.
     #[error("the file {path:?} already exists: choose another name, or overwrite it with --force")]
-    Exists {
-        /// Which file.
-        path: PathBuf,
-    },
-    /// A file is no whole backup.
+    Exists { path: PathBuf },
+    /// A file is not a complete backup.
     #[error("cannot use the backup {path:?}")]
     Archive {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: store::archive::ArchiveError,
     },
-    /// A backup is whole, but none of a hub.
+    /// A backup is complete, but is not that of a hub.
     #[error("{path:?} is not the backup of a hub: it has no {missing:?}")]
     Incomplete {
-        /// Which file.
         path: PathBuf,
-        /// What is not in it.
+        /// The missing entry.
         missing: String,
     },
-    /// A backup is not restored into a folder that is in use.
+    /// The target directory of a restore is not empty.
     #[error("{path:?} is not empty ({names}): choose a new directory with --data-dir")]
     NotEmpty {
-        /// Which folder.
         path: PathBuf,
-        /// What is in it.
+        /// The names of its entries.
         names: String,
     },
-    /// There is no hub to make a backup of.
+    /// There is no hub to back up.
     #[error("there is no hub in {path:?}: set --data-dir to the data directory of `tombolo up`")]
-    NoHub {
-        /// Which folder.
-        path: PathBuf,
-    },
+    NoHub { path: PathBuf },
     /// The address cannot be listened on.
     #[error("cannot listen on {address}; choose another address with --listen")]
     Listen {
-        /// Which address.
         address: String,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// The object store does not open.
+    /// The object store cannot be opened.
     #[error("cannot open the object store in {path:?}")]
     Store {
-        /// Its folder.
         path: PathBuf,
-        /// Why.
         #[source]
         source: store::OpenError,
     },
-    /// The object store takes and gives nothing any more.
+    /// The object store has closed and serves no more requests.
     #[error("the object store is closed ({reason}): check its disk, then restart")]
-    Closed {
-        /// Why.
-        reason: String,
-    },
-    /// Keys and certificates cannot be had.
+    Closed { reason: String },
+    /// Keys and certificates cannot be loaded or created.
     #[error("cannot load or create keys and certificates")]
     Pki(#[from] rest::pki::PkiError),
-    /// What is said about the OpenID Connect provider cannot be used.
+    /// The OpenID Connect configuration cannot be used.
     #[error("cannot use the OpenID Connect provider: check --oidc-issuer-url and --oidc-ca-file")]
     Oidc(#[source] apiserver::outbound::Error),
     /// The API server does not start.
     #[error("cannot start the API server")]
     ApiServer(#[from] apiserver::server::Error),
-    /// A client cannot be made.
+    /// A client cannot be created.
     #[error("cannot create a client")]
     Client(#[from] kubeio::Error),
-    /// An object that the fleet needs cannot be made.
+    /// An object that the fleet needs cannot be created.
     #[error("cannot create {object}")]
     Object {
-        /// Which object.
         object: String,
-        /// Why.
         #[source]
         source: kubeio::Error,
     },
-    /// A part of the fleet failed.
+    /// A supervised task failed.
     #[error(transparent)]
     Task(#[from] runtime::TaskError),
     /// Not everything was ready in time.
     #[error("not ready within {seconds} s: {missing}")]
     NotReady {
-        /// How long was waited.
+        /// The timeout.
         seconds: u64,
-        /// What is missing.
+        /// What was not ready.
         missing: String,
     },
-    /// What is printed cannot be written.
+    /// The output cannot be written.
     #[error("cannot write the output")]
     Output(#[source] io::Error),
 }

@@ -1,5 +1,5 @@
-//! What has become of the sample application, read from the parent alone: which object runs where, and what is
-//! missing. Pure.
+//! Computes the status of the sample application from the hub's objects alone: which object runs where, and what is
+//! missing. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +10,12 @@ use serde_json::Value;
 /// One object in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// The cluster.
     pub cluster: String,
     /// `Kind namespace/name`.
     pub object: String,
     /// `ready/desired`, empty for objects without replicas.
     pub ready: String,
-    /// Whether there is nothing to wait for.
+    /// Whether the object is available with all its replicas.
     pub done: bool,
 }
 
@@ -29,8 +28,8 @@ pub fn is_ready(cluster: &Value) -> bool {
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-/// The rows of a Subscription's clusters and feeds. `desired` says how many replicas a feed asks for in a cluster,
-/// `None` for those without.
+/// Returns a row for each of a Subscription's clusters and feeds. `desired` returns a feed's replicas per cluster, or
+/// `None` if it has none.
 pub fn rows(subscription: &Value, clusters: &[&str], desired: impl Fn(&Value) -> Option<i64>) -> Vec<Row> {
     let feeds = subscription["spec"]["feeds"]
         .as_array()
@@ -49,22 +48,24 @@ pub fn rows(subscription: &Value, clusters: &[&str], desired: impl Fn(&Value) ->
         for feed in &feeds {
             let status = statuses.iter().find(|status| same_feed(status, feed));
             let status = status.unwrap_or(&Value::Null);
-            let (wanted, summary) = (desired(feed), &status["feedStatusSummary"]);
+            let (replicas, summary) = (desired(feed), &status["feedStatusSummary"]);
             let (available, ready) =
                 match items(&status["feedStatusDetails"]).find(|it| it["clusterName"] == *cluster) {
                     Some(detail) => (
                         detail["available"] == true,
                         detail["replicaStatus"]["readyReplicas"].as_i64(),
                     ),
-                    // The status of a large fleet is shortened: its summary speaks for every bound cluster.
-                    None if summary["available"] == true && bound.contains(cluster) => (true, wanted),
+                    // The status of a large fleet is truncated, so its summary applies to every bound cluster.
+                    None if summary["available"] == true && bound.contains(cluster) => (true, replicas),
                     None => (false, None),
                 };
             rows.push(Row {
                 cluster: (*cluster).to_owned(),
                 object: title(feed),
-                ready: wanted.map_or(String::new(), |wanted| format!("{}/{wanted}", ready.unwrap_or(0))),
-                done: available && wanted.is_none_or(|wanted| ready == Some(wanted)),
+                ready: replicas.map_or(String::new(), |replicas| {
+                    format!("{}/{replicas}", ready.unwrap_or(0))
+                }),
+                done: available && replicas.is_none_or(|replicas| ready == Some(replicas)),
             });
         }
     }

@@ -1,4 +1,5 @@
-//! Roles composed in one process: [`up()`] for people, the simulation for faults. No rules of its own.
+//! Composes Tombolo's components in one process: [`up()`] for users, and the simulation for fault testing. This crate
+//! has no business logic of its own.
 
 mod audit;
 mod backup;
@@ -10,8 +11,8 @@ mod encryption;
 mod ensure;
 mod error;
 pub mod fleet;
+mod hub_roles;
 mod member;
-mod parent;
 mod plane;
 mod pools;
 mod search;
@@ -24,13 +25,13 @@ pub use agent::HttpsParent;
 pub use apiserver::audit::{Policy as AuditPolicy, Rotation};
 pub use apiserver::authn::{OidcConfig, SigningAlgorithm};
 pub use audit::AuditSettings;
-pub use backup::{BACKUP_PATH, Earlier, Origin, Restored, backup, restore};
+pub use backup::{BACKUP_PATH, BackupSource, ExistingFile, Restored, backup, restore};
 pub use data_dir::DataDir;
-pub use ensure::{Ensured, ensure};
+pub use ensure::{EnsureCounts, ensure};
 pub use error::Error;
+pub use hub_roles::Role;
 pub use member::{MemberConfig, start_member};
-pub use parent::Role;
-pub use plane::Plane;
+pub use plane::ControlPlane;
 pub use search::{SearchConfig, SearchPart, serve_search};
 pub use settings::Settings;
 pub use store::archive::Contents;

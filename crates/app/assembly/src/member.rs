@@ -14,48 +14,48 @@ use members::{NodeSpec, SimulatedMetrics, SimulatedPods};
 use runtime::Supervisor;
 use tunnel::TcpDialer;
 
-use crate::parent::prepare;
-use crate::{Error, HttpsParent, Plane, Settings};
+use crate::hub_roles::prepare;
+use crate::{ControlPlane, Error, HttpsParent, Settings};
 
 /// How often a member's agent reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a member is.
+/// The configuration of a simulated member.
 #[derive(Debug, Clone)]
 pub struct MemberConfig {
-    /// Its name.
     pub name: String,
-    /// How many nodes it has.
+    /// The number of nodes.
     pub nodes: usize,
     /// The labels of its ManagedCluster.
     pub labels: BTreeMap<String, String>,
-    /// A bootstrap token of the parent.
+    /// A bootstrap token of the hub.
     pub token: String,
-    /// As [`Settings::encryption_config`]: the Secrets that are distributed to it lie in its folder too.
+    /// As [`Settings::encryption_config`], since the Secrets that are distributed to the member are stored in its data
+    /// directory too.
     pub encryption_config: Option<PathBuf>,
     /// As `join --allow-all`.
     pub allow_all: bool,
-    /// Its agent's Helm program.
+    /// The Helm program of its agent.
     pub helm: helm::Helm,
 }
 
-/// Starts a member in a folder; it joins `parent`.
+/// Starts a member in `data_dir`, and joins it to `hub`.
 ///
 /// # Errors
-/// [`Error`] of the part that does not start.
+/// Returns the [`Error`] of the component that fails to start.
 pub async fn start_member(
     config: MemberConfig,
-    folder: &Path,
-    parent: HttpsParent,
+    data_dir: &Path,
+    hub: HttpsParent,
     env: &Env,
     planes: &mut Supervisor,
     roles: &mut Supervisor,
-) -> Result<Plane, Error> {
+) -> Result<ControlPlane, Error> {
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let name = config.name.clone();
-    let plane = Plane::start(
+    let plane = ControlPlane::start(
         &name,
-        folder,
+        data_dir,
         listen,
         env,
         Some(Arc::new(SimulatedPods)),
@@ -73,42 +73,49 @@ pub async fn start_member(
             ..MemberOptions::default()
         })
     };
-    prepare(&plane.administrator(), rbac, roles).await?;
+    prepare(&plane.admin_client(), rbac, roles).await?;
 
-    let metrics = SimulatedMetrics::new(plane.administrator(), env.clone());
+    let metrics = SimulatedMetrics::new(plane.admin_client(), env.clone());
     plane.server.add_group(Arc::new(metrics));
     let nodes = (1..=config.nodes)
         .map(|index| NodeSpec::named(format!("{name}-node-{index}")))
         .collect();
     let simulated = members::run(
         members::Config { nodes },
-        plane.administrator(),
+        plane.admin_client(),
         env.clone(),
         roles.shutdown().clone(),
     );
     roles.spawn(format!("{name}: nodes"), simulated);
 
-    // The data folder's lock keeps a second agent out, so this one may take up its own lease at once after a crash.
-    let mut told = agent::Config::new(parent.url.clone(), config.token, format!("{name}_embedded"));
-    told.cluster_name = Some(name.clone());
-    told.cluster_labels = config.labels;
-    told.helm = config.helm;
-    told.use_metrics_server = true;
-    told.report_interval = REPORT_INTERVAL;
-    told.collect_interval = REPORT_INTERVAL / 2;
-    told.child_url.clone_from(&plane.url);
-    told.child_ca = plane.authority_pem.clone().into_bytes();
-    let child = Child {
+    // The data directory's lock keeps a second agent out, so this one may reacquire its own Lease immediately after a
+    // crash.
+    let mut agent_config = agent::Config::new(hub.url.clone(), config.token, format!("{name}_embedded"));
+    agent_config.cluster_name = Some(name.clone());
+    agent_config.cluster_labels = config.labels;
+    agent_config.helm = config.helm;
+    agent_config.use_metrics_server = true;
+    agent_config.report_interval = REPORT_INTERVAL;
+    agent_config.collect_interval = REPORT_INTERVAL / 2;
+    agent_config.child_url.clone_from(&plane.url);
+    agent_config.child_ca = plane.ca_pem.clone().into_bytes();
+    let member = Child {
         client: plane.account(names::AGENT).with_server(&plane.url),
         dialer: Arc::new(TcpDialer),
     };
-    let counted = told.metrics.clone();
+    let agent_metrics = agent_config.metrics.clone();
     plane
         .server
         .metrics()
-        .hook(move |text| text.push_str(&counted.render()));
-    let connector: Arc<dyn ParentConnector> = Arc::new(parent);
-    let agent = agent::run(told, child, connector, env.clone(), roles.shutdown().clone());
+        .hook(move |text| text.push_str(&agent_metrics.render()));
+    let connector: Arc<dyn ParentConnector> = Arc::new(hub);
+    let agent = agent::run(
+        agent_config,
+        member,
+        connector,
+        env.clone(),
+        roles.shutdown().clone(),
+    );
     roles.spawn(format!("{name}: agent"), agent);
     Ok(plane)
 }

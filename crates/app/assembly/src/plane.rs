@@ -24,50 +24,48 @@ use store::{Mode, Options, Store};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
-use crate::certificates::{Certificates, SETTLING};
+use crate::certificates::{CertificateRenewer, MIN_UPTIME_BEFORE_ROTATION};
 use crate::data_dir::Files;
 use crate::{Error, Settings, data_dir, encryption};
 
-/// The folders of a control plane: its keys and its objects.
-pub(crate) const KEYS: &str = "pki";
-pub(crate) const OBJECTS: &str = "store";
+/// The subdirectories for a control plane's keys and objects.
+pub(crate) const PKI_DIR: &str = "pki";
+pub(crate) const STORE_DIR: &str = "store";
 
-/// Between two tries to tell whom to trust.
+/// The delay between two attempts to publish the trusted CAs.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
-/// Between two looks at whether the store is still open.
-const LOOK_PERIOD: Duration = Duration::from_secs(2);
+/// The interval for checking that the store is still open.
+const STORE_CHECK_PERIOD: Duration = Duration::from_secs(2);
 
-/// How many connections may wait to be accepted: as many as Linux allows by default. One more is dropped, and its client
-/// tries again only after a second.
+/// The listen backlog, which equals Linux's default limit. A connection beyond it is dropped, and its client retries
+/// only after a second.
 const BACKLOG: u32 = 4_096;
 
 /// A running control plane.
 #[derive(Debug, Clone)]
-pub struct Plane {
-    /// Its API server.
+pub struct ControlPlane {
     pub server: Arc<ApiServer>,
-    /// Its store.
     pub store: Arc<Store>,
-    /// Where it listens, as a URL.
+    /// The URL of the API server.
     pub url: String,
-    /// The certificate authorities that it is known by, PEM, as they were when it started.
-    pub authority_pem: String,
-    /// Its kubeconfigs, which change when their certificates are renewed. They hold keys.
+    /// The CA bundle (PEM) at the time of the start.
+    pub ca_pem: String,
+    /// The kubeconfigs, which change when their certificates are renewed. They contain private keys.
     pub(crate) kubeconfigs: watch::Receiver<Files>,
-    /// Where its keys are.
+    /// The directory of the keys.
     pub(crate) keys: Arc<dyn Disk>,
 }
 
-impl Plane {
-    /// Opens what lies in `folder` (or makes it), and serves it on `listen`. With `pods` it is a simulated cluster, to
-    /// which no kube-controller-manager and no kube-scheduler come.
+impl ControlPlane {
+    /// Opens or creates the control plane in `data_dir`, and serves it on `listen`. With `pods` it is a simulated
+    /// cluster, which expects no kube-controller-manager or kube-scheduler.
     ///
     /// # Errors
-    /// [`Error`] of the part that does not start.
+    /// Returns the [`Error`] of the component that fails to start.
     pub async fn start(
         name: &str,
-        folder: &Path,
+        data_dir: &Path,
         listen: SocketAddr,
         env: &Env,
         pods: Option<Arc<dyn PodBackend>>,
@@ -75,25 +73,26 @@ impl Plane {
         tasks: &mut Supervisor,
     ) -> Result<Self, Error> {
         let open = |part: &str| {
-            let path = folder.join(part);
-            data_dir::make(&path)
+            let path = data_dir.join(part);
+            data_dir::create_private_dir(&path)
                 .and_then(|()| SystemDisk::open(&path))
-                .map_err(|source| Error::Folder { path, source })
+                .map_err(|source| Error::Directory { path, source })
         };
-        let keys: Arc<dyn Disk> = Arc::new(open(KEYS)?);
+        let keys: Arc<dyn Disk> = Arc::new(open(PKI_DIR)?);
         let names = [&settings.tls_sans[..], &[reachable(listen).ip().to_string()]].concat();
         let components = pods.as_ref().map_or(Components::Expected, |_| Components::Absent);
         let pki = Pki::load_or_create(&*keys, &names, env)?;
         let options = Options {
-            encryption: encryption::read(settings.encryption_config.as_deref(), folder)?,
+            encryption: encryption::read(settings.encryption_config.as_deref(), data_dir)?,
             ..Options::new(env.clone())
         };
-        let store =
-            Store::open(Arc::new(open(OBJECTS)?), options, Mode::Thread).map_err(|source| Error::Store {
-                path: folder.join(OBJECTS),
+        let store = Store::open(Arc::new(open(STORE_DIR)?), options, Mode::Thread).map_err(|source| {
+            Error::Store {
+                path: data_dir.join(STORE_DIR),
                 source,
-            })?;
-        let server = serve_source(&store, &pki, env, pods, settings).await?;
+            }
+        })?;
+        let server = start_api_server(&store, &pki, env, pods, settings).await?;
         if components == Components::Expected {
             server.add_group(Arc::new(hub::Starting));
         }
@@ -115,30 +114,30 @@ impl Plane {
             front_proxy: Some(front_proxy.clone()),
             ..Facts::of(&pki, address)
         };
-        let (trusted, trusts) = watch::channel(pki.trusted_pem.clone());
-        let mut government = Government::begin(server.clone(), facts, tasks.shutdown()).await?;
+        let (trusted, ca_updates) = watch::channel(pki.trusted_pem.clone());
+        let mut controllers = BuiltinControllers::start(server.clone(), facts, tasks.shutdown()).await?;
         let audited = auditing.clone();
         tasks.spawn(format!("{name}: garbage collection and namespaces"), async move {
-            government.follow(trusts).await;
+            controllers.restart_on_ca_change(ca_updates).await;
             drop(audited);
             Ok::<(), Error>(())
         });
         let certificate = ServingCertificate::new(&pki.serving)?;
-        let authorities = [
+        let cas = [
             pki.trusted_pem.as_str(),
             pki.front_proxy_authority.certificate_pem(),
         ];
-        let tls = server_config(certificate.clone(), &authorities)?;
+        let tls = server_config(certificate.clone(), &cas)?;
         let (handler, shutdown) = (server.clone(), tasks.shutdown().clone());
         tasks.spawn(format!("{name}: listener"), async move {
             listen::serve(listener, tls, handler, Limits::default(), shutdown).await;
             drop(auditing);
             Ok::<(), Error>(())
         });
-        let keeping = keep(store.clone(), tasks.shutdown().clone());
-        tasks.spawn(format!("{name}: store"), keeping);
+        let supervising = supervise_store(store.clone(), tasks.shutdown().clone());
+        tasks.spawn(format!("{name}: store"), supervising);
         let (sender, kubeconfigs) = watch::channel(Files::new());
-        let certificates = Certificates {
+        let certificates = CertificateRenewer {
             name: name.to_owned(),
             url: url.clone(),
             disk: keys.clone(),
@@ -149,9 +148,12 @@ impl Plane {
             kubeconfigs: sender,
             front_proxy,
             trusted,
-            settled: env.now().saturating_add(SETTLING).unwrap_or(Timestamp::MAX),
+            rotation_allowed_at: env
+                .now()
+                .saturating_add(MIN_UPTIME_BEFORE_ROTATION)
+                .unwrap_or(Timestamp::MAX),
         };
-        certificates.hand_out(&pki)?;
+        certificates.publish_kubeconfigs(&pki)?;
         let due = certificates.due(&pki);
         let renewing = certificates.run(due, tasks.shutdown().clone());
         tasks.spawn(format!("{name}: certificates"), async move {
@@ -161,28 +163,28 @@ impl Plane {
         Ok(Self {
             server,
             store,
-            authority_pem: pki.trusted_pem,
+            ca_pem: pki.trusted_pem,
             kubeconfigs,
             keys,
             url,
         })
     }
 
-    /// A client in this process that acts as a service account of `clusternet-system`.
+    /// Returns an in-process client that acts as a ServiceAccount of `clusternet-system`.
     pub fn account(&self, account: &str) -> Client {
         let user = UserInfo::service_account(api::names::SYSTEM_NAMESPACE, account);
         Client::from_service(self.server.client_service(user))
     }
 
-    /// A client in this process that acts as the administrator.
-    pub fn administrator(&self) -> Client {
+    /// Returns an in-process client that acts as the administrator.
+    pub fn admin_client(&self) -> Client {
         Client::from_service(self.server.client_service(UserInfo::loopback()))
     }
 }
 
-/// Closes a store at the shutdown. Fails if its disk has closed it before: only another start opens it again.
-async fn keep(store: Arc<Store>, shutdown: CancellationToken) -> Result<(), Error> {
-    while tokio::time::timeout(LOOK_PERIOD, shutdown.cancelled())
+/// Closes a store at shutdown. Fails if a disk error closed it earlier, since only a restart reopens it.
+async fn supervise_store(store: Arc<Store>, shutdown: CancellationToken) -> Result<(), Error> {
+    while tokio::time::timeout(STORE_CHECK_PERIOD, shutdown.cancelled())
         .await
         .is_err()
     {
@@ -194,7 +196,7 @@ async fn keep(store: Arc<Store>, shutdown: CancellationToken) -> Result<(), Erro
     Ok(())
 }
 
-/// A listener, and where a client on this machine finds it.
+/// Binds a listener, and returns the address at which a local client reaches it.
 fn bind(listen: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
     let failed = |source| Error::Listen {
         address: listen.to_string(),
@@ -213,7 +215,7 @@ fn bind(listen: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
     Ok((listener, reachable(address)))
 }
 
-/// Who listens on all addresses is reached by loopback.
+/// Replaces an unspecified address with the loopback address.
 fn reachable(address: SocketAddr) -> SocketAddr {
     match address.ip() {
         ip if !ip.is_unspecified() => address,
@@ -222,29 +224,29 @@ fn reachable(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The keys of a control plane that does not run, made if it never did.
+/// Opens the keys of a control plane that is not running, and creates them if it never ran.
 ///
 /// # Errors
-/// [`Error`] of the keys.
-pub(crate) fn keys_at_rest(folder: &Path, env: &Env) -> Result<SystemDisk, Error> {
-    let path = folder.join(KEYS);
-    let keys = data_dir::make(&path)
+/// Returns an [`Error`] if the keys cannot be loaded or created.
+pub(crate) fn open_keys_offline(data_dir: &Path, env: &Env) -> Result<SystemDisk, Error> {
+    let path = data_dir.join(PKI_DIR);
+    let keys = data_dir::create_private_dir(&path)
         .and_then(|()| SystemDisk::open(&path))
-        .map_err(|source| Error::Folder { path, source })?;
+        .map_err(|source| Error::Directory { path, source })?;
     Pki::load_or_create(&keys, &[], env)?;
     Ok(keys)
 }
 
-/// The controllers that every control plane has, which tell everybody whom to trust.
-struct Government {
+/// The built-in controllers of every control plane, which also publish the trusted CAs.
+struct BuiltinControllers {
     server: Arc<ApiServer>,
     facts: Facts,
     shutdown: CancellationToken,
     running: (CancellationToken, TaskTracker),
 }
 
-impl Government {
-    async fn begin(
+impl BuiltinControllers {
+    async fn start(
         server: Arc<ApiServer>,
         facts: Facts,
         shutdown: &CancellationToken,
@@ -264,10 +266,10 @@ impl Government {
         })
     }
 
-    /// Begins anew whenever other authorities are to be trusted, until the shutdown is over.
-    async fn follow(&mut self, mut trusts: watch::Receiver<String>) {
-        while let Some(Ok(())) = self.shutdown.run_until_cancelled(trusts.changed()).await {
-            let pem = trusts.borrow_and_update().clone();
+    /// Restarts the controllers whenever the trusted CAs change, until the shutdown is complete.
+    async fn restart_on_ca_change(&mut self, mut ca_updates: watch::Receiver<String>) {
+        while let Some(Ok(())) = self.shutdown.run_until_cancelled(ca_updates.changed()).await {
+            let pem = ca_updates.borrow_and_update().clone();
             if let Some(authenticator) = self.server.gate().authenticator()
                 && let Err(error) = authenticator.trust(&pem)
             {
@@ -275,8 +277,8 @@ impl Government {
             }
             self.facts.authority_pem = Some(pem.clone());
             self.facts.client_authorities_pem = Some(pem);
-            self.end().await;
-            while let Err(error) = self.again().await {
+            self.stop().await;
+            while let Err(error) = self.restart().await {
                 tracing::error!(error = %Chain(&error), "cannot update the trusted CAs");
                 let pause = tokio::time::sleep(RETRY_PERIOD);
                 if self.shutdown.run_until_cancelled(pause).await.is_none() {
@@ -285,15 +287,15 @@ impl Government {
             }
         }
         self.shutdown.cancelled().await;
-        self.end().await;
+        self.stop().await;
     }
 
-    async fn again(&mut self) -> Result<(), Error> {
-        *self = Self::begin(self.server.clone(), self.facts.clone(), &self.shutdown).await?;
+    async fn restart(&mut self) -> Result<(), Error> {
+        *self = Self::start(self.server.clone(), self.facts.clone(), &self.shutdown).await?;
         Ok(())
     }
 
-    async fn end(&self) {
+    async fn stop(&self) {
         let (stop, running) = &self.running;
         stop.cancel();
         running.close();
@@ -301,13 +303,14 @@ impl Government {
     }
 }
 
-/// Holds children to their [`limits`]: of the labels of their ManagedClusters they change those with these prefixes.
-pub(crate) fn guard(child_labels: Vec<String>) -> apiserver::Guard {
-    Arc::new(move |user, kind, old, new| limits::denial(&child_labels, user, kind, old, new))
+/// Enforces the members' [`limits`]. A member may change only those labels of its ManagedCluster that have these
+/// prefixes.
+pub(crate) fn member_guard(label_prefixes: Vec<String>) -> apiserver::Guard {
+    Arc::new(move |user, kind, old, new| limits::denial(&label_prefixes, user, kind, old, new))
 }
 
-/// An API server over a store, with this control plane's keys.
-pub(crate) async fn serve_source(
+/// Starts an API server over a store, with this control plane's keys.
+pub(crate) async fn start_api_server(
     store: &Arc<Store>,
     pki: &Pki,
     env: &Env,
@@ -335,7 +338,7 @@ pub(crate) async fn serve_source(
         authenticator: Some(Arc::new(authenticator)),
         pods,
         describe: Some(api::descriptions::describe),
-        guard: Some(guard(settings.child_label_prefixes.clone())),
+        guard: Some(member_guard(settings.member_label_prefixes.clone())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))
     };
     Ok(ApiServer::start(config).await?)
@@ -351,26 +354,26 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_start_finds_no_room_for_is_made_once_there_is_some() {
+    async fn creates_startup_objects_once_the_disk_has_space() {
         let (disk, env) = (Arc::new(SimDisk::new(1)), Env::system());
         let store = Store::open(disk.clone(), Options::default(), Mode::Inline).unwrap();
         disk.set_capacity(Some(disk.used()));
         let pki = Pki::ephemeral(&[], &env).unwrap();
-        let server = serve_source(&store, &pki, &env, None, &Settings::default())
+        let server = start_api_server(&store, &pki, &env, None, &Settings::default())
             .await
             .unwrap();
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
         let mut tasks = Supervisor::new(CancellationToken::new());
         let _running = govern(&server, Facts::default(), tasks.shutdown()).await.unwrap();
         let objects = || vec![json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "ours"}})];
-        crate::parent::prepare(&client, objects, &mut tasks)
+        crate::hub_roles::prepare(&client, objects, &mut tasks)
             .await
             .unwrap();
-        for has_room in [false, true] {
+        for has_space in [false, true] {
             tokio::time::sleep(ROOM_PERIOD * 2).await;
             for name in ["kube-public", "ours"] {
                 let found = client.get_opt(&NAMESPACES, None, name).await.unwrap();
-                assert_eq!(found.is_some(), has_room, "{name}");
+                assert_eq!(found.is_some(), has_space, "{name}");
             }
             disk.set_capacity(None);
         }
@@ -379,10 +382,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_store_that_closes_before_the_shutdown_is_a_failure() {
         let store = Store::open(Arc::new(SimDisk::new(1)), Options::default(), Mode::Inline).unwrap();
-        let keeping = tokio::spawn(keep(store.clone(), CancellationToken::new()));
-        tokio::time::sleep(LOOK_PERIOD * 3).await;
-        assert!(!keeping.is_finished());
+        let supervising = tokio::spawn(supervise_store(store.clone(), CancellationToken::new()));
+        tokio::time::sleep(STORE_CHECK_PERIOD * 3).await;
+        assert!(!supervising.is_finished());
         store.close().await;
-        assert!(matches!(keeping.await.unwrap(), Err(Error::Closed { .. })));
+        assert!(matches!(supervising.await.unwrap(), Err(Error::Closed { .. })));
     }
 }

@@ -15,9 +15,9 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::{Error, Plane};
+use crate::{ControlPlane, Error};
 
-/// The controllers that `install` enables.
+/// Returns a configuration with the controllers that `install` enables.
 pub(crate) fn config() -> Config {
     Config {
         controllers: install::DEFAULT_CONTROLLERS.map(str::to_owned).into(),
@@ -25,10 +25,10 @@ pub(crate) fn config() -> Config {
     }
 }
 
-/// What the embedded control plane needs for node pools.
+/// Returns the manifests that the embedded control plane needs for node pools.
 pub(crate) fn manifests() -> Vec<Value> {
     let mut crds = edge_api::crds();
-    // The server sets the conversion: its port differs from start to start.
+    // The webhook server sets the conversion, because its port differs from start to start.
     for spec in crds.iter_mut().filter_map(|crd| crd["spec"].as_object_mut()) {
         spec.remove("conversion");
     }
@@ -42,7 +42,7 @@ pub(crate) fn manifests() -> Vec<Value> {
 
 /// Starts the controllers, and the webhooks on a loopback port. Returns after the first attempt to register these.
 pub(crate) async fn start(
-    plane: &Plane,
+    plane: &ControlPlane,
     config: Config,
     env: &Env,
     queues: &Metrics,

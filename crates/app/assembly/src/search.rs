@@ -22,27 +22,27 @@ use search_api::{NAMESPACE, PEDIA_CLUSTERS};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::{Error, Plane};
+use crate::{ControlPlane, Error};
 
-/// The SQLite database in a data folder.
+/// The file name of the SQLite database in a data directory.
 const DATABASE: &str = "search.db";
-/// Between two attempts to open the database.
-const RETRY: Duration = Duration::from_secs(5);
+/// The delay between two attempts to open the database.
+const RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// How long the synchronization waits for simulated members.
-const MEMBERS_LIMIT: Duration = Duration::from_secs(5);
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// kube-apiserver ends an aggregated request after 60 s unless its own URL rules make it a watch.
 const AGGREGATED_WATCH_LIMIT: Duration = Duration::from_secs(55);
 
-/// What is chosen about search.
+/// The configuration of search.
 #[derive(Debug, Clone, Default)]
 pub struct SearchConfig {
-    /// The API and the synchronization.
+    /// The configuration of the API and the synchronization.
     pub search: search::Config,
-    /// The database; by default SQLite in the data folder.
+    /// The database; by default SQLite in the data directory.
     pub storage: Option<StorageConfig>,
     /// The parts that run elsewhere.
     pub without: Vec<SearchPart>,
-    /// Whether members of the fleet stay out unless a policy imports them.
+    /// Whether members of the fleet are left out unless a policy imports them.
     pub skip_members: bool,
     /// The Lease of the synchronization, if replicas elect a leader.
     pub sync_election: Option<ElectorConfig>,
@@ -51,8 +51,8 @@ pub struct SearchConfig {
 }
 
 impl SearchConfig {
-    fn storage(&self, folder: &Path) -> StorageConfig {
-        let default = || StorageConfig::sqlite(folder.join(DATABASE));
+    fn storage(&self, data_dir: &Path) -> StorageConfig {
+        let default = || StorageConfig::sqlite(data_dir.join(DATABASE));
         self.storage.clone().unwrap_or_else(default)
     }
 }
@@ -79,11 +79,11 @@ struct Search {
 impl Search {
     async fn open(
         config: &SearchConfig,
-        folder: &Path,
+        data_dir: &Path,
         client: &Client,
         env: &Env,
     ) -> Result<Self, catalog::Error> {
-        let storage = config.storage(folder);
+        let storage = config.storage(data_dir);
         let catalog = catalog::open(&storage, env.clone()).await?;
         let mut config = config.clone();
         config.search.storage_advice = storage.advice();
@@ -112,7 +112,7 @@ impl Search {
         ))
     }
 
-    async fn control(
+    async fn run_controllers(
         self,
         metrics: rest::metrics::Metrics,
         queues: controller::Metrics,
@@ -153,16 +153,16 @@ impl Search {
     }
 }
 
-/// What the embedded control plane needs for search.
+/// Returns the manifests that the embedded control plane needs for search.
 pub(crate) fn manifests() -> Vec<Value> {
     [search_api::crds(), install::roles(), install::read_any_source()].concat()
 }
 
 /// Starts search on the embedded control plane. The fleet does not wait for a database that cannot be opened.
 pub(crate) async fn start(
-    plane: &Plane,
+    plane: &ControlPlane,
     config: &SearchConfig,
-    folder: &Path,
+    data_dir: &Path,
     env: &Env,
     queues: controller::Metrics,
     members_ready: CancellationToken,
@@ -175,22 +175,22 @@ pub(crate) async fn start(
     )
     .with_server(&plane.url);
     let (server, shutdown) = (plane.server.clone(), tasks.shutdown().clone());
-    let (config, folder, env) = (config.clone(), folder.to_owned(), env.clone());
+    let (config, data_dir, env) = (config.clone(), data_dir.to_owned(), env.clone());
     let (tried, first_attempt) = tokio::sync::oneshot::channel::<()>();
     tasks.spawn("search", async move {
         let mut tried = Some(tried);
         let opening = async {
             loop {
-                match Search::open(&config, &folder, &client, &env).await {
+                match Search::open(&config, &data_dir, &client, &env).await {
                     Ok(search) => return search,
                     Err(error) => {
                         tracing::warn!(error = %Chain(&error), "cannot open the search database");
-                        let why = format!("{error}; {}", config.storage(&folder).advice());
-                        server.add_group(Arc::new(search::Unavailable(why)));
+                        let reason = format!("{error}; {}", config.storage(&data_dir).advice());
+                        server.add_group(Arc::new(search::Unavailable(reason)));
                     }
                 }
                 tried = None;
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_PERIOD).await;
             }
         };
         if let Some(search) = shutdown.run_until_cancelled(opening).await {
@@ -198,9 +198,11 @@ pub(crate) async fn start(
             drop(tried);
             // A simulated member has another address at each start, which its agent publishes.
             shutdown
-                .run_until_cancelled(tokio::time::timeout(MEMBERS_LIMIT, members_ready.cancelled()))
+                .run_until_cancelled(tokio::time::timeout(MEMBERS_TIMEOUT, members_ready.cancelled()))
                 .await;
-            search.control(server.metrics().clone(), queues, shutdown).await;
+            search
+                .run_controllers(server.metrics().clone(), queues, shutdown)
+                .await;
         }
         Ok::<(), Error>(())
     });
@@ -208,8 +210,8 @@ pub(crate) async fn start(
     first_attempt.await.ok();
 }
 
-/// Waits until so many members of the fleet are synchronized.
-pub(crate) async fn members_searchable(administrator: &Client, members: usize) {
+/// Waits until the given number of members are synchronized.
+pub(crate) async fn wait_for_members(administrator: &Client, members: usize) {
     let clusters = Cache::start(administrator.clone(), PEDIA_CLUSTERS, CacheOptions::default());
     let mut changes = clusters.subscribe();
     let is_synced = |cluster: &&Arc<Value>| {
@@ -222,7 +224,7 @@ pub(crate) async fn members_searchable(administrator: &Client, members: usize) {
     }
 }
 
-/// Runs the demo's search, and says what it found.
+/// Runs the demo's search, and describes the result.
 pub(crate) async fn sample_query(administrator: &Client) -> String {
     const QUERY: &str = "kind:pod image:nginx*";
     let parameters = kubeio::query_string(&[("groups", "*"), ("onlyMetadata", "true"), ("q", QUERY)]);
@@ -245,17 +247,17 @@ pub(crate) async fn sample_query(administrator: &Client) -> String {
 /// Serves search as an aggregated API of a real cluster, with its controllers, until `shutdown`.
 ///
 /// # Errors
-/// [`Error`] if the database cannot be opened or no certificate can be issued.
+/// Returns an [`Error`] if the database cannot be opened or no certificate can be issued.
 pub async fn serve_search(
     mut config: SearchConfig,
-    folder: &Path,
+    data_dir: &Path,
     client: Client,
     listener: TcpListener,
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     config.search.watch_limit = AGGREGATED_WATCH_LIMIT;
-    let search = Search::open(&config, folder, &client, &env).await?;
+    let search = Search::open(&config, data_dir, &client, &env).await?;
     let has_api = !config.without.contains(&SearchPart::Api);
     let registration = Registration {
         namespace: config.search.namespace.clone(),
@@ -302,7 +304,7 @@ pub async fn serve_search(
     );
     tokio::join!(
         listening,
-        search.control(server.metrics().clone(), queues, shutdown.clone()),
+        search.run_controllers(server.metrics().clone(), queues, shutdown.clone()),
         shutdown.run_until_cancelled(serving.run(server.clone())),
     );
     Ok(())

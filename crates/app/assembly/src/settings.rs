@@ -1,14 +1,14 @@
-//! What can be chosen about an embedded control plane: values only, filled from the flags of `up`.
+//! The settings of an embedded control plane: plain values, filled from the flags of `up`.
 
 use crate::{AuditSettings, OidcConfig};
 
-/// How a [`Plane`](crate::Plane) differs from the default one.
+/// The settings of a [`ControlPlane`](crate::ControlPlane).
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     /// The file of an `EncryptionConfiguration`; without one nothing is encrypted at rest.
     pub encryption_config: Option<std::path::PathBuf>,
-    /// Prefixes of the labels of its ManagedCluster that a child may change.
-    pub child_label_prefixes: Vec<String>,
+    /// The prefixes of the labels that a member may change on its ManagedCluster.
+    pub member_label_prefixes: Vec<String>,
     /// The OpenID Connect provider whose tokens are accepted.
     pub oidc: Option<OidcConfig>,
     /// The audit log.

@@ -21,15 +21,15 @@ use rest::pki::{Authority, LEAF_LIFETIME};
 use runtime::{Chain, Supervisor};
 use serde_json::{Value, json};
 
-use crate::{Error, Plane};
+use crate::{ControlPlane, Error};
 
 const NAME: &str = "csr-signer";
 const SIGNER: &str = "kubernetes.io/kubelet-serving";
-/// As kube-controller-manager, for clocks that lag.
-const BACKDATE: i64 = 300;
+/// Certificates are backdated for clocks that lag, as in kube-controller-manager.
+const BACKDATE_SECS: i64 = 300;
 
-pub(crate) fn start(plane: &Plane, env: &Env, tasks: &mut Supervisor) {
-    let manager = Manager::new(plane.administrator(), env.clone(), NAME);
+pub(crate) fn start(plane: &ControlPlane, env: &Env, tasks: &mut Supervisor) {
+    let manager = Manager::new(plane.admin_client(), env.clone(), NAME);
     let (keys, shutdown) = (plane.keys.clone(), tasks.shutdown().clone());
     tasks.spawn(NAME, async move {
         manager
@@ -47,7 +47,7 @@ async fn reconcile(context: Context, keys: Arc<dyn Disk>) {
     };
     let requests = context.informer(CSRS, CacheOptions::default());
     let plan = |key: ObjectKey| {
-        let csr = requests.get_key(&key).filter(|csr| is_due(csr));
+        let csr = requests.get_key(&key).filter(|csr| needs_signing(csr));
         let action = csr.map(
             |csr| match ca().and_then(|ca| sign(&csr, &ca, context.env().now())) {
                 Ok(pem) => Action::patch_status(&CSRS, &csr, json!({"certificate": STANDARD.encode(pem)})),
@@ -62,7 +62,7 @@ async fn reconcile(context: Context, keys: Arc<dyn Disk>) {
         .await;
 }
 
-fn is_due(csr: &Value) -> bool {
+fn needs_signing(csr: &Value) -> bool {
     let has = |kind: &str| {
         items(&csr["status"]["conditions"]).any(|it| it["type"] == kind && it["status"] == "True")
     };
@@ -73,7 +73,7 @@ fn is_due(csr: &Value) -> bool {
         && !has("Failed")
 }
 
-/// A serving certificate with the request's key, common name and alternative names, and nothing else of it.
+/// Issues a serving certificate that takes only the key, the common name and the alternative names from the request.
 fn sign(csr: &Value, ca: &Authority, now: Timestamp) -> Result<String, BoxError> {
     let pem = STANDARD.decode(csr["spec"]["request"].as_str().unwrap_or_default())?;
     let mut request = CertificateSigningRequestParams::from_pem(&String::from_utf8(pem)?)?;
@@ -103,7 +103,7 @@ fn sign(csr: &Value, ca: &Authority, now: Timestamp) -> Result<String, BoxError>
         rcgen::date_time_ymd(1970, 1, 1)
             + Duration::from_secs((now.as_second() + offset).try_into().unwrap_or(0))
     };
-    (params.not_before, params.not_after) = (at(-BACKDATE), at(lifetime));
+    (params.not_before, params.not_after) = (at(-BACKDATE_SECS), at(lifetime));
     let key = KeyPair::from_pem(ca.key_pem().expose())?;
     Ok(request
         .signed_by(&Issuer::from_ca_cert_pem(ca.certificate_pem(), key)?)?
@@ -146,7 +146,7 @@ mod tests {
         ] {
             let csr = csr(name, signer, conditions);
             assert_eq!(
-                is_due(&csr) && sign(&csr, &ca, env.now()).is_ok(),
+                needs_signing(&csr) && sign(&csr, &ca, env.now()).is_ok(),
                 expected,
                 "{name} {signer} {conditions:?}"
             );

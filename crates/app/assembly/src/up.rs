@@ -1,4 +1,4 @@
-//! `up`: a whole fleet's control plane in one process.
+//! The `up` command: a whole fleet's control plane in one process.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -17,50 +17,48 @@ use runtime::{CancellationToken, Supervisor};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::demo::{self, Watcher, shown};
-use crate::demo_edge::{self, Edge};
+use crate::demo::{self, Watcher, format_duration};
+use crate::demo_edge::{self, EdgeDemo};
+use crate::hub_roles::Role;
 use crate::member::{MemberConfig, start_member};
-use crate::parent::Role;
 use crate::search::{self, SearchConfig};
-use crate::{DataDir, Error, HttpsParent, Plane, Settings, backup, data_dir, parent, plane, pools};
+use crate::{ControlPlane, DataDir, Error, HttpsParent, Settings, backup, data_dir, hub_roles, plane, pools};
 
-/// How long the roles may take to stop: they give back their leases.
+/// How long the roles may take to stop and release their Leases.
 const ROLES_DEADLINE: Duration = Duration::from_secs(4);
-/// How long the control planes may take after them.
+/// How long the control planes may take to stop after the roles.
 const PLANES_DEADLINE: Duration = Duration::from_secs(5);
 /// How long `--exit-when-ready` waits.
-const READY_LIMIT: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the demo waits for search.
-const SEARCH_LIMIT: Duration = Duration::from_secs(30);
-/// How many nodes a simulated member has.
-const NODES: usize = 3;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of nodes of a simulated member.
+const MEMBER_NODES: usize = 3;
 /// Marks the bootstrap token of the simulated members.
 const MEMBERS_TOKEN_LABEL: &str = "tombolo.io/bootstrap-token";
 
-/// What `up` is asked for.
+/// The configuration of `up`.
 #[derive(Debug, Clone)]
 pub struct UpConfig {
-    /// Where everything is kept.
     pub data_dir: PathBuf,
     /// Where to listen.
     pub listen: SocketAddr,
-    /// How many simulated members join.
+    /// The number of simulated members.
     pub members: usize,
     /// Whether the sample application is distributed.
     pub demo: bool,
-    /// Whether to end once everything is ready.
+    /// Whether to exit once everything is ready.
     pub exit_when_ready: bool,
-    /// Whether to take the next step of replacing the hub's certificate authority first.
-    pub replace_authority: bool,
-    /// Whether another key signs service-account tokens from now on.
-    pub replace_token_key: bool,
-    /// What does not run in this process.
+    /// Whether to first advance the rotation of the hub's CA by one step.
+    pub rotate_ca: bool,
+    /// Whether a new key signs ServiceAccount tokens from now on.
+    pub rotate_token_key: bool,
+    /// The roles that do not run in this process.
     pub without: Vec<Role>,
-    /// What is chosen about the hub's control plane.
+    /// The settings of the hub's control plane.
     pub settings: Settings,
     /// The Helm program of the controllers and of the simulated members.
     pub helm: helm::Helm,
-    /// What is chosen about search.
     pub search: SearchConfig,
     /// The console, which the caller serves.
     pub console: Option<ConsoleAccess>,
@@ -69,12 +67,12 @@ pub struct UpConfig {
 /// The file in the data directory with which `tombolo console` gets a login.
 pub const CONSOLE_FILE: &str = "console.json";
 
-/// How users get into the console of an `up`.
+/// How users log in to the console of an `up`.
 #[derive(Clone)]
 pub struct ConsoleAccess {
     /// The content of [`CONSOLE_FILE`].
     pub file: String,
-    /// Makes a URL with a one-time login.
+    /// Creates a URL with a one-time login.
     pub login: Arc<dyn Fn() -> String + Send + Sync>,
 }
 
@@ -84,18 +82,18 @@ impl std::fmt::Debug for ConsoleAccess {
     }
 }
 
-/// Runs until the token is cancelled (or everything is ready, if that was asked for).
+/// Runs until the token is cancelled or, with `exit_when_ready`, until everything is ready.
 ///
 /// # Errors
-/// [`Error`] of the part that does not start or fails.
+/// Returns the [`Error`] of the component that fails.
 pub async fn up(
     config: UpConfig,
     env: Env,
     shutdown: CancellationToken,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let folder = DataDir::lock(&config.data_dir)?;
-    // The roles stop first, while there still is something to give their leases back to.
+    let dir = DataDir::lock(&config.data_dir)?;
+    // The roles stop first, while the control planes can still accept the release of their Leases.
     let mut tasks = Tasks {
         roles: Supervisor::new(shutdown.clone()),
         planes: Supervisor::new(CancellationToken::new()),
@@ -103,7 +101,7 @@ pub async fn up(
     let outcome = tokio::select! {
         biased;
         () = shutdown.cancelled() => Ok(()),
-        outcome = start(&config, &folder, &env, &mut tasks, out) => outcome,
+        outcome = start(&config, &dir, &env, &mut tasks, out) => outcome,
     };
     if outcome.is_err() || config.exit_when_ready {
         shutdown.cancel();
@@ -113,7 +111,7 @@ pub async fn up(
     stopped
 }
 
-/// What runs: roles, and the control planes below them.
+/// The running roles, and the control planes that they depend on.
 struct Tasks {
     roles: Supervisor,
     planes: Supervisor,
@@ -141,17 +139,17 @@ impl Tasks {
 
 async fn start(
     config: &UpConfig,
-    folder: &DataDir,
+    dir: &DataDir,
     env: &Env,
     tasks: &mut Tasks,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let begin = Instant::now();
-    let mut say = |line: String| writeln!(out, "{line}").map_err(Error::Output);
-    replace_keys(config, env, &mut say)?;
-    let parent = Plane::start(
+    let mut print_line = |line: String| writeln!(out, "{line}").map_err(Error::Output);
+    rotate_keys(config, env, &mut print_line)?;
+    let hub_plane = ControlPlane::start(
         "tombolo",
-        folder.root(),
+        dir.root(),
         config.listen,
         env,
         None,
@@ -159,36 +157,36 @@ async fn start(
         &mut tasks.planes,
     )
     .await?;
-    say(format!(
+    print_line(format!(
         "{:>8}  control plane ready at {}",
-        shown(begin.elapsed()),
-        parent.url
+        format_duration(begin.elapsed()),
+        hub_plane.url
     ))?;
-    backup::serve(&parent);
-    serve_state(&parent);
-    let administrator = parent.administrator();
+    backup::serve(&hub_plane);
+    serve_state(&hub_plane);
+    let administrator = hub_plane.admin_client();
     let members_ready = CancellationToken::new();
-    let (prepared, hub) = start_roles(config, &parent, folder, env, &members_ready, &mut tasks.roles).await?;
-    write_console_file(config, folder);
-    // Not before: whoever finds it finds everything behind it.
-    hand_out_kubeconfigs(folder, &parent, &mut tasks.roles)?;
-    let (made, changed) = (prepared.created, prepared.changed);
-    say(format!(
-        "{:>8}  {} running ({made} objects created, {changed} updated)",
-        shown(begin.elapsed()),
-        running(&config.without)
+    let (prepared, hub) = start_roles(config, &hub_plane, dir, env, &members_ready, &mut tasks.roles).await?;
+    write_console_file(config, dir);
+    // Written only now, so that everything is ready for whoever finds the kubeconfig.
+    publish_kubeconfigs(dir, &hub_plane, &mut tasks.roles)?;
+    let (created, changed) = (prepared.created, prepared.changed);
+    print_line(format!(
+        "{:>8}  {} running ({created} objects created, {changed} updated)",
+        format_duration(begin.elapsed()),
+        describe_roles(&config.without)
     ))?;
     if config.members == 0 {
         members_ready.cancel();
-        console_line(config).map(&mut say).transpose()?;
-        return say(format!("kubeconfig: {}", folder.kubeconfig().display()));
+        console_line(config).map(&mut print_line).transpose()?;
+        return print_line(format!("kubeconfig: {}", dir.kubeconfig().display()));
     }
-    // Before the members, of which there may be a thousand to wait for.
-    console_line(config).map(&mut say).transpose()?;
-    let (mut names, edge) = start_members(config, &parent, folder, env, tasks).await?;
-    say(format!(
+    // Printed before the members start, since there may be a thousand to wait for.
+    console_line(config).map(&mut print_line).transpose()?;
+    let (mut names, edge) = start_members(config, &hub_plane, dir, env, tasks).await?;
+    print_line(format!(
         "{:>8}  {} simulated members started",
-        shown(begin.elapsed()),
+        format_duration(begin.elapsed()),
         names.len()
     ))?;
     let requests = administrator
@@ -200,31 +198,31 @@ async fn start(
     let mut distributes = config.demo;
     if config.demo {
         let sample = demo::distribute(&administrator).await?;
-        say(format!("{:>8}  {sample}", shown(begin.elapsed())))?;
+        print_line(format!("{:>8}  {sample}", format_duration(begin.elapsed())))?;
         distributes = sample.deleted.is_empty();
         watcher.expect(sample.objects);
     }
-    let deadline = config.exit_when_ready.then(|| begin + READY_LIMIT);
+    let deadline = config.exit_when_ready.then(|| begin + READY_TIMEOUT);
     let not_ready = |missing: Vec<String>| Error::NotReady {
-        seconds: READY_LIMIT.as_secs(),
+        seconds: READY_TIMEOUT.as_secs(),
         missing: missing.join(", "),
     };
-    watcher.clusters_ready(deadline).await.map_err(not_ready)?;
+    watcher.wait_for_clusters(deadline).await.map_err(not_ready)?;
     members_ready.cancel();
-    say(format!(
+    print_line(format!(
         "{:>8}  {} clusters, all ready",
-        shown(begin.elapsed()),
+        format_duration(begin.elapsed()),
         names.len()
     ))?;
     if !config.demo {
         return Ok(());
     }
-    let mut step = |line: &str| say(format!("{:>8}  {line}", shown(begin.elapsed())));
+    let mut step = |line: &str| print_line(format!("{:>8}  {line}", format_duration(begin.elapsed())));
     if let Some(edge) = edge {
         step(&edge.summary().await)?;
     }
     if distributes {
-        watcher.distributed(deadline).await.map_err(not_ready)?;
+        watcher.wait_for_sample(deadline).await.map_err(not_ready)?;
         step("nginx runs in all of them")?;
     }
     let is_searchable = is_searchable(config, &administrator, names.len()).await;
@@ -232,22 +230,22 @@ async fn start(
         step(&search::sample_query(&administrator).await)?;
     }
     if distributes {
-        say(String::new())?;
+        print_line(String::new())?;
         demo::print_rows(out, &watcher.rows()).map_err(Error::Output)?;
     }
     print_next_steps(out, config, is_searchable).map_err(Error::Output)
 }
 
 /// Serves what `tombolo status` cannot learn from objects, since a hub with a full disk may be unable to write any.
-fn serve_state(plane: &Plane) {
+fn serve_state(plane: &ControlPlane) {
     let store = plane.store.clone();
-    let answer = move || {
+    let handler = move || {
         rest::respond::json(
             http::StatusCode::OK,
             &json!({"diskFull": store.stats().read_only}),
         )
     };
-    plane.server.add_path(HUB_STATE_PATH, Arc::new(answer));
+    plane.server.add_path(HUB_STATE_PATH, Arc::new(handler));
 }
 
 fn console_line(config: &UpConfig) -> Option<String> {
@@ -258,8 +256,8 @@ fn console_line(config: &UpConfig) -> Option<String> {
 }
 
 /// The hub also starts on a full disk; `tombolo console` then serves a console of its own.
-fn write_console_file(config: &UpConfig, folder: &DataDir) {
-    let path = folder.root().join(CONSOLE_FILE);
+fn write_console_file(config: &UpConfig, dir: &DataDir) {
+    let path = dir.root().join(CONSOLE_FILE);
     std::fs::remove_file(&path).ok();
     if let Some(Err(error)) = config
         .console
@@ -273,34 +271,34 @@ fn write_console_file(config: &UpConfig, folder: &DataDir) {
 /// Starts the simulated members, and returns their names and the edge cluster among them.
 async fn start_members(
     config: &UpConfig,
-    parent: &Plane,
-    folder: &DataDir,
+    hub_plane: &ControlPlane,
+    dir: &DataDir,
     env: &Env,
     tasks: &mut Tasks,
-) -> Result<(Vec<String>, Option<Edge>), Error> {
+) -> Result<(Vec<String>, Option<EdgeDemo>), Error> {
     let names: Vec<String> = (1..=config.members)
         .map(|index| format!("member-{index}"))
         .collect();
-    let token = bootstrap_token(&parent.administrator(), env).await?;
+    let token = bootstrap_token(&hub_plane.admin_client(), env).await?;
     let mut edge = None;
     for name in &names {
         let member = MemberConfig {
             helm: config.helm.clone(),
             name: name.clone(),
-            nodes: NODES,
+            nodes: MEMBER_NODES,
             allow_all: config.demo,
             labels: [(demo::LABEL.0.to_owned(), demo::LABEL.1.to_owned())].into(),
             token: token.clone(),
             encryption_config: config.settings.encryption_config.clone(),
         };
-        let to_parent = HttpsParent {
-            url: parent.url.clone(),
-            authority_pem: Some(parent.authority_pem.clone()),
+        let connector = HttpsParent {
+            url: hub_plane.url.clone(),
+            authority_pem: Some(hub_plane.ca_pem.clone()),
         };
         let plane = start_member(
             member,
-            &folder.member(name),
-            to_parent,
+            &dir.member(name),
+            connector,
             env,
             &mut tasks.planes,
             &mut tasks.roles,
@@ -313,22 +311,22 @@ async fn start_members(
     Ok((names, edge))
 }
 
-/// Waits for search to have the members, though not for ever: one may have opted out since the last start.
+/// Waits for search to synchronize the members. The wait is bounded, since one may have opted out since the last start.
 async fn is_searchable(config: &UpConfig, administrator: &Client, members: usize) -> bool {
-    let synchronized = search::members_searchable(administrator, members);
+    let synchronized = search::wait_for_members(administrator, members);
     !config.without.contains(&Role::Search)
         && !config.search.skip_members
-        && tokio::time::timeout(SEARCH_LIMIT, synchronized).await.is_ok()
+        && tokio::time::timeout(SEARCH_TIMEOUT, synchronized).await.is_ok()
 }
 
 async fn start_roles(
     config: &UpConfig,
-    parent: &Plane,
-    folder: &DataDir,
+    hub_plane: &ControlPlane,
+    dir: &DataDir,
     env: &Env,
     members_ready: &CancellationToken,
     roles: &mut Supervisor,
-) -> Result<(crate::Ensured, hub::Hub), Error> {
+) -> Result<(crate::EnsureCounts, hub::Hub), Error> {
     let has_search = !config.without.contains(&Role::Search);
     let has_pools = !config.without.contains(&Role::Pools);
     let manifests = move || {
@@ -337,25 +335,25 @@ async fn start_roles(
             has_pools.then(pools::manifests),
         ];
         let products = products.into_iter().flatten().flatten();
-        parent::manifests().into_iter().chain(products).collect()
+        hub_roles::manifests().into_iter().chain(products).collect()
     };
-    let prepared = parent::prepare(&parent.administrator(), manifests, roles).await?;
+    let prepared = hub_roles::prepare(&hub_plane.admin_client(), manifests, roles).await?;
     let queues = kubeio::controller::Metrics::default();
     let served = queues.clone();
-    parent
+    hub_plane
         .server
         .metrics()
         .hook(move |text| text.push_str(&served.render()));
-    let hub = parent::start_roles(parent, env, &config.without, &queues, &config.helm, roles);
+    let hub = hub_roles::start_roles(hub_plane, env, &config.without, &queues, &config.helm, roles);
     if has_pools {
-        pools::start(parent, pools::config(), env, &queues, roles).await?;
-        crate::signer::start(parent, env, roles);
+        pools::start(hub_plane, pools::config(), env, &queues, roles).await?;
+        crate::signer::start(hub_plane, env, roles);
     }
     if has_search {
         search::start(
-            parent,
+            hub_plane,
             &config.search,
-            folder.root(),
+            dir.root(),
             env,
             queues,
             members_ready.clone(),
@@ -366,22 +364,22 @@ async fn start_roles(
     Ok((prepared, hub))
 }
 
-/// Replaces the keys that it is asked to, and says what follows from that.
-fn replace_keys(
+/// Rotates the requested keys, and prints the consequences.
+fn rotate_keys(
     config: &UpConfig,
     env: &Env,
-    mut say: impl FnMut(String) -> Result<(), Error>,
+    mut print_line: impl FnMut(String) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let keys = || plane::keys_at_rest(&config.data_dir, env);
-    if config.replace_authority {
-        say(told(Pki::succeed(&keys()?, env)?).to_owned())?;
+    let keys = || plane::open_keys_offline(&config.data_dir, env);
+    if config.rotate_ca {
+        print_line(describe_step(Pki::succeed(&keys()?, env)?).to_owned())?;
     }
-    if config.replace_token_key {
+    if config.rotate_token_key {
         let retired = config
             .data_dir
-            .join(plane::KEYS)
+            .join(plane::PKI_DIR)
             .join(Pki::retire_service_account_key(&keys()?)?);
-        say(format!(
+        print_line(format!(
             "a new key signs service account tokens: tokens of the old key stay valid until a start without {}",
             retired.display()
         ))?;
@@ -389,8 +387,8 @@ fn replace_keys(
     Ok(())
 }
 
-/// What a step means.
-fn told(step: Step) -> &'static str {
+/// Describes a step of the CA rotation.
+fn describe_step(step: Step) -> &'static str {
     match step {
         Step::Announce => {
             "a new CA is announced: it starts signing in 30 days, or at the next start with --rotate-ca"
@@ -403,8 +401,8 @@ fn told(step: Step) -> &'static str {
     }
 }
 
-/// Which roles run, in words.
-fn running(without: &[Role]) -> String {
+/// Lists the roles that run, such as `hub and scheduler`.
+fn describe_roles(without: &[Role]) -> String {
     let roles = Role::ALL.iter().filter(|role| !without.contains(*role));
     let mut names: Vec<&str> = roles.map(|role| role.name()).collect();
     let Some(last) = names.pop() else {
@@ -415,13 +413,13 @@ fn running(without: &[Role]) -> String {
 }
 
 /// Writes the kubeconfigs, now and whenever their certificates are renewed.
-fn hand_out_kubeconfigs(folder: &DataDir, parent: &Plane, roles: &mut Supervisor) -> Result<(), Error> {
-    let mut files = parent.kubeconfigs.clone();
-    data_dir::write_kubeconfigs(folder.root(), &mut files).map_err(|source| Error::Folder {
-        path: folder.root().to_owned(),
+fn publish_kubeconfigs(dir: &DataDir, hub_plane: &ControlPlane, roles: &mut Supervisor) -> Result<(), Error> {
+    let mut files = hub_plane.kubeconfigs.clone();
+    data_dir::write_kubeconfigs(dir.root(), &mut files).map_err(|source| Error::Directory {
+        path: dir.root().to_owned(),
         source,
     })?;
-    let rewriting = data_dir::rewrite_private(folder.root().to_owned(), files);
+    let rewriting = data_dir::rewrite_private(dir.root().to_owned(), files);
     let shutdown = roles.shutdown().clone();
     roles.spawn("kubeconfig", async move {
         shutdown.run_until_cancelled(rewriting).await;
@@ -470,7 +468,7 @@ fn print_next_steps(
     )
 }
 
-/// The bootstrap token of the simulated members: the one that is there, or a new one.
+/// Returns the bootstrap token of the simulated members, and creates it if it is missing.
 async fn bootstrap_token(administrator: &Client, env: &Env) -> Result<String, Error> {
     let system = Some("kube-system");
     let found = administrator
@@ -513,7 +511,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_which_roles_run() {
+    fn describes_the_running_roles() {
         for (without, expected) in [
             (&[] as &[Role], "hub, scheduler, controllers, search and pools"),
             (
@@ -523,7 +521,7 @@ mod tests {
             (&[Role::Scheduler], "hub, controllers, search and pools"),
             (&Role::ALL, "hub"),
         ] {
-            assert_eq!(running(without), expected);
+            assert_eq!(describe_roles(without), expected);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal as _, Write};
 use std::time::{Duration, Instant};
 
-use assembly::{Contents, Earlier, Origin, Restored};
+use assembly::{BackupSource, Contents, ExistingFile, Restored};
 use clock::Env;
 use serde_json::json;
 
@@ -15,15 +15,18 @@ const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let encryption = args.encryption.encryption_provider_config.as_deref();
-    let at_rest = args.hub.data_dir().map(|root| Origin::at_rest(root, encryption));
+    let at_rest = args
+        .hub
+        .data_dir()
+        .map(|root| BackupSource::offline(root, encryption));
     let origin = match at_rest.transpose()?.flatten() {
         Some(origin) => origin,
-        None => Origin::Running(hub(&args.hub).await?.client),
+        None => BackupSource::Running(hub(&args.hub).await?.client),
     };
     let earlier = if args.force {
-        Earlier::Replace
+        ExistingFile::Replace
     } else {
-        Earlier::Keep
+        ExistingFile::Keep
     };
     let mut said = Instant::now();
     let is_watched = std::io::stderr().is_terminal();

@@ -464,9 +464,9 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     let config = |seed| SimConfig {
         faults: args
             .faults
-            .unwrap_or_else(|| SimConfig::faults_among(args.clusters)),
+            .unwrap_or_else(|| SimConfig::default_faults(args.clusters)),
         clusters: args.clusters,
-        lasts: args
+        duration: args
             .lasts
             .map(|lasts| Duration::try_from(lasts).unwrap_or_default()),
         seed,
@@ -479,7 +479,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
         let outcome = if large || args.lasts.is_some() {
             // Nobody minds if these are not read.
             let tell = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
-            assembly::sim::run_told(&config, tell)
+            assembly::sim::run_with_progress(&config, tell)
         } else {
             assembly::sim::run(&config)
         };
@@ -499,7 +499,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     // Short enough to be typed.
     let first = args.seed.unwrap_or_else(|| env.random_u64() % 1_000_000_000);
     let end = env.now() + span;
-    let runs = assembly::sim::run_fresh(config(first), || env.now() < end, out).map_err(failed)?;
+    let runs = assembly::sim::run_seeds(config(first), || env.now() < end, out).map_err(failed)?;
     Ok(writeln!(out, "{runs} seeds passed, starting at {first}").map_err(anyhow::Error::from)?)
 }
 
@@ -512,8 +512,8 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
         members: args.members.unwrap_or(if args.demo { 3 } else { 0 }),
         demo: args.demo,
         exit_when_ready: args.exit_when_ready,
-        replace_authority: args.rotate_ca,
-        replace_token_key: args.rotate_service_account_key,
+        rotate_ca: args.rotate_ca,
+        rotate_token_key: args.rotate_service_account_key,
         without: args.without.into_iter().filter_map(RoleName::role).collect(),
         console: None,
         settings: args.plane.into(),

@@ -1,4 +1,4 @@
-//! One simulated control plane: it starts from its disk, dies, and starts again.
+//! A simulated control plane, which starts from its disk, crashes and restarts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,163 +28,159 @@ use store::{Mode, Options, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::door::{Behind, Door, Fuse, Identity, Way};
 use super::link::Link;
-use super::recorded::{Promises, Recorded};
+use super::recorded::{AcknowledgedWrites, RecordingStore};
 use super::trace::Trace;
+use super::transport::{Endpoint, Identity, KillSwitch, ServerProcess, Transport};
 use crate::ensure;
-use crate::plane::guard;
+use crate::plane::member_guard;
 
-/// What clients of a simulated cluster are told to trust; nobody checks it.
-pub(crate) const AUTHORITY_PEM: &str =
-    "-----BEGIN CERTIFICATE-----\nc2ltdWxhdGVk\n-----END CERTIFICATE-----\n";
+/// The placeholder CA of a simulated cluster. Nothing verifies it.
+pub(crate) const CA_PEM: &str = "-----BEGIN CERTIFICATE-----\nc2ltdWxhdGVk\n-----END CERTIFICATE-----\n";
 
-/// When every run begins.
-const BEGINNING: &str = "2026-01-01T00:00:00Z";
+/// The wall time at which every run starts.
+const START_TIME: &str = "2026-01-01T00:00:00Z";
 
-/// Wall time of one cluster: the runtime's paused time, and how wrong its clock is.
+/// The wall clock of one cluster: the runtime's paused time plus a skew.
 #[derive(Debug)]
 pub(crate) struct SimClock {
     start: Instant,
     base: Timestamp,
-    /// In milliseconds.
-    wrong: AtomicI64,
+    skew_ms: AtomicI64,
 }
 
 impl SimClock {
-    fn new(base: &str, wrong: SignedDuration) -> Self {
+    fn new(base: &str, skew: SignedDuration) -> Self {
         Self {
             start: Instant::now(),
             base: base.parse().expect("it is a time"),
-            wrong: AtomicI64::new(i64::try_from(wrong.as_millis()).unwrap_or(0)),
+            skew_ms: AtomicI64::new(i64::try_from(skew.as_millis()).unwrap_or(0)),
         }
     }
 
-    /// Somebody sets it: it jumps.
-    pub(crate) fn set_forward(&self, millis: i64) {
-        self.wrong.fetch_add(millis, Ordering::Relaxed);
+    /// Makes the clock jump by `millis`, which may be negative.
+    pub(crate) fn jump(&self, millis: i64) {
+        self.skew_ms.fetch_add(millis, Ordering::Relaxed);
     }
 }
 
 impl Clock for SimClock {
     fn now(&self) -> Timestamp {
         let elapsed = SignedDuration::try_from(self.start.elapsed()).unwrap_or(SignedDuration::MAX);
-        let wrong = SignedDuration::from_millis(self.wrong.load(Ordering::Relaxed));
+        let skew = SignedDuration::from_millis(self.skew_ms.load(Ordering::Relaxed));
         self.base
-            .saturating_add(elapsed.saturating_add(wrong))
+            .saturating_add(elapsed.saturating_add(skew))
             .expect("an absolute duration always adds")
     }
 }
 
-/// How a process ends.
+/// How a process crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Death {
-    /// The machine loses power: what was not synced may be gone.
+pub(crate) enum CrashKind {
+    /// The machine loses power, so unsynced writes may be lost.
     PowerLoss,
-    /// The process is killed: everything written is still there.
+    /// The process is killed, and all writes survive.
     Kill,
 }
 
-/// What a cluster starts with.
-pub(crate) struct Blueprint {
-    /// Its name.
+/// The initial configuration of a cluster.
+pub(crate) struct ClusterSpec {
     pub(crate) name: String,
     /// The run's seed.
     pub(crate) seed: u64,
-    /// How wrong its clock is.
+    /// The skew of its clock.
     pub(crate) skew: SignedDuration,
-    /// What is made there before anybody comes.
+    /// The objects that are created before the cluster serves requests.
     pub(crate) objects: Vec<Value>,
     /// Whether a hub runs in its process.
     pub(crate) hub: bool,
 }
 
-/// A cluster.
+/// A simulated cluster.
 pub(crate) struct Cluster {
-    pub(crate) blueprint: Blueprint,
+    pub(crate) spec: ClusterSpec,
     pub(crate) disk: SimDisk,
-    pub(crate) door: Arc<Door>,
-    /// Held by whoever lets it die, until it is there again.
-    pub(crate) dying: tokio::sync::Mutex<()>,
-    /// Of everything in it.
+    pub(crate) endpoint: Arc<Endpoint>,
+    /// Held by the fault that crashes the cluster, until it has restarted.
+    pub(crate) crash_lock: tokio::sync::Mutex<()>,
+    /// The clock of every component in the cluster.
     pub(crate) clock: Arc<SimClock>,
     env: Env,
     tokens: Arc<TokenKeys>,
     trace: Trace,
-    promises: Arc<Mutex<Promises>>,
+    acknowledged: Arc<Mutex<AcknowledgedWrites>>,
     hub: Mutex<Option<Hub>>,
 }
 
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cluster")
-            .field("name", &self.blueprint.name)
+            .field("name", &self.spec.name)
             .finish_non_exhaustive()
     }
 }
 
 impl Cluster {
-    /// A cluster with an empty disk, not yet started.
-    pub(crate) fn new(blueprint: Blueprint, trace: Trace) -> Result<Self, BoxError> {
-        let Blueprint { name, seed, .. } = &blueprint;
-        let clock = Arc::new(SimClock::new(BEGINNING, blueprint.skew));
+    /// Creates a cluster with an empty disk, without starting it.
+    pub(crate) fn new(spec: ClusterSpec, trace: Trace) -> Result<Self, BoxError> {
+        let ClusterSpec { name, seed, .. } = &spec;
+        let clock = Arc::new(SimClock::new(START_TIME, spec.skew));
         let env = environment(*seed, name, &clock);
         let tokens = TokenKeys::seeded(&env, DEFAULT_ISSUER, &[DEFAULT_ISSUER.to_owned()])?;
         let mut random = clock::SplitMix::named(*seed, &format!("{name} disk"));
         Ok(Self {
             disk: SimDisk::new(random.next()),
-            door: Arc::default(),
-            dying: tokio::sync::Mutex::default(),
+            endpoint: Arc::default(),
+            crash_lock: tokio::sync::Mutex::default(),
             clock,
             env,
             tokens: Arc::new(tokens),
             trace,
-            promises: Arc::default(),
+            acknowledged: Arc::default(),
             hub: Mutex::default(),
-            blueprint,
+            spec,
         })
     }
 
-    /// Its name.
     pub(crate) fn name(&self) -> &str {
-        &self.blueprint.name
+        &self.spec.name
     }
 
-    /// Time and randomness for a part that runs in this cluster.
+    /// Returns the clock and random source for a component that runs in this cluster.
     pub(crate) fn environment(&self, part: &str) -> Env {
-        let Blueprint { name, seed, .. } = &self.blueprint;
+        let ClusterSpec { name, seed, .. } = &self.spec;
         environment(*seed, &format!("{name} {part}"), &self.clock)
     }
 
-    /// A client of this cluster.
-    pub(crate) fn client(&self, user: UserInfo, link: &Link, fuse: &Arc<Fuse>) -> Client {
-        Client::from_service(Way {
-            door: self.door.clone(),
+    /// Returns a client that reaches this cluster over `link`.
+    pub(crate) fn client(&self, user: UserInfo, link: &Link, fuse: &Arc<KillSwitch>) -> Client {
+        Client::from_service(Transport {
+            endpoint: self.endpoint.clone(),
             identity: Identity::User(user),
             link: link.clone(),
-            fuse: fuse.clone(),
+            kill_switch: fuse.clone(),
             process: None,
         })
     }
 
-    /// A client that no fault of a link reaches.
+    /// Returns a client that no link fault affects.
     pub(crate) fn administrator(&self) -> Client {
-        let link = Link::new(self.blueprint.seed, "administrator", Duration::ZERO);
+        let link = Link::new(self.spec.seed, "administrator", Duration::ZERO);
         self.client(UserInfo::loopback(), &link, &Arc::default())
     }
 
-    /// The clusters that have a tunnel here.
+    /// Returns the number of clusters that have a tunnel to this one.
     pub(crate) fn tunnels(&self) -> usize {
         let hub = self.hub.lock().unwrap_or_else(PoisonError::into_inner);
         hub.as_ref().map_or(0, |hub| hub.registry().connected().len())
     }
 
-    /// Starts from the disk. What was acknowledged must be there.
+    /// Starts from the disk, and checks that every acknowledged write survived.
     ///
     /// # Errors
-    /// What does not start.
+    /// Returns the error of the component that fails to start.
     pub(crate) async fn start(&self) -> Result<(), BoxError> {
-        // Small, so that old events are forgotten, segments end and snapshots are made within a run.
+        // The limits are small, so that events expire, segments roll over and snapshots are taken within a run.
         let options = Options {
             window_events: 300,
             segment_bytes: 128 << 10,
@@ -193,26 +189,27 @@ impl Cluster {
             ..Options::new(self.environment("store"))
         };
         let store = Store::open(Arc::new(self.disk.clone()), options, Mode::Inline)?;
-        // Nobody else holds it: the last process is dead.
-        let mut promises = std::mem::take(&mut *self.promises.lock().unwrap_or_else(PoisonError::into_inner));
-        for broken in promises.check(&store).await {
+        // Nothing else holds the lock, since the last process is dead.
+        let mut acknowledged =
+            std::mem::take(&mut *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner));
+        for violation in acknowledged.check(&store).await {
             self.trace
-                .violation(format!("{} broke a promise: {broken}", self.name()));
+                .violation(format!("{} broke a promise: {violation}", self.name()));
         }
-        if let Some((key, found)) = promises.resolved.take() {
+        if let Some((key, found)) = acknowledged.resolved.take() {
             let new = found.as_ref().map(|object| &*object.json);
-            self.trace.written(self.name(), &key, new);
+            self.trace.observe_write(self.name(), &key, new);
         }
-        *self.promises.lock().unwrap_or_else(PoisonError::into_inner) = promises;
+        *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner) = acknowledged;
 
         let revision = store.revision();
         let dead = CancellationToken::new();
-        let source = Arc::new(Recorded::new(
+        let source = Arc::new(RecordingStore::new(
             self.name(),
             store,
             self.disk.clone(),
             self.trace.clone(),
-            self.promises.clone(),
+            self.acknowledged.clone(),
             dead.clone(),
         ));
         let authenticator = Authenticator::new(authn::Config {
@@ -226,7 +223,7 @@ impl Cluster {
         let server = ApiServer::start(apiserver::Config {
             authenticator: Some(Arc::new(authenticator)),
             pods: Some(Arc::new(SimulatedPods)),
-            guard: Some(guard(vec![api::labels::NODE_PREFIX.to_owned()])),
+            guard: Some(member_guard(vec![api::labels::NODE_PREFIX.to_owned()])),
             ..apiserver::Config::new(
                 source.clone(),
                 self.env.clone(),
@@ -235,20 +232,20 @@ impl Cluster {
         })
         .await?;
         let facts = Facts {
-            authority_pem: Some(AUTHORITY_PEM.to_owned()),
+            authority_pem: Some(CA_PEM.to_owned()),
             ..Facts::default()
         };
         drop(controllers::govern(&server, facts, &dead).await?);
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
-        ensure(&client, &resources(), &self.blueprint.objects).await?;
-        if self.blueprint.hub {
+        ensure(&client, &resources(), &self.spec.objects).await?;
+        if self.spec.hub {
             let user = UserInfo::service_account(api::names::SYSTEM_NAMESPACE, api::names::HUB);
-            // Through the door and not to the server itself: the two would keep each other alive.
-            let client = Client::from_service(Way {
-                door: self.door.clone(),
+            // Connect through the endpoint and not to the server itself, which would form a reference cycle.
+            let client = Client::from_service(Transport {
+                endpoint: self.endpoint.clone(),
                 identity: Identity::User(user),
-                link: Link::new(self.blueprint.seed, "hub", Duration::ZERO),
-                fuse: Arc::default(),
+                link: Link::new(self.spec.seed, "hub", Duration::ZERO),
+                kill_switch: Arc::default(),
                 process: Some(dead.clone()),
             });
             let hub = Hub::new(
@@ -262,22 +259,22 @@ impl Cluster {
             }
             *self.hub.lock().unwrap_or_else(PoisonError::into_inner) = Some(hub);
         }
-        self.door.open(Behind { server, dead });
+        self.endpoint.open(ServerProcess { server, dead });
         self.trace
             .line(self.name(), &format!("started, was at r{revision}"));
         Ok(())
     }
 
     /// Ends the process and everything in it.
-    pub(crate) fn die(&self, death: Death) {
-        if let Ok(behind) = self.door.behind() {
-            behind.dead.cancel();
+    pub(crate) fn crash(&self, kind: CrashKind) {
+        if let Ok(process) = self.endpoint.process() {
+            process.dead.cancel();
         }
-        self.door.close();
+        self.endpoint.close();
         *self.hub.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        match death {
-            Death::PowerLoss => self.disk.restart(),
-            Death::Kill => self.disk.kill(),
+        match kind {
+            CrashKind::PowerLoss => self.disk.restart(),
+            CrashKind::Kill => self.disk.kill(),
         }
     }
 }
@@ -289,7 +286,7 @@ fn environment(seed: u64, part: &str, clock: &Arc<SimClock>) -> Env {
     }
 }
 
-/// How the kinds that a cluster begins with are addressed.
+/// Returns the resource of each kind among a cluster's initial objects.
 fn resources() -> BTreeMap<&'static str, ApiResource> {
     api::kubernetes::ALL
         .iter()
@@ -301,50 +298,49 @@ fn kind(resource: &'static ApiResource) -> &'static str {
     &resource.kind
 }
 
-/// A part of the system that can be killed at any of its writes and comes back.
+/// A component that can be killed at any of its writes, and then restarts.
 pub(crate) struct Role {
-    /// Where it runs.
+    /// The name of the cluster that it runs in.
     pub(crate) cluster: String,
-    /// What it is.
     pub(crate) name: &'static str,
-    /// Kills it.
-    pub(crate) fuse: Arc<Fuse>,
-    /// What its requests to its own cluster go over.
+    /// Kills the role at a chosen write.
+    pub(crate) fuse: Arc<KillSwitch>,
+    /// The link for requests to its own cluster.
     pub(crate) link: Link,
-    /// Whether it is to run at all.
-    pub(crate) wanted: watch::Sender<bool>,
-    /// Runs it until it is dropped.
+    /// Whether the role should run.
+    pub(crate) enabled: watch::Sender<bool>,
+    /// Starts the role, which runs until its future is dropped.
     pub(crate) run: Box<dyn Fn() -> RunningRole + Send + Sync>,
 }
 
-/// A role at work.
+/// The future of a running role.
 pub(crate) type RunningRole = std::pin::Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
 
 impl Role {
-    /// Runs it, again and again; `pauses` decides how long it is away.
-    pub(crate) async fn keep(&self, trace: &Trace, pauses: &mut clock::SplitMix) {
-        let (mut wanted, mut unwanted) = (self.wanted.subscribe(), self.wanted.subscribe());
+    /// Runs the role, and restarts it whenever it ends. `pauses` picks the restart delays.
+    pub(crate) async fn supervise(&self, trace: &Trace, pauses: &mut clock::SplitMix) {
+        let (mut enabled, mut disabled) = (self.enabled.subscribe(), self.enabled.subscribe());
         loop {
             // The sender lives as long as the role.
-            if wanted.wait_for(|wanted| *wanted).await.is_err() {
+            if enabled.wait_for(|enabled| *enabled).await.is_err() {
                 return;
             }
-            let ended = tokio::select! {
+            let exit = tokio::select! {
                 biased;
-                () = self.fuse.blown() => End::Died,
-                _ = unwanted.wait_for(|wanted| !*wanted) => End::Dismissed,
-                ended = (self.run)() => End::ByItself(ended),
+                () = self.fuse.triggered() => RoleExit::Killed,
+                _ = disabled.wait_for(|enabled| !*enabled) => RoleExit::Stopped,
+                exit = (self.run)() => RoleExit::Returned(exit),
             };
-            match ended {
-                End::Died => trace.fault(&self.cluster, &format!("{} died", self.name)),
-                End::Dismissed => {
+            match exit {
+                RoleExit::Killed => trace.fault(&self.cluster, &format!("{} died", self.name)),
+                RoleExit::Stopped => {
                     trace.line(&self.cluster, &format!("{} is stopped", self.name));
                     continue;
                 }
-                End::ByItself(Ok(())) => {
+                RoleExit::Returned(Ok(())) => {
                     trace.violation(format!("{} of {} ended by itself", self.name, self.cluster));
                 }
-                End::ByItself(Err(error)) => {
+                RoleExit::Returned(Err(error)) => {
                     let error = runtime::Chain(&*error).to_string();
                     trace.violation(format!("{} of {} ended: {error}", self.name, self.cluster));
                 }
@@ -355,9 +351,9 @@ impl Role {
     }
 }
 
-/// How a role's life ends.
-enum End {
-    Died,
-    Dismissed,
-    ByItself(Result<(), BoxError>),
+/// How a role stopped running.
+enum RoleExit {
+    Killed,
+    Stopped,
+    Returned(Result<(), BoxError>),
 }

@@ -1,4 +1,4 @@
-//! What goes wrong, and when: chosen by the seed, then carried out.
+//! Chooses faults and their times from the seed, and injects them.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,91 +7,91 @@ use clock::SplitMix;
 use kubeio::Patch;
 use serde_json::json;
 
-use super::cluster::{Cluster, Death};
-use super::door::{Fuse, Moment};
+use super::cluster::{Cluster, CrashKind};
 use super::fleet::Fleet;
 use super::link::Link;
+use super::transport::{KillPoint, KillSwitch};
 use super::world;
 
-/// One thing that goes wrong.
+/// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// A member's tunnel breaks; the agent may connect again at once.
+    /// A member's tunnel breaks; the agent may reconnect immediately.
     CutTunnel { member: usize },
-    /// A member cannot reach the parent, and is told so.
-    Partition { member: usize, lasts: Duration },
-    /// A member's messages vanish, and so do the parent's.
-    Silence { member: usize, lasts: Duration },
-    /// The parent does what a member asks, and the answer is lost.
-    LoseAnswers {
+    /// A member's connections to the hub are refused.
+    Partition { member: usize, duration: Duration },
+    /// Messages between a member and the hub are silently dropped.
+    Silence { member: usize, duration: Duration },
+    /// The hub handles a member's requests, but responses are lost.
+    LoseResponses {
         member: usize,
         per_mille: usize,
-        lasts: Duration,
+        duration: Duration,
     },
-    /// A role's own cluster does what it asks, and the answer is lost.
-    LoseNearAnswers {
+    /// A role's own cluster handles its requests, but responses are lost.
+    LoseLocalResponses {
         role: usize,
         per_mille: usize,
-        lasts: Duration,
+        duration: Duration,
     },
-    /// All connections of a role to its own cluster are reset, its watches too.
-    ResetNear { role: usize },
-    /// A control plane dies, in the middle of a disk step if there is one soon.
+    /// All connections of a role to its own cluster are reset, including watches.
+    ResetLocal { role: usize },
+    /// A control plane crashes, in the middle of a disk operation if one happens soon.
     Crash {
         cluster: usize,
         after_steps: u64,
-        death: Death,
-        lasts: Duration,
+        kind: CrashKind,
+        duration: Duration,
     },
     /// A role dies at one of its writes.
     KillRole {
         role: usize,
         after_writes: u32,
-        moment: Moment,
+        moment: KillPoint,
     },
     /// A control plane has no disk space for a while.
-    FullDisk { cluster: usize, lasts: Duration },
-    /// What is written over a link, and what its watches tell, arrives twice.
-    Repeat {
-        way: Over,
+    FullDisk { cluster: usize, duration: Duration },
+    /// Writes and watch events on a link arrive twice.
+    Duplicate {
+        target: LinkId,
         per_mille: usize,
-        lasts: Duration,
+        duration: Duration,
     },
-    /// Each piece of a watch comes late, one watch overtakes another.
+    /// Watch events are delayed, so that one watch overtakes another.
     Reorder {
-        way: Over,
-        most: Duration,
-        lasts: Duration,
+        target: LinkId,
+        max: Duration,
+        duration: Duration,
     },
-    /// Somebody sets a cluster's clock, and after a while sets it right.
+    /// A cluster's clock jumps, and is corrected after a while.
     SetClock {
         cluster: usize,
         forward_ms: i64,
-        lasts: Duration,
+        duration: Duration,
     },
-    /// Somebody deletes the Deployment in a member.
+    /// A user deletes the Deployment in a member.
     DeleteInMember { member: usize },
-    /// Somebody scales the Deployment in a member.
+    /// A user scales the Deployment in a member.
     ScaleInMember { member: usize },
 }
 
-/// A link.
+/// Identifies a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Over {
+pub(crate) enum LinkId {
     /// From a role to its own cluster.
-    Near { role: usize },
-    /// From a member's agent to the parent.
-    Far { member: usize },
+    Local { role: usize },
+    /// From a member's agent to the hub.
+    ToHub { member: usize },
 }
 
-impl Over {
+impl LinkId {
     fn link(self, fleet: &Fleet) -> (&Link, String) {
         match self {
-            Self::Near { role } => {
+            Self::Local { role } => {
                 let role = &fleet.roles[role];
                 (&role.link, format!("{} {}", role.cluster, role.name))
             }
-            Self::Far { member } => {
+            Self::ToHub { member } => {
                 let member = &fleet.members[member];
                 (&member.requests, member.cluster.name().to_owned())
             }
@@ -101,42 +101,47 @@ impl Over {
 
 /// A fault and when it begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedFault {
     pub(crate) at: Duration,
     pub(crate) fault: Fault,
 }
 
-/// When the faults of a part of a run begin.
+/// The time window in which the faults of a phase begin.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Span<'a> {
-    /// Within this time.
-    pub(crate) whole: Duration,
-    /// Most of them soon after one of these moments, when much happens.
+pub(crate) struct FaultWindow<'a> {
+    /// The length of the window.
+    pub(crate) total: Duration,
+    /// Moments of high activity. Most faults begin soon after one of them.
     pub(crate) busy: &'a [Duration],
 }
 
-impl Span<'_> {
+impl FaultWindow<'_> {
     fn choose(self, random: &mut SplitMix) -> Duration {
-        let below = |random: &mut SplitMix, span: Duration| {
+        let below = |random: &mut SplitMix, window: Duration| {
             Duration::from_millis(
-                random.below(usize::try_from(span.as_millis()).unwrap_or(usize::MAX)) as u64,
+                random.below(usize::try_from(window.as_millis()).unwrap_or(usize::MAX)) as u64,
             )
         };
         match self.busy.get(random.below(self.busy.len())) {
-            Some(moment) if random.below(4) > 0 => *moment + below(random, BUSY),
-            Some(_) | None => below(random, self.whole),
+            Some(moment) if random.below(4) > 0 => *moment + below(random, BUSY_PERIOD),
+            Some(_) | None => below(random, self.total),
         }
     }
 }
 
-/// How long much happens after a busy moment.
-const BUSY: Duration = Duration::from_millis(2_500);
+/// How long activity stays high after a busy moment.
+const BUSY_PERIOD: Duration = Duration::from_millis(2_500);
 
-/// Chooses the faults of a part of a run.
-pub(crate) fn plan(random: &mut SplitMix, fleet: &Fleet, most: usize, span: Span<'_>) -> Vec<Planned> {
-    let mut faults: Vec<Planned> = (0..random.below(most + 1))
-        .map(|_| Planned {
-            at: span.choose(random),
+/// Chooses the faults of one phase of a run.
+pub(crate) fn plan(
+    random: &mut SplitMix,
+    fleet: &Fleet,
+    max: usize,
+    window: FaultWindow<'_>,
+) -> Vec<PlannedFault> {
+    let mut faults: Vec<PlannedFault> = (0..random.below(max + 1))
+        .map(|_| PlannedFault {
+            at: window.choose(random),
             fault: choose(random, (fleet.members.len(), fleet.roles.len())),
         })
         .collect();
@@ -147,71 +152,71 @@ pub(crate) fn plan(random: &mut SplitMix, fleet: &Fleet, most: usize, span: Span
 fn choose(random: &mut SplitMix, (members, roles): (usize, usize)) -> Fault {
     let kind = random.below(20);
     let member = random.below(members);
-    let lasts = Duration::from_millis(random.below(40_000) as u64 + 100);
-    let way = |random: &mut SplitMix| {
+    let duration = Duration::from_millis(random.below(40_000) as u64 + 100);
+    let target = |random: &mut SplitMix| {
         if random.coin() {
-            Over::Far { member }
+            LinkId::ToHub { member }
         } else {
-            Over::Near {
+            LinkId::Local {
                 role: random.below(roles),
             }
         }
     };
     match kind {
         0 => Fault::CutTunnel { member },
-        1 => Fault::Partition { member, lasts },
-        2 => Fault::Silence { member, lasts },
-        3 => Fault::LoseAnswers {
+        1 => Fault::Partition { member, duration },
+        2 => Fault::Silence { member, duration },
+        3 => Fault::LoseResponses {
             member,
             per_mille: 50 + random.below(400),
-            lasts,
+            duration,
         },
         4..=6 => Fault::Crash {
             cluster: random.below(members + 1),
             after_steps: 1 + random.below(30) as u64,
-            death: if random.below(4) == 0 {
-                Death::Kill
+            kind: if random.below(4) == 0 {
+                CrashKind::Kill
             } else {
-                Death::PowerLoss
+                CrashKind::PowerLoss
             },
-            lasts: lasts / 2,
+            duration: duration / 2,
         },
         7 | 8 => Fault::KillRole {
             role: random.below(roles),
             after_writes: 1 + random.below(6) as u32,
             moment: if random.coin() {
-                Moment::Before
+                KillPoint::Before
             } else {
-                Moment::After
+                KillPoint::After
             },
         },
         9 => Fault::FullDisk {
             cluster: random.below(members + 1),
-            lasts: lasts / 2,
+            duration: duration / 2,
         },
         10 => Fault::DeleteInMember { member },
-        12 => Fault::ResetNear {
+        12 => Fault::ResetLocal {
             role: random.below(roles),
         },
-        11 => Fault::LoseNearAnswers {
+        11 => Fault::LoseLocalResponses {
             role: random.below(roles),
             per_mille: 50 + random.below(400),
-            lasts: lasts / 2,
+            duration: duration / 2,
         },
-        13 | 14 => Fault::Repeat {
-            way: way(random),
+        13 | 14 => Fault::Duplicate {
+            target: target(random),
             per_mille: 100 + random.below(900),
-            lasts,
+            duration,
         },
         15 | 16 => Fault::Reorder {
-            way: way(random),
-            most: Duration::from_millis(random.below(4_000) as u64 + 50),
-            lasts,
+            target: target(random),
+            max: Duration::from_millis(random.below(4_000) as u64 + 50),
+            duration,
         },
         17 | 18 => Fault::SetClock {
             cluster: random.below(members + 1),
             forward_ms: random.below(600_000) as i64 - 300_000,
-            lasts,
+            duration,
         },
         _ => Fault::ScaleInMember { member },
     }
@@ -221,27 +226,36 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CutTunnel { .. } => f.write_str("the tunnel breaks"),
-            Self::Partition { lasts, .. } => write!(f, "cannot reach the parent for {lasts:?}"),
-            Self::Silence { lasts, .. } => write!(f, "messages to and from the parent vanish for {lasts:?}"),
-            Self::LoseAnswers { per_mille, lasts, .. } => {
+            Self::Partition { duration, .. } => write!(f, "cannot reach the parent for {duration:?}"),
+            Self::Silence { duration, .. } => {
+                write!(f, "messages to and from the parent vanish for {duration:?}")
+            }
+            Self::LoseResponses {
+                per_mille, duration, ..
+            } => {
                 write!(
                     f,
-                    "{per_mille} of 1000 answers of the parent get lost for {lasts:?}"
+                    "{per_mille} of 1000 answers of the parent get lost for {duration:?}"
                 )
             }
-            Self::ResetNear { .. } => f.write_str("a role's connections are reset"),
-            Self::LoseNearAnswers { per_mille, lasts, .. } => {
-                write!(f, "{per_mille} of 1000 answers to a role get lost for {lasts:?}")
+            Self::ResetLocal { .. } => f.write_str("a role's connections are reset"),
+            Self::LoseLocalResponses {
+                per_mille, duration, ..
+            } => {
+                write!(
+                    f,
+                    "{per_mille} of 1000 answers to a role get lost for {duration:?}"
+                )
             }
             Self::Crash {
                 after_steps,
-                death,
-                lasts,
+                kind,
+                duration,
                 ..
             } => {
                 write!(
                     f,
-                    "{death:?} within {after_steps} disk steps, back after {lasts:?}"
+                    "{kind:?} within {after_steps} disk steps, back after {duration:?}"
                 )
             }
             Self::KillRole {
@@ -249,20 +263,22 @@ impl fmt::Display for Fault {
             } => {
                 write!(f, "a role is to die at its write {after_writes} ({moment:?})")
             }
-            Self::FullDisk { lasts, .. } => write!(f, "no disk space for {lasts:?}"),
-            Self::Repeat { per_mille, lasts, .. } => {
+            Self::FullDisk { duration, .. } => write!(f, "no disk space for {duration:?}"),
+            Self::Duplicate {
+                per_mille, duration, ..
+            } => {
                 write!(
                     f,
-                    "{per_mille} of 1000 writes and events arrive twice for {lasts:?}"
+                    "{per_mille} of 1000 writes and events arrive twice for {duration:?}"
                 )
             }
-            Self::Reorder { most, lasts, .. } => {
-                write!(f, "events come up to {most:?} late for {lasts:?}")
+            Self::Reorder { max, duration, .. } => {
+                write!(f, "events come up to {max:?} late for {duration:?}")
             }
             Self::SetClock {
-                forward_ms, lasts, ..
+                forward_ms, duration, ..
             } => {
-                write!(f, "the clock is set by {forward_ms} ms for {lasts:?}")
+                write!(f, "the clock is set by {forward_ms} ms for {duration:?}")
             }
             Self::DeleteInMember { .. } => f.write_str("somebody deletes the Deployment"),
             Self::ScaleInMember { .. } => f.write_str("somebody scales the Deployment"),
@@ -270,104 +286,109 @@ impl fmt::Display for Fault {
     }
 }
 
-/// How long a crash waits for a disk step, and a fuse for a write.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// How long a crash waits for a disk operation, and a kill switch for a write.
+const TRIGGER_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Fault {
-    /// Makes it happen and, for those that last, end.
-    pub(crate) async fn happen(self, fleet: &Fleet) {
+    /// Injects the fault and, if it has a duration, waits for it and undoes it.
+    pub(crate) async fn inject(self, fleet: &Fleet) {
         let cluster = |index: usize| match index.checked_sub(1) {
-            None => &fleet.parent,
+            None => &fleet.hub,
             Some(member) => &fleet.members[member].cluster,
         };
-        let tell = |name: &str| fleet.trace.fault(name, &self.to_string());
+        let record = |name: &str| fleet.trace.fault(name, &self.to_string());
         match self {
             Self::CutTunnel { member } => {
                 let member = &fleet.members[member];
-                tell(member.cluster.name());
+                record(member.cluster.name());
                 member.tunnel.reset();
             }
-            Self::Partition { member, lasts } => {
-                self.cut_off(fleet, member, Link::refuse, lasts).await;
+            Self::Partition { member, duration } => {
+                self.cut_off(fleet, member, Link::refuse, duration).await;
             }
-            Self::Silence { member, lasts } => {
-                self.cut_off(fleet, member, Link::silence, lasts).await;
+            Self::Silence { member, duration } => {
+                self.cut_off(fleet, member, Link::silence, duration).await;
             }
-            Self::LoseAnswers {
+            Self::LoseResponses {
                 member,
                 per_mille,
-                lasts,
+                duration,
             } => {
-                let way = Over::Far { member };
-                self.meanwhile(fleet, way, |link| link.lose(per_mille), lasts)
+                let target = LinkId::ToHub { member };
+                self.degrade_link(fleet, target, |link| link.set_loss(per_mille), duration)
                     .await;
             }
-            Self::LoseNearAnswers {
+            Self::LoseLocalResponses {
                 role,
                 per_mille,
-                lasts,
+                duration,
             } => {
-                let way = Over::Near { role };
-                self.meanwhile(fleet, way, |link| link.lose(per_mille), lasts)
+                let target = LinkId::Local { role };
+                self.degrade_link(fleet, target, |link| link.set_loss(per_mille), duration)
                     .await;
             }
-            Self::Repeat {
-                way,
+            Self::Duplicate {
+                target,
                 per_mille,
-                lasts,
+                duration,
             } => {
-                self.meanwhile(fleet, way, |link| link.repeat(per_mille), lasts)
+                self.degrade_link(fleet, target, |link| link.set_duplication(per_mille), duration)
                     .await;
             }
-            Self::Reorder { way, most, lasts } => {
-                self.meanwhile(fleet, way, |link| link.hold(most), lasts).await;
+            Self::Reorder {
+                target,
+                max,
+                duration,
+            } => {
+                self.degrade_link(fleet, target, |link| link.set_max_delay(max), duration)
+                    .await;
             }
-            Self::ResetNear { role } => {
-                let (link, name) = Over::Near { role }.link(fleet);
-                tell(&name);
+            Self::ResetLocal { role } => {
+                let (link, name) = LinkId::Local { role }.link(fleet);
+                record(&name);
                 link.reset();
             }
             Self::Crash {
                 cluster: index,
                 after_steps,
-                death,
-                lasts,
+                kind,
+                duration,
             } => {
-                crash(fleet, cluster(index), &self, after_steps, death, lasts).await;
+                crash(fleet, cluster(index), &self, after_steps, kind, duration).await;
             }
             Self::KillRole {
                 role,
                 after_writes,
                 moment,
             } => {
-                let fuse = &fleet.roles[role].fuse;
-                kill_at(fuse, after_writes, moment).await;
+                let kill_switch = &fleet.roles[role].fuse;
+                kill_at(kill_switch, after_writes, moment).await;
             }
             Self::FullDisk {
                 cluster: index,
-                lasts,
+                duration,
             } => {
-                tell(cluster(index).name());
-                fill_disk(fleet, cluster(index), lasts).await;
+                record(cluster(index).name());
+                fill_disk(fleet, cluster(index), duration).await;
             }
             Self::SetClock {
                 cluster: index,
                 forward_ms,
-                lasts,
+                duration,
             } => {
-                tell(cluster(index).name());
-                set_clock(fleet, cluster(index), forward_ms, lasts).await;
+                record(cluster(index).name());
+                set_clock(fleet, cluster(index), forward_ms, duration).await;
             }
             Self::DeleteInMember { member } => {
-                let cluster = by_hand(fleet, member);
-                if delete_by_hand(cluster).await.is_ok() {
-                    tell(cluster.name());
+                let cluster = allow_manual_change(fleet, member);
+                if delete_deployment(cluster).await.is_ok() {
+                    record(cluster.name());
                 }
             }
             Self::ScaleInMember { member } => {
-                let cluster = by_hand(fleet, member);
-                if scale_by_hand(cluster).await.is_ok() {
-                    tell(cluster.name());
+                let cluster = allow_manual_change(fleet, member);
+                if scale_deployment(cluster).await.is_ok() {
+                    record(cluster.name());
                 }
             }
         }
@@ -375,60 +396,68 @@ impl Fault {
 }
 
 impl Fault {
-    /// Takes a member away from the parent for a while.
-    async fn cut_off(&self, fleet: &Fleet, member: usize, cut: fn(&Link), lasts: Duration) {
+    /// Disconnects a member from the hub for a while.
+    async fn cut_off(&self, fleet: &Fleet, member: usize, cut: fn(&Link), duration: Duration) {
         let member = &fleet.members[member];
         let name = member.cluster.name();
         fleet.trace.fault(name, &self.to_string());
         let links = [&member.requests, &member.tunnel];
         links.into_iter().for_each(cut);
-        tokio::time::sleep(lasts).await;
-        links.into_iter().for_each(Link::mend);
+        tokio::time::sleep(duration).await;
+        links.into_iter().for_each(Link::restore);
         fleet.trace.line(name, "reaches the parent again");
     }
 
-    /// A link is not as it should be for a while.
-    async fn meanwhile(&self, fleet: &Fleet, way: Over, worsen: impl FnOnce(&Link), lasts: Duration) {
-        let (link, name) = way.link(fleet);
+    /// Degrades a link for a while.
+    async fn degrade_link(
+        &self,
+        fleet: &Fleet,
+        target: LinkId,
+        degrade: impl FnOnce(&Link),
+        duration: Duration,
+    ) {
+        let (link, name) = target.link(fleet);
         fleet.trace.fault(&name, &self.to_string());
-        worsen(link);
-        tokio::time::sleep(lasts).await;
-        link.lose(0);
-        link.repeat(0);
-        link.hold(Duration::ZERO);
+        degrade(link);
+        tokio::time::sleep(duration).await;
+        link.set_loss(0);
+        link.set_duplication(0);
+        link.set_max_delay(Duration::ZERO);
     }
 }
 
-/// Kills a role at a write, if it writes so much in time.
-async fn kill_at(fuse: &Fuse, writes: u32, moment: Moment) {
-    fuse.light(writes, moment);
-    tokio::time::sleep(PATIENCE).await;
-    fuse.disarm();
+/// Kills a role at a write, if it makes that many writes in time.
+async fn kill_at(kill_switch: &KillSwitch, writes: u32, moment: KillPoint) {
+    kill_switch.arm(writes, moment);
+    tokio::time::sleep(TRIGGER_TIMEOUT).await;
+    kill_switch.disarm();
 }
 
-async fn fill_disk(fleet: &Fleet, cluster: &Cluster, lasts: Duration) {
+async fn fill_disk(fleet: &Fleet, cluster: &Cluster, duration: Duration) {
     cluster.disk.set_capacity(Some(cluster.disk.used()));
-    tokio::time::sleep(lasts).await;
+    tokio::time::sleep(duration).await;
     cluster.disk.set_capacity(None);
     fleet.trace.line(cluster.name(), "has disk space again");
 }
 
-async fn set_clock(fleet: &Fleet, cluster: &Cluster, forward_ms: i64, lasts: Duration) {
-    cluster.clock.set_forward(forward_ms);
-    tokio::time::sleep(lasts).await;
-    cluster.clock.set_forward(-forward_ms);
+async fn set_clock(fleet: &Fleet, cluster: &Cluster, forward_ms: i64, duration: Duration) {
+    cluster.clock.jump(forward_ms);
+    tokio::time::sleep(duration).await;
+    cluster.clock.jump(-forward_ms);
     fleet.trace.line(cluster.name(), "has the right time again");
 }
 
-/// What comes of what a person does to the Deployment is nobody's fault.
-fn by_hand(fleet: &Fleet, member: usize) -> &Cluster {
+/// Exempts the effects of a user's change to the Deployment from the invariants.
+fn allow_manual_change(fleet: &Fleet, member: usize) -> &Cluster {
     let cluster = &fleet.members[member].cluster;
-    let key = world::deployment(world::APPLICATION, "nginx");
-    fleet.trace.with_world(|world| world.by_hand(cluster.name(), key));
+    let key = world::deployment(world::APP_NAMESPACE, "nginx");
+    fleet
+        .trace
+        .with_world(|world| world.allow_manual_change(cluster.name(), key));
     cluster
 }
 
-async fn delete_by_hand(cluster: &Cluster) -> Result<(), kubeio::Error> {
+async fn delete_deployment(cluster: &Cluster) -> Result<(), kubeio::Error> {
     let options = kubeio::DeleteOptions::background();
     let client = cluster.administrator();
     client
@@ -436,7 +465,7 @@ async fn delete_by_hand(cluster: &Cluster) -> Result<(), kubeio::Error> {
         .await
 }
 
-async fn scale_by_hand(cluster: &Cluster) -> Result<(), kubeio::Error> {
+async fn scale_deployment(cluster: &Cluster) -> Result<(), kubeio::Error> {
     let (client, patch) = (cluster.administrator(), json!({"spec": {"replicas": 5}}));
     let deployments = &api::kubernetes::DEPLOYMENTS;
     client
@@ -450,20 +479,20 @@ async fn crash(
     cluster: &Cluster,
     fault: &Fault,
     after_steps: u64,
-    death: Death,
-    lasts: Duration,
+    kind: CrashKind,
+    duration: Duration,
 ) {
-    let (Ok(_dying), Ok(behind)) = (cluster.dying.try_lock(), cluster.door.behind()) else {
-        // It dies already; one death at a time is enough.
+    let (Ok(_guard), Ok(process)) = (cluster.crash_lock.try_lock(), cluster.endpoint.process()) else {
+        // The cluster is already crashing; one crash at a time is enough.
         return;
     };
     cluster.disk.crash_at(cluster.disk.steps() + after_steps);
-    // Without a write in time the power goes between two.
-    drop(tokio::time::timeout(PATIENCE, behind.dead.cancelled()).await);
+    // If no write happens in time, the crash comes between two writes.
+    drop(tokio::time::timeout(TRIGGER_TIMEOUT, process.dead.cancelled()).await);
     fleet.trace.fault(cluster.name(), &fault.to_string());
-    cluster.die(death);
-    tokio::time::sleep(lasts).await;
-    // Somebody looks after a machine that is down: it comes back with room.
+    cluster.crash(kind);
+    tokio::time::sleep(duration).await;
+    // An operator attends to a machine that is down, so it comes back with free space.
     cluster.disk.set_capacity(None);
     if let Err(error) = cluster.start().await {
         let error = runtime::Chain(&*error).to_string();

@@ -1,4 +1,4 @@
-//! The simulated fleet: a parent with its roles, and members whose agents dial out to it.
+//! The simulated fleet: a hub with its roles, and members whose agents dial out to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,66 +16,65 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::cluster::{AUTHORITY_PEM, Blueprint, Cluster, Death, Role, RunningRole};
-use super::door::{Door, Fuse, Identity, Sockets, Way};
+use super::cluster::{CA_PEM, Cluster, ClusterSpec, CrashKind, Role, RunningRole};
 use super::link::Link;
 use super::trace::Trace;
-use super::world::{FOREIGN, MEANT};
+use super::transport::{Endpoint, Identity, KillSwitch, SocketConnector, Transport};
+use super::world::{APP_LABEL, FOREIGN_NAMESPACE};
 
-/// Into which members the parent applies; the others' agents do it themselves.
+/// Whether the hub pushes to this member. The other members' agents pull.
 fn is_pushed(index: usize) -> bool {
     index % 10 == 3
 }
 
-/// The label of the side that a cluster is on.
+/// The label that assigns a cluster to the left or right side of the fleet.
 pub(crate) const SIDE: &str = "side";
 
-/// The side that a cluster is on.
+/// Returns the side of the cluster with this index.
 pub(crate) fn side(index: usize) -> &'static str {
     if index.is_multiple_of(2) { "right" } else { "left" }
 }
 
-/// What the agents register with.
+/// The token with which the agents register.
 const BOOTSTRAP_TOKEN: (&str, &str) = ("abcdef", "0123456789abcdef");
 
-/// How long a message between a role and its own cluster takes at most.
-const NEAR: Duration = Duration::from_millis(2);
-/// How long a message between clusters takes at most.
-pub(crate) const FAR: Duration = Duration::from_millis(40);
+/// The maximum latency between a role and its own cluster.
+const LOCAL_LATENCY: Duration = Duration::from_millis(2);
+/// The maximum latency between clusters.
+pub(crate) const REMOTE_LATENCY: Duration = Duration::from_millis(40);
 
-/// A member and its ways to the parent.
+/// A member and its links to the hub.
 pub(crate) struct Member {
     pub(crate) cluster: Arc<Cluster>,
-    /// What the agent's requests go over.
+    /// The link for the agent's requests.
     pub(crate) requests: Link,
-    /// What the agent's tunnel goes over.
+    /// The link for the agent's tunnel.
     pub(crate) tunnel: Link,
-    /// How many nodes it has.
+    /// The number of nodes.
     pub(crate) nodes: usize,
-    /// Its agent.
     pub(crate) agent: Arc<Role>,
 }
 
 /// Everything that is simulated.
 pub(crate) struct Fleet {
     pub(crate) trace: Trace,
-    pub(crate) parent: Arc<Cluster>,
+    pub(crate) hub: Arc<Cluster>,
     pub(crate) members: Vec<Member>,
     pub(crate) roles: Vec<Arc<Role>>,
-    pub(crate) pace: Pace,
+    pub(crate) timing: AgentTiming,
 }
 
-/// How often the agents of a fleet give signs of life: seldom in a large one, as one would have it in earnest.
+/// The heartbeat intervals of a fleet's agents. They are longer in a large fleet, as they would be in production.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pace {
-    /// Between two reports.
+pub(crate) struct AgentTiming {
+    /// The interval between two status reports.
     pub(crate) report: Duration,
-    /// How long an agent's own Lease is respected.
+    /// The duration of an agent's own Lease.
     lease: Duration,
 }
 
-impl Pace {
-    fn of(clusters: usize) -> Self {
+impl AgentTiming {
+    fn for_fleet_size(clusters: usize) -> Self {
         let large = clusters > 30;
         Self {
             report: Duration::from_secs(if large { 60 } else { 10 }),
@@ -84,22 +83,22 @@ impl Pace {
     }
 }
 
-/// How wrong a cluster's clock is from the beginning: by little, or for some by a lot.
+/// Picks a cluster's initial clock skew: up to 1.5 seconds, or for one cluster in four up to 10 minutes.
 fn skew(random: &mut SplitMix) -> SignedDuration {
-    let most = if random.below(4) == 0 { 600_000 } else { 1_500 };
-    SignedDuration::from_millis(random.below(2 * most) as i64 - most as i64)
+    let max = if random.below(4) == 0 { 600_000 } else { 1_500 };
+    SignedDuration::from_millis(random.below(2 * max) as i64 - max as i64)
 }
 
-/// What a member begins with: what an agent needs, and what others have there.
-fn child_objects() -> Vec<Value> {
+/// Returns a member's initial objects: the agent's manifests, and foreign objects.
+fn member_objects() -> Vec<Value> {
     let mut objects = api::install::member(&api::install::MemberOptions::default());
-    let metadata = |name: &str| json!({"name": name, "namespace": FOREIGN});
+    let metadata = |name: &str| json!({"name": name, "namespace": FOREIGN_NAMESPACE});
     let labels = json!({"app": "theirs"});
-    objects.push(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": FOREIGN}}));
+    objects.push(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": FOREIGN_NAMESPACE}}));
     objects.push(
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata("nginx"), "data": {"a": "b"}}),
     );
-    // The application's name in another namespace.
+    // A Deployment with the application's name, in another namespace.
     objects.push(json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata("nginx"),
         "spec": {"replicas": 1, "selector": {"matchLabels": labels}, "template": {
@@ -114,37 +113,37 @@ impl Fleet {
     /// Builds a fleet and starts its control planes; no role runs yet.
     pub(crate) async fn start(seed: u64, clusters: usize, trace: &Trace) -> Result<Self, BoxError> {
         let mut random = SplitMix::named(seed, "fleet");
-        let pace = Pace::of(clusters);
-        let parent = Arc::new(Cluster::new(
-            Blueprint {
+        let timing = AgentTiming::for_fleet_size(clusters);
+        let hub = Arc::new(Cluster::new(
+            ClusterSpec {
                 name: "parent".to_owned(),
                 seed,
                 skew: SignedDuration::ZERO,
-                objects: parent_objects(),
+                objects: hub_objects(),
                 hub: true,
             },
             trace.clone(),
         )?);
-        parent.start().await?;
-        let mut roles = vec![scheduler(seed, &parent), controllers(seed, &parent)];
+        hub.start().await?;
+        let mut roles = vec![scheduler(seed, &hub), controllers(seed, &hub)];
         let mut members = Vec::new();
         for index in 1..=clusters {
             let name = format!("member-{index}");
-            let blueprint = Blueprint {
+            let spec = ClusterSpec {
                 name: name.clone(),
                 seed,
                 skew: skew(&mut random),
-                objects: child_objects(),
+                objects: member_objects(),
                 hub: false,
             };
-            let cluster = Arc::new(Cluster::new(blueprint, trace.clone())?);
+            let cluster = Arc::new(Cluster::new(spec, trace.clone())?);
             cluster.start().await?;
             let nodes = 1 + random.below(2);
             let links = [
-                Link::new(seed, &format!("{name} requests"), FAR),
-                Link::new(seed, &format!("{name} tunnel"), FAR),
+                Link::new(seed, &format!("{name} requests"), REMOTE_LATENCY),
+                Link::new(seed, &format!("{name} tunnel"), REMOTE_LATENCY),
             ];
-            let agent = agent_of(seed, (index, pace), &cluster, &links, &parent);
+            let agent = agent_role(seed, (index, timing), &cluster, &links, &hub);
             roles.push(workloads(seed, &cluster, nodes));
             roles.push(agent.clone());
             let [requests, tunnel] = links;
@@ -161,10 +160,10 @@ impl Fleet {
         }
         Ok(Self {
             trace: trace.clone(),
-            parent,
+            hub,
             members,
             roles,
-            pace,
+            timing,
         })
     }
 
@@ -173,33 +172,33 @@ impl Fleet {
         for role in &self.roles {
             let (role, trace) = (role.clone(), self.trace.clone());
             let mut pauses = SplitMix::named(seed, &format!("{} {} pauses", role.cluster, role.name));
-            tasks.spawn(async move { role.keep(&trace, &mut pauses).await });
+            tasks.spawn(async move { role.supervise(&trace, &mut pauses).await });
         }
     }
 }
 
 impl Drop for Fleet {
-    /// Servers and what is plugged into them hold each other; nothing of a run may outlive it.
+    /// Breaks the reference cycles between servers and their handlers, so that nothing outlives the run.
     fn drop(&mut self) {
         for cluster in self
             .members
             .iter()
             .map(|member| &member.cluster)
-            .chain([&self.parent])
+            .chain([&self.hub])
         {
-            cluster.die(Death::Kill);
+            cluster.crash(CrashKind::Kill);
         }
     }
 }
 
-fn parent_objects() -> Vec<Value> {
+fn hub_objects() -> Vec<Value> {
     let mut objects = api::crds();
     objects.extend(api::install::roles(&api::install::HubClusterOptions::default()));
     objects.push(bootstrap_token());
     objects
 }
 
-/// The Secret of [`BOOTSTRAP_TOKEN`].
+/// Returns the Secret of [`BOOTSTRAP_TOKEN`].
 pub(crate) fn bootstrap_token() -> Value {
     let (id, secret) = BOOTSTRAP_TOKEN;
     json!({
@@ -216,7 +215,7 @@ fn account(name: &str) -> UserInfo {
     UserInfo::service_account(names::SYSTEM_NAMESPACE, name)
 }
 
-/// A role that needs no more than its own cluster; `run` starts it.
+/// Creates a role that talks only to its own cluster. `run` starts it.
 fn role(
     seed: u64,
     cluster: &Cluster,
@@ -224,45 +223,39 @@ fn role(
     user: UserInfo,
     run: impl Fn(Client, Env) -> RunningRole + Send + Sync + 'static,
 ) -> Arc<Role> {
-    let fuse = Arc::new(Fuse::default());
-    let link = Link::new(seed, link, NEAR);
-    let client = cluster.client(user, &link, &fuse);
+    let kill_switch = Arc::new(KillSwitch::default());
+    let link = Link::new(seed, link, LOCAL_LATENCY);
+    let client = cluster.client(user, &link, &kill_switch);
     let env = cluster.environment(name);
     Arc::new(Role {
         cluster: cluster.name().to_owned(),
         name,
-        fuse,
+        fuse: kill_switch,
         link,
-        wanted: watch::Sender::new(true),
+        enabled: watch::Sender::new(true),
         run: Box::new(move || run(client.clone(), env.clone())),
     })
 }
 
-fn scheduler(seed: u64, parent: &Cluster) -> Arc<Role> {
-    let called = ("scheduler", "scheduler");
-    role(seed, parent, called, account(names::SCHEDULER), |client, env| {
+fn scheduler(seed: u64, hub: &Cluster) -> Arc<Role> {
+    let names = ("scheduler", "scheduler");
+    role(seed, hub, names, account(names::SCHEDULER), |client, env| {
         let mut config = scheduler::Config::default();
-        // Every cluster that is meant is to be bound, however many there are.
+        // Every selected cluster must be bound, however many there are.
         config.placement.percentage_to_score = 100;
         boxed(scheduler::run(config, client, env, CancellationToken::new()))
     })
 }
 
-fn controllers(seed: u64, parent: &Cluster) -> Arc<Role> {
-    let called = ("controllers", "controllers");
-    role(
-        seed,
-        parent,
-        called,
-        account(names::CONTROLLERS),
-        |client, env| {
-            let config = controllers::Config {
-                helm: super::helm::helm(),
-                ..controllers::Config::default()
-            };
-            boxed(controllers::run(config, client, env, CancellationToken::new()))
-        },
-    )
+fn controllers(seed: u64, hub: &Cluster) -> Arc<Role> {
+    let names = ("controllers", "controllers");
+    role(seed, hub, names, account(names::CONTROLLERS), |client, env| {
+        let config = controllers::Config {
+            helm: super::helm::helm(),
+            ..controllers::Config::default()
+        };
+        boxed(controllers::run(config, client, env, CancellationToken::new()))
+    })
 }
 
 fn workloads(seed: u64, cluster: &Cluster, nodes: usize) -> Arc<Role> {
@@ -272,8 +265,8 @@ fn workloads(seed: u64, cluster: &Cluster, nodes: usize) -> Arc<Role> {
             .collect(),
     };
     let link = format!("{} workloads", cluster.name());
-    let called = ("workloads", link.as_str());
-    role(seed, cluster, called, UserInfo::loopback(), move |client, env| {
+    let names = ("workloads", link.as_str());
+    role(seed, cluster, names, UserInfo::loopback(), move |client, env| {
         boxed(members::run(
             config.clone(),
             client,
@@ -283,27 +276,27 @@ fn workloads(seed: u64, cluster: &Cluster, nodes: usize) -> Arc<Role> {
     })
 }
 
-fn agent_of(
+fn agent_role(
     seed: u64,
-    (index, pace): (usize, Pace),
+    (index, timing): (usize, AgentTiming),
     cluster: &Arc<Cluster>,
     [requests, tunnel]: &[Link; 2],
-    parent: &Cluster,
+    hub: &Cluster,
 ) -> Arc<Role> {
-    let fuse = Arc::new(Fuse::default());
-    let link = Link::new(seed, &format!("{} agent", cluster.name()), NEAR);
-    let child = Child {
-        client: cluster.client(account(names::AGENT), &link, &fuse),
-        dialer: Arc::new(Dialer(Sockets {
-            door: cluster.door.clone(),
+    let kill_switch = Arc::new(KillSwitch::default());
+    let link = Link::new(seed, &format!("{} agent", cluster.name()), LOCAL_LATENCY);
+    let member = Child {
+        client: cluster.client(account(names::AGENT), &link, &kill_switch),
+        dialer: Arc::new(Dialer(SocketConnector {
+            endpoint: cluster.endpoint.clone(),
             link: link.clone(),
         })),
     };
     let connector = Arc::new(Connector {
-        door: parent.door.clone(),
+        endpoint: hub.endpoint.clone(),
         requests: requests.clone(),
         tunnel: tunnel.clone(),
-        fuse: fuse.clone(),
+        kill_switch: kill_switch.clone(),
     });
     let env = cluster.environment("agent");
     let name = cluster.name().to_owned();
@@ -315,7 +308,7 @@ fn agent_of(
             format!("{name}_{}", env.uuid()),
         );
         config.cluster_name = Some(name.clone());
-        for (key, value) in [MEANT, (SIDE, side(index))] {
+        for (key, value) in [APP_LABEL, (SIDE, side(index))] {
             config.cluster_labels.insert(key.to_owned(), value.to_owned());
         }
         if is_pushed(index) {
@@ -323,17 +316,17 @@ fn agent_of(
             config.gates.app_pusher = true;
         }
         config.helm = super::helm::helm();
-        config.report_interval = pace.report;
-        config.lease_duration = pace.lease;
-        config.renew_deadline = pace.lease * 2 / 3;
-        config.retry_period = pace.lease * 2 / 15;
+        config.report_interval = timing.report;
+        config.lease_duration = timing.lease;
+        config.renew_deadline = timing.lease * 2 / 3;
+        config.retry_period = timing.lease * 2 / 15;
         config.collect_interval = Duration::from_secs(5);
         // Without TLS, which is neither simulated nor deterministic.
         config.child_url = format!("http://{name}.sim:6443");
-        config.child_ca = AUTHORITY_PEM.as_bytes().to_vec();
+        config.child_ca = CA_PEM.as_bytes().to_vec();
         boxed(agent::run(
             config,
-            child.clone(),
+            member.clone(),
             connector.clone(),
             env.clone(),
             CancellationToken::new(),
@@ -342,9 +335,9 @@ fn agent_of(
     Arc::new(Role {
         cluster: cluster.name().to_owned(),
         name: "agent",
-        fuse,
+        fuse: kill_switch,
         link,
-        wanted: watch::Sender::new(true),
+        enabled: watch::Sender::new(true),
         run: Box::new(run),
     })
 }
@@ -353,35 +346,35 @@ fn boxed<E: Into<BoxError>>(running: impl Future<Output = Result<(), E>> + Send 
     Box::pin(async move { running.await.map_err(Into::into) })
 }
 
-/// An agent's way to the parent.
+/// Connects an agent to the hub.
 struct Connector {
-    door: Arc<Door>,
+    endpoint: Arc<Endpoint>,
     requests: Link,
     tunnel: Link,
-    fuse: Arc<Fuse>,
+    kill_switch: Arc<KillSwitch>,
 }
 
 impl ParentConnector for Connector {
     fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
-        Ok(Client::from_service(Way {
-            door: self.door.clone(),
+        Ok(Client::from_service(Transport {
+            endpoint: self.endpoint.clone(),
             identity: Identity::Token(credential.token.clone()),
             link: self.requests.clone(),
-            fuse: self.fuse.clone(),
+            kill_switch: self.kill_switch.clone(),
             process: None,
         }))
     }
 
     fn tunnel(&self, _: &Credential) -> Result<Arc<dyn tunnel::Connector>, BoxError> {
-        Ok(Arc::new(Sockets {
-            door: self.door.clone(),
+        Ok(Arc::new(SocketConnector {
+            endpoint: self.endpoint.clone(),
             link: self.tunnel.clone(),
         }))
     }
 }
 
-/// What the agent dials for the hub: its own cluster, whatever the address.
-struct Dialer(Sockets);
+/// Dials the agent's own cluster on behalf of the hub, whatever the address.
+struct Dialer(SocketConnector);
 
 impl tunnel::Dialer for Dialer {
     fn dial(

@@ -1,8 +1,9 @@
-//! The scenario in which manifests and Helm releases change hands while things go wrong: clusters are relabelled, leave
-//! and join again; Subscriptions are renamed, overlap, pass feeds on and are deleted, also while a member is offline.
+//! The scenario in which manifests and Helm releases change owners under faults. Clusters are relabelled, leave and
+//! rejoin. Subscriptions are renamed, overlap, pass feeds on and are deleted, also while a member is offline.
 //!
-//! [`Intent`] is the reference model of what the user wants where. Whatever it wants both before and after a step must
-//! keep its UID (`invariants::keeps_its_uid`); once the step has settled, the members hold that and nothing else.
+//! [`Intent`] is the reference model of the desired objects in each member. An object that is desired both before and
+//! after a step must keep its UID (`invariants::keeps_its_uid`). Once the step has converged, the members hold exactly
+//! the desired objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,22 +17,22 @@ use serde_json::{Value, json};
 use source::{Key, Resource};
 use tokio::task::JoinSet;
 
-use super::fleet::{FAR, Fleet, SIDE, bootstrap_token, side};
+use super::fleet::{Fleet, REMOTE_LATENCY, SIDE, bootstrap_token, side};
 use super::link::Link;
 use super::scenario::{NAME, NAMESPACE, Run, feed, namespace, shadow, templates};
 use super::trace::Trace;
-use super::world::{PARENT, SECRETS, SUBSCRIPTIONS, World, deployment, key_of};
+use super::world::{HUB, SECRETS, SUBSCRIPTIONS, World, deployment, key_of};
 use super::{SimConfig, helm, invariants};
 
 /// The namespaces of the two HelmCharts of the release `store`, and their versions.
 const STORES: [(&str, &str); 2] = [("default", "1.0.0"), ("next", "1.1.0")];
 
-/// What a Subscription can feed besides the Namespace, which each one feeds.
+/// What a Subscription can feed besides the Namespace, which all of them feed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Feed {
     /// A Service and a Deployment.
     Web,
-    /// A claim.
+    /// A PersistentVolumeClaim.
     Claim,
     /// The release `store` in the same namespace, from one of [`STORES`].
     Store(usize),
@@ -51,7 +52,7 @@ impl Feed {
         Self::StoreClaim,
     ];
 
-    /// Its templates, or its HelmChart.
+    /// Returns the feed's templates, or its HelmChart.
     fn templates(self) -> Vec<Value> {
         let chart = |name: &str, (namespace, version): (&str, &str), target: &str| {
             let spec = json!({"repo": "https://charts.sim", "chart": helm::CHART, "version": version, "targetNamespace": target});
@@ -67,7 +68,7 @@ impl Feed {
         }
     }
 
-    /// The objects that it brings into a member, each with its chart's version.
+    /// Returns the objects that the feed creates in a member, each with its chart's version.
     fn objects(self) -> Vec<(Key, Option<String>)> {
         let objects = self.templates().into_iter().flat_map(|template| {
             let spec = &template["spec"];
@@ -122,42 +123,43 @@ impl Subscription {
 /// An object in a member.
 type Placed = (String, Key);
 
-/// What the user wants.
+/// The user's desired state.
 #[derive(Debug, Clone, Default)]
 struct Intent {
     /// The clusters of the fleet, each with its label.
     sides: BTreeMap<String, &'static str>,
     subscriptions: BTreeMap<String, Subscription>,
-    /// What outlives its Subscriptions: it was kept, or existed before.
+    /// The objects that outlive their Subscriptions, because they were kept or existed before.
     kept: BTreeSet<Placed>,
 }
 
 impl Intent {
-    /// The wanted objects, each with the chart versions that it is wanted in.
-    fn wanted(&self) -> BTreeMap<Placed, BTreeSet<String>> {
-        let mut wanted = BTreeMap::<_, BTreeSet<String>>::new();
+    /// Returns the desired objects, each with its desired chart versions.
+    fn desired(&self) -> BTreeMap<Placed, BTreeSet<String>> {
+        let mut desired = BTreeMap::<_, BTreeSet<String>>::new();
         for (cluster, side) in &self.sides {
             let selecting = self.subscriptions.values().filter(|it| it.side == *side);
             for (key, version) in selecting.flat_map(Subscription::objects) {
-                wanted.entry((cluster.clone(), key)).or_default().extend(version);
+                desired.entry((cluster.clone(), key)).or_default().extend(version);
             }
         }
-        wanted
+        desired
     }
 
-    /// What must not be deleted. A fault may replace the Deployment, which is then no longer one that existed before.
+    /// Returns the objects that must not be deleted. A fault may replace the Deployment, which then no longer counts as
+    /// preexisting.
     fn protected(&self) -> BTreeSet<Placed> {
         let kept = self
             .kept
             .iter()
             .filter(|(_, key)| *key != deployment(NAMESPACE, NAME));
-        self.wanted().into_keys().chain(kept.cloned()).collect()
+        self.desired().into_keys().chain(kept.cloned()).collect()
     }
 
-    /// How the members and the Subscriptions' statuses differ from it.
-    fn lacks(&self, world: &World) -> Vec<String> {
-        let (wanted, mut missing) = (self.wanted(), Vec::new());
-        for ((cluster, key), versions) in &wanted {
+    /// Returns how the members and the Subscriptions' statuses differ from the intent.
+    fn unmet(&self, world: &World) -> Vec<String> {
+        let (desired, mut missing) = (self.desired(), Vec::new());
+        for ((cluster, key), versions) in &desired {
             match world.get(cluster, key).map(|it| meta::label(it, helm::VERSION)) {
                 None => missing.push(format!("{cluster} has no {key}")),
                 Some(found) if versions.is_empty() || found.is_some_and(|it| versions.contains(it)) => {}
@@ -166,9 +168,9 @@ impl Intent {
                 )),
             }
         }
-        let has_conflict = wanted.values().any(|versions| versions.len() > 1);
-        let mut allowed: BTreeSet<Placed> = wanted.into_keys().chain(self.kept.iter().cloned()).collect();
-        for (key, live) in world.all(PARENT, SUBSCRIPTIONS) {
+        let has_conflict = desired.values().any(|versions| versions.len() > 1);
+        let mut allowed: BTreeSet<Placed> = desired.into_keys().chain(self.kept.iter().cloned()).collect();
+        for (key, live) in world.all(HUB, SUBSCRIPTIONS) {
             let Some(subscription) = self.subscriptions.get(key.name.as_str()) else {
                 missing.push(format!("{key} is left"));
                 continue;
@@ -187,7 +189,7 @@ impl Intent {
                 ));
             }
         }
-        for cluster in world.clusters().filter(|it| *it != PARENT) {
+        for cluster in world.clusters().filter(|it| *it != HUB) {
             // The claim with a resource policy always stays.
             let objects = delivered(world, cluster).filter(|key| *key != Feed::Archive.objects()[0].0);
             let revisions = world.all(cluster, SECRETS).filter_map(|(key, secret)| {
@@ -206,7 +208,7 @@ impl Intent {
     }
 }
 
-/// The objects of any feed that a member has.
+/// Returns the objects of any feed that exist in a member.
 fn delivered(world: &World, cluster: &str) -> impl Iterator<Item = Key> {
     let keys: BTreeSet<Key> = Feed::ALL
         .iter()
@@ -230,22 +232,22 @@ enum Step {
 struct Handover<'a> {
     run: Run<'a>,
     intent: Intent,
-    /// How many Subscriptions there have been.
+    /// The number of Subscriptions created so far.
     created: usize,
 }
 
 /// Runs the scenario: every step once, in the seed's order, and again while there is time.
 ///
 /// # Errors
-/// What was violated.
-pub(crate) async fn live(config: &SimConfig, trace: &Trace) -> Result<(), String> {
+/// Returns the violated invariant.
+pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
     let fleet = Fleet::start(config.seed, config.clusters, trace)
         .await
         .map_err(|error| format!("the fleet does not start: {}", runtime::Chain(&*error)))?;
     let mut roles = JoinSet::new();
     fleet.run_roles(config.seed, &mut roles);
     let mut handover = Handover {
-        run: Run::of(config, fleet, trace),
+        run: Run::new(config, fleet, trace),
         intent: Intent::default(),
         created: 0,
     };
@@ -263,14 +265,14 @@ pub(crate) async fn live(config: &SimConfig, trace: &Trace) -> Result<(), String
             let step = steps.remove(handover.run.random.below(steps.len()));
             handover.step(step).await?;
         }
-        if !handover.run.is_to_go_on() {
+        if !handover.run.has_time_left() {
             return handover.end().await;
         }
     }
 }
 
 impl Handover<'_> {
-    /// Each side gets a Subscription of everything, with its own version of `store`.
+    /// Creates a Subscription of all feeds for each side, with its own version of `store`.
     async fn begin(&mut self) -> Result<(), String> {
         let run = &self.run;
         let next = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": STORES[1].0}});
@@ -310,7 +312,7 @@ impl Handover<'_> {
             })
             .await?;
         }
-        self.settle(JoinSet::new(), "everything runs").await
+        self.converge(JoinSet::new(), "everything runs").await
     }
 
     fn any_store(&mut self) -> Feed {
@@ -318,20 +320,20 @@ impl Handover<'_> {
     }
 
     /// Starts the faults around a step; one time in three a member is offline for it.
-    async fn disturb(&mut self) -> Result<JoinSet<()>, String> {
-        let away = if self.run.config.faults > 0 && self.run.random.below(3) == 0 {
-            self.run.send_away().await?.1
+    async fn start_faults(&mut self) -> Result<JoinSet<()>, String> {
+        let offline = if self.run.config.faults > 0 && self.run.random.below(3) == 0 {
+            self.run.take_offline().await?.1
         } else {
             JoinSet::new()
         };
-        let (when, mut faults) = self.run.next_part();
-        faults.spawn(away.join_all().map(drop));
+        let (when, mut faults) = self.run.next_phase();
+        faults.spawn(offline.join_all().map(drop));
         tokio::time::sleep(when).await;
         Ok(faults)
     }
 
     async fn step(&mut self, step: Step) -> Result<(), String> {
-        let faults = self.disturb().await?;
+        let faults = self.start_faults().await?;
         let member = self.run.random.below(self.run.fleet.members.len());
         let all = &self.intent.subscriptions;
         let chosen = all.iter().nth(self.run.random.below(all.len()));
@@ -369,37 +371,37 @@ impl Handover<'_> {
             Step::Unsubscribe if self.intent.subscriptions.len() > 1 => self.unsubscribe(&name).await?,
             Step::Unsubscribe => {}
         }
-        self.settle(faults, &format!("{step:?} has settled")).await
+        self.converge(faults, &format!("{step:?} has settled")).await
     }
 
-    /// Every Subscription is deleted, right after a new one has asked for the claim of a release.
+    /// Deletes every Subscription, right after a new one has requested the claim of a release.
     async fn end(&mut self) -> Result<(), String> {
-        let faults = self.disturb().await?;
+        let faults = self.start_faults().await?;
         let names: Vec<String> = self.intent.subscriptions.keys().cloned().collect();
         let (side, feeds) = (side(self.run.random.below(2)), [Feed::StoreClaim].into());
         self.subscribe(Subscription { side, feeds }).await?;
         for name in names {
             self.unsubscribe(&name).await?;
         }
-        self.settle(faults, "everything else is removed").await?;
-        self.run.quiet().await
+        self.converge(faults, "everything else is removed").await?;
+        self.run.check_quiet().await
     }
 
-    /// Changes the intent, before the hub learns of it: what is no longer wanted loses its protection.
-    fn intend(&mut self, what: &str, change: impl FnOnce(&mut Intent)) {
+    /// Changes the intent before the hub learns of it. Objects that are no longer desired lose their protection.
+    fn update_intent(&mut self, what: &str, change: impl FnOnce(&mut Intent)) {
         change(&mut self.intent);
         let protected = self.intent.protected();
         self.run.trace.line("-", what);
         self.run
             .trace
-            .with_world(|world| world.wanted.retain(|it| protected.contains(it)));
+            .with_world(|world| world.desired.retain(|it| protected.contains(it)));
     }
 
     async fn subscribe(&mut self, subscription: Subscription) -> Result<String, String> {
         self.created += 1;
         let name = format!("app-{}", self.created);
         let object = hub_object("Subscription", "default", &name, &subscription.spec());
-        self.intend(&format!("{name} is created: {subscription:?}"), |it| {
+        self.update_intent(&format!("{name} is created: {subscription:?}"), |it| {
             it.subscriptions.insert(name.clone(), subscription);
         });
         self.run
@@ -410,7 +412,7 @@ impl Handover<'_> {
 
     async fn edit(&mut self, name: &str, subscription: Subscription) -> Result<(), String> {
         let patch = json!({"spec": subscription.spec()});
-        self.intend(&format!("{name} is edited: {subscription:?}"), |it| {
+        self.update_intent(&format!("{name} is edited: {subscription:?}"), |it| {
             it.subscriptions.insert(name.to_owned(), subscription);
         });
         self.run
@@ -419,7 +421,7 @@ impl Handover<'_> {
     }
 
     async fn unsubscribe(&mut self, name: &str) -> Result<(), String> {
-        self.intend(&format!("{name} is deleted"), |it| {
+        self.update_intent(&format!("{name} is deleted"), |it| {
             drop(it.subscriptions.remove(name))
         });
         self.run.delete(&apps::SUBSCRIPTIONS, Some("default"), name).await
@@ -427,36 +429,46 @@ impl Handover<'_> {
 
     async fn relabel(&mut self, member: usize) -> Result<(), String> {
         let name = self.run.fleet.members[member].cluster.name().to_owned();
-        let (place, _) = self.run.registered(&name)?;
+        let (cluster_namespace, _) = self.run.registered(&name)?;
         let other = side(usize::from(self.intent.sides[&name] == side(0)));
-        self.intend(&format!("{name} is relabelled to {other}"), |it| {
+        self.update_intent(&format!("{name} is relabelled to {other}"), |it| {
             it.sides.insert(name.clone(), other);
         });
         let patch = json!({"metadata": {"labels": {SIDE: other}}});
         self.run
-            .patch(&clusters::MANAGED_CLUSTERS, Some(&place), &name, &patch)
+            .patch(
+                &clusters::MANAGED_CLUSTERS,
+                Some(&cluster_namespace),
+                &name,
+                &patch,
+            )
             .await
     }
 
-    /// As `tombolo leave` does it. A member that keeps its objects has an agent that runs until `leave` has returned.
+    /// Makes a member leave as `tombolo leave` does, and rejoin. If the member keeps its objects, its agent runs until
+    /// `leave` has returned.
     async fn leave_and_join(&mut self, index: usize, faults: JoinSet<()>) -> Result<(), String> {
         let (fleet, trace) = (self.run.fleet.clone(), self.run.trace);
         let member = &fleet.members[index];
         let name = member.cluster.name().to_owned();
-        let (place, _) = self.run.registered(&name)?;
+        let (cluster_namespace, _) = self.run.registered(&name)?;
         let leaving = agent::Leaving {
             remove_objects: self.run.random.coin(),
             helm: helm::helm(),
             ..agent::Leaving::default()
         };
         let keeps = !leaving.remove_objects;
-        let cluster = Key::new(&Resource::new(clusters::GROUP, "managedclusters"), &place, &name);
+        let cluster = Key::new(
+            &Resource::new(clusters::GROUP, "managedclusters"),
+            &cluster_namespace,
+            &name,
+        );
         let present: Vec<Key> = trace.with_world(|world| {
-            world.by_hand(PARENT, cluster);
+            world.allow_manual_change(HUB, cluster);
             world.leaving = Some(name.clone());
             delivered(world, &name).collect()
         });
-        self.intend(&format!("{name} leaves, keeping its objects: {keeps}"), |it| {
+        self.update_intent(&format!("{name} leaves, keeping its objects: {keeps}"), |it| {
             it.sides.remove(&name);
             it.kept.extend(
                 present
@@ -469,11 +481,11 @@ impl Handover<'_> {
         self.run
             .delete(&kubernetes::SECRETS, namespace(&token), meta::name(&token))
             .await?;
-        let link = Link::new(self.run.config.seed, "leave", FAR);
-        let [child, parent] = [&member.cluster, &fleet.parent]
-            .map(|it| it.client(UserInfo::loopback(), &link, &Arc::default()));
+        let link = Link::new(self.run.config.seed, "leave", REMOTE_LATENCY);
+        let [member_client, hub_client] =
+            [&member.cluster, &fleet.hub].map(|it| it.client(UserInfo::loopback(), &link, &Arc::default()));
         let leave = || async {
-            match agent::leave(&child, Some(&parent), &leaving).await {
+            match agent::leave(&member_client, Some(&hub_client), &leaving).await {
                 Ok(left) if left.remaining.is_empty() => Ok(()),
                 Ok(left) => Err(left.remaining.join("; ")),
                 Err(error) => Err(runtime::Chain(&error).to_string()),
@@ -481,34 +493,39 @@ impl Handover<'_> {
         };
         if keeps {
             self.run
-                .persist("a cluster with a running agent leaves", leave)
+                .retry("a cluster with a running agent leaves", leave)
                 .await?;
         }
-        member.agent.wanted.send_replace(false);
-        self.run.persist("a cluster leaves", leave).await?;
+        member.agent.enabled.send_replace(false);
+        self.run.retry("a cluster leaves", leave).await?;
         let nodes = self.run.goal.fleet.remove(&name).unwrap_or_default();
-        self.settle(faults, "it has left").await?;
+        self.converge(faults, "it has left").await?;
 
         self.run
             .create(&kubernetes::SECRETS, namespace(&token), &token)
             .await?;
         self.run.goal.fleet.insert(name.clone(), nodes);
-        self.intend(&format!("{name} joins again"), |it| {
+        self.update_intent(&format!("{name} joins again"), |it| {
             it.sides.insert(name.clone(), side(index + 1));
         });
-        member.agent.wanted.send_replace(true);
-        self.settle(JoinSet::new(), "it is in the fleet again").await
+        member.agent.enabled.send_replace(true);
+        self.converge(JoinSet::new(), "it is in the fleet again").await
     }
 
-    /// Waits until the faults are over and the members are as intended, and protects what they have then.
-    async fn settle(&mut self, faults: JoinSet<()>, what: &str) -> Result<(), String> {
-        self.run.outlast(faults).await?;
+    /// Waits until the faults are over and the members match the intent, then protects their objects.
+    async fn converge(&mut self, faults: JoinSet<()>, what: &str) -> Result<(), String> {
+        self.run.wait_for_faults(faults).await?;
         let intent = &mut self.intent;
-        let lacks =
-            |world: &mut World| [invariants::unsettled(world, &self.run.goal), intent.lacks(world)].concat();
+        let unmet = |world: &mut World| {
+            [
+                invariants::unmet_fleet_goals(world, &self.run.goal),
+                intent.unmet(world),
+            ]
+            .concat()
+        };
         self.run
-            .until(what, |run| {
-                Box::pin(std::future::ready(run.trace.with_world(lacks)))
+            .wait_until(what, |run| {
+                Box::pin(std::future::ready(run.trace.with_world(unmet)))
             })
             .await?;
         self.run.trace.with_world(|world| {
@@ -517,8 +534,8 @@ impl Handover<'_> {
             intent
                 .kept
                 .extend(clusters.map(|it| (it.to_owned(), claim.clone())));
-            world.hands_off();
-            world.wanted = intent.protected();
+            world.clear_manual_changes();
+            world.desired = intent.protected();
         });
         Ok(())
     }

@@ -15,7 +15,7 @@ use kubeio::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use super::scenario::said;
+use super::scenario::error_text;
 
 /// The chart's name.
 pub(super) const CHART: &str = "store";
@@ -25,12 +25,12 @@ pub(super) const VERSION: &str = "version";
 const POLICY: &str = "helm.sh/resource-policy";
 const RELEASE_NAME: &str = "meta.helm.sh/release-name";
 
-/// A Helm that has pulled nothing yet.
+/// Returns a simulated Helm with an empty chart cache.
 pub(super) fn helm() -> Helm {
     Helm::modelled(Arc::new(SimHelm))
 }
 
-/// The objects of a release: a claim, which the value `keep` protects, and a Deployment.
+/// Renders the objects of a release: a claim, which the value `keep` protects, and a Deployment.
 pub(super) fn render(release: &str, version: &str, values: &Value) -> [Value; 2] {
     let app = json!({"app": release});
     let mut objects = [
@@ -49,7 +49,7 @@ pub(super) fn render(release: &str, version: &str, values: &Value) -> [Value; 2]
     objects
 }
 
-/// A PersistentVolumeClaim without a namespace.
+/// Returns a PersistentVolumeClaim without a namespace.
 pub(super) fn claim(name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
@@ -57,7 +57,7 @@ pub(super) fn claim(name: &str) -> Value {
     })
 }
 
-/// The resource of an object of a built-in kind.
+/// Returns the resource of an object of a built-in kind.
 pub(super) fn resource(object: &Value) -> &'static ApiResource {
     let found = kubernetes::ALL.iter().find(|it| it.kind == meta::kind(object));
     found.expect("the simulation delivers built-in kinds only")
@@ -101,7 +101,7 @@ async fn run(invocation: Invocation<'_>) -> Result<(), String> {
                     .cluster
                     .create_or_get(&kubernetes::NAMESPACES, None, &namespace)
                     .await;
-                created.map_err(|error| said(&error))?;
+                created.map_err(|error| error_text(&error))?;
             }
             release.deploy(record, history, "pending-install").await
         }
@@ -140,7 +140,7 @@ struct Release<'a> {
 }
 
 impl Release<'_> {
-    /// The stored revisions, oldest first, each with the labels of its Secret.
+    /// Lists the stored revisions, oldest first, each with the labels of its Secret.
     async fn history(&self) -> Result<Vec<Value>, String> {
         let selector = ListOptions::labels(format!("owner=helm,name={}", self.name));
         let listed = self
@@ -157,7 +157,7 @@ impl Release<'_> {
             record["labels"] = secret["metadata"]["labels"].clone();
             Some(record)
         };
-        let secrets = listed.map_err(|error| said(&error))?.items;
+        let secrets = listed.map_err(|error| error_text(&error))?.items;
         let records: Option<Vec<Value>> = secrets.iter().map(unpack).collect();
         let mut records = records.ok_or("corrupted release record")?;
         records.sort_by_key(|it| it["version"].as_u64());
@@ -168,7 +168,8 @@ impl Release<'_> {
         format!("sh.helm.release.v1.{}.v{}", self.name, record["version"])
     }
 
-    /// Writes a revision's Secret from scratch, as Helm does: of what others added, labels stay and annotations are lost.
+    /// Writes a revision's Secret from scratch, as Helm does. Labels that others added are kept, and annotations are
+    /// lost.
     async fn store(&self, record: &mut Value, status: &str) -> Result<(), String> {
         record["info"]["status"] = json!(status);
         let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -193,7 +194,7 @@ impl Release<'_> {
         } else {
             self.cluster.replace(secrets, namespace, &name, &secret).await
         };
-        written.map(drop).map_err(|error| said(&error))
+        written.map(drop).map_err(|error| error_text(&error))
     }
 
     /// Adds a revision. Every version of the chart has the same objects, so none is pruned.
@@ -203,7 +204,7 @@ impl Release<'_> {
         for object in &objects {
             let name = meta::name(object);
             let live = self.cluster.get_opt(resource(object), namespace, name).await;
-            let live = live.map_err(|error| said(&error))?;
+            let live = live.map_err(|error| error_text(&error))?;
             let is_foreign = live.is_some_and(|it| meta::annotation(&it, RELEASE_NAME) != Some(self.name));
             if is_foreign && !known.iter().any(|it| meta::name(it) == name) {
                 return Err(format!(
@@ -219,7 +220,7 @@ impl Release<'_> {
         for object in objects {
             if let Err(error) = self.apply(object).await {
                 self.store(&mut record, "failed").await?;
-                return Err(said(&error));
+                return Err(error_text(&error));
             }
         }
         for mut old in history.into_iter().filter(|it| status(it) == "deployed") {
@@ -268,7 +269,7 @@ impl Release<'_> {
             .delete(resource, Some(self.namespace), name, &options)
             .await
         {
-            Err(error) if !error.is_not_found() => Err(said(&error)),
+            Err(error) if !error.is_not_found() => Err(error_text(&error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }

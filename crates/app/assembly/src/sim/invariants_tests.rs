@@ -1,4 +1,4 @@
-//! A world that is well, and one broken world for each invariant: it must be found out, by that one.
+//! Tests a healthy world, and for each invariant a broken world that only this invariant must catch.
 
 use serde_json::json;
 
@@ -7,8 +7,8 @@ use api::annotations;
 
 use crate::sim::world::Write;
 
-/// The writes that make a fleet of two with an application, in order: cluster and object.
-fn story() -> Vec<(&'static str, Value)> {
+/// Returns the writes that set up a fleet of two clusters with an application, as cluster and object.
+fn setup_writes() -> Vec<(&'static str, Value)> {
     let deployment = |replicas: u64| {
         json!({"apiVersion": "apps/v1", "kind": "Deployment",
             "metadata": {"name": "nginx", "namespace": "web"}, "spec": {"replicas": replicas}})
@@ -19,28 +19,28 @@ fn story() -> Vec<(&'static str, Value)> {
     };
     let feed = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "web", "name": "nginx"});
     let labels = json!({"apps.clusternet.io/subs.uid": "s", "apps.clusternet.io/config.uid": "b"});
-    let mut story = vec![(
-        PARENT,
+    let mut writes = vec![(
+        HUB,
         json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Manifest",
             "metadata": {"name": "deployments.web.nginx", "namespace": "templates", "uid": "t"}}),
     )];
-    for (name, home) in [("one", "home-one"), ("two", "home-two")] {
-        story.extend([
+    for (name, cluster_namespace) in [("one", "home-one"), ("two", "home-two")] {
+        writes.extend([
             (
-                PARENT,
+                HUB,
                 json!({"apiVersion": "clusters.clusternet.io/v1beta1", "kind": "ManagedCluster",
-                    "metadata": {"name": name, "namespace": home, "uid": name, "labels": {"demo": "nginx"}},
+                    "metadata": {"name": name, "namespace": cluster_namespace, "uid": name, "labels": {"demo": "nginx"}},
                     "status": {"nodeStatistics": {"readyNodes": 1},
                         "conditions": [{"type": "Ready", "status": "True"}]}}),
             ),
             (
-                PARENT,
+                HUB,
                 json!({"apiVersion": "clusters.clusternet.io/v1beta1", "kind": "ClusterRegistrationRequest",
                     "metadata": {"name": name, "uid": format!("request-{name}")}}),
             ),
             (
-                PARENT,
-                json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": home, "uid": home,
+                HUB,
+                json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": cluster_namespace, "uid": cluster_namespace,
                     "labels": {"clusters.clusternet.io/cluster-id": name}}}),
             ),
         ]);
@@ -50,8 +50,8 @@ fn story() -> Vec<(&'static str, Value)> {
     status["feedStatusDetails"] = json!([detail("one", 3), detail("two", 3)]);
     status["feedStatusSummary"] =
         json!({"available": true, "replicaStatus": {"replicas": 6, "readyReplicas": 6}});
-    story.push((
-        PARENT,
+    writes.push((
+        HUB,
         json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Subscription",
             "metadata": {"name": "nginx", "namespace": "default", "uid": "s", "generation": 1,
                 "annotations": {"apps.tombolo.io/min-available": "80%"}},
@@ -61,42 +61,43 @@ fn story() -> Vec<(&'static str, Value)> {
                 "conditions": [{"type": "Applied", "status": "True", "message": "all"}],
                 "replicas": {"apps/v1/Deployment/web/nginx": [3, 3]}, "aggregatedStatuses": [status]}}),
     ));
-    for (name, home) in [("one", "home-one"), ("two", "home-two")] {
+    for (name, cluster_namespace) in [("one", "home-one"), ("two", "home-two")] {
         let metadata = |kind: &str| {
-            json!({"name": "nginx", "namespace": home, "generation": 1,
+            json!({"name": "nginx", "namespace": cluster_namespace, "generation": 1,
             "uid": if kind == "Base" { "b" } else { "d" }, "labels": labels})
         };
-        story.push((
-            PARENT,
+        writes.push((
+            HUB,
             json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Base", "metadata": metadata("Base")}),
         ));
-        story.push((
-            PARENT,
+        writes.push((
+            HUB,
             json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Description",
                 "metadata": metadata("Description"), "spec": {"raw": raw(3)}}),
         ));
-        story.push((
+        writes.push((
             name,
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "web", "uid": "web"}}),
         ));
         let mut live = deployment(3);
         live["metadata"]["uid"] = json!("live");
-        live["metadata"]["annotations"] = json!({annotations::OWNED_BY_DESCRIPTION: format!("{home}.nginx")});
+        live["metadata"]["annotations"] =
+            json!({annotations::OWNED_BY_DESCRIPTION: format!("{cluster_namespace}.nginx")});
         live["status"] = json!({"replicas": 3, "readyReplicas": 3});
-        story.push((name, live));
+        writes.push((name, live));
         for pod in ["a", "b", "c"] {
-            story.push((
+            writes.push((
                 name,
                 json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": pod, "namespace": "web", "uid": pod}}),
             ));
         }
-        story.push((
+        writes.push((
             name,
             json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "b"},
-                "metadata": {"name": "theirs", "namespace": FOREIGN, "uid": "theirs"}}),
+                "metadata": {"name": "theirs", "namespace": FOREIGN_NAMESPACE, "uid": "theirs"}}),
         ));
     }
-    story
+    writes
 }
 
 fn goal() -> Goal {
@@ -104,19 +105,19 @@ fn goal() -> Goal {
     Goal {
         fleet: both.clone().map(|name| (name, 1)).into(),
         application: Some(Application {
-            places: both.map(|name| (name, 1)).into(),
+            weights: both.map(|name| (name, 1)).into(),
             divided: true,
             replicas: 6,
             notes: BTreeMap::new(),
-            parts: vec![crate::sim::world::deployment("web", "nginx")],
+            objects: vec![crate::sim::world::deployment("web", "nginx")],
         }),
     }
 }
 
-/// Writes at a time; what the steps say to it.
+/// Applies a write at a time, and returns the violations.
 fn write(world: &mut World, at: u64, cluster: &str, key: &Key, new: Option<&Value>) -> Vec<String> {
     let bytes = new.map(|new| new.to_string().into_bytes());
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     let write = Write {
         at,
         cluster,
@@ -124,73 +125,72 @@ fn write(world: &mut World, at: u64, cluster: &str, key: &Key, new: Option<&Valu
         new: bytes.as_deref(),
     };
     world.write(&write, |world, change| {
-        broken.extend(STEPS.iter().filter_map(|step| step(world, change)));
+        violations.extend(WRITE_CHECKS.iter().filter_map(|step| step(world, change)));
     });
-    broken
+    violations
 }
 
-/// A world that is well.
-fn well() -> World {
+fn healthy_world() -> World {
     let mut world = World::default();
-    for (at, (cluster, object)) in (0..).zip(story()) {
-        let broken = write(&mut world, at, cluster, &key_of(&object), Some(&object));
-        assert_eq!(broken, Vec::<String>::new(), "{object}");
+    for (at, (cluster, object)) in (0..).zip(setup_writes()) {
+        let violations = write(&mut world, at, cluster, &key_of(&object), Some(&object));
+        assert_eq!(violations, Vec::<String>::new(), "{object}");
     }
     world
 }
 
-/// The object of the story, changed.
-fn changed(cluster: &str, kind: &str, place: usize, change: impl FnOnce(&mut Value)) -> Value {
-    let mut all = story()
+/// Returns an object of the setup, with a change applied.
+fn changed(cluster: &str, kind: &str, index: usize, change: impl FnOnce(&mut Value)) -> Value {
+    let mut all = setup_writes()
         .into_iter()
         .filter(|(at, it)| *at == cluster && it["kind"] == kind);
-    let (_, mut object) = all.nth(place).unwrap();
+    let (_, mut object) = all.nth(index).unwrap();
     change(&mut object);
     object
 }
 
-/// An hour later, when nobody acts on what was.
+/// An hour later, when no component acts on stale state.
 const LATER: u64 = 3_600_000;
 
 #[test]
-fn a_sound_world_is_sound() {
-    assert_eq!(lacks(&well(), &goal()), Vec::<String>::new());
+fn a_healthy_world_meets_its_goals() {
+    assert_eq!(unmet_goals(&healthy_world(), &goal()), Vec::<String>::new());
 }
 
 #[test]
-fn each_broken_write_is_caught() {
+fn catches_each_invalid_write() {
     let annotation = annotations::OWNED_BY_DESCRIPTION;
     let with =
-        |cluster, kind, place, change: &dyn Fn(&mut Value)| (cluster, changed(cluster, kind, place, change));
+        |cluster, kind, index, change: &dyn Fn(&mut Value)| (cluster, changed(cluster, kind, index, change));
     let rows: [((&str, Value), &str); 12] = [
         (
-            with(PARENT, "Subscription", 0, &|it| {
+            with(HUB, "Subscription", 0, &|it| {
                 it["metadata"]["uid"] = json!("another")
             }),
             "became another object",
         ),
         (
-            with(PARENT, "Subscription", 0, &|it| {
+            with(HUB, "Subscription", 0, &|it| {
                 it["metadata"]["generation"] = json!(0)
             }),
             "went back from generation 1 to 0",
         ),
         (
-            with(PARENT, "Subscription", 0, &|it| {
+            with(HUB, "Subscription", 0, &|it| {
                 it["spec"]["schedulingStrategy"] = json!("Replication");
                 it["status"]["bindingClusters"] = json!(["home-one/one"]);
             }),
             "is not bound to home-two/two any more",
         ),
         (
-            with(PARENT, "Base", 0, &|it| {
+            with(HUB, "Base", 0, &|it| {
                 it["metadata"]["name"] = json!("new");
                 it["metadata"]["labels"]["apps.clusternet.io/subs.uid"] = json!("gone");
             }),
             "a Subscription that is gone",
         ),
         (
-            with(PARENT, "Base", 0, &|it| {
+            with(HUB, "Base", 0, &|it| {
                 it["metadata"]["namespace"] = json!("home-three")
             }),
             "was never bound to",
@@ -228,7 +228,7 @@ fn each_broken_write_is_caught() {
             "3 replicas of",
         ),
         (
-            with(PARENT, "Description", 0, &|it| {
+            with(HUB, "Description", 0, &|it| {
                 use base64::Engine as _;
                 let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x", "namespace": "y"}});
                 let raw = base64::engine::general_purpose::STANDARD.encode(map.to_string());
@@ -239,10 +239,16 @@ fn each_broken_write_is_caught() {
         ),
     ];
     for ((cluster, object), expected) in rows {
-        let broken = write(&mut well(), LATER, cluster, &key_of(&object), Some(&object));
+        let violations = write(
+            &mut healthy_world(),
+            LATER,
+            cluster,
+            &key_of(&object),
+            Some(&object),
+        );
         assert!(
-            broken.len() == 1 && broken[0].contains(expected),
-            "{expected}: {broken:?}"
+            violations.len() == 1 && violations[0].contains(expected),
+            "{expected}: {violations:?}"
         );
     }
 }
@@ -250,168 +256,180 @@ fn each_broken_write_is_caught() {
 #[test]
 fn the_deletion_of_a_wanted_object_is_caught_whoever_owns_it() {
     let key = key_of(&changed("one", "Namespace", 0, |_| {}));
-    let mut world = well();
-    world.wanted.insert(("one".to_owned(), key.clone()));
+    let mut world = healthy_world();
+    world.desired.insert(("one".to_owned(), key.clone()));
     assert_eq!(write(&mut world, LATER, "two", &key, None), Vec::<String>::new());
-    let broken = write(&mut world, LATER, "one", &key, None);
+    let violations = write(&mut world, LATER, "one", &key, None);
     assert!(
-        broken.len() == 1 && broken[0].contains("lost its UID"),
-        "{broken:?}"
+        violations.len() == 1 && violations[0].contains("lost its UID"),
+        "{violations:?}"
     );
 }
 
 #[test]
-fn each_unfounded_deletion_is_caught() {
+fn catches_each_unjustified_deletion() {
     for (cluster, kind, expected) in [
-        (PARENT, "Subscription", "nobody asked for that"),
-        (PARENT, "ManagedCluster", "nobody asked for that"),
-        (PARENT, "Manifest", "nobody asked for that"),
-        (PARENT, "Base", "its Subscription is bound to the cluster"),
-        (PARENT, "Description", "is there"),
+        (HUB, "Subscription", "nobody asked for that"),
+        (HUB, "ManagedCluster", "nobody asked for that"),
+        (HUB, "Manifest", "nobody asked for that"),
+        (HUB, "Base", "its Subscription is bound to the cluster"),
+        (HUB, "Description", "is there"),
         ("one", "ConfigMap", "is foreign, and was deleted"),
     ] {
         let object = changed(cluster, kind, 0, |_| {});
-        let broken = write(&mut well(), LATER, cluster, &key_of(&object), None);
+        let violations = write(&mut healthy_world(), LATER, cluster, &key_of(&object), None);
         assert!(
-            broken.len() == 1 && broken[0].contains(expected),
-            "{kind}: {broken:?}"
+            violations.len() == 1 && violations[0].contains(expected),
+            "{kind}: {violations:?}"
         );
-        let going = changed(cluster, kind, 0, |it| {
+        let terminating = changed(cluster, kind, 0, |it| {
             it["metadata"]["deletionTimestamp"] = json!("now")
         });
-        let broken = write(&mut well(), LATER, cluster, &key_of(&going), Some(&going));
+        let violations = write(
+            &mut healthy_world(),
+            LATER,
+            cluster,
+            &key_of(&terminating),
+            Some(&terminating),
+        );
         assert!(
-            broken.len() == 1 && broken[0].contains(expected),
-            "{kind} is to go: {broken:?}"
+            violations.len() == 1 && violations[0].contains(expected),
+            "{kind} is to go: {violations:?}"
         );
     }
-    // One of the application's is missed by its floor, too.
+    // Deleting the application's Deployment also violates its minimum availability.
     let object = changed("one", "Deployment", 0, |_| {});
-    let broken = write(&mut well(), LATER, "one", &key_of(&object), None);
+    let violations = write(&mut healthy_world(), LATER, "one", &key_of(&object), None);
     assert!(
-        broken[0].contains("the Description home-one.nginx asks for it"),
-        "{broken:?}"
+        violations[0].contains("the Description home-one.nginx asks for it"),
+        "{violations:?}"
     );
 }
 
 #[test]
-fn what_goes_with_reason_may_go() {
-    let mut world = well();
+fn allows_justified_deletions() {
+    let mut world = healthy_world();
     let deployment = changed("one", "Deployment", 0, |_| {});
-    world.by_hand("one", key_of(&deployment));
-    let broken = write(&mut world, LATER, "one", &key_of(&deployment), None);
-    assert_eq!(broken, Vec::<String>::new(), "by hand");
+    world.allow_manual_change("one", key_of(&deployment));
+    let violations = write(&mut world, LATER, "one", &key_of(&deployment), None);
+    assert_eq!(violations, Vec::<String>::new(), "by hand");
 
-    let mut world = well();
-    let subscription = changed(PARENT, "Subscription", 0, |it| {
+    let mut world = healthy_world();
+    let subscription = changed(HUB, "Subscription", 0, |it| {
         it["metadata"]["deletionTimestamp"] = json!("now");
     });
-    world.by_hand(PARENT, key_of(&subscription));
-    let mut broken = write(
+    world.allow_manual_change(HUB, key_of(&subscription));
+    let mut violations = write(
         &mut world,
         LATER,
-        PARENT,
+        HUB,
         &key_of(&subscription),
         Some(&subscription),
     );
-    for (cluster, kind) in [(PARENT, "Base"), (PARENT, "Description"), ("one", "Deployment")] {
-        let going = changed(cluster, kind, 0, |it| {
+    for (cluster, kind) in [(HUB, "Base"), (HUB, "Description"), ("one", "Deployment")] {
+        let terminating = changed(cluster, kind, 0, |it| {
             it["metadata"]["deletionTimestamp"] = json!("now")
         });
-        broken.extend(write(&mut world, LATER, cluster, &key_of(&going), Some(&going)));
+        violations.extend(write(
+            &mut world,
+            LATER,
+            cluster,
+            &key_of(&terminating),
+            Some(&terminating),
+        ));
     }
-    assert_eq!(broken, Vec::<String>::new(), "taken back");
+    assert_eq!(violations, Vec::<String>::new(), "taken back");
 
-    // And does not come again.
+    // It must not be recreated.
     let deployment = changed("one", "Deployment", 0, |_| {});
-    let description = changed(PARENT, "Description", 0, |_| {});
+    let description = changed(HUB, "Description", 0, |_| {});
     write(&mut world, LATER, "one", &key_of(&deployment), None);
-    write(&mut world, LATER, PARENT, &key_of(&description), None);
-    let broken = write(&mut world, LATER, "one", &key_of(&deployment), Some(&deployment));
-    assert!(broken[0].contains("made again after the end of"), "{broken:?}");
+    write(&mut world, LATER, HUB, &key_of(&description), None);
+    let violations = write(&mut world, LATER, "one", &key_of(&deployment), Some(&deployment));
+    assert!(
+        violations[0].contains("made again after the end of"),
+        "{violations:?}"
+    );
 }
 
 #[test]
-fn what_was_not_asked_for_a_moment_ago_may_go() {
+fn allows_deleting_a_recently_dropped_object() {
     for (later, expected) in [(LATER + 1_000, false), (2 * LATER, true)] {
-        let mut world = well();
-        // Nothing is asked for, and then all of it again.
+        let mut world = healthy_world();
+        // The Description requests nothing, and then everything again.
         for (generation, empty) in [(2, true), (3, false)] {
-            let description = changed(PARENT, "Description", 0, |it| {
+            let description = changed(HUB, "Description", 0, |it| {
                 it["metadata"]["generation"] = json!(generation);
                 if empty {
                     it["spec"]["raw"] = json!([]);
                 }
             });
-            write(
-                &mut world,
-                LATER,
-                PARENT,
-                &key_of(&description),
-                Some(&description),
-            );
+            write(&mut world, LATER, HUB, &key_of(&description), Some(&description));
         }
         let deployment = changed("one", "Deployment", 0, |_| {});
-        let broken = write(&mut world, later, "one", &key_of(&deployment), None);
-        let caught = broken.iter().any(|it| it.contains("asks for it"));
-        assert_eq!(caught, expected, "{later}: {broken:?}");
+        let violations = write(&mut world, later, "one", &key_of(&deployment), None);
+        let caught = violations.iter().any(|it| it.contains("asks for it"));
+        assert_eq!(caught, expected, "{later}: {violations:?}");
     }
 }
 
 #[test]
-fn a_deletion_is_not_taken_back() {
-    let mut world = well();
-    let going = changed(PARENT, "Base", 0, |it| {
+fn catches_a_reverted_deletion() {
+    let mut world = healthy_world();
+    let terminating = changed(HUB, "Base", 0, |it| {
         it["metadata"]["deletionTimestamp"] = json!("now")
     });
-    write(&mut world, LATER, PARENT, &key_of(&going), Some(&going));
-    let back = changed(PARENT, "Base", 0, |_| {});
-    let broken = write(&mut world, LATER, PARENT, &key_of(&back), Some(&back));
-    assert!(broken[0].contains("was to go, and is to stay"), "{broken:?}");
+    write(&mut world, LATER, HUB, &key_of(&terminating), Some(&terminating));
+    let back = changed(HUB, "Base", 0, |_| {});
+    let violations = write(&mut world, LATER, HUB, &key_of(&back), Some(&back));
+    assert!(
+        violations[0].contains("was to go, and is to stay"),
+        "{violations:?}"
+    );
 }
 
 #[test]
-fn each_world_that_has_not_come_right_is_told() {
-    type Break = fn(&mut Value);
-    let rows: [(&str, &str, Break, &str); 12] = [
+fn reports_each_unmet_goal() {
+    type Mutation = fn(&mut Value);
+    let rows: [(&str, &str, Mutation, &str); 12] = [
         (
-            PARENT,
+            HUB,
             "ManagedCluster",
             |it| it["status"]["conditions"] = json!([]),
             "one is not ready",
         ),
         (
-            PARENT,
+            HUB,
             "ManagedCluster",
             |it| it["spec"]["taints"] = json!([{"key": "x"}]),
             "one has taints",
         ),
         (
-            PARENT,
+            HUB,
             "ManagedCluster",
             |it| it["status"]["nodeStatistics"]["readyNodes"] = json!(7),
             "one has 1 nodes and says 7",
         ),
         (
-            PARENT,
+            HUB,
             "Manifest",
             |it| it["metadata"]["deletionTimestamp"] = json!("now"),
             "has been going since",
         ),
         (
-            PARENT,
+            HUB,
             "Subscription",
             |it| it["status"]["bindingClusters"] = json!(["home-one/one"]),
             "the Subscription is not bound to two",
         ),
         (
-            PARENT,
+            HUB,
             "Subscription",
             |it| it["status"]["replicas"]["apps/v1/Deployment/web/nginx"] = json!([4, 2]),
             "two is to have 2 of 6 with weight 1 of 2",
         ),
         (
-            PARENT,
+            HUB,
             "Subscription",
             |it| {
                 it["status"]["aggregatedStatuses"][0]["feedStatusDetails"][0]["replicaStatus"]["readyReplicas"] =
@@ -420,19 +438,19 @@ fn each_world_that_has_not_come_right_is_told() {
             "the parent says 2 readyReplicas of apps/deployments \"web/nginx\" in one",
         ),
         (
-            PARENT,
+            HUB,
             "Subscription",
             |it| it["status"]["conditions"][0]["status"] = json!("False"),
             "the parent does not say that everything is applied: \"all\"",
         ),
         (
-            PARENT,
+            HUB,
             "Subscription",
             |it| it["status"]["aggregatedStatuses"][0]["feedStatusSummary"]["available"] = json!(false),
             "is not available",
         ),
         (
-            PARENT,
+            HUB,
             "Subscription",
             |it| it["status"]["aggregatedStatuses"][0]["feedStatusSummary"]["replicaStatus"] = json!({}),
             "the parent says 0 replicas of apps/deployments \"web/nginx\" in all, where 6 are",
@@ -450,41 +468,41 @@ fn each_world_that_has_not_come_right_is_told() {
             "is noted Some(\"x\") instead of None",
         ),
     ];
-    for (cluster, kind, broken, expected) in rows {
-        let mut world = well();
-        let object = changed(cluster, kind, 0, broken);
+    for (cluster, kind, mutate, expected) in rows {
+        let mut world = healthy_world();
+        let object = changed(cluster, kind, 0, mutate);
         write(&mut world, LATER, cluster, &key_of(&object), Some(&object));
-        let told = lacks(&world, &goal());
+        let unmet = unmet_goals(&world, &goal());
         assert!(
-            told.iter().any(|it| it.contains(expected)),
-            "{expected}: {told:?}"
+            unmet.iter().any(|it| it.contains(expected)),
+            "{expected}: {unmet:?}"
         );
     }
 }
 
 #[test]
-fn each_thing_that_is_missing_is_told() {
+fn reports_each_missing_object() {
     for (cluster, kind, expected) in [
-        (PARENT, "Base", "1 apps.clusternet.io/bases instead of 2"),
-        (PARENT, "Description", "which does not ask for it"),
-        (PARENT, "ManagedCluster", "one is not registered"),
-        (PARENT, "Manifest", "the templates are not as many"),
+        (HUB, "Base", "1 apps.clusternet.io/bases instead of 2"),
+        (HUB, "Description", "which does not ask for it"),
+        (HUB, "ManagedCluster", "one is not registered"),
+        (HUB, "Manifest", "the templates are not as many"),
         ("one", "Deployment", "one has no apps/deployments"),
         ("one", "Pod", "2 pods of 3 in one"),
     ] {
-        let mut world = well();
+        let mut world = healthy_world();
         let object = changed(cluster, kind, 0, |_| {});
         write(&mut world, LATER, cluster, &key_of(&object), None);
-        let told = lacks(&world, &goal());
+        let unmet = unmet_goals(&world, &goal());
         assert!(
-            told.iter().any(|it| it.contains(expected)),
-            "{expected}: {told:?}"
+            unmet.iter().any(|it| it.contains(expected)),
+            "{expected}: {unmet:?}"
         );
     }
-    let taken_back = Goal {
+    let deleted = Goal {
         application: None,
         ..goal()
     };
-    let told = lacks(&well(), &taken_back);
-    assert!(told.iter().any(|it| it.contains("is left with")), "{told:?}");
+    let unmet = unmet_goals(&healthy_world(), &deleted);
+    assert!(unmet.iter().any(|it| it.contains("is left with")), "{unmet:?}");
 }

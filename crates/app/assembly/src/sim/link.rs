@@ -1,5 +1,4 @@
-//! What lies between two clusters: it can break, fall silent and lose answers. Streams and bodies that go through it
-//! notice.
+//! A simulated network link that can break, fall silent and lose responses, and the streams and bodies that go over it.
 
 use std::future::Future;
 use std::io;
@@ -18,48 +17,48 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Sleep;
 
-/// How a link is at the moment.
+/// The current condition of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Condition {
     /// It carries everything.
     Open,
-    /// Connecting fails at once.
+    /// Connecting fails immediately.
     Refused,
-    /// Nothing arrives and nobody says so.
+    /// Nothing arrives, and no error is reported.
     Silent,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct State {
     condition: Condition,
-    /// Grows when everything that goes through it is reset.
+    /// Incremented when all connections on the link are reset.
     generation: u64,
-    /// How many answers in a thousand get lost.
+    /// The number of responses in a thousand that are lost.
     lost_per_mille: usize,
-    /// How many writes, and how many pieces of a watch, in a thousand arrive twice.
-    twice_per_mille: usize,
-    /// Each piece of a watch takes up to this long, so that one watch overtakes another.
-    hold: Duration,
+    /// The number of writes and watch frames in a thousand that arrive twice.
+    duplicated_per_mille: usize,
+    /// The maximum delay of a watch frame, which lets one watch overtake another.
+    max_delay: Duration,
 }
 
-/// A link. Clones are the same.
+/// A simulated network link. Clones share its state.
 #[derive(Debug, Clone)]
 pub(crate) struct Link {
     state: watch::Sender<State>,
     random: Arc<Mutex<SplitMix>>,
-    /// Messages take up to this long.
+    /// The maximum latency of a message.
     latency: Duration,
 }
 
 impl Link {
-    /// An open link.
+    /// Creates an open link.
     pub(crate) fn new(seed: u64, name: &str, latency: Duration) -> Self {
         let state = State {
             condition: Condition::Open,
             generation: 0,
             lost_per_mille: 0,
-            twice_per_mille: 0,
-            hold: Duration::ZERO,
+            duplicated_per_mille: 0,
+            max_delay: Duration::ZERO,
         };
         Self {
             state: watch::Sender::new(state),
@@ -68,12 +67,12 @@ impl Link {
         }
     }
 
-    /// Resets everything on it; new connections work.
+    /// Resets all connections; new ones work.
     pub(crate) fn reset(&self) {
         self.state.send_modify(|state| state.generation += 1);
     }
 
-    /// Breaks it: what is on it is reset, new connections are refused.
+    /// Resets all connections and refuses new ones.
     pub(crate) fn refuse(&self) {
         self.state.send_modify(|state| {
             state.condition = Condition::Refused;
@@ -81,14 +80,14 @@ impl Link {
         });
     }
 
-    /// Nothing arrives any more.
+    /// Silently drops all traffic.
     pub(crate) fn silence(&self) {
         self.state
             .send_modify(|state| state.condition = Condition::Silent);
     }
 
-    /// Carries everything again; what was on it when it broke or fell silent is lost.
-    pub(crate) fn mend(&self) {
+    /// Reopens the link. Traffic from while it was broken or silent is lost.
+    pub(crate) fn restore(&self) {
         self.state.send_modify(|state| {
             if state.condition != Condition::Open {
                 state.condition = Condition::Open;
@@ -97,44 +96,44 @@ impl Link {
         });
     }
 
-    /// Sets how many answers in a thousand get lost.
-    pub(crate) fn lose(&self, per_mille: usize) {
+    /// Sets the number of responses in a thousand that are lost.
+    pub(crate) fn set_loss(&self, per_mille: usize) {
         self.state.send_modify(|state| state.lost_per_mille = per_mille);
     }
 
-    /// Sets how many writes, and pieces of a watch, in a thousand arrive twice.
-    pub(crate) fn repeat(&self, per_mille: usize) {
-        self.state.send_modify(|state| state.twice_per_mille = per_mille);
+    /// Sets the number of writes and watch frames in a thousand that arrive twice.
+    pub(crate) fn set_duplication(&self, per_mille: usize) {
+        self.state
+            .send_modify(|state| state.duplicated_per_mille = per_mille);
     }
 
-    /// Sets how long a piece of a watch takes at most.
-    pub(crate) fn hold(&self, most: Duration) {
-        self.state.send_modify(|state| state.hold = most);
+    /// Sets the maximum delay of a watch frame.
+    pub(crate) fn set_max_delay(&self, max: Duration) {
+        self.state.send_modify(|state| state.max_delay = max);
     }
 
-    /// Whether this arrives twice.
-    pub(crate) fn repeats(&self) -> bool {
-        let per_mille = self.state.borrow().twice_per_mille;
+    /// Draws whether a message arrives twice.
+    pub(crate) fn should_duplicate(&self) -> bool {
+        let per_mille = self.state.borrow().duplicated_per_mille;
         per_mille > 0 && self.draw(1_000) < per_mille
     }
 
-    /// How long this piece of a watch takes.
-    fn held_for(&self) -> Duration {
-        let most = self.state.borrow().hold.as_millis();
-        let most = usize::try_from(most).unwrap_or(0);
-        if most == 0 {
+    /// Draws the delay of a watch frame.
+    fn event_delay(&self) -> Duration {
+        let max = self.state.borrow().max_delay.as_millis();
+        let max = usize::try_from(max).unwrap_or(0);
+        if max == 0 {
             return Duration::ZERO;
         }
-        Duration::from_millis(self.draw(most) as u64)
+        Duration::from_millis(self.draw(max) as u64)
     }
 
-    /// Whether nothing arrives.
     fn is_silent(&self) -> bool {
         self.state.borrow().condition == Condition::Silent
     }
 
-    /// Whether this answer gets lost.
-    pub(crate) fn loses_answer(&self) -> bool {
+    /// Draws whether a response is lost.
+    pub(crate) fn should_lose_response(&self) -> bool {
         let per_mille = self.state.borrow().lost_per_mille;
         per_mille > 0 && self.draw(1_000) < per_mille
     }
@@ -146,16 +145,16 @@ impl Link {
             .below(bound)
     }
 
-    /// How long one message takes.
-    pub(crate) async fn travel(&self) {
+    /// Sleeps for the latency of one message.
+    pub(crate) async fn wait_latency(&self) {
         let micros = usize::try_from(self.latency.as_micros()).unwrap_or(0);
         tokio::time::sleep(Duration::from_micros(self.draw(micros) as u64)).await;
     }
 
-    /// A connection that exists from now on.
+    /// Opens a connection.
     ///
     /// # Errors
-    /// When connecting is refused.
+    /// Fails if the link refuses connections.
     pub(crate) fn connect(&self, peer: CancellationToken) -> io::Result<Connection> {
         let state = *self.state.borrow();
         if state.condition == Condition::Refused {
@@ -194,7 +193,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// An error once it is broken; pending for ever while silent; else ready.
+    /// Returns an error once the connection is broken, `Pending` while the link is silent, and otherwise `Ok`.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.broken.as_mut().poll(context).is_ready() {
             // A future must not be polled after its end.
@@ -207,8 +206,8 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits for something to arrive: not while it is silent, and not if it breaks.
-    pub(crate) async fn carry<F: Future + Send>(&mut self, future: F) -> io::Result<F::Output> {
+    /// Awaits a future over this connection. It stalls while the link is silent, and fails if the connection breaks.
+    pub(crate) async fn transmit<F: Future + Send>(&mut self, future: F) -> io::Result<F::Output> {
         let mut future = Box::pin(future);
         let mut done = None;
         std::future::poll_fn(|context| {
@@ -230,19 +229,18 @@ impl Connection {
 }
 
 /// A byte stream over a connection.
-pub(crate) struct Carried<S> {
+pub(crate) struct LinkStream<S> {
     stream: S,
     connection: Connection,
 }
 
-impl<S> Carried<S> {
-    /// Puts a stream on a connection.
+impl<S> LinkStream<S> {
     pub(crate) fn new(stream: S, connection: Connection) -> Self {
         Self { stream, connection }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Carried<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for LinkStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -254,7 +252,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Carried<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Carried<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for LinkStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         std::task::ready!(this.connection.poll(context))?;
@@ -272,32 +270,31 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Carried<S> {
     }
 }
 
-/// The body of an answer that came over a connection.
-pub(crate) struct CarriedBody {
+/// The body of a response that arrives over a connection.
+pub(crate) struct LinkBody {
     body: Body,
     connection: Connection,
-    /// Whether it is a watch: pieces of it may come late, and twice.
+    /// Whether it is a watch, whose frames may be delayed and duplicated.
     watch: bool,
-    /// What has been sent and is still under way.
-    late: Option<(Pin<Box<Sleep>>, Frame<Bytes>)>,
-    /// What comes once more.
-    again: Option<Bytes>,
+    /// A frame that is still in transit.
+    delayed: Option<(Pin<Box<Sleep>>, Frame<Bytes>)>,
+    /// A frame to deliver once more.
+    duplicate: Option<Bytes>,
 }
 
-impl CarriedBody {
-    /// Puts a body on a connection.
+impl LinkBody {
     pub(crate) fn new(body: Body, connection: Connection, watch: bool) -> Self {
         Self {
             body,
             connection,
             watch,
-            late: None,
-            again: None,
+            delayed: None,
+            duplicate: None,
         }
     }
 }
 
-impl HttpBody for CarriedBody {
+impl HttpBody for LinkBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -309,32 +306,32 @@ impl HttpBody for CarriedBody {
         if let Err(error) = std::task::ready!(this.connection.poll(context)) {
             return Poll::Ready(Some(Err(error.into())));
         }
-        if let Some((due, _)) = &mut this.late {
+        if let Some((due, _)) = &mut this.delayed {
             std::task::ready!(due.as_mut().poll(context));
-            let late = this.late.take();
-            return Poll::Ready(late.map(|(_, frame)| Ok(frame)));
+            let delayed = this.delayed.take();
+            return Poll::Ready(delayed.map(|(_, frame)| Ok(frame)));
         }
-        if let Some(again) = this.again.take() {
-            return Poll::Ready(Some(Ok(Frame::data(again))));
+        if let Some(duplicate) = this.duplicate.take() {
+            return Poll::Ready(Some(Ok(Frame::data(duplicate))));
         }
         let frame = match std::task::ready!(Pin::new(&mut this.body).poll_frame(context)) {
             Some(Ok(frame)) if this.watch => frame,
             other => return Poll::Ready(other),
         };
         let link = &this.connection.link;
-        if link.repeats() {
-            this.again = frame.data_ref().cloned();
+        if link.should_duplicate() {
+            this.duplicate = frame.data_ref().cloned();
         }
-        let takes = link.held_for();
-        if takes.is_zero() {
+        let delay = link.event_delay();
+        if delay.is_zero() {
             return Poll::Ready(Some(Ok(frame)));
         }
-        this.late = Some((Box::pin(tokio::time::sleep(takes)), frame));
+        this.delayed = Some((Box::pin(tokio::time::sleep(delay)), frame));
         Pin::new(this).poll_frame(context)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.late.is_none() && self.again.is_none() && self.body.is_end_stream()
+        self.delayed.is_none() && self.duplicate.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -352,12 +349,12 @@ mod tests {
 
     use super::*;
 
-    async fn arrives(link: &Link, watch: bool) -> Vec<Bytes> {
-        let pieces =
+    async fn receive(link: &Link, watch: bool) -> Vec<Bytes> {
+        let frames =
             ["one", "two"].map(|text| Ok::<_, BoxError>(Frame::data(Bytes::from_static(text.as_bytes()))));
-        let body = Body::new(StreamBody::new(futures::stream::iter(pieces)));
+        let body = Body::new(StreamBody::new(futures::stream::iter(frames)));
         let connection = link.connect(CancellationToken::new()).unwrap();
-        let mut body = CarriedBody::new(body, connection, watch);
+        let mut body = LinkBody::new(body, connection, watch);
         let mut arrived = Vec::new();
         while let Some(frame) = body.frame().await {
             arrived.push(frame.unwrap().into_data().unwrap());
@@ -366,20 +363,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pieces_of_a_watch_arrive_twice_and_late_and_in_order() {
+    async fn duplicates_and_delays_watch_frames_in_order() {
         let link = Link::new(1, "link", Duration::from_millis(1));
-        assert_eq!(arrives(&link, true).await, ["one", "two"]);
-        link.repeat(1_000);
-        assert_eq!(arrives(&link, true).await, ["one", "one", "two", "two"]);
-        assert_eq!(arrives(&link, false).await, ["one", "two"]);
-        link.repeat(0);
-        link.hold(Duration::from_secs(9));
+        assert_eq!(receive(&link, true).await, ["one", "two"]);
+        link.set_duplication(1_000);
+        assert_eq!(receive(&link, true).await, ["one", "one", "two", "two"]);
+        assert_eq!(receive(&link, false).await, ["one", "two"]);
+        link.set_duplication(0);
+        link.set_max_delay(Duration::from_secs(9));
         let start = tokio::time::Instant::now();
-        assert_eq!(arrives(&link, true).await, ["one", "two"]);
+        assert_eq!(receive(&link, true).await, ["one", "two"]);
         assert!(start.elapsed() > Duration::from_millis(100));
-        link.hold(Duration::ZERO);
+        link.set_max_delay(Duration::ZERO);
         let start = tokio::time::Instant::now();
-        assert_eq!(arrives(&link, true).await, ["one", "two"]);
+        assert_eq!(receive(&link, true).await, ["one", "two"]);
         assert_eq!(start.elapsed(), Duration::ZERO);
     }
 }

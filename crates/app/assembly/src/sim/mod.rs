@@ -1,27 +1,29 @@
-//! `sim`: a whole fleet on one thread, with virtual time, simulated disks and network, and faults. One seed makes one
-//! run, to the byte of its trace.
+//! The `sim` command: a whole fleet on one thread, with virtual time, simulated disks and network, and faults. A seed
+//! determines a run, down to the bytes of its trace.
 //!
-//! A parent with hub, scheduler and controllers, and members with agents, all of them the very code that runs in
-//! earnest; only time, randomness, disks and what lies between the clusters are simulated. An application is sent
-//! out, changed, moved and taken back while clusters leave and join, tunnels are cut, members cut off, clocks set,
-//! stores crash and roles die between two writes. What must hold at each write is checked at each write, and what has
-//! to come right, whenever nothing has gone wrong for a while (`invariants.rs`); nothing that was acknowledged may be
-//! lost, and nobody may write without need. Every fourth seed runs another scenario instead, in which manifests and
-//! Helm releases change hands (`handover.rs`), and [`run_together`] a third, of edits that are meant together. The
-//! entry points are [`run`], [`run_told`], [`run_together`] and [`run_fresh`].
+//! The hub, scheduler, controllers and agents run the production code; only time, randomness, disks and the network are
+//! simulated. An application is deployed, changed, moved and deleted while clusters leave and join, tunnels are cut,
+//! members are partitioned, clocks jump, stores crash and roles die between two writes.
+//!
+//! Safety invariants are checked at each write, and convergence after each period without faults (`invariants.rs`). No
+//! acknowledged write may be lost, and no component may write without need.
+//!
+//! Every fourth seed runs another scenario instead, in which manifests and Helm releases change owners (`handover.rs`).
+//! [`run_paired_edits`] runs a third, with edits that belong together. The entry points are [`run`],
+//! [`run_with_progress`], [`run_paired_edits`] and [`run_seeds`].
 
 mod cluster;
-mod door;
 mod fault;
 mod fleet;
 mod handover;
 mod helm;
 mod invariants;
 mod link;
+mod paired_edits;
 mod recorded;
 mod scenario;
-mod together;
 mod trace;
+mod transport;
 mod world;
 
 use std::fmt;
@@ -34,7 +36,7 @@ use tokio::runtime::Builder;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use self::trace::{Listener, Teller, Trace};
+use self::trace::{LogLayer, ProgressSink, Trace};
 
 /// What this build's simulation lacks, if anything.
 pub const LIMITATION: Option<&str> = if cfg!(tokio_unstable) {
@@ -46,71 +48,68 @@ pub const LIMITATION: Option<&str> = if cfg!(tokio_unstable) {
     )
 };
 
-/// How many clusters a run has that says nothing else.
-const CLUSTERS: usize = 3;
-/// How many lines of the trace a failure shows.
-const TAIL: usize = 40;
+const DEFAULT_CLUSTERS: usize = 3;
+/// The number of trace lines that a failure shows.
+const TAIL_LINES: usize = 40;
 
-/// What is simulated.
+/// The configuration of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SimConfig {
-    /// The seed.
     pub seed: u64,
-    /// How many faults at most happen in the first part of a run, half as many in the later parts. Default 6;
-    /// [`Self::faults_among`] grows with the fleet.
+    /// The maximum number of faults in the first phase of a run; later phases have half as many. Default 6;
+    /// [`Self::default_faults`] grows with the fleet.
     pub faults: usize,
-    /// How many clusters there are beside the parent. Default 3.
+    /// The number of member clusters. Default 3.
     pub clusters: usize,
-    /// For how long, in virtual time, things go on happening; `None` for the few that every run has.
-    pub lasts: Option<Duration>,
+    /// How long, in virtual time, the scenario keeps repeating its steps; `None` for only the steps that every run has.
+    pub duration: Option<Duration>,
 }
 
 impl SimConfig {
-    /// How many faults a run of so many clusters has at most at its beginning.
-    pub fn faults_among(clusters: usize) -> usize {
+    /// Returns the default maximum number of faults in the first phase, for a fleet of this size.
+    pub fn default_faults(clusters: usize) -> usize {
         (clusters / 20).max(6)
     }
 
-    /// The usual run of a seed.
+    /// Returns the default configuration for a seed.
     pub fn new(seed: u64) -> Self {
         Self {
             seed,
             faults: 6,
-            clusters: CLUSTERS,
-            lasts: None,
+            clusters: DEFAULT_CLUSTERS,
+            duration: None,
         }
     }
 }
 
-/// As the flags of `tombolo sim`.
+/// Formats the configuration as the flags of `tombolo sim`.
 impl fmt::Display for SimConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             seed,
             faults,
             clusters,
-            lasts,
+            duration,
         } = self;
         write!(f, "--seed {seed} --faults {faults}")?;
-        if *clusters != CLUSTERS {
+        if *clusters != DEFAULT_CLUSTERS {
             write!(f, " --clusters {clusters}")?;
         }
-        lasts.map_or(Ok(()), |lasts| write!(f, " --for {}s", lasts.as_secs()))
+        duration.map_or(Ok(()), |duration| write!(f, " --for {}s", duration.as_secs()))
     }
 }
 
-/// A run that went well.
+/// The result of a successful run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SimReport {
-    /// Its seed.
     pub seed: u64,
     /// SHA-256 of its trace, in hexadecimal.
     pub trace_hash: String,
-    /// Every committed write and every fault: virtual milliseconds, cluster, what.
+    /// Every committed write and every fault: virtual milliseconds, cluster and description.
     pub trace: Vec<String>,
-    /// How much time passed in it.
+    /// The virtual duration of the run.
     pub virtual_seconds: f64,
-    /// What went wrong in it.
+    /// The injected faults.
     pub faults: Vec<String>,
 }
 
@@ -128,14 +127,13 @@ impl fmt::Display for SimReport {
     }
 }
 
-/// A run that did not.
+/// The result of a failed run.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub struct SimFailure {
-    /// What was simulated.
     pub config: SimConfig,
-    /// What was violated.
-    pub violated: String,
-    /// What had gone wrong.
+    /// The violated invariant.
+    pub violation: String,
+    /// The injected faults.
     pub faults: Vec<String>,
     /// The whole trace.
     pub trace: Vec<String>,
@@ -147,21 +145,21 @@ impl fmt::Display for SimFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             config,
-            violated,
+            violation,
             faults,
             trace,
             log,
         } = self;
-        writeln!(f, "seed {}: {violated}", config.seed)?;
+        writeln!(f, "seed {}: {violation}", config.seed)?;
         writeln!(f, "faults:")?;
         faults.iter().try_for_each(|line| writeln!(f, "  {line}"))?;
-        let told: Vec<&String> = trace.iter().filter(|line| !is_sign_of_life(line)).collect();
+        let shown: Vec<&String> = trace.iter().filter(|line| !is_heartbeat(line)).collect();
         writeln!(
             f,
             "the last of {} lines of trace, without heartbeats:",
             trace.len()
         )?;
-        told[told.len().saturating_sub(TAIL)..]
+        shown[shown.len().saturating_sub(TAIL_LINES)..]
             .iter()
             .try_for_each(|line| writeln!(f, "  {line}"))?;
         writeln!(f, "the last warnings:")?;
@@ -170,73 +168,78 @@ impl fmt::Display for SimFailure {
     }
 }
 
-/// Whether a line of trace is a write that goes on for ever without meaning.
-fn is_sign_of_life(line: &str) -> bool {
-    const USUAL: [&str; 3] = [
+/// Whether a trace line is a periodic write that never stops, such as a Lease renewal.
+fn is_heartbeat(line: &str) -> bool {
+    const PATTERNS: [&str; 3] = [
         " coordination.k8s.io/leases ",
         " clusters.clusternet.io/managedclusters ",
         " configmaps \"default/count\"",
     ];
-    USUAL.iter().any(|usual| line.contains(usual))
+    PATTERNS.iter().any(|pattern| line.contains(pattern))
 }
 
-/// Runs one seed. Must not be called on a runtime: it brings its own.
+/// Runs one seed. Must not be called on a runtime, since it starts its own.
 ///
 /// # Errors
-/// What was violated, and how it came to that.
+/// Returns the violation and the trace that led to it.
 pub fn run(config: &SimConfig) -> Result<SimReport, Box<SimFailure>> {
-    record(config, Trace::default(), main_story)
+    record(config, Trace::default(), main_scenario)
 }
 
-/// Like [`run`], and tells meanwhile how far it is: virtual minutes and seconds, and what has come true.
+/// Like [`run`], and calls `progress` with the virtual time and each milestone.
 ///
 /// # Errors
-/// What was violated, and how it came to that.
-pub fn run_told(
+/// Returns the violation and the trace that led to it.
+pub fn run_with_progress(
     config: &SimConfig,
-    teller: impl Fn(&str) + Send + Sync + 'static,
+    progress: impl Fn(&str) + Send + Sync + 'static,
 ) -> Result<SimReport, Box<SimFailure>> {
-    record(config, Trace::told_to(Teller(Some(Arc::new(teller)))), main_story)
+    record(
+        config,
+        Trace::with_progress(ProgressSink(Some(Arc::new(progress)))),
+        main_scenario,
+    )
 }
 
-/// Runs another story for one seed: replicas and weights, and then feeds, are edited shortly after each other, again and
-/// again. Must not be called on a runtime: it brings its own.
+/// Runs the paired-edits scenario for one seed: replicas and weights, and then feeds, are repeatedly edited in quick
+/// succession. Must not be called on a runtime, since it starts its own.
 ///
 /// # Errors
-/// What was violated, and how it came to that.
-pub fn run_together(seed: u64) -> Result<SimReport, Box<SimFailure>> {
+/// Returns the violation and the trace that led to it.
+pub fn run_paired_edits(seed: u64) -> Result<SimReport, Box<SimFailure>> {
     let config = SimConfig {
         faults: 0,
         ..SimConfig::new(seed)
     };
     record(&config, Trace::default(), |config, trace| {
-        Box::pin(together::live(config, trace))
+        Box::pin(paired_edits::run_scenario(config, trace))
     })
 }
 
-/// What happens in a run.
-type Story = for<'a> fn(&'a SimConfig, &'a Trace) -> futures::future::LocalBoxFuture<'a, Result<(), String>>;
+/// The function that drives a run.
+type Scenario =
+    for<'a> fn(&'a SimConfig, &'a Trace) -> futures::future::LocalBoxFuture<'a, Result<(), String>>;
 
-fn main_story<'a>(
+fn main_scenario<'a>(
     config: &'a SimConfig,
     trace: &'a Trace,
 ) -> futures::future::LocalBoxFuture<'a, Result<(), String>> {
-    if config.seed % 4 == 3 && config.clusters == CLUSTERS {
-        return Box::pin(handover::live(config, trace));
+    if config.seed % 4 == 3 && config.clusters == DEFAULT_CLUSTERS {
+        return Box::pin(handover::run_scenario(config, trace));
     }
-    Box::pin(scenario::live(config, trace))
+    Box::pin(scenario::run_scenario(config, trace))
 }
 
-fn record(config: &SimConfig, trace: Trace, story: Story) -> Result<SimReport, Box<SimFailure>> {
+fn record(config: &SimConfig, trace: Trace, scenario: Scenario) -> Result<SimReport, Box<SimFailure>> {
     let subscriber = tracing_subscriber::registry()
         .with(LevelFilter::WARN)
-        .with(Listener(trace.clone()));
+        .with(LogLayer(trace.clone()));
     let _listening = runtime::trace_thread(subscriber);
     // A panic in any task ends the run here.
-    let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| live(config, &trace, story)));
+    let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| run_on_runtime(config, &trace, scenario)));
     let outcome = match outcome {
-        Ok(Ok(virtual_seconds)) => trace.violated().map_or(Ok(virtual_seconds), Err),
-        Ok(Err(violated)) => Err(violated),
+        Ok(Ok(virtual_seconds)) => trace.first_violation().map_or(Ok(virtual_seconds), Err),
+        Ok(Err(violation)) => Err(violation),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
@@ -251,9 +254,9 @@ fn record(config: &SimConfig, trace: Trace, story: Story) -> Result<SimReport, B
             virtual_seconds,
             faults: trace.faults(),
         }),
-        Err(violated) => Err(Box::new(SimFailure {
+        Err(violation) => Err(Box::new(SimFailure {
             config: *config,
-            violated,
+            violation,
             faults: trace.faults(),
             trace: trace.take_lines(),
             log: trace.log(),
@@ -261,7 +264,7 @@ fn record(config: &SimConfig, trace: Trace, story: Story) -> Result<SimReport, B
     }
 }
 
-fn live(config: &SimConfig, trace: &Trace, story: Story) -> Result<f64, String> {
+fn run_on_runtime(config: &SimConfig, trace: &Trace, scenario: Scenario) -> Result<f64, String> {
     let mut builder = Builder::new_current_thread();
     #[cfg(tokio_unstable)]
     {
@@ -276,19 +279,19 @@ fn live(config: &SimConfig, trace: &Trace, story: Story) -> Result<f64, String> 
         .map_err(|error| format!("cannot start a runtime: {error}"))?;
     runtime.block_on(async {
         trace.begin(config);
-        story(config, trace).await?;
+        scenario(config, trace).await?;
         Ok(trace.elapsed_ms() as f64 / 1_000.0)
     })
 }
 
-/// Runs seed after seed, from that of `first` on, while `go_on` says so (once at least); writes one line for each and
-/// answers how many went well.
+/// Runs consecutive seeds, starting with that of `first`, at least once and then while `should_continue` returns true.
+/// Writes one line per run, and returns the number of runs.
 ///
 /// # Errors
-/// The first run that fails.
-pub fn run_fresh(
+/// Returns the first failure.
+pub fn run_seeds(
     first: SimConfig,
-    mut go_on: impl FnMut() -> bool,
+    mut should_continue: impl FnMut() -> bool,
     out: &mut dyn Write,
 ) -> Result<u64, Box<SimFailure>> {
     let mut runs = 0;
@@ -297,10 +300,10 @@ pub fn run_fresh(
             seed: first.seed.wrapping_add(runs),
             ..first
         })?;
-        // A reader who went away does not make the runs worse.
+        // A closed output does not affect the runs.
         writeln!(out, "{report}").ok();
         runs += 1;
-        if !go_on() {
+        if !should_continue() {
             return Ok(runs);
         }
     }

@@ -1,4 +1,4 @@
-//! A store whose every committed write is recorded, and which dies with its disk.
+//! A store that records every committed write, and whose process dies when its disk crashes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,49 +14,49 @@ use store::Store;
 
 use super::trace::{Trace, short_hash};
 
-/// What is written for ever.
-const SIGNS_OF_LIFE: [&str; 2] = ["coordination.k8s.io/leases", super::world::CLUSTERS];
+/// The resources that are written periodically for as long as a run lasts.
+const HEARTBEAT_RESOURCES: [&str; 2] = ["coordination.k8s.io/leases", super::world::CLUSTERS];
 
-/// What a cluster's clients were promised.
+/// The writes that a cluster has acknowledged to its clients.
 #[derive(Debug, Default)]
-pub(crate) struct Promises {
+pub(crate) struct AcknowledgedWrites {
     /// The revision of each object's acknowledged version; `None` for a deleted one.
     objects: BTreeMap<Key, Option<Revision>>,
     /// The newest acknowledged revision.
     newest: Revision,
-    /// The write that was under way when the disk failed: it may have happened or not.
+    /// The write that was in flight when the disk failed; it may or may not have been committed.
     in_doubt: Option<Key>,
-    /// What became of it, once that is known.
+    /// The outcome of that write, once it is known.
     pub(crate) resolved: Option<(Key, Option<Arc<Object>>)>,
     writes: u64,
 }
 
-impl Promises {
-    /// Checks a store that was opened again, and takes what it has for true.
+impl AcknowledgedWrites {
+    /// Checks a reopened store against the acknowledged writes, and adopts its contents as the new baseline.
     pub(crate) async fn check(&mut self, store: &Store) -> Vec<String> {
-        let mut broken = Vec::new();
+        let mut violations = Vec::new();
         if store.revision() < self.newest {
-            broken.push(format!(
+            violations.push(format!(
                 "the revision went back from {} to {}",
                 self.newest,
                 store.revision()
             ));
         }
         let in_doubt = self.in_doubt.take();
-        for (key, promised) in &mut self.objects {
+        for (key, expected) in &mut self.objects {
             let found = match store.get(key).await {
                 Ok(found) => found.map(|object| object.revision),
                 Err(error) => {
-                    broken.push(format!("{key} cannot be read: {error}"));
+                    violations.push(format!("{key} cannot be read: {error}"));
                     continue;
                 }
             };
-            if found != *promised && in_doubt.as_ref() != Some(key) {
-                broken.push(format!(
-                    "{key} was acknowledged at {promised:?} and is at {found:?}"
+            if found != *expected && in_doubt.as_ref() != Some(key) {
+                violations.push(format!(
+                    "{key} was acknowledged at {expected:?} and is at {found:?}"
                 ));
             }
-            *promised = found;
+            *expected = found;
         }
         if let Some(key) = in_doubt {
             let found = store.get(&key).await.ok().flatten();
@@ -65,22 +65,22 @@ impl Promises {
             self.resolved = Some((key, found));
         }
         self.newest = store.revision();
-        broken
+        violations
     }
 }
 
 /// The store of a running cluster.
-pub(crate) struct Recorded {
+pub(crate) struct RecordingStore {
     cluster: String,
     store: Arc<Store>,
     disk: SimDisk,
     trace: Trace,
-    promises: Arc<Mutex<Promises>>,
-    /// Cancelled when the process is gone, by us if its disk fails: nothing happens here any more.
+    acknowledged: Arc<Mutex<AcknowledgedWrites>>,
+    /// Cancelled when the process dies, and by this store if its disk fails. No request is served afterwards.
     dead: CancellationToken,
 }
 
-impl fmt::Debug for Recorded {
+impl fmt::Debug for RecordingStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Recorded")
             .field("cluster", &self.cluster)
@@ -88,14 +88,13 @@ impl fmt::Debug for Recorded {
     }
 }
 
-impl Recorded {
-    /// Records a store's writes.
+impl RecordingStore {
     pub(crate) fn new(
         cluster: &str,
         store: Arc<Store>,
         disk: SimDisk,
         trace: Trace,
-        promises: Arc<Mutex<Promises>>,
+        acknowledged: Arc<Mutex<AcknowledgedWrites>>,
         dead: CancellationToken,
     ) -> Self {
         Self {
@@ -103,91 +102,91 @@ impl Recorded {
             store,
             disk,
             trace,
-            promises,
+            acknowledged,
             dead,
         }
     }
 
-    fn promises(&self) -> MutexGuard<'_, Promises> {
-        self.promises.lock().unwrap_or_else(PoisonError::into_inner)
+    fn acknowledged(&self) -> MutexGuard<'_, AcknowledgedWrites> {
+        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn open(&self) -> Result<(), Error> {
+    fn check_alive(&self) -> Result<(), Error> {
         if self.dead.is_cancelled() {
             return Err(Error::Closed("its process is gone".to_owned()));
         }
         Ok(())
     }
 
-    fn record(&self, key: &Key, what: &str, deleted: bool, object: &Object) {
-        let mut promises = self.promises();
-        if object.revision > promises.newest {
-            promises.newest = object.revision;
+    fn record(&self, key: &Key, verb: &str, deleted: bool, object: &Object) {
+        let mut acknowledged = self.acknowledged();
+        if object.revision > acknowledged.newest {
+            acknowledged.newest = object.revision;
         } else {
             self.trace.violation(format!(
                 "{} gave revision {} twice or back",
                 self.cluster, object.revision
             ));
         }
-        promises
+        acknowledged
             .objects
             .insert(key.clone(), (!deleted).then_some(object.revision));
-        if !SIGNS_OF_LIFE.contains(&key.resource.as_str()) {
-            promises.writes += 1;
+        if !HEARTBEAT_RESOURCES.contains(&key.resource.as_str()) {
+            acknowledged.writes += 1;
         }
-        if promises.writes > self.trace.most_writes() {
+        if acknowledged.writes > self.trace.max_writes() {
             self.trace.violation(format!(
                 "{} got {} writes: something does not end",
-                self.cluster, promises.writes
+                self.cluster, acknowledged.writes
             ));
         }
-        drop(promises);
+        drop(acknowledged);
         let text = format!(
-            "{what} {key} r{} {:016x}",
+            "{verb} {key} r{} {:016x}",
             object.revision,
             short_hash(&object.json)
         );
         self.trace.line(&self.cluster, &text);
         let new = (!deleted).then_some(&*object.json);
-        self.trace.written(&self.cluster, key, new);
+        self.trace.observe_write(&self.cluster, key, new);
     }
 }
 
-impl ObjectSource for Recorded {
+impl ObjectSource for RecordingStore {
     fn revision(&self) -> Revision {
         self.store.revision()
     }
 
     fn get<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Arc<Object>>, Error>> {
         Box::pin(async move {
-            self.open()?;
+            self.check_alive()?;
             self.store.get(key).await
         })
     }
 
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
         Box::pin(async move {
-            self.open()?;
+            self.check_alive()?;
             self.store.list(request).await
         })
     }
 
     fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {
         Box::pin(async move {
-            self.open()?;
+            self.check_alive()?;
             self.store.watch(request).await
         })
     }
 
     fn write(&self, write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>> {
         Box::pin(async move {
-            if self.open().is_err() {
-                // Whoever waits here is part of the dead process.
+            if self.check_alive().is_err() {
+                // The caller is part of the dead process.
                 return std::future::pending().await;
             }
             let key = write.key.clone();
             let deleted = matches!(write.change, Change::Delete);
-            let what = match (&write.change, write.expect) {
+            let verb = match (&write.change, write.expect) {
                 (Change::Delete, _) => "delete",
                 (Change::Put(_), Expect::Absent) => "create",
                 (Change::Put(_), Expect::Revision(_) | Expect::Present | Expect::Any) => "update",
@@ -196,11 +195,11 @@ impl ObjectSource for Recorded {
             let outcome = self.store.write(write).await;
             self.trace.expect_no_errors();
             if let Ok(object) = &outcome {
-                self.record(&key, what, deleted, object);
+                self.record(&key, verb, deleted, object);
             }
             if self.disk.is_crashed() {
                 if outcome.is_err() {
-                    self.promises().in_doubt = Some(key);
+                    self.acknowledged().in_doubt = Some(key);
                 }
                 // The process dies with its disk.
                 self.dead.cancel();
@@ -218,9 +217,13 @@ mod tests {
 
     use super::*;
 
-    fn promises(objects: &[(&str, Option<u64>)], newest: u64, in_doubt: Option<&str>) -> Promises {
+    fn acknowledged(
+        objects: &[(&str, Option<u64>)],
+        newest: u64,
+        in_doubt: Option<&str>,
+    ) -> AcknowledgedWrites {
         let key = |name: &str| Key::new(&Resource::new("", "configmaps"), "default", name);
-        Promises {
+        AcknowledgedWrites {
             objects: objects
                 .iter()
                 .map(|(name, revision)| (key(name), revision.map(Revision)))
@@ -233,10 +236,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_store_that_forgot_is_found_out() {
+    async fn detects_lost_writes() {
         let store = Store::open(Arc::new(SimDisk::new(1)), Options::default(), Mode::Inline).unwrap();
         let now = store.revision().0;
-        for (objects, newest, in_doubt, broken) in [
+        for (objects, newest, in_doubt, violations) in [
             (&[][..], now, None, 0),
             (&[("gone", None)], now, None, 0),
             (&[("lost", Some(now))], now, None, 1),
@@ -249,8 +252,8 @@ mod tests {
             ),
             (&[], now + 1, None, 1),
         ] {
-            let found = promises(objects, newest, in_doubt).check(&store).await;
-            assert_eq!(found.len(), broken, "{found:?}");
+            let found = acknowledged(objects, newest, in_doubt).check(&store).await;
+            assert_eq!(found.len(), violations, "{found:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What happens in a run: a fleet comes up, an application is sent out, changed and taken back, while things go wrong.
+//! The main scenario: a fleet starts, and an application is deployed, changed and deleted under faults.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,61 +18,61 @@ use serde_json::{Value, json};
 use source::{Key, Resource};
 use tokio::task::JoinSet;
 
-use super::fault::{Fault, Planned, Span, plan};
+use super::fault::{Fault, FaultWindow, PlannedFault, plan};
 use super::fleet::{Fleet, SIDE, side};
-use super::invariants::{Application, Goal, NOTE, lacks};
+use super::invariants::{Application, Goal, NOTE, unmet_goals};
 use super::trace::Trace;
-use super::world::{CLUSTERS, MANIFESTS, MEANT, PARENT, SUBSCRIPTIONS, World, key_of};
-use super::{SimConfig, is_sign_of_life};
+use super::world::{APP_LABEL, CLUSTERS, HUB, MANIFESTS, SUBSCRIPTIONS, World, key_of};
+use super::{SimConfig, is_heartbeat};
 use crate::fleet as overview;
 
-/// How long everything may take to come right once nothing goes wrong any more.
-const CONVERGENCE: Duration = Duration::from_secs(300);
-/// How long it takes until every part has noticed everything: longer than a watch waits before it tries again.
-const SETTLED: Duration = Duration::from_secs(20);
-/// How many looks it takes until somebody who waits is told what is missing.
-const LOOKS_TO_TELL: usize = 30;
-/// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long nothing may be written once everything is right.
-const QUIET: Duration = Duration::from_secs(45);
+/// How long convergence may take once the faults have ended.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The delay before converged state is checked again. It is longer than a watch waits before it reconnects, so every
+/// component has caught up.
+const RECHECK_DELAY: Duration = Duration::from_secs(20);
+/// The number of polls between two progress messages about what is missing.
+const POLLS_PER_PROGRESS: usize = 30;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long nothing may be written after convergence.
+const QUIET_PERIOD: Duration = Duration::from_secs(45);
 
-/// How long a member is away beyond what the parent takes to know it.
-const AWAY: Duration = Duration::from_secs(5);
+/// How long a member stays offline beyond the time that the hub takes to notice.
+const OFFLINE_MARGIN: Duration = Duration::from_secs(5);
 
-/// How many clusters are asked through the hub in one look.
-const ASKED_AT_ONCE: usize = 12;
+/// The number of clusters that are queried through the hub's proxy in one poll.
+const PROXY_CHECKS_PER_POLL: usize = 12;
 
-/// How many events may be told then.
-const FEW_EVENTS: usize = 6;
+/// The number of Event writes that are tolerated during the quiet period.
+const MAX_QUIET_EVENTS: usize = 6;
 
 /// The sample application: the same shape as `examples/nginx`.
 pub(super) const NAMESPACE: &str = "web";
 pub(super) const NAME: &str = "nginx";
 
-/// Lives one run.
+/// Runs the scenario.
 ///
 /// # Errors
-/// What was violated.
-pub(crate) async fn live(config: &SimConfig, trace: &Trace) -> Result<(), String> {
+/// Returns the violated invariant.
+pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
     let fleet = Fleet::start(config.seed, config.clusters, trace)
         .await
-        .map_err(|error| told("the fleet does not start", &error))?;
+        .map_err(|error| with_context("the fleet does not start", &error))?;
     let mut roles = JoinSet::new();
     fleet.run_roles(config.seed, &mut roles);
     let stop = CancellationToken::new();
     let _guard = stop.clone().drop_guard();
-    let mut run = Run::of(config, fleet, trace);
-    let counter = tokio::spawn(count(run.admin.clone(), stop.clone()));
+    let mut run = Run::new(config, fleet, trace);
+    let counter = tokio::spawn(run_counter(run.admin.clone(), stop.clone()));
     run.begin().await?;
     run.change_template().await?;
     if run.random.coin() {
         run.round().await?;
     }
-    while run.is_to_go_on() {
+    while run.has_time_left() {
         run.round().await?;
     }
-    run.take_back().await?;
+    run.delete_application().await?;
     stop.cancel();
     match counter.await {
         Ok(Ok(())) => Ok(()),
@@ -81,49 +81,49 @@ pub(crate) async fn live(config: &SimConfig, trace: &Trace) -> Result<(), String
     }
 }
 
-/// Whether a line of trace is about the credential of a child, which it exchanges for one that ends when it comes to it:
-/// the parent then puts the first one away.
+/// Whether a trace line concerns a member's credential. The member eventually exchanges it for an expiring one, and the
+/// hub then removes the first.
 fn is_credential(line: &str) -> bool {
     line.contains(" secrets \"clusternet-")
         || line.contains(" clusters.clusternet.io/clusterregistrationrequests ")
 }
 
-fn moment(random: &mut SplitMix, millis: usize) -> Duration {
+fn random_delay(random: &mut SplitMix, millis: usize) -> Duration {
     Duration::from_millis(random.below(millis) as u64)
 }
 
-fn told(what: &str, error: &BoxError) -> String {
+fn with_context(what: &str, error: &BoxError) -> String {
     format!("{what}: {}", runtime::Chain(&**error))
 }
 
-pub(super) type Look<'a> = futures::future::BoxFuture<'a, Vec<String>>;
+pub(super) type Check<'a> = futures::future::BoxFuture<'a, Vec<String>>;
 
-/// A fleet in a run.
+/// The state of a scenario run.
 pub(super) struct Run<'a> {
     pub(super) config: &'a SimConfig,
     pub(super) fleet: Arc<Fleet>,
     pub(super) trace: &'a Trace,
-    /// A client of the parent.
+    /// A client of the hub.
     pub(super) admin: Client,
     pub(super) random: SplitMix,
-    /// What should come true.
+    /// The state to converge to.
     pub(super) goal: Goal,
-    /// How much a cluster of the left and of the right side counts where replicas are divided.
+    /// The weight of a cluster on the left and on the right side, if replicas are divided.
     weights: [u64; 2],
-    /// How often clusters were asked through the hub.
-    asked: usize,
+    /// The number of rounds of proxy checks so far, which rotates the sampled clusters.
+    proxy_check_round: usize,
 }
 
-/// How replicas come to clusters.
+/// How replicas are assigned to clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum Strategy {
     /// Each cluster gets all.
     Replicated,
-    /// Each cluster gets its share, and so many of a hundred must be ready at any time.
+    /// Each cluster gets its share, and `floor` percent of the replicas must be ready at any time.
     Divided { floor: Option<u64> },
 }
 
-impl Shape {
+impl Strategy {
     fn choose(random: &mut SplitMix) -> Self {
         match random.below(4) {
             0 | 1 => Self::Replicated,
@@ -136,9 +136,8 @@ impl Shape {
 }
 
 impl<'a> Run<'a> {
-    /// A run of this fleet.
-    pub(super) fn of(config: &'a SimConfig, fleet: Fleet, trace: &'a Trace) -> Self {
-        let admin = fleet.parent.administrator();
+    pub(super) fn new(config: &'a SimConfig, fleet: Fleet, trace: &'a Trace) -> Self {
+        let admin = fleet.hub.administrator();
         Self {
             random: SplitMix::named(config.seed, "scenario"),
             goal: Goal {
@@ -148,7 +147,7 @@ impl<'a> Run<'a> {
                 application: None,
             },
             weights: [1, 1],
-            asked: 0,
+            proxy_check_round: 0,
             config,
             fleet: Arc::new(fleet),
             trace,
@@ -158,88 +157,88 @@ impl<'a> Run<'a> {
 }
 
 impl Run<'_> {
-    /// The fleet comes up, and the application is sent out.
+    /// Deploys the application while the fleet starts.
     async fn begin(&mut self) -> Result<(), String> {
-        let shape = Shape::choose(&mut self.random);
-        let divided = shape != Shape::Replicated;
-        self.trace.line("-", &format!("{shape:?}"));
-        // Registration begins at once, the Subscription follows.
-        let (prepare, send) = (self.moment(5_000), self.moment(20_000));
-        let span = Span {
-            whole: Duration::from_secs(60),
+        let strategy = Strategy::choose(&mut self.random);
+        let divided = strategy != Strategy::Replicated;
+        self.trace.line("-", &format!("{strategy:?}"));
+        // Registration begins immediately, and the Subscription follows.
+        let (prepare, send) = (self.random_delay(5_000), self.random_delay(20_000));
+        let window = FaultWindow {
+            total: Duration::from_secs(60),
             busy: &[Duration::ZERO, prepare + send, prepare + send],
         };
-        let faults = self.faults(self.config.faults, span);
+        let faults = self.faults(self.config.faults, window);
         tokio::time::sleep(prepare).await;
-        let replicas = 2 * self.parts(divided);
+        let replicas = 2 * self.divisor(divided);
         for object in templates(replicas) {
             self.create(&shadow(&object), namespace(&object), &object).await?;
         }
         tokio::time::sleep(send).await;
         self.goal.application = Some(Application {
-            places: BTreeMap::new(),
+            weights: BTreeMap::new(),
             divided,
             replicas,
             notes: BTreeMap::new(),
-            parts: templates(0).iter().map(key_of).collect(),
+            objects: templates(0).iter().map(key_of).collect(),
         });
-        self.place();
+        self.update_placement();
         self.create(
             &apps::SUBSCRIPTIONS,
             Some("default"),
-            &subscription(shape, self.weights),
+            &subscription(strategy, self.weights),
         )
         .await?;
         self.trace.line("-", "subscription created");
-        self.settle(faults, "everything runs").await?;
-        self.quiet().await
+        self.converge(faults, "everything runs").await?;
+        self.check_quiet().await
     }
 
-    /// Everything is taken back; perhaps one member is away meanwhile.
-    async fn take_back(&mut self) -> Result<(), String> {
-        let away = if self.random.coin() && self.config.faults > 0 {
-            self.send_away().await?.1
+    /// Deletes the application, possibly while one member is offline.
+    async fn delete_application(&mut self) -> Result<(), String> {
+        let offline = if self.random.coin() && self.config.faults > 0 {
+            self.take_offline().await?.1
         } else {
             JoinSet::new()
         };
-        let (when, mut faults) = self.next_part();
-        faults.spawn(away.join_all().map(drop));
+        let (when, mut faults) = self.next_phase();
+        faults.spawn(offline.join_all().map(drop));
         tokio::time::sleep(when).await;
         self.delete(&apps::SUBSCRIPTIONS, Some("default"), NAME).await?;
         self.trace.line("-", "subscription deleted");
         self.goal.application = None;
-        self.settle(faults, "everything is taken back").await?;
+        self.converge(faults, "everything is taken back").await?;
         for object in templates(2) {
             self.delete(&shadow(&object), namespace(&object), meta::name(&object))
                 .await?;
         }
-        self.until("the templates are gone", |run| {
+        self.wait_until("the templates are gone", |run| {
             Box::pin(async {
                 run.trace.with_world(|world| {
-                    let left = world.all(PARENT, MANIFESTS);
+                    let left = world.all(HUB, MANIFESTS);
                     left.map(|(key, it)| format!("{key} {}", it["metadata"]["finalizers"]))
                         .collect()
                 })
             })
         })
         .await?;
-        self.quiet().await
+        self.check_quiet().await
     }
 
     /// Whether there is time left for another round.
-    pub(super) fn is_to_go_on(&self) -> bool {
+    pub(super) fn has_time_left(&self) -> bool {
         let passed = Duration::from_millis(self.trace.elapsed_ms());
-        self.config.lasts.is_some_and(|lasts| passed < lasts)
+        self.config.duration.is_some_and(|duration| passed < duration)
     }
 
-    /// One thing happens, while others go wrong, and comes right.
+    /// Makes one random change under faults, and waits for convergence.
     async fn round(&mut self) -> Result<(), String> {
         match self.random.below(6) {
             0 => self.change_template().await,
-            1 => self.leave_and_return().await,
+            1 => self.deselect_and_reselect().await,
             2 => self.override_one().await,
-            3 => self.leave_the_fleet_and_join().await,
-            4 if self.config.faults > 0 => self.go_away_and_come_back().await,
+            3 => self.leave_and_rejoin().await,
+            4 if self.config.faults > 0 => self.go_offline_and_return().await,
             _ if self.application().divided => self.change_weights().await,
             _ => self.change_template().await,
         }
@@ -256,21 +255,21 @@ impl Run<'_> {
         }
     }
 
-    /// The application belongs on every cluster of the fleet.
-    fn place(&mut self) {
+    /// Sets the goal that the application runs in every cluster of the fleet.
+    fn update_placement(&mut self) {
         let fleet = self.fleet.clone();
         let weights = self.weights;
         let known = self.goal.fleet.clone();
-        let places = (1..).zip(&fleet.members).map(|(index, member)| {
+        let targets = (1..).zip(&fleet.members).map(|(index, member)| {
             let weight = weights[usize::from(side(index) == "right")];
             (member.cluster.name().to_owned(), weight)
         });
-        let places = places.filter(|(name, _)| known.contains_key(name)).collect();
-        self.change(|application| application.places = places);
+        let targets = targets.filter(|(name, _)| known.contains_key(name)).collect();
+        self.change(|application| application.weights = targets);
     }
 
-    /// How many clusters share what the template has.
-    fn parts(&self, divided: bool) -> u64 {
+    /// Returns the number of clusters that share the template's replicas.
+    fn divisor(&self, divided: bool) -> u64 {
         if divided {
             self.fleet.members.len() as u64
         } else {
@@ -278,39 +277,39 @@ impl Run<'_> {
         }
     }
 
-    fn moment(&mut self, millis: usize) -> Duration {
-        moment(&mut self.random, millis)
+    fn random_delay(&mut self, millis: usize) -> Duration {
+        random_delay(&mut self.random, millis)
     }
 
-    /// Chooses what goes wrong from now on, and lets it.
-    fn faults(&mut self, most: usize, span: Span<'_>) -> JoinSet<()> {
+    /// Chooses faults and starts injecting them.
+    fn faults(&mut self, max: usize, window: FaultWindow<'_>) -> JoinSet<()> {
         let mut faults = JoinSet::new();
-        for Planned { at, fault } in plan(&mut self.random, &self.fleet, most, span) {
+        for PlannedFault { at, fault } in plan(&mut self.random, &self.fleet, max, window) {
             let fleet = self.fleet.clone();
             faults.spawn(async move {
                 tokio::time::sleep(at).await;
-                fault.happen(&fleet).await;
+                fault.inject(&fleet).await;
             });
         }
         faults
     }
 
-    /// When the next thing is to happen, and what goes wrong around it.
-    pub(super) fn next_part(&mut self) -> (Duration, JoinSet<()>) {
-        let when = self.moment(10_000);
-        let span = Span {
-            whole: Duration::from_secs(30),
+    /// Picks the delay until the next change, and starts the faults around it.
+    pub(super) fn next_phase(&mut self) -> (Duration, JoinSet<()>) {
+        let when = self.random_delay(10_000);
+        let window = FaultWindow {
+            total: Duration::from_secs(30),
             busy: &[when],
         };
-        (when, self.faults(self.config.faults / 2, span))
+        (when, self.faults(self.config.faults / 2, window))
     }
 
-    /// The template gets other replicas.
+    /// Changes the template's replicas.
     async fn change_template(&mut self) -> Result<(), String> {
-        let (when, faults) = self.next_part();
+        let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
         let each = 1 + self.random.below(4) as u64;
-        let replicas = each * self.parts(self.application().divided);
+        let replicas = each * self.divisor(self.application().divided);
         let deployment = &templates(0)[2];
         let patch = json!({"spec": {"replicas": replicas}});
         self.patch(&shadow(deployment), namespace(deployment), NAME, &patch)
@@ -318,98 +317,112 @@ impl Run<'_> {
         self.trace
             .line("-", &format!("template changed to {replicas} replicas"));
         self.change(|application| application.replicas = replicas);
-        self.settle(faults, "the change is everywhere").await
+        self.converge(faults, "the change is everywhere").await
     }
 
-    /// Replicas move from one side to the other.
+    /// Changes the weights, which moves replicas from one side to the other.
     async fn change_weights(&mut self) -> Result<(), String> {
-        let (when, faults) = self.next_part();
+        let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
         self.weights = [0; 2].map(|_| 1 + self.random.below(5) as u64);
         let patch = json!({"spec": {"subscribers": subscribers(self.weights)}});
         self.patch(&apps::SUBSCRIPTIONS, Some("default"), NAME, &patch)
             .await?;
         self.trace.line("-", &format!("weights are {:?}", self.weights));
-        self.place();
-        self.settle(faults, "the replicas have moved").await
+        self.update_placement();
+        self.converge(faults, "the replicas have moved").await
     }
 
-    /// One cluster gets something of its own.
+    /// Creates, changes or deletes the Localization of one cluster.
     async fn override_one(&mut self) -> Result<(), String> {
         let member = self.random.below(self.fleet.members.len());
         let name = self.fleet.members[member].cluster.name().to_owned();
-        let (place, _) = self.registered(&name)?;
-        let (when, faults) = self.next_part();
+        let (cluster_namespace, _) = self.registered(&name)?;
+        let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
         let note = format!("{}", self.random.below(1_000));
-        let (resource, there) = (&apps::LOCALIZATIONS, self.application().notes.contains_key(&name));
-        if there && self.random.coin() {
-            self.delete(resource, Some(&place), NOTE).await?;
+        let (resource, exists) = (&apps::LOCALIZATIONS, self.application().notes.contains_key(&name));
+        if exists && self.random.coin() {
+            self.delete(resource, Some(&cluster_namespace), NOTE).await?;
             self.change(|application| {
                 application.notes.remove(&name);
             });
         } else {
-            let object = localization(&place, &note);
-            if there {
-                self.patch(resource, Some(&place), NOTE, &json!({"spec": object["spec"]}))
-                    .await?;
+            let object = localization(&cluster_namespace, &note);
+            if exists {
+                self.patch(
+                    resource,
+                    Some(&cluster_namespace),
+                    NOTE,
+                    &json!({"spec": object["spec"]}),
+                )
+                .await?;
             } else {
-                self.create(resource, Some(&place), &object).await?;
+                self.create(resource, Some(&cluster_namespace), &object).await?;
             }
             self.change(|application| {
                 application.notes.insert(name.clone(), note);
             });
         }
         self.trace.line(&name, "has another override");
-        self.settle(faults, "the override counts").await
+        self.converge(faults, "the override counts").await
     }
 
-    /// One cluster is no longer meant by the Subscription, and then it is again.
-    async fn leave_and_return(&mut self) -> Result<(), String> {
+    /// Removes one cluster from the Subscription's selector, and then adds it back.
+    async fn deselect_and_reselect(&mut self) -> Result<(), String> {
         let member = self.random.below(self.fleet.members.len());
         let name = self.fleet.members[member].cluster.name().to_owned();
-        let (place, _) = self.registered(&name)?;
-        let label = |value: Value| json!({"metadata": {"labels": {MEANT.0: value}}});
-        let (when, faults) = self.next_part();
+        let (cluster_namespace, _) = self.registered(&name)?;
+        let label = |value: Value| json!({"metadata": {"labels": {APP_LABEL.0: value}}});
+        let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
         let clusters = &clusters::MANAGED_CLUSTERS;
-        self.patch(clusters, Some(&place), &name, &label(Value::Null))
+        self.patch(clusters, Some(&cluster_namespace), &name, &label(Value::Null))
             .await?;
         self.trace.line(&name, "is no longer meant");
         self.change(|application| {
-            application.places.remove(&name);
+            application.weights.remove(&name);
         });
-        self.settle(faults, "it is gone from where it is not meant")
+        self.converge(faults, "it is gone from where it is not meant")
             .await?;
-        let (when, faults) = self.next_part();
+        let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
-        self.patch(clusters, Some(&place), &name, &label(json!(MEANT.1)))
-            .await?;
+        self.patch(
+            clusters,
+            Some(&cluster_namespace),
+            &name,
+            &label(json!(APP_LABEL.1)),
+        )
+        .await?;
         self.trace.line(&name, "is meant again");
-        self.place();
-        self.settle(faults, "it is everywhere again").await
+        self.update_placement();
+        self.converge(faults, "it is everywhere again").await
     }
 
-    /// One cluster leaves the fleet, as `tombolo leave` does it, and joins anew.
-    async fn leave_the_fleet_and_join(&mut self) -> Result<(), String> {
+    /// Makes one cluster leave the fleet as `tombolo leave` does, and join again.
+    async fn leave_and_rejoin(&mut self) -> Result<(), String> {
         let fleet = self.fleet.clone();
         let member = &fleet.members[self.random.below(fleet.members.len())];
         let name = member.cluster.name().to_owned();
-        let (place, _) = self.registered(&name)?;
-        let (when, faults) = self.next_part();
+        let (cluster_namespace, _) = self.registered(&name)?;
+        let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
-        member.agent.wanted.send_replace(false);
-        let cluster = Key::new(&Resource::new(clusters::GROUP, "managedclusters"), &place, &name);
+        member.agent.enabled.send_replace(false);
+        let cluster = Key::new(
+            &Resource::new(clusters::GROUP, "managedclusters"),
+            &cluster_namespace,
+            &name,
+        );
         self.trace.with_world(|world| {
-            world.by_hand(PARENT, cluster);
-            for part in &self.application().parts {
-                world.by_hand(&name, part.clone());
+            world.allow_manual_change(HUB, cluster);
+            for part in &self.application().objects {
+                world.allow_manual_change(&name, part.clone());
             }
         });
-        let (child, admin) = (member.cluster.administrator(), self.admin.clone());
-        self.persist("a cluster leaves the fleet", || async {
+        let (member_client, admin) = (member.cluster.administrator(), self.admin.clone());
+        self.retry("a cluster leaves the fleet", || async {
             let leaving = agent::Leaving::default();
-            match agent::leave(&child, Some(&admin), &leaving).await {
+            match agent::leave(&member_client, Some(&admin), &leaving).await {
                 Ok(left) if left.remaining.is_empty() => Ok(()),
                 Ok(left) => Err(left.remaining.join("; ")),
                 Err(error) => Err(runtime::Chain(&error).to_string()),
@@ -419,31 +432,31 @@ impl Run<'_> {
         self.trace.line(&name, "has left the fleet");
         let nodes = self.goal.fleet.remove(&name).unwrap_or_default();
         self.change(|application| {
-            application.places.remove(&name);
+            application.weights.remove(&name);
             application.notes.remove(&name);
         });
-        self.settle(faults, "it is gone from the fleet").await?;
-        let (when, faults) = self.next_part();
+        self.converge(faults, "it is gone from the fleet").await?;
+        let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
-        member.agent.wanted.send_replace(true);
+        member.agent.enabled.send_replace(true);
         self.goal.fleet.insert(name.clone(), nodes);
-        self.place();
+        self.update_placement();
         self.trace.line(&name, "joins again");
-        self.settle(faults, "it is in the fleet again").await
+        self.converge(faults, "it is in the fleet again").await
     }
 
-    /// One cluster is away for so long that the parent knows it, and comes back.
-    async fn go_away_and_come_back(&mut self) -> Result<(), String> {
-        let (_, away) = self.send_away().await?;
-        let (_, mut faults) = self.next_part();
-        faults.spawn(away.join_all().map(drop));
-        self.settle(faults, "it is there again").await
+    /// Takes one cluster offline until the hub notices, and brings it back.
+    async fn go_offline_and_return(&mut self) -> Result<(), String> {
+        let (_, offline) = self.take_offline().await?;
+        let (_, mut faults) = self.next_phase();
+        faults.spawn(offline.join_all().map(drop));
+        self.converge(faults, "it is there again").await
     }
 
-    /// The dedicated namespace of a cluster, and the cluster.
+    /// Returns the cluster namespace and the ManagedCluster of a member.
     pub(super) fn registered(&self, name: &str) -> Result<(String, Value), String> {
         let found = self.trace.with_world(|world| {
-            let mut all = world.all(PARENT, CLUSTERS).filter(|(key, _)| key.name == name);
+            let mut all = world.all(HUB, CLUSTERS).filter(|(key, _)| key.name == name);
             all.next()
                 .map(|(key, it)| (key.namespace.to_string(), it.clone()))
         });
@@ -451,13 +464,13 @@ impl Run<'_> {
     }
 
     fn check(&self) -> Result<(), String> {
-        self.trace.violated().map_or(Ok(()), Err)
+        self.trace.first_violation().map_or(Ok(()), Err)
     }
 
     /// Waits until the faults are over.
-    pub(super) async fn outlast(&self, mut faults: JoinSet<()>) -> Result<(), String> {
-        while let Some(over) = faults.join_next().await {
-            over.map_err(|error| format!("a fault failed: {error}"))?;
+    pub(super) async fn wait_for_faults(&self, mut faults: JoinSet<()>) -> Result<(), String> {
+        while let Some(result) = faults.join_next().await {
+            result.map_err(|error| format!("a fault failed: {error}"))?;
             self.check()?;
         }
         self.trace.line("-", "no more faults");
@@ -465,23 +478,23 @@ impl Run<'_> {
     }
 
     /// Waits until the faults are over, and then until nothing is missing.
-    async fn settle(&mut self, faults: JoinSet<()>, what: &str) -> Result<(), String> {
-        self.outlast(faults).await?;
-        self.asked += 1;
-        self.until(what, |run| Box::pin(run.lacks())).await?;
-        self.trace.with_world(World::hands_off);
+    async fn converge(&mut self, faults: JoinSet<()>, what: &str) -> Result<(), String> {
+        self.wait_for_faults(faults).await?;
+        self.proxy_check_round += 1;
+        self.wait_until(what, |run| Box::pin(run.unmet())).await?;
+        self.trace.with_world(World::clear_manual_changes);
         Ok(())
     }
 
-    /// How long everything may take to come right once nothing goes wrong any more.
-    fn convergence(&self) -> Duration {
-        CONVERGENCE + self.fleet.pace.report * 5
+    /// Returns how long convergence may take once the faults have ended.
+    fn convergence_timeout(&self) -> Duration {
+        CONVERGENCE_TIMEOUT + self.fleet.timing.report * 5
     }
 
-    /// Whether nothing goes to a cluster that came and went, and the Subscription says so.
-    fn waits_for_the_steady(&self) -> bool {
+    /// Whether the Subscription reports that it holds replicas back from a flapping cluster.
+    fn is_waiting_for_flapping_cluster(&self) -> bool {
         self.trace.with_world(|world| {
-            world.all(PARENT, SUBSCRIPTIONS).any(|(_, it)| {
+            world.all(HUB, SUBSCRIPTIONS).any(|(_, it)| {
                 let mut conditions = it["status"]["conditions"].as_array().into_iter().flatten();
                 conditions.any(|it| it["type"] == reasons::FAIL_OVER && it["reason"] == FLAPPING)
             })
@@ -489,41 +502,42 @@ impl Run<'_> {
     }
 
     /// Waits until nothing is missing.
-    pub(super) async fn until(
+    pub(super) async fn wait_until(
         &self,
         what: &str,
-        look: impl for<'b> Fn(&'b Self) -> Look<'b>,
+        poll: impl for<'b> Fn(&'b Self) -> Check<'b>,
     ) -> Result<(), String> {
         let start = tokio::time::Instant::now();
         let mut begin = start;
-        let mut settled = false;
-        for looks in 1_usize.. {
-            let missing = look(self).await;
+        let mut is_recheck = false;
+        for polls in 1_usize.. {
+            let missing = poll(self).await;
             self.check()?;
-            if looks.is_multiple_of(LOOKS_TO_TELL) && !missing.is_empty() {
+            if polls.is_multiple_of(POLLS_PER_PROGRESS) && !missing.is_empty() {
                 let (count, first) = (missing.len(), &missing[0]);
-                self.trace.tell(&format!(
+                self.trace.report_progress(&format!(
                     "{count} things are missing until {what}, such as: {first}"
                 ));
             }
-            if missing.is_empty() && settled {
+            if missing.is_empty() && is_recheck {
                 self.trace.line("-", what);
                 return Ok(());
             }
             if missing.is_empty() {
-                // A part that was cut off may still act on what it missed: what is right must be right twice.
-                settled = true;
-                tokio::time::sleep(SETTLED).await;
+                // A component that was disconnected may still act on what it missed, so the state must be correct
+                // twice.
+                is_recheck = true;
+                tokio::time::sleep(RECHECK_DELAY).await;
                 continue;
             }
-            settled = false;
-            if self.waits_for_the_steady() && start.elapsed() < STEADY * 2 {
+            is_recheck = false;
+            if self.is_waiting_for_flapping_cluster() && start.elapsed() < STEADY * 2 {
                 begin = tokio::time::Instant::now();
             }
-            if begin.elapsed() > self.convergence() {
+            if begin.elapsed() > self.convergence_timeout() {
                 return Err(format!(
                     "not within {} virtual seconds: {what}; missing: {}",
-                    self.convergence().as_secs(),
+                    self.convergence_timeout().as_secs(),
                     missing
                         .iter()
                         .take(8)
@@ -532,30 +546,30 @@ impl Run<'_> {
                         .join("; ")
                 ));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// What has not come right.
-    async fn lacks(&self) -> Vec<String> {
-        let mut missing = self.trace.with_world(|world| lacks(world, &self.goal));
-        let (tunnels, fleet) = (self.fleet.parent.tunnels(), self.goal.fleet.len());
+    /// Returns the unmet goals.
+    async fn unmet(&self) -> Vec<String> {
+        let mut missing = self.trace.with_world(|world| unmet_goals(world, &self.goal));
+        let (tunnels, fleet) = (self.fleet.hub.tunnels(), self.goal.fleet.len());
         if tunnels != fleet {
             missing.push(format!("{tunnels} of {fleet} tunnels"));
         }
         if !missing.is_empty() || self.goal.application.is_none() {
             return missing;
         }
-        let places: Vec<&String> = self.application().places.keys().collect();
-        let every = places.len().div_ceil(ASKED_AT_ONCE);
-        for name in places
+        let targets: Vec<&String> = self.application().weights.keys().collect();
+        let every = targets.len().div_ceil(PROXY_CHECKS_PER_POLL);
+        for name in targets
             .iter()
-            .skip(self.asked % every.max(1))
+            .skip(self.proxy_check_round % every.max(1))
             .step_by(every.max(1))
         {
             let reached = match self.registered(name) {
-                Ok((_, cluster)) => self.reach_through_the_hub(&cluster).await,
+                Ok((_, cluster)) => self.check_proxy(&cluster).await,
                 Err(problem) => Err(problem),
             };
             if let Err(problem) = reached {
@@ -565,20 +579,20 @@ impl Run<'_> {
         missing
     }
 
-    /// Nothing is written when nothing happens, but for signs of life.
-    pub(super) async fn quiet(&self) -> Result<(), String> {
+    /// Checks that an idle fleet writes nothing but heartbeats.
+    pub(super) async fn check_quiet(&self) -> Result<(), String> {
         let from = self.trace.len();
-        tokio::time::sleep(QUIET).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         self.check()?;
         let noise = self
             .trace
             .lines_from(from)
             .into_iter()
-            .filter(|line| !is_sign_of_life(line));
-        // Events are told late when the parent was away, and forgotten after an hour.
+            .filter(|line| !is_heartbeat(line));
+        // Events are written late if the hub was down, and expire after an hour.
         let (events, noise): (Vec<String>, Vec<String>) = noise.partition(|line| line.contains(" events "));
         let noise: Vec<String> = noise.into_iter().filter(|line| !is_credential(line)).collect();
-        if events.len() > FEW_EVENTS {
+        if events.len() > MAX_QUIET_EVENTS {
             return Err(format!(
                 "{} events though nothing happens, such as: {}",
                 events.len(),
@@ -595,13 +609,13 @@ impl Run<'_> {
         ))
     }
 
-    /// Does something until it works: the server may be down.
-    pub(super) async fn persist<F, E>(&self, what: &str, attempt: impl Fn() -> F) -> Result<(), String>
+    /// Retries an operation until it succeeds, since the server may be down.
+    pub(super) async fn retry<F, E>(&self, what: &str, attempt: impl Fn() -> F) -> Result<(), String>
     where
         F: Future<Output = Result<(), E>>,
         E: fmt::Display,
     {
-        let deadline = tokio::time::Instant::now() + CONVERGENCE;
+        let deadline = tokio::time::Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
             let Err(error) = attempt().await else {
                 return Ok(());
@@ -610,26 +624,26 @@ impl Run<'_> {
             if tokio::time::Instant::now() > deadline {
                 return Err(format!("{what}: {error}"));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// A member is away for so long that the parent knows it, and then comes back by itself. What is deleted meanwhile is
-    /// deleted without it.
-    pub(super) async fn send_away(&mut self) -> Result<(String, JoinSet<()>), String> {
+    /// Takes a member offline until the hub notices; it then comes back by itself. Deletions in the meantime proceed
+    /// without it.
+    pub(super) async fn take_offline(&mut self) -> Result<(String, JoinSet<()>), String> {
         let member = self.random.below(self.fleet.members.len());
-        let lasts = self.fleet.pace.report * 4 + AWAY + self.moment(40_000);
+        let duration = self.fleet.timing.report * 4 + OFFLINE_MARGIN + self.random_delay(40_000);
         let fault = if self.random.coin() {
-            Fault::Silence { member, lasts }
+            Fault::Silence { member, duration }
         } else {
-            Fault::Partition { member, lasts }
+            Fault::Partition { member, duration }
         };
-        let (mut away, fleet) = (JoinSet::new(), self.fleet.clone());
-        away.spawn(async move { fault.happen(&fleet).await });
+        let (mut offline, fleet) = (JoinSet::new(), self.fleet.clone());
+        offline.spawn(async move { fault.inject(&fleet).await });
         let name = self.fleet.members[member].cluster.name().to_owned();
-        let back = tokio::time::Instant::now() + lasts;
+        let back = tokio::time::Instant::now() + duration;
         while tokio::time::Instant::now() < back {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.check()?;
             if self
                 .registered(&name)
@@ -639,7 +653,7 @@ impl Run<'_> {
                 break;
             }
         }
-        Ok((name, away))
+        Ok((name, offline))
     }
 
     pub(super) async fn patch(
@@ -649,11 +663,11 @@ impl Run<'_> {
         name: &str,
         patch: &Value,
     ) -> Result<(), String> {
-        self.persist(&format!("{name} is changed"), || async {
+        self.retry(&format!("{name} is changed"), || async {
             let patched = self
                 .admin
                 .patch(resource, namespace, name, None, Patch::Merge, patch);
-            patched.await.map(drop).map_err(|error| said(&error))
+            patched.await.map(drop).map_err(|error| error_text(&error))
         })
         .await
     }
@@ -664,10 +678,10 @@ impl Run<'_> {
         namespace: Option<&str>,
         object: &Value,
     ) -> Result<(), String> {
-        self.persist(&format!("{} is created", meta::name(object)), || async {
+        self.retry(&format!("{} is created", meta::name(object)), || async {
             match self.admin.create(resource, namespace, object).await {
                 Err(error) if error.is_already_exists() => Ok(()),
-                other => other.map(drop).map_err(|error| said(&error)),
+                other => other.map(drop).map_err(|error| error_text(&error)),
             }
         })
         .await
@@ -681,31 +695,36 @@ impl Run<'_> {
     ) -> Result<(), String> {
         self.trace.with_world(|world| {
             for resource in [SUBSCRIPTIONS, MANIFESTS] {
-                let keys: Vec<Key> = world.all(PARENT, resource).map(|(key, _)| key.clone()).collect();
-                keys.into_iter().for_each(|key| world.by_hand(PARENT, key));
+                let keys: Vec<Key> = world.all(HUB, resource).map(|(key, _)| key.clone()).collect();
+                keys.into_iter()
+                    .for_each(|key| world.allow_manual_change(HUB, key));
             }
         });
-        self.persist(&format!("{name} is deleted"), || async {
+        self.retry(&format!("{name} is deleted"), || async {
             match self
                 .admin
                 .delete(resource, namespace, name, &DeleteOptions::background())
                 .await
             {
                 Err(error) if error.is_not_found() => Ok(()),
-                other => other.map_err(|error| said(&error)),
+                other => other.map_err(|error| error_text(&error)),
             }
         })
         .await
     }
 
     /// Reads the application's namespace in a member as a user of the hub does.
-    async fn reach_through_the_hub(&self, cluster: &Value) -> Result<(), String> {
-        let place = Some(meta::namespace(cluster));
+    async fn check_proxy(&self, cluster: &Value) -> Result<(), String> {
+        let cluster_namespace = Some(meta::namespace(cluster));
         let secret = self
             .admin
-            .get(&kubernetes::SECRETS, place, names::CHILD_DEPLOYER_SECRET)
+            .get(
+                &kubernetes::SECRETS,
+                cluster_namespace,
+                names::CHILD_DEPLOYER_SECRET,
+            )
             .await
-            .map_err(|error| said(&error))?;
+            .map_err(|error| error_text(&error))?;
         let token = secret["data"]["token"]
             .as_str()
             .and_then(|text| STANDARD.decode(text).ok())
@@ -721,16 +740,20 @@ impl Run<'_> {
             .header("Impersonate-Extra-Clusternet-Token", token.as_slice())
             .body(Vec::new())
             .map_err(|error| error.to_string())?;
-        let response = self.admin.request(request).await.map_err(|error| said(&error))?;
-        let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        if response.status().is_success() && meta::name(&answer) == NAMESPACE {
+        let response = self
+            .admin
+            .request(request)
+            .await
+            .map_err(|error| error_text(&error))?;
+        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        if response.status().is_success() && meta::name(&body) == NAMESPACE {
             return Ok(());
         }
-        Err(format!("{} {answer}", response.status()))
+        Err(format!("{} {body}", response.status()))
     }
 }
 
-pub(super) fn said(error: &Error) -> String {
+pub(super) fn error_text(error: &Error) -> String {
     runtime::Chain(error).to_string()
 }
 
@@ -759,14 +782,14 @@ pub(super) fn templates(replicas: u64) -> [Value; 3] {
     ]
 }
 
-pub(super) fn subscription(shape: Shape, weights: [u64; 2]) -> Value {
+pub(super) fn subscription(strategy: Strategy, weights: [u64; 2]) -> Value {
     let feeds: Vec<Value> = templates(0).iter().map(feed).collect();
     let mut subscription = json!({
         "apiVersion": apps::SUBSCRIPTIONS.api_version(), "kind": "Subscription",
         "metadata": {"name": NAME, "namespace": "default"},
         "spec": {"schedulingStrategy": "Replication", "subscribers": subscribers(weights), "feeds": feeds},
     });
-    if let Shape::Divided { floor } = shape {
+    if let Strategy::Divided { floor } = strategy {
         subscription["spec"]["schedulingStrategy"] = json!("Dividing");
         subscription["spec"]["dividingScheduling"] = json!({"type": "Static"});
         if let Some(floor) = floor {
@@ -787,13 +810,13 @@ pub(super) fn feed(object: &Value) -> Value {
     feed
 }
 
-/// The clusters that are meant, by their sides.
+/// Returns the subscribers that select the application's clusters, one for each side.
 fn subscribers(weights: [u64; 2]) -> Value {
-    let of = |side: &str, weight: u64| json!({"clusterAffinity": {"matchLabels": {MEANT.0: MEANT.1, SIDE: side}}, "weight": weight});
-    json!([of("left", weights[0]), of("right", weights[1])])
+    let subscriber = |side: &str, weight: u64| json!({"clusterAffinity": {"matchLabels": {APP_LABEL.0: APP_LABEL.1, SIDE: side}}, "weight": weight});
+    json!([subscriber("left", weights[0]), subscriber("right", weights[1])])
 }
 
-/// What gives the Deployment of one cluster a note.
+/// Returns a Localization that annotates the Deployment in one cluster.
 fn localization(namespace: &str, note: &str) -> Value {
     let deployment = feed(&templates(0)[2]);
     let value = json!({"metadata": {"annotations": {NOTE: note}}});
@@ -806,7 +829,7 @@ fn localization(namespace: &str, note: &str) -> Value {
     })
 }
 
-/// The kind of an object once more, where writing it makes a template.
+/// Returns the shadow resource for an object's kind, where a write creates a template.
 pub(super) fn shadow(object: &Value) -> ApiResource {
     let ApiResource {
         plural,
@@ -827,8 +850,8 @@ pub(super) fn namespace(object: &Value) -> Option<&str> {
     Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty())
 }
 
-/// A client that counts in a ConfigMap, and minds when a number that was acknowledged is forgotten.
-async fn count(client: Client, stop: CancellationToken) -> Result<(), String> {
+/// Increments a counter in a ConfigMap, and fails if an acknowledged value is lost.
+async fn run_counter(client: Client, stop: CancellationToken) -> Result<(), String> {
     let maps = &kubernetes::CONFIG_MAPS;
     let (mut next, mut acknowledged) = (1_u64, 0_u64);
     while !stop.is_cancelled() {

@@ -1,4 +1,4 @@
-//! What happened in a run: every committed write and every fault, in order, and what was logged meanwhile.
+//! Records a run: every committed write and every fault in order, and the log.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,16 +14,16 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 use super::SimConfig;
-use super::invariants::STEPS;
+use super::invariants::WRITE_CHECKS;
 use super::world::{World, Write};
 
-/// See [`Trace::most_writes`]; of ten clusters.
-const WRITES_AN_HOUR: u64 = 200_000;
-/// How many lines of trace are kept: all of a run with few clusters.
-const KEPT: usize = 1_000_000;
-/// How many log lines are kept for a failure's report.
+/// The write limit per hour for ten clusters; see [`Trace::max_writes`].
+const MAX_WRITES_PER_HOUR: u64 = 200_000;
+/// The maximum number of trace lines that are kept, enough for a whole run with few clusters.
+const MAX_LINES: usize = 1_000_000;
+/// The number of log lines that are kept for a failure's report.
 const LOG_LINES: usize = 15;
-/// How many characters of each.
+/// The maximum length of each log line, in characters.
 const LOG_WIDTH: usize = 240;
 
 /// The record of a run. Clones share it.
@@ -34,42 +34,42 @@ pub(crate) struct Trace(Arc<Mutex<Inner>>);
 struct Inner {
     /// Set when the run begins, on its own runtime.
     start: Option<Instant>,
-    /// The latest, at most [`KEPT`].
+    /// The latest lines, at most [`MAX_LINES`].
     lines: VecDeque<String>,
-    /// How many there were before these.
+    /// The number of earlier lines that were dropped.
     dropped: usize,
-    /// Of all lines.
+    /// The hash of all lines, including dropped ones.
     hash: Sha256,
     faults: Vec<String>,
     log: VecDeque<String>,
-    /// What must not happen, first things first.
+    /// The violations, in order.
     violations: Vec<String>,
     /// While above zero, error events are expected.
-    announced: u32,
-    /// What the clusters hold.
+    errors_expected: u32,
+    /// The objects in the clusters.
     world: World,
-    /// More writes than a cluster gets in a run, but for signs of life.
-    most_writes: u64,
-    teller: Teller,
+    /// The limit on a cluster's writes in a run, excluding heartbeats.
+    max_writes: u64,
+    progress: ProgressSink,
 }
 
-/// Who is told how far a run is.
+/// The callback for progress messages, if any.
 #[derive(Clone, Default)]
-pub(crate) struct Teller(pub(crate) Option<Arc<Tell>>);
+pub(crate) struct ProgressSink(pub(crate) Option<Arc<ProgressFn>>);
 
-type Tell = dyn Fn(&str) + Send + Sync;
+type ProgressFn = dyn Fn(&str) + Send + Sync;
 
-impl fmt::Debug for Teller {
+impl fmt::Debug for ProgressSink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Teller")
     }
 }
 
 impl Trace {
-    /// An empty one that tells how far the run is.
-    pub(crate) fn told_to(teller: Teller) -> Self {
+    /// Creates an empty trace that reports progress.
+    pub(crate) fn with_progress(progress: ProgressSink) -> Self {
         let trace = Self::default();
-        trace.inner().teller = teller;
+        trace.inner().progress = progress;
         trace
     }
 
@@ -77,20 +77,20 @@ impl Trace {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Time begins now.
+    /// Starts the clock of the run.
     pub(crate) fn begin(&self, config: &SimConfig) {
-        let hours = config.lasts.unwrap_or_default().as_secs() / 3_600 + 1;
+        let hours = config.duration.unwrap_or_default().as_secs() / 3_600 + 1;
         let mut inner = self.inner();
         inner.start = Some(Instant::now());
-        inner.most_writes = WRITES_AN_HOUR * (1 + config.clusters as u64 / 10) * hours;
+        inner.max_writes = MAX_WRITES_PER_HOUR * (1 + config.clusters as u64 / 10) * hours;
     }
 
-    /// More writes than a cluster gets in a run, but for signs of life: something goes round in circles.
-    pub(crate) fn most_writes(&self) -> u64 {
-        self.inner().most_writes
+    /// Returns the limit on a cluster's writes in a run, excluding heartbeats. Exceeding it indicates a write loop.
+    pub(crate) fn max_writes(&self) -> u64 {
+        self.inner().max_writes
     }
 
-    /// Virtual milliseconds since the beginning.
+    /// Returns the virtual milliseconds since the start.
     pub(crate) fn elapsed_ms(&self) -> u64 {
         let start = self.inner().start;
         start.map_or(0, |start| start.elapsed().as_millis() as u64)
@@ -103,23 +103,23 @@ impl Trace {
         let mut inner = self.inner();
         inner.hash.update(line.as_bytes());
         inner.hash.update(b"\n");
-        if inner.lines.len() == KEPT {
+        if inner.lines.len() == MAX_LINES {
             inner.lines.pop_front();
             inner.dropped += 1;
         }
         inner.lines.push_back(line);
         drop(inner);
         if cluster == "-" {
-            self.tell(text);
+            self.report_progress(text);
         }
     }
 
-    /// Tells somebody who waits; the trace does not mention it.
-    pub(crate) fn tell(&self, text: &str) {
-        let teller = self.inner().teller.clone();
-        if let Teller(Some(teller)) = teller {
+    /// Reports progress without adding it to the trace.
+    pub(crate) fn report_progress(&self, text: &str) {
+        let progress = self.inner().progress.clone();
+        if let ProgressSink(Some(progress)) = progress {
             let seconds = self.elapsed_ms() / 1_000;
-            teller(&format!("{:>3}:{:02} {text}", seconds / 60, seconds % 60));
+            progress(&format!("{:>3}:{:02} {text}", seconds / 60, seconds % 60));
         }
     }
 
@@ -132,33 +132,32 @@ impl Trace {
             .push(format!("{:.3}s {cluster}: {text}", at as f64 / 1_000.0));
     }
 
-    /// Something happened that must not.
+    /// Records a violated invariant.
     pub(crate) fn violation(&self, text: impl Into<String>) {
         let text = text.into();
         self.line("-", &format!("VIOLATED {text}"));
         self.inner().violations.push(text);
     }
 
-    /// The first violation.
-    pub(crate) fn violated(&self) -> Option<String> {
+    pub(crate) fn first_violation(&self) -> Option<String> {
         self.inner().violations.first().cloned()
     }
 
-    /// From now on error events are expected, until as many [`Self::expect_no_errors`].
+    /// Expects error events from now until the matching [`Self::expect_no_errors`].
     pub(crate) fn expect_errors(&self) {
-        self.inner().announced += 1;
+        self.inner().errors_expected += 1;
     }
 
-    /// See [`Self::expect_errors`].
+    /// Ends one [`Self::expect_errors`].
     pub(crate) fn expect_no_errors(&self) {
         let mut inner = self.inner();
-        inner.announced = inner.announced.saturating_sub(1);
+        inner.errors_expected = inner.errors_expected.saturating_sub(1);
     }
 
-    /// Something was written in a cluster: `None` if the object is gone. What must hold at each write is checked.
-    pub(crate) fn written(&self, cluster: &str, key: &Key, new: Option<&[u8]>) {
+    /// Records a write in a cluster and checks the per-write invariants. `new` is `None` if the object was deleted.
+    pub(crate) fn observe_write(&self, cluster: &str, key: &Key, new: Option<&[u8]>) {
         let at = self.elapsed_ms();
-        let mut broken = Vec::new();
+        let mut violations = Vec::new();
         self.inner().world.write(
             &Write {
                 at,
@@ -167,49 +166,48 @@ impl Trace {
                 new,
             },
             |world, change| {
-                broken.extend(STEPS.iter().filter_map(|step| step(world, change)));
+                violations.extend(WRITE_CHECKS.iter().filter_map(|step| step(world, change)));
             },
         );
-        for broken in broken {
-            self.violation(broken);
+        for violations in violations {
+            self.violation(violations);
         }
     }
 
-    /// Looks at what the clusters hold, or tells of it.
-    pub(crate) fn with_world<T>(&self, look: impl FnOnce(&mut World) -> T) -> T {
-        look(&mut self.inner().world)
+    /// Calls `f` with the model of the clusters' objects.
+    pub(crate) fn with_world<T>(&self, f: impl FnOnce(&mut World) -> T) -> T {
+        f(&mut self.inner().world)
     }
 
-    /// How many lines there have been.
+    /// Returns the number of lines so far, including dropped ones.
     pub(crate) fn len(&self) -> usize {
         let inner = self.inner();
         inner.dropped + inner.lines.len()
     }
 
-    /// The lines from a position on, as far as they are kept.
+    /// Returns the kept lines from a position on.
     pub(crate) fn lines_from(&self, position: usize) -> Vec<String> {
         let inner = self.inner();
         let skipped = position.saturating_sub(inner.dropped);
         inner.lines.iter().skip(skipped).cloned().collect()
     }
 
-    /// All lines that are kept; none are left.
+    /// Removes and returns the kept lines.
     pub(crate) fn take_lines(&self) -> Vec<String> {
         let mut inner = self.inner();
         std::mem::take(&mut inner.lines).into()
     }
 
-    /// All faults.
     pub(crate) fn faults(&self) -> Vec<String> {
         self.inner().faults.clone()
     }
 
-    /// The latest log lines.
+    /// Returns the latest log lines.
     pub(crate) fn log(&self) -> Vec<String> {
         self.inner().log.iter().cloned().collect()
     }
 
-    /// A hash of all lines, the same on every machine.
+    /// Returns a hash of all lines, which is the same on every machine.
     pub(crate) fn hash(&self) -> String {
         let hash = self.inner().hash.clone();
         hash.finalize()
@@ -221,17 +219,17 @@ impl Trace {
     }
 }
 
-/// A short hash of some bytes, for the trace: FNV-1a.
+/// Returns the FNV-1a hash of some bytes, for the trace.
 pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-/// Hears what the parts log: errors that were not announced are violations.
-pub(crate) struct Listener(pub(crate) Trace);
+/// Captures the components' logs. An unexpected error event is a violation.
+pub(crate) struct LogLayer(pub(crate) Trace);
 
-impl<S: Subscriber> Layer<S> for Listener {
+impl<S: Subscriber> Layer<S> for LogLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let level = *event.metadata().level();
         if level > Level::WARN {
@@ -248,7 +246,7 @@ impl<S: Subscriber> Layer<S> for Listener {
             inner.log.pop_front();
         }
         inner.log.push_back(line);
-        if level == Level::ERROR && inner.announced == 0 {
+        if level == Level::ERROR && inner.errors_expected == 0 {
             inner.violations.push(format!(
                 "an error was logged that no fault explains: {target}: {text}"
             ));

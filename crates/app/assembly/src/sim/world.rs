@@ -1,5 +1,5 @@
-//! What the parent and its children hold, as the committed writes say: the snapshot that the invariants look at. It
-//! judges nothing.
+//! A model of the objects in the hub and its members, built from the committed writes. The invariants read it; it
+//! checks nothing itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use machinery::{meta, resource};
 use serde_json::{Value, json};
 use source::{Key, Resource};
 
-/// The cluster that the others belong to.
-pub(crate) const PARENT: &str = "parent";
-/// The namespace in every member where things live that nobody but their owner may touch.
-pub(crate) const FOREIGN: &str = "own";
+/// The name of the hub cluster.
+pub(crate) const HUB: &str = "parent";
+/// The namespace in every member whose objects Tombolo must not touch.
+pub(crate) const FOREIGN_NAMESPACE: &str = "own";
 /// The namespace of the application.
-pub(crate) const APPLICATION: &str = "web";
+pub(crate) const APP_NAMESPACE: &str = "web";
 
-/// The label of the clusters that the application is meant for.
-pub(crate) const MEANT: (&str, &str) = ("demo", "nginx");
+/// The label of the clusters that the application selects.
+pub(crate) const APP_LABEL: (&str, &str) = ("demo", "nginx");
 
 pub(crate) const SUBSCRIPTIONS: &str = "apps.clusternet.io/subscriptions";
 pub(crate) const BASES: &str = "apps.clusternet.io/bases";
@@ -32,8 +32,8 @@ pub(crate) const DEPLOYMENTS: &str = "apps/deployments";
 pub(crate) const PODS: &str = "pods";
 pub(crate) const SECRETS: &str = "secrets";
 
-/// The objects that count in the parent, and those in a child.
-const IN_PARENT: [&str; 7] = [
+/// The resources that are tracked in the hub, and those tracked in a member.
+const TRACKED_IN_HUB: [&str; 7] = [
     SUBSCRIPTIONS,
     BASES,
     DESCRIPTIONS,
@@ -42,7 +42,7 @@ const IN_PARENT: [&str; 7] = [
     REQUESTS,
     NAMESPACES,
 ];
-const IN_CHILD: [&str; 7] = [
+const TRACKED_IN_MEMBER: [&str; 7] = [
     NAMESPACES,
     "services",
     DEPLOYMENTS,
@@ -52,7 +52,7 @@ const IN_CHILD: [&str; 7] = [
     PODS,
 ];
 
-/// What was written, once it is committed.
+/// A committed write.
 #[derive(Debug, Clone)]
 pub(crate) struct Write<'a> {
     /// Virtual milliseconds since the beginning.
@@ -63,7 +63,7 @@ pub(crate) struct Write<'a> {
     pub(crate) new: Option<&'a [u8]>,
 }
 
-/// One change of an object that counts.
+/// A change of a tracked object.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Change<'a> {
     pub(crate) at: u64,
@@ -74,7 +74,7 @@ pub(crate) struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Whether somebody wants the object gone who did not before.
+    /// Whether this change deletes the object or starts its deletion.
     pub(crate) fn is_deletion(&self) -> bool {
         let lives = |it: &Value| !meta::is_deleting(it);
         self.old.is_some_and(lives) && !self.new.is_some_and(lives)
@@ -83,65 +83,68 @@ impl Change<'_> {
 
 type Objects = BTreeMap<Key, Arc<Value>>;
 
-/// What a Description asks for.
+/// The objects that a Description requests.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Asked {
+pub(crate) struct Requested {
     generation: i64,
-    /// Now.
+    /// The objects that it requests now.
     pub(crate) now: BTreeSet<Key>,
-    /// At any time.
+    /// The objects that it has ever requested.
     pub(crate) ever: BTreeSet<Key>,
-    /// When it last ceased to ask for what it does not ask for, or does again.
+    /// When each object was last dropped from the Description, even if it is requested again.
     pub(crate) dropped: BTreeMap<Key, u64>,
-    /// It went, and so had everything that it asked for.
+    /// Whether the Description was deleted after all of its objects.
     pub(crate) ended: bool,
 }
 
-/// Whether a Subscription is bound to a dedicated namespace.
+/// Whether a Subscription is bound to a cluster namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Bound {
     pub(crate) now: bool,
-    /// When it was not for the last time.
-    pub(crate) not_at: u64,
+    /// The last time that it was not bound.
+    pub(crate) last_unbound_at: u64,
 }
 
-/// How many replicas of a divided feed run, and how many of them have to.
+/// The ready replicas of a divided feed, and the required minimum.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Running {
-    /// In which cluster how many of those that it is to have are ready.
-    each: BTreeMap<String, u64>,
-    /// In all.
+pub(crate) struct Availability {
+    /// The number of desired replicas that are ready, by cluster.
+    ready_by_cluster: BTreeMap<String, u64>,
+    /// The total across clusters.
     pub(crate) sum: u64,
-    /// The floor that is declared.
+    /// The declared minimum.
     declared: u64,
-    /// The floor that counts: it does once it has been reached.
-    pub(crate) floor: u64,
-    /// Somebody changed something by hand: the floor does not count.
-    excused: bool,
+    /// The minimum that is enforced. The declared one is enforced once it has been reached.
+    pub(crate) min_available: u64,
+    /// Whether a user changed something manually, which suspends the minimum.
+    is_exempt: bool,
 }
 
-impl Running {
+impl Availability {
     fn set(&mut self, cluster: &str, ready: u64) {
-        let before = self.each.insert(cluster.to_owned(), ready).unwrap_or(0);
+        let before = self
+            .ready_by_cluster
+            .insert(cluster.to_owned(), ready)
+            .unwrap_or(0);
         self.sum = self.sum + ready - before;
-        self.judge();
+        self.update_minimum();
     }
 
-    fn declare(&mut self, floor: u64) {
-        self.declared = floor;
-        self.floor = self.floor.min(floor);
-        self.judge();
+    fn declare(&mut self, min_available: u64) {
+        self.declared = min_available;
+        self.min_available = self.min_available.min(min_available);
+        self.update_minimum();
     }
 
-    fn judge(&mut self) {
-        if self.sum >= self.declared && !self.excused {
-            self.floor = self.declared;
+    fn update_minimum(&mut self) {
+        if self.sum >= self.declared && !self.is_exempt {
+            self.min_available = self.declared;
         }
     }
 }
 
-/// How many replicas of a feed are to be ready at any time.
-fn floor(subscription: &Value, feed: &Value) -> u64 {
+/// Returns the number of a feed's replicas that must be ready at any time.
+fn declared_min_available(subscription: &Value, feed: &Value) -> u64 {
     let divided = subscription["spec"]["schedulingStrategy"] == "Dividing";
     let Some(text) = meta::annotation(subscription, annotations::MIN_AVAILABLE) else {
         return 0;
@@ -159,31 +162,31 @@ fn floor(subscription: &Value, feed: &Value) -> u64 {
     }
 }
 
-/// The snapshot.
+/// The tracked objects of all clusters, and the history that the invariants need.
 #[derive(Debug, Default)]
 pub(crate) struct World {
     clusters: BTreeMap<String, Objects>,
-    /// Everything anywhere that is to go and is not gone, and since when.
-    pub(crate) going: BTreeMap<(String, Key), u64>,
-    /// By `namespace.name` of a Description.
-    pub(crate) asked: BTreeMap<String, Asked>,
-    /// What a Subscription feeds or did, by its uid.
+    /// Every terminating object in any cluster, and when its deletion began.
+    pub(crate) terminating: BTreeMap<(String, Key), u64>,
+    /// The objects that each Description requests, by its `namespace.name`.
+    pub(crate) requested: BTreeMap<String, Requested>,
+    /// The feeds that a Subscription has or had, by its UID.
     pub(crate) fed: BTreeMap<String, BTreeSet<Key>>,
-    /// By uid of a Subscription and dedicated namespace.
+    /// The bindings, by Subscription UID and cluster namespace.
     pub(crate) bound: BTreeMap<(String, String), Bound>,
-    /// Which cluster a dedicated namespace belongs to.
-    pub(crate) homes: BTreeMap<String, String>,
-    /// By Deployment.
-    pub(crate) running: BTreeMap<Key, Running>,
-    /// The objects in members that the user has wanted without a break since everything was last right.
-    pub(crate) wanted: BTreeSet<(String, Key)>,
-    /// The member that `leave` is emptying, whatever its Descriptions say.
+    /// The cluster that each cluster namespace belongs to.
+    pub(crate) cluster_names: BTreeMap<String, String>,
+    /// The availability of each Deployment.
+    pub(crate) availability: BTreeMap<Key, Availability>,
+    /// The objects in members that have been desired continuously since the last convergence.
+    pub(crate) desired: BTreeSet<(String, Key)>,
+    /// The member that `leave` is emptying, regardless of its Descriptions.
     pub(crate) leaving: Option<String>,
-    /// What somebody is about to delete or change by hand.
-    by_hand: BTreeSet<(String, Key)>,
+    /// The objects that a user is about to delete or change manually.
+    manual_changes: BTreeSet<(String, Key)>,
 }
 
-/// The key of an object of the resource that its kind has here.
+/// Returns an object's key. The resource is the lowercase kind plus `s`.
 pub(crate) fn key_of(object: &Value) -> Key {
     let kind = meta::kind(object);
     let (group, _) = resource::split_api_version(object["apiVersion"].as_str().unwrap_or_default());
@@ -196,7 +199,7 @@ pub(crate) fn key_of(object: &Value) -> Key {
     Key::new(&Resource::new(group, &plural), field("namespace"), field("name"))
 }
 
-/// The key under which a release is fed and asked for.
+/// Returns the key under which a release is fed and requested.
 fn release(name: &Value) -> Key {
     Key::new(
         &Resource::new("helm.sh", "releases"),
@@ -205,31 +208,31 @@ fn release(name: &Value) -> Key {
     )
 }
 
-/// What a Description asks for to get an object of a member: the object, or the release whose revision it stores.
-pub(crate) fn asked_as(key: &Key, object: &Value) -> Key {
+/// Returns the key under which a Description requests a member's object: its own key, or that of the release whose
+/// revision it stores.
+pub(crate) fn request_key(key: &Key, object: &Value) -> Key {
     match meta::label(object, "owner") {
         Some("helm") => release(&object["metadata"]["labels"]["name"]),
         Some(_) | None => key.clone(),
     }
 }
 
-/// The key of a Deployment.
 pub(crate) fn deployment(namespace: &str, name: &str) -> Key {
     Key::new(&Resource::new("apps", "deployments"), namespace, name)
 }
 
-/// The Description that an object says it belongs to.
+/// Returns the Description that an object's annotation names as its owner.
 pub(crate) fn owner(object: &Value) -> Option<&str> {
     meta::annotation(object, annotations::OWNED_BY_DESCRIPTION)
 }
 
-/// How many of the replicas that a Deployment is to have are ready.
+/// Returns the number of a Deployment's desired replicas that are ready.
 fn ready(deployment: &Value) -> u64 {
     let ready = deployment["status"]["readyReplicas"].as_u64().unwrap_or(0);
     ready.min(deployment["spec"]["replicas"].as_u64().unwrap_or(0))
 }
 
-/// An object without what nobody looks at.
+/// Strips the fields that no invariant reads.
 fn slim(key: &Key, mut object: Value) -> Value {
     if key.resource.as_str() == PODS {
         return json!({"metadata": {
@@ -246,18 +249,18 @@ fn slim(key: &Key, mut object: Value) -> Value {
     object
 }
 
-fn is_going(bytes: &[u8]) -> bool {
+fn is_terminating(bytes: &[u8]) -> bool {
     const FIELD: &[u8] = br#""deletionTimestamp":""#;
     bytes.windows(FIELD.len()).any(|part| part == FIELD)
 }
 
 impl World {
-    /// What there is of an object that counts.
+    /// Returns a tracked object.
     pub(crate) fn get(&self, cluster: &str, key: &Key) -> Option<&Value> {
         self.clusters.get(cluster)?.get(key).map(|it| &**it)
     }
 
-    /// All objects that count of a resource in a cluster.
+    /// Returns the tracked objects of a resource in a cluster.
     pub(crate) fn all<'a>(
         &'a self,
         cluster: &str,
@@ -271,63 +274,64 @@ impl World {
         objects.map(|(key, object)| (key, &**object))
     }
 
-    /// All objects that count in a cluster.
-    pub(crate) fn everything(&self, cluster: &str) -> impl Iterator<Item = (&Key, &Value)> {
+    /// Returns all tracked objects in a cluster.
+    pub(crate) fn objects_in(&self, cluster: &str) -> impl Iterator<Item = (&Key, &Value)> {
         let objects = self.clusters.get(cluster).into_iter().flatten();
         objects.map(|(key, object)| (key, &**object))
     }
 
-    /// The clusters that ever wrote something.
+    /// Returns the clusters that have written a tracked object.
     pub(crate) fn clusters(&self) -> impl Iterator<Item = &str> {
         self.clusters.keys().map(String::as_str)
     }
 
-    /// The Description of a name as the annotation has it.
-    pub(crate) fn description(&self, called: &str) -> Option<&Value> {
-        let (namespace, name) = called.split_once('.')?;
+    /// Returns the Description that an owner annotation names.
+    pub(crate) fn description(&self, qualified_name: &str) -> Option<&Value> {
+        let (namespace, name) = qualified_name.split_once('.')?;
         let resource = Resource::new("apps.clusternet.io", "descriptions");
-        self.get(PARENT, &Key::new(&resource, namespace, name))
+        self.get(HUB, &Key::new(&resource, namespace, name))
     }
 
-    /// The Subscription of a uid.
+    /// Returns the Subscription with this UID.
     pub(crate) fn subscription(&self, uid: &str) -> Option<&Value> {
-        let mut all = self.all(PARENT, SUBSCRIPTIONS);
+        let mut all = self.all(HUB, SUBSCRIPTIONS);
         all.find(|(_, it)| meta::uid(it) == uid).map(|(_, it)| it)
     }
 
-    /// Whether a cluster is in the fleet and is to stay.
+    /// Whether a cluster is in the fleet and is not being deleted.
     pub(crate) fn is_member(&self, namespace: &str) -> bool {
-        let mut all = self.all(PARENT, CLUSTERS);
+        let mut all = self.all(HUB, CLUSTERS);
         all.any(|(key, it)| key.namespace == namespace && !meta::is_deleting(it))
     }
 
-    /// Somebody is about to change an object by hand: what comes of it is nobody's fault.
-    pub(crate) fn by_hand(&mut self, cluster: &str, key: Key) {
-        if cluster != PARENT
-            && let Some(running) = self.running.get_mut(&key)
+    /// Announces a manual change of an object, whose effects are exempt from the invariants.
+    pub(crate) fn allow_manual_change(&mut self, cluster: &str, key: Key) {
+        if cluster != HUB
+            && let Some(availability) = self.availability.get_mut(&key)
         {
-            running.floor = 0;
-            running.excused = true;
+            availability.min_available = 0;
+            availability.is_exempt = true;
         }
-        self.by_hand.insert((cluster.to_owned(), key));
+        self.manual_changes.insert((cluster.to_owned(), key));
     }
 
-    /// Whether it was said of an object that somebody changes it by hand.
-    pub(crate) fn is_by_hand(&self, cluster: &str, key: &Key) -> bool {
-        self.by_hand.contains(&(cluster.to_owned(), key.clone()))
+    /// Whether a manual change of an object was announced.
+    pub(crate) fn is_manual_change(&self, cluster: &str, key: &Key) -> bool {
+        self.manual_changes.contains(&(cluster.to_owned(), key.clone()))
     }
 
-    /// From now on only the parts change things.
-    pub(crate) fn hands_off(&mut self) {
-        self.by_hand.clear();
+    /// Ends all exemptions for manual changes.
+    pub(crate) fn clear_manual_changes(&mut self) {
+        self.manual_changes.clear();
         self.leaving = None;
-        for running in self.running.values_mut() {
-            running.excused = false;
-            running.judge();
+        for availability in self.availability.values_mut() {
+            availability.is_exempt = false;
+            availability.update_minimum();
         }
     }
 
-    /// Takes a committed write in. `check` sees the world before it, and the change, if the object counts.
+    /// Applies a committed write. For a tracked object, `check` is called with the change and the objects as they were
+    /// before it.
     pub(crate) fn write(&mut self, write: &Write<'_>, check: impl FnOnce(&Self, &Change<'_>)) {
         let Write {
             at,
@@ -339,18 +343,18 @@ impl World {
         if resource == "coordination.k8s.io/leases" || resource == "events" {
             return;
         }
-        let place = (cluster.to_owned(), key.clone());
-        if new.is_some_and(is_going) {
-            self.going.entry(place).or_insert(at);
+        let id = (cluster.to_owned(), key.clone());
+        if new.is_some_and(is_terminating) {
+            self.terminating.entry(id).or_insert(at);
         } else {
-            self.going.remove(&place);
+            self.terminating.remove(&id);
         }
-        let counts = if cluster == PARENT {
-            IN_PARENT.contains(&resource)
+        let is_tracked = if cluster == HUB {
+            TRACKED_IN_HUB.contains(&resource)
         } else {
-            IN_CHILD.contains(&resource) && (resource != PODS || key.namespace == APPLICATION)
+            TRACKED_IN_MEMBER.contains(&resource) && (resource != PODS || key.namespace == APP_NAMESPACE)
         };
-        if !counts {
+        if !is_tracked {
             return;
         }
         let full = new.and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok());
@@ -362,7 +366,7 @@ impl World {
             old: old.as_deref(),
             new: full.as_ref(),
         };
-        self.learn(&change);
+        self.observe(&change);
         check(self, &change);
         let objects = self.clusters.entry(cluster.to_owned()).or_default();
         match full {
@@ -371,45 +375,49 @@ impl World {
         };
     }
 
-    /// Draws the conclusions from a change that are to be remembered.
-    fn learn(&mut self, change: &Change<'_>) {
+    /// Updates the history from a change.
+    fn observe(&mut self, change: &Change<'_>) {
         let Change {
             cluster, key, new, ..
         } = *change;
         match key.resource.as_str() {
-            DESCRIPTIONS => self.learn_description(key, new, change.at),
-            SUBSCRIPTIONS => self.learn_subscription(change),
+            DESCRIPTIONS => self.observe_description(key, new, change.at),
+            SUBSCRIPTIONS => self.observe_subscription(change),
             CLUSTERS => {
-                self.homes.insert(key.namespace.to_string(), key.name.to_string());
+                self.cluster_names
+                    .insert(key.namespace.to_string(), key.name.to_string());
             }
-            DEPLOYMENTS if cluster != PARENT => {
+            DEPLOYMENTS if cluster != HUB => {
                 let owned = new.filter(|it| owner(it).is_some() && !meta::is_deleting(it));
-                let running = self.running.entry(key.clone()).or_default();
-                running.set(cluster, owned.map_or(0, ready));
+                let availability = self.availability.entry(key.clone()).or_default();
+                availability.set(cluster, owned.map_or(0, ready));
             }
             _ => {}
         }
     }
 
-    fn learn_description(&mut self, key: &Key, new: Option<&Value>, at: u64) {
-        let called = format!("{}.{}", key.namespace, key.name);
+    fn observe_description(&mut self, key: &Key, new: Option<&Value>, at: u64) {
+        let qualified_name = format!("{}.{}", key.namespace, key.name);
         let Some(new) = new else {
-            let home = self.homes.get(key.namespace.as_str()).map_or("", String::as_str);
+            let cluster = self
+                .cluster_names
+                .get(key.namespace.as_str())
+                .map_or("", String::as_str);
             let ended = !self
-                .everything(home)
-                .any(|(_, it)| owner(it) == Some(called.as_str()));
-            let asked = self.asked.entry(called).or_default();
-            *asked = Asked {
+                .objects_in(cluster)
+                .any(|(_, it)| owner(it) == Some(qualified_name.as_str()));
+            let requested = self.requested.entry(qualified_name).or_default();
+            *requested = Requested {
                 ended,
-                ever: std::mem::take(&mut asked.ever),
-                ..Asked::default()
+                ever: std::mem::take(&mut requested.ever),
+                ..Requested::default()
             };
             return;
         };
-        let asked = self.asked.entry(called).or_default();
-        asked.ended = false;
+        let requested = self.requested.entry(qualified_name).or_default();
+        requested.ended = false;
         let generation = new["metadata"]["generation"].as_i64().unwrap_or(0);
-        if asked.generation == generation {
+        if requested.generation == generation {
             return;
         }
         let raws = new["spec"]["raw"].as_array().into_iter().flatten();
@@ -419,16 +427,16 @@ impl World {
             Some(charts) => charts.iter().map(|chart| release(&chart["name"])).collect(),
             None => objects.map(|object| key_of(&object)).collect(),
         };
-        let before = std::mem::replace(&mut asked.now, now);
-        let dropped = before.difference(&asked.now);
-        asked.dropped.extend(dropped.map(|key| (key.clone(), at)));
-        asked.ever.extend(asked.now.iter().cloned());
-        asked.generation = generation;
+        let before = std::mem::replace(&mut requested.now, now);
+        let dropped = before.difference(&requested.now);
+        requested.dropped.extend(dropped.map(|key| (key.clone(), at)));
+        requested.ever.extend(requested.now.iter().cloned());
+        requested.generation = generation;
     }
 
-    fn learn_subscription(&mut self, change: &Change<'_>) {
+    fn observe_subscription(&mut self, change: &Change<'_>) {
         let Some(new) = change.new else {
-            self.running.values_mut().for_each(|it| it.declare(0));
+            self.availability.values_mut().for_each(|it| it.declare(0));
             return;
         };
         let uid = meta::uid(new).to_owned();
@@ -439,8 +447,8 @@ impl World {
                 key_of(feed)
             };
             if key.resource.as_str() == DEPLOYMENTS {
-                let running = self.running.entry(key.clone()).or_default();
-                running.declare(floor(new, feed));
+                let availability = self.availability.entry(key.clone()).or_default();
+                availability.declare(declared_min_available(new, feed));
             }
             self.fed.entry(uid.clone()).or_default().insert(key);
         }
@@ -452,31 +460,31 @@ impl World {
         for (_, bound) in self
             .bound
             .range_mut(range)
-            .take_while(|((of, _), _)| *of == uid)
+            .take_while(|((owner_uid, _), _)| *owner_uid == uid)
             .filter(|((_, namespace), _)| !clusters.contains(namespace.as_str()))
         {
             *bound = Bound {
                 now: false,
-                not_at: change.at,
+                last_unbound_at: change.at,
             };
         }
         for namespace in clusters {
             let bound = self.bound.entry((uid.clone(), namespace.to_owned()));
             let bound = bound.or_insert(Bound {
                 now: true,
-                not_at: change.at,
+                last_unbound_at: change.at,
             });
             if !bound.now {
                 *bound = Bound {
                     now: true,
-                    not_at: change.at,
+                    last_unbound_at: change.at,
                 };
             }
         }
     }
 }
 
-/// The uid of the Subscription that an object of the parent was made for.
+/// Returns the UID of the Subscription that a hub object was created for.
 pub(crate) fn subscription_of(object: &Value) -> Option<&str> {
     meta::label(object, labels::SUBSCRIPTION_UID)
 }

@@ -1,5 +1,5 @@
-//! Hubs and clusters with simulated pods, over TLS: one moves from one hub to another, follows one whose certificate
-//! authority is followed by another, and comes back to one that is restored.
+//! Tests hubs and members with simulated pods over TLS: a member moves to another hub, follows a CA rotation, and
+//! reconnects to a restored hub.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,9 @@ use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
 use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
 use api::kubernetes::{CLUSTER_ROLES, DEPLOYMENTS, PODS, SECRETS};
 use api::names::{BOOTSTRAP_GROUP, PARENT_CLUSTER_SECRET, SYSTEM_NAMESPACE};
-use assembly::{Earlier, HttpsParent, MemberConfig, Origin, Plane, UpConfig, start_member, up};
+use assembly::{
+    BackupSource, ControlPlane, ExistingFile, HttpsParent, MemberConfig, UpConfig, start_member, up,
+};
 use clock::Env;
 use kubeio::{Choice, Client, DeleteOptions, Kubeconfig, ListOptions, Patch};
 use machinery::{ApiResource, meta};
@@ -25,49 +27,49 @@ static SHADOW: [ApiResource; 3] = [
     ApiResource::namespaced("shadow", "v1alpha1", "services", "Service"),
     ApiResource::namespaced("shadow", "v1alpha1", "deployments", "Deployment"),
 ];
-const ANYWHERE: &str = "127.0.0.1:0";
-const LIMIT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(100);
+const ANY_PORT: &str = "127.0.0.1:0";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Asks again until the answer is yes.
-async fn wait_for(what: &str, mut ask: impl AsyncFnMut() -> bool) {
-    let asking = async {
-        while !ask().await {
-            tokio::time::sleep(PAUSE).await;
+/// Polls until a condition holds.
+async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let polling = async {
+        while !condition().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     assert!(
-        tokio::time::timeout(LIMIT, asking).await.is_ok(),
+        tokio::time::timeout(TIMEOUT, polling).await.is_ok(),
         "{what}: not in time"
     );
 }
 
-/// A hub in a folder.
+/// A running hub.
 struct Hub {
     stop: CancellationToken,
     running: JoinHandle<Result<(), assembly::Error>>,
     client: Client,
-    parent: HttpsParent,
+    connector: HttpsParent,
 }
 
 impl Hub {
-    async fn start(folder: &Path, listen: &str, replace_authority: bool) -> Self {
-        let kubeconfig = folder.join("kubeconfig");
+    async fn start(dir: &Path, listen: &str, rotate_ca: bool) -> Self {
+        let kubeconfig = dir.join("kubeconfig");
         let config = UpConfig {
             helm: helm::Helm::default(),
             search: assembly::SearchConfig::default(),
-            data_dir: folder.to_owned(),
+            data_dir: dir.to_owned(),
             listen: listen.parse().unwrap(),
             members: 0,
             demo: false,
             console: None,
             exit_when_ready: false,
             without: Vec::new(),
-            replace_authority,
-            replace_token_key: false,
+            rotate_ca,
+            rotate_token_key: false,
             settings: assembly::Settings::default(),
         };
-        // It is written once it can be used.
+        // The kubeconfig is written once the hub is usable.
         std::fs::remove_file(&kubeconfig).ok();
         let stop = CancellationToken::new();
         let shutdown = stop.clone();
@@ -84,7 +86,7 @@ impl Hub {
             stop,
             running,
             client: target.client,
-            parent: HttpsParent {
+            connector: HttpsParent {
                 url: target.server,
                 authority_pem: target.authority.map(|pem| String::from_utf8(pem).unwrap()),
             },
@@ -98,7 +100,7 @@ impl Hub {
         }
     }
 
-    /// Makes templates and Subscriptions.
+    /// Creates templates and Subscriptions.
     async fn create(&self, objects: &[Value]) {
         for object in objects {
             let namespace = Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty());
@@ -108,8 +110,8 @@ impl Hub {
         }
     }
 
-    /// Has a webhook that is not there judge the writes of a resource for which a condition holds.
-    async fn lock_out(&self, resource: &ApiResource, condition: &str) {
+    /// Registers an unreachable webhook for the writes of a resource that match a condition.
+    async fn block_writes(&self, resource: &ApiResource, condition: &str) {
         let kind = "ValidatingWebhookConfiguration";
         let webhooks = ApiResource::cluster(
             "admissionregistration.k8s.io",
@@ -132,7 +134,7 @@ impl Hub {
         self.client.create(&webhooks, None, &configuration).await.unwrap();
     }
 
-    /// A bootstrap token of it.
+    /// Creates a bootstrap token.
     async fn token(&self) -> String {
         let secret = json!({
             "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
@@ -157,24 +159,24 @@ impl Hub {
             .unwrap();
     }
 
-    /// When its cluster reported last.
+    /// Returns the time of the member's last status report.
     async fn last_report(&self) -> Option<String> {
-        let everything = ListOptions::default();
-        let clusters = self.client.list_all(&MANAGED_CLUSTERS, None, &everything).await;
+        let options = ListOptions::default();
+        let clusters = self.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
         let clusters = clusters.unwrap().items;
         let time = &clusters.first()?["status"]["lastObservedTime"];
         time.as_str().map(str::to_owned)
     }
 
-    /// Whether its clusters are all there.
+    /// Whether all clusters are ready.
     async fn is_ready(&self) -> bool {
-        let everything = ListOptions::default();
-        let clusters = self.client.list_all(&MANAGED_CLUSTERS, None, &everything).await;
+        let options = ListOptions::default();
+        let clusters = self.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
         clusters.unwrap().items.iter().all(assembly::fleet::is_ready)
     }
 
-    /// Waits for another report than the last.
-    async fn reports(&self, last: Option<String>) {
+    /// Waits for a report that differs from `last`.
+    async fn wait_for_report(&self, last: Option<String>) {
         wait_for("the cluster reports", async || {
             let report = self.last_report().await;
             report.is_some() && report != last
@@ -182,16 +184,16 @@ impl Hub {
         .await;
     }
 
-    /// The phases of what its clusters are sent.
+    /// Returns the phases of all Descriptions.
     async fn phases(&self) -> Vec<String> {
         let phase = |it: &Value| it["status"]["phase"].as_str().unwrap_or_default().to_owned();
         self.descriptions().await.iter().map(phase).collect()
     }
 
     async fn descriptions(&self) -> Vec<Value> {
-        let everything = ListOptions::default();
+        let options = ListOptions::default();
         self.client
-            .list_all(&DESCRIPTIONS, None, &everything)
+            .list_all(&DESCRIPTIONS, None, &options)
             .await
             .unwrap()
             .items
@@ -205,17 +207,17 @@ impl Hub {
 
 /// A cluster with its agent.
 struct Member {
-    plane: Plane,
+    plane: ControlPlane,
     planes: Supervisor,
     roles: Supervisor,
 }
 
 impl Member {
-    async fn start(folder: &Path, parent: &HttpsParent, token: String) -> Self {
-        Self::named("edge-7", folder, parent, token).await
+    async fn start(dir: &Path, connector: &HttpsParent, token: String) -> Self {
+        Self::named("edge-7", dir, connector, token).await
     }
 
-    async fn named(name: &str, folder: &Path, parent: &HttpsParent, token: String) -> Self {
+    async fn named(name: &str, dir: &Path, connector: &HttpsParent, token: String) -> Self {
         let config = MemberConfig {
             allow_all: false,
             helm: helm::Helm::default(),
@@ -227,19 +229,19 @@ impl Member {
         };
         let mut planes = Supervisor::new(CancellationToken::new());
         let mut roles = Supervisor::new(CancellationToken::new());
-        let (env, parent) = (Env::system(), parent.clone());
-        let plane = start_member(config, folder, parent, &env, &mut planes, &mut roles)
+        let (env, connector) = (Env::system(), connector.clone());
+        let plane = start_member(config, dir, connector, &env, &mut planes, &mut roles)
             .await
             .unwrap();
         Self { plane, planes, roles }
     }
 
     async fn deployment(&self) -> Option<Value> {
-        let client = self.plane.administrator();
+        let client = self.plane.admin_client();
         client.get_opt(&DEPLOYMENTS, Some("web"), "nginx").await.unwrap()
     }
 
-    /// The names and UIDs of the sample's pods, once all of them are ready.
+    /// Returns the names and UIDs of the sample's pods, once all of them are ready.
     async fn pods(&self, replicas: i64) -> BTreeMap<String, String> {
         wait_for("the pods are ready", async || {
             let found = self.deployment().await;
@@ -248,26 +250,22 @@ impl Member {
             })
         })
         .await;
-        let (client, everything) = (self.plane.administrator(), ListOptions::default());
-        let pods = client
-            .list_all(&PODS, Some("web"), &everything)
-            .await
-            .unwrap()
-            .items;
+        let (client, options) = (self.plane.admin_client(), ListOptions::default());
+        let pods = client.list_all(&PODS, Some("web"), &options).await.unwrap().items;
         pods.iter()
             .map(|pod| (meta::name(pod).to_owned(), meta::uid(pod).to_owned()))
             .collect()
     }
 
-    /// The names and UIDs of all pods and Deployments, once there are enough of them.
-    async fn everything(&self) -> BTreeMap<String, String> {
+    /// Returns the names and UIDs of all pods and Deployments, once there are enough of them.
+    async fn workloads(&self) -> BTreeMap<String, String> {
         self.pods(2).await;
-        let (client, everything) = (self.plane.administrator(), ListOptions::default());
+        let (client, options) = (self.plane.admin_client(), ListOptions::default());
         let mut all = BTreeMap::new();
         wait_for("all pods are there", async || {
             all.clear();
             for resource in [PODS, DEPLOYMENTS] {
-                let listed = client.list_all(&resource, Some("web"), &everything).await;
+                let listed = client.list_all(&resource, Some("web"), &options).await;
                 let objects = listed.unwrap().items;
                 let named = |it: &Value| {
                     (
@@ -283,36 +281,38 @@ impl Member {
         all
     }
 
-    /// Lets the agent end, and does something before its cluster does.
+    /// Stops the agent, runs `before`, and then stops the cluster.
     async fn stop(self, before: impl AsyncFnOnce(Client)) {
         let Self { plane, planes, roles } = self;
         roles.shutdown().cancel();
-        roles.run(LIMIT).await.unwrap();
-        before(plane.administrator()).await;
+        roles.run(TIMEOUT).await.unwrap();
+        before(plane.admin_client()).await;
         planes.shutdown().cancel();
-        planes.run(LIMIT).await.unwrap();
+        planes.run(TIMEOUT).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_moves_to_another_hub_and_its_pods_go_on() {
-    let [folder, old, new] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+async fn a_cluster_moves_to_another_hub_and_keeps_its_pods() {
+    let [dir, old, new] = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let (old, new) = (
-        Hub::start(old.path(), ANYWHERE, false).await,
-        Hub::start(new.path(), ANYWHERE, false).await,
+        Hub::start(old.path(), ANY_PORT, false).await,
+        Hub::start(new.path(), ANY_PORT, false).await,
     );
     old.distribute().await;
     new.distribute().await;
-    let member = Member::start(folder.path(), &old.parent, old.token().await).await;
+    let member = Member::start(dir.path(), &old.connector, old.token().await).await;
     let before = member.pods(2).await;
     assert_eq!(before.len(), 2);
     member
-        .stop(async |child: Client| {
+        .stop(async |member_client: Client| {
             let keeping = Leaving {
                 remove_objects: false,
                 ..Leaving::default()
             };
-            let left = agent::leave(&child, Some(&old.client), &keeping).await.unwrap();
+            let left = agent::leave(&member_client, Some(&old.client), &keeping)
+                .await
+                .unwrap();
             assert_eq!(left.remaining, Vec::<String>::new());
             let kept = ["Namespace web", "Deployment web/nginx", "Service web/nginx"];
             assert!(
@@ -325,9 +325,9 @@ async fn a_cluster_moves_to_another_hub_and_its_pods_go_on() {
         old.descriptions().await.is_empty()
     })
     .await;
-    // What the old hub wants now is nobody's business any more.
+    // The old hub's desired state no longer has any effect.
     old.scale(5).await;
-    let member = Member::start(folder.path(), &new.parent, new.token().await).await;
+    let member = Member::start(dir.path(), &new.connector, new.token().await).await;
     wait_for("the new hub has it", async || {
         let descriptions = new.descriptions().await;
         descriptions.iter().any(|it| it["status"]["phase"] == "Success")
@@ -347,53 +347,50 @@ async fn a_cluster_moves_to_another_hub_and_its_pods_go_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_follows_a_hub_to_another_ca() {
-    let [folder, data] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let mut hub = Hub::start(data.path(), ANYWHERE, false).await;
-    // What the operator named stays what it was.
-    let (first, token) = (hub.parent.clone(), hub.token().await);
+    let [dir, data] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut hub = Hub::start(data.path(), ANY_PORT, false).await;
+    // The agent's configuration keeps the original CA.
+    let (first, token) = (hub.connector.clone(), hub.token().await);
     let listen = first.url.strip_prefix("https://").unwrap().to_owned();
-    let mut member = Member::start(folder.path(), &first, token.clone()).await;
-    hub.reports(None).await;
+    let mut member = Member::start(dir.path(), &first, token.clone()).await;
+    hub.wait_for_report(None).await;
     for trusted in [2, 2, 1] {
         member.stop(async |_| {}).await;
         hub.stop().await;
         hub = Hub::start(data.path(), &listen, true).await;
         let last = hub.last_report().await;
-        // Agents look when they come, and then every few minutes.
+        // Agents check when they connect, and then every few minutes.
         wait_for("the hub tells it", async || {
-            let everything = ListOptions::default();
-            let requests = hub
-                .client
-                .list_all(&REGISTRATION_REQUESTS, None, &everything)
-                .await;
-            let answer = &requests.unwrap().items[0]["status"]["caCertificate"];
-            let told = String::from_utf8(api::secret::decode(answer).unwrap()).unwrap();
-            told.matches("BEGIN").count() == trusted && hub.parent.authority_pem == Some(told)
+            let options = ListOptions::default();
+            let requests = hub.client.list_all(&REGISTRATION_REQUESTS, None, &options).await;
+            let encoded = &requests.unwrap().items[0]["status"]["caCertificate"];
+            let bundle = String::from_utf8(api::secret::decode(encoded).unwrap()).unwrap();
+            bundle.matches("BEGIN").count() == trusted && hub.connector.authority_pem == Some(bundle)
         })
         .await;
         assert!(
             hub.is_ready().await,
             "it is told while its cluster counts as connected"
         );
-        member = Member::start(folder.path(), &first, token.clone()).await;
-        hub.reports(last).await;
+        member = Member::start(dir.path(), &first, token.clone()).await;
+        hub.wait_for_report(last).await;
         wait_for("the cluster has heard of it", async || {
-            let child = member.plane.administrator();
-            let kept = child
+            let member_client = member.plane.admin_client();
+            let secret = member_client
                 .get(&SECRETS, Some(SYSTEM_NAMESPACE), PARENT_CLUSTER_SECRET)
                 .await;
-            let told = api::secret::text(&kept.unwrap(), "ca.crt").unwrap();
-            told.matches("BEGIN").count() == trusted
+            let bundle = api::secret::text(&secret.unwrap(), "ca.crt").unwrap();
+            bundle.matches("BEGIN").count() == trusted
         })
         .await;
     }
-    assert_ne!(hub.parent.authority_pem, first.authority_pem);
+    assert_ne!(hub.connector.authority_pem, first.authority_pem);
     member.stop(async |_| {}).await;
     hub.stop().await;
 }
 
-/// Another application, in the namespace of the sample.
-fn late() -> [Value; 2] {
+/// Returns another application, in the namespace of the sample.
+fn late_application() -> [Value; 2] {
     let template = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "late", "namespace": "web"},
         "spec": {
@@ -412,29 +409,29 @@ fn late() -> [Value; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agents_that_never_stopped_come_back_to_a_restored_hub_by_themselves() {
+async fn running_agents_reconnect_to_a_restored_hub() {
     let [data, restored, one, two] = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let backup = one.path().join("hub.backup");
-    let hub = Hub::start(data.path(), ANYWHERE, false).await;
-    let (parent, token) = (hub.parent.clone(), hub.token().await);
-    let listen = parent.url.strip_prefix("https://").unwrap().to_owned();
+    let hub = Hub::start(data.path(), ANY_PORT, false).await;
+    let (connector, token) = (hub.connector.clone(), hub.token().await);
+    let listen = connector.url.strip_prefix("https://").unwrap().to_owned();
     hub.distribute().await;
-    let known = Member::named("edge-1", &one.path().join("data"), &parent, token.clone()).await;
+    let known = Member::named("edge-1", &one.path().join("data"), &connector, token.clone()).await;
     known.pods(2).await;
-    // The restore marks the cluster all the same.
-    hub.lock_out(
+    // The restore annotates the cluster despite the webhook.
+    hub.block_writes(
         &MANAGED_CLUSTERS,
         "request.userInfo.username == 'system:apiserver'",
     )
     .await;
-    let running = Origin::Running(hub.client.clone());
-    assembly::backup(running, &backup, Earlier::Keep, &mut |_| {})
+    let running = BackupSource::Running(hub.client.clone());
+    assembly::backup(running, &backup, ExistingFile::Keep, &mut |_| {})
         .await
         .unwrap();
-    // Of this the backup knows nothing.
-    let late = late();
+    // These objects are not in the backup.
+    let late = late_application();
     hub.create(&late).await;
-    let unknown = Member::named("edge-2", two.path(), &parent, token).await;
+    let unknown = Member::named("edge-2", two.path(), &connector, token).await;
     let all_applied = async |hub: &Hub, count: usize| {
         wait_for("everything is applied", async || {
             let phases = hub.phases().await;
@@ -444,19 +441,19 @@ async fn agents_that_never_stopped_come_back_to_a_restored_hub_by_themselves() {
     };
     all_applied(&hub, 4).await;
     let members = [&known, &unknown];
-    let before = [known.everything().await, unknown.everything().await];
+    let before = [known.workloads().await, unknown.workloads().await];
     hub.stop().await;
 
-    // Into a folder that is there, and empty.
+    // Restore into an existing, empty directory.
     let env = Env::system();
-    let made = assembly::restore(&backup, restored.path(), None, &env)
+    let result = assembly::restore(&backup, restored.path(), None, &env)
         .await
         .unwrap();
-    assert_eq!(made.clusters, 1);
+    assert_eq!(result.clusters, 1);
     let hub = Hub::start(restored.path(), &listen, false).await;
     wait_for("both clusters are ready", async || {
-        let everything = ListOptions::default();
-        let clusters = hub.client.list_all(&MANAGED_CLUSTERS, None, &everything).await;
+        let options = ListOptions::default();
+        let clusters = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
         let clusters = clusters.unwrap().items;
         clusters.len() == 2 && clusters.iter().all(assembly::fleet::is_ready)
     })
@@ -471,13 +468,13 @@ async fn agents_that_never_stopped_come_back_to_a_restored_hub_by_themselves() {
     })
     .await;
     for (member, before) in members.into_iter().zip(&before) {
-        assert_eq!(member.everything().await, *before, "nothing was touched");
+        assert_eq!(member.workloads().await, *before, "nothing was touched");
     }
-    // What is said again is what is there.
+    // Applying the objects again adopts the existing ones.
     hub.create(&late).await;
     all_applied(&hub, 4).await;
     for (member, before) in members.into_iter().zip(&before) {
-        assert_eq!(member.everything().await, *before);
+        assert_eq!(member.workloads().await, *before);
     }
     known.stop(async |_| {}).await;
     unknown.stop(async |_| {}).await;
@@ -485,22 +482,22 @@ async fn agents_that_never_stopped_come_back_to_a_restored_hub_by_themselves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_webhook_that_is_gone_does_not_keep_a_hub_from_starting() {
+async fn an_unreachable_webhook_does_not_block_startup() {
     let data = tempfile::tempdir().unwrap();
     let (roles, options) = (
         ["system:node-proxier", "clusternet:system:joining"],
         DeleteOptions::default(),
     );
-    let hub = Hub::start(data.path(), ANYWHERE, false).await;
+    let hub = Hub::start(data.path(), ANY_PORT, false).await;
     for role in roles {
         hub.client
             .delete(&CLUSTER_ROLES, None, role, &options)
             .await
             .unwrap();
     }
-    hub.lock_out(&CLUSTER_ROLES, "true").await;
+    hub.block_writes(&CLUSTER_ROLES, "true").await;
     hub.stop().await;
-    let hub = Hub::start(data.path(), ANYWHERE, false).await;
+    let hub = Hub::start(data.path(), ANY_PORT, false).await;
     for role in roles {
         hub.client.get(&CLUSTER_ROLES, None, role).await.unwrap();
         let deleted = hub.client.delete(&CLUSTER_ROLES, None, role, &options).await;

@@ -1,16 +1,16 @@
-//! The small simulation: some seeds that must go well, and the promise that a seed is a run.
+//! Runs the simulation for a few seeds that must pass, and checks that a seed determines its run.
 
 use std::time::Duration;
 
-use assembly::sim::{SimConfig, SimReport, run, run_together};
+use assembly::sim::{SimConfig, SimReport, run, run_paired_edits};
 
-fn well(config: SimConfig) -> SimReport {
+fn run_ok(config: SimConfig) -> SimReport {
     run(&config).unwrap_or_else(|failure| panic!("{failure}"))
 }
 
 #[test]
-fn a_fleet_without_faults_does_its_job() {
-    let report = well(SimConfig {
+fn a_fleet_without_faults_converges() {
+    let report = run_ok(SimConfig {
         faults: 0,
         ..SimConfig::new(1)
     });
@@ -19,22 +19,23 @@ fn a_fleet_without_faults_does_its_job() {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let (first, second) = (well(SimConfig::new(2)), well(SimConfig::new(2)));
+    let (first, second) = (run_ok(SimConfig::new(2)), run_ok(SimConfig::new(2)));
     for (number, (left, right)) in first.trace.iter().zip(&second.trace).enumerate() {
         assert_eq!(left, right, "line {number} differs");
     }
     assert_eq!(first, second);
 }
 
-/// Replicas and weights 10 ms apart, in either order, restart nothing; a feed that is taken out at once stays out.
+/// Editing replicas and weights 10 ms apart, in either order, restarts nothing, and a feed that is removed immediately
+/// stays removed.
 #[test]
 fn edits_that_are_made_together_take_effect_together() {
-    run_together(5).unwrap_or_else(|failure| panic!("{failure}"));
+    run_paired_edits(5).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 #[test]
-fn whatever_stays_wanted_keeps_its_uid_when_it_changes_hands() {
-    let report = well(SimConfig::new(11));
+fn a_desired_object_keeps_its_uid_when_it_changes_owner() {
+    let report = run_ok(SimConfig::new(11));
     assert!(
         report
             .trace
@@ -45,33 +46,33 @@ fn whatever_stays_wanted_keeps_its_uid_when_it_changes_hands() {
 
 #[test]
 fn an_adopted_release_survives_two_subscriptions_deleted_at_once() {
-    well(SimConfig::new(1051));
+    run_ok(SimConfig::new(1051));
 }
 
 #[test]
-fn a_larger_fleet_lives_for_a_while() {
-    let report = well(SimConfig {
+fn a_larger_fleet_runs_for_five_minutes() {
+    let report = run_ok(SimConfig {
         clusters: 6,
-        lasts: Some(Duration::from_mins(5)),
+        duration: Some(Duration::from_mins(5)),
         ..SimConfig::new(1)
     });
     assert!(report.virtual_seconds > 300.0, "{report}");
 }
 
 #[test]
-fn children_whose_clocks_are_minutes_wrong_are_not_taken_for_lost() {
-    let [one, other] = [4, 6].map(|seed| well(SimConfig::new(seed)));
+fn members_with_minutes_of_clock_skew_are_not_marked_lost() {
+    let [one, other] = [4, 6].map(|seed| run_ok(SimConfig::new(seed)));
     assert_ne!(one.trace_hash, other.trace_hash, "another seed is another run");
 }
 
 #[test]
-fn a_report_that_another_overwrites_is_made_again() {
-    well(SimConfig::new(1_796_071_198));
+fn an_overwritten_status_report_is_rewritten() {
+    run_ok(SimConfig::new(1_796_071_198));
 }
 
 #[test]
-fn nothing_counts_as_well_while_the_parent_says_that_something_is_not_applied() {
-    well(SimConfig {
+fn does_not_converge_while_the_hub_reports_unapplied_objects() {
+    run_ok(SimConfig {
         faults: 6,
         ..SimConfig::new(1_796_101_213)
     });

@@ -27,7 +27,7 @@ impl From<PlaneArgs> for Settings {
     fn from(args: PlaneArgs) -> Self {
         Self {
             encryption_config: args.encryption.encryption_provider_config,
-            child_label_prefixes: args.children.child_label_prefix,
+            member_label_prefixes: args.children.child_label_prefix,
             oidc: args.oidc.into_config(),
             audit: args.audit.into_settings(),
             tls_sans: args.tls_san,

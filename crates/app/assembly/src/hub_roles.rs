@@ -1,4 +1,4 @@
-//! The roles of an embedded parent: what it is prepared with, and the hub, scheduler and controllers beside it.
+//! Sets up an embedded hub: installs its manifests, and starts the hub's API groups, the scheduler and the controllers.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use machinery::ApiResource;
 use runtime::{Chain, Supervisor};
 use serde_json::Value;
 
-use crate::ensure::{Ensured, ensure};
-use crate::{Error, Plane};
+use crate::ensure::{EnsureCounts, ensure};
+use crate::{ControlPlane, Error};
 
-/// How the kinds of manifests are addressed.
+/// Returns the resource of each kind in the manifests.
 fn manifest_resources() -> BTreeMap<&'static str, ApiResource> {
     [
         ("Namespace", k8s::NAMESPACES),
@@ -32,22 +32,23 @@ fn manifest_resources() -> BTreeMap<&'static str, ApiResource> {
     .into()
 }
 
-/// The objects of a parent: definitions first, because rights name them.
+/// Returns the hub's manifests. CRDs come first, because RBAC rules name them.
 pub(crate) fn manifests() -> Vec<Value> {
     let mut objects = api::crds();
     objects.extend(roles(&HubClusterOptions::default()));
     objects
 }
 
-/// Brings a control plane to what its roles need; on a full disk a task does, once there is room.
+/// Installs the objects that a control plane's roles need. On a full disk, a background task retries until there is
+/// space.
 ///
 /// # Errors
-/// [`Error::Object`] of the first that cannot be made.
+/// Returns [`Error::Object`] for the first object that cannot be created.
 pub(crate) async fn prepare(
     administrator: &Client,
     objects: impl Fn() -> Vec<Value> + Copy + Send + Sync + 'static,
     tasks: &mut Supervisor,
-) -> Result<Ensured, Error> {
+) -> Result<EnsureCounts, Error> {
     match install(administrator, objects).await {
         Err(Error::Object {
             source: kubeio::Error::Api(error),
@@ -56,29 +57,27 @@ pub(crate) async fn prepare(
         outcome => return outcome,
     }
     let (administrator, shutdown) = (administrator.clone(), tasks.shutdown().clone());
-    let trying = async move {
+    let retry = async move {
         while let Err(error) = install(&administrator, objects).await {
             tracing::warn!(error = %Chain(&error), "cannot create the hub's system objects yet");
             tokio::time::sleep(ROOM_PERIOD).await;
         }
     };
     tasks.spawn("preparation", async move {
-        shutdown.run_until_cancelled(trying).await;
+        shutdown.run_until_cancelled(retry).await;
         Ok::<(), Error>(())
     });
-    Ok(Ensured::default())
+    Ok(EnsureCounts::default())
 }
 
-async fn install(administrator: &Client, objects: impl Fn() -> Vec<Value>) -> Result<Ensured, Error> {
+async fn install(administrator: &Client, objects: impl Fn() -> Vec<Value>) -> Result<EnsureCounts, Error> {
     apiserver::starting(ensure(administrator, &manifest_resources(), &objects())).await
 }
 
 /// A role that can run in a process of its own instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// The scheduler.
     Scheduler,
-    /// The controllers.
     Controllers,
     /// Search, with import.
     Search,
@@ -87,10 +86,9 @@ pub enum Role {
 }
 
 impl Role {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Scheduler, Self::Controllers, Self::Search, Self::Pools];
 
-    /// Its name on the command line.
+    /// Returns the role's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Scheduler => "scheduler",
@@ -101,9 +99,9 @@ impl Role {
     }
 }
 
-/// Starts hub, scheduler and controllers, each with its own account, but for those that others run.
+/// Starts the hub, the scheduler and the controllers, each with its own ServiceAccount, except the roles in `without`.
 pub(crate) fn start_roles(
-    plane: &Plane,
+    plane: &ControlPlane,
     env: &Env,
     without: &[Role],
     queues: &Metrics,
@@ -126,33 +124,33 @@ pub(crate) fn start_roles(
         .metrics()
         .hook(move |text| text.push_str(&metered.metrics()));
     if !without.contains(&Role::Scheduler) {
-        let scheduling = scheduler::Config::default();
-        let counted = scheduling.metrics.clone();
+        let scheduler_config = scheduler::Config::default();
+        let metrics = scheduler_config.metrics.clone();
         plane
             .server
             .metrics()
-            .hook(move |text| text.push_str(&counted.render()));
+            .hook(move |text| text.push_str(&metrics.render()));
         let client = plane.account(names::SCHEDULER).with_server(&plane.url);
         tasks.spawn(
             Role::Scheduler.name(),
-            scheduler::run(scheduling, client, env.clone(), shutdown.clone()),
+            scheduler::run(scheduler_config, client, env.clone(), shutdown.clone()),
         );
     }
     if !without.contains(&Role::Controllers) {
-        let controlling = controllers::Config {
+        let controllers_config = controllers::Config {
             queue_metrics: queues.clone(),
             helm: helm.clone(),
             ..controllers::Config::default()
         };
-        let counted = controlling.metrics.clone();
+        let metrics = controllers_config.metrics.clone();
         plane
             .server
             .metrics()
-            .hook(move |text| text.push_str(&counted.render()));
+            .hook(move |text| text.push_str(&metrics.render()));
         let client = plane.account(names::CONTROLLERS).with_server(&plane.url);
         tasks.spawn(
             Role::Controllers.name(),
-            controllers::run(controlling, client, env.clone(), shutdown),
+            controllers::run(controllers_config, client, env.clone(), shutdown),
         );
     }
     hub

@@ -1,4 +1,5 @@
-//! Edits that are made together: a second scenario, of case D12. Nothing goes wrong in it but the death of one agent.
+//! The scenario of edits that are made in quick succession and belong together. Its only fault is the death of one
+//! agent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,61 +12,63 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::SimConfig;
-use super::door::Moment;
 use super::fleet::Fleet;
-use super::scenario::{NAME, NAMESPACE, Run, Shape, namespace, said, shadow, subscription, templates};
+use super::scenario::{
+    NAME, NAMESPACE, Run, Strategy, error_text, namespace, shadow, subscription, templates,
+};
 use super::trace::Trace;
+use super::transport::KillPoint;
 
-/// Between two looks at what the members run.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// How long a change takes at most until it is everywhere.
-const LIMIT: Duration = Duration::from_secs(60);
-/// How long it has to stay as it is then.
-const STEADY: Duration = Duration::from_secs(2);
-/// Between two edits that are meant together.
-const APART: Duration = Duration::from_millis(10);
-/// How often the set of feeds changes.
+/// The interval for polling the members.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The maximum time for a change to reach every member.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the state must then stay unchanged.
+const STABLE_PERIOD: Duration = Duration::from_secs(2);
+/// The gap between two edits that belong together.
+const EDIT_GAP: Duration = Duration::from_millis(10);
+/// The number of times that the set of feeds changes.
 const ROUNDS: usize = 200;
 
-/// Lives one run.
+/// Runs the scenario.
 ///
 /// # Errors
-/// What was violated.
-pub(crate) async fn live(config: &SimConfig, trace: &Trace) -> Result<(), String> {
+/// Returns the violated invariant.
+pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
     let fleet = Fleet::start(config.seed, config.clusters, trace)
         .await
         .map_err(|error| format!("the fleet does not start: {}", runtime::Chain(&*error)))?;
     let mut roles = JoinSet::new();
     fleet.run_roles(config.seed, &mut roles);
-    let run = Run::of(config, fleet, trace);
+    let run = Run::new(config, fleet, trace);
     for object in templates(10) {
         run.create(&shadow(&object), namespace(&object), &object).await?;
     }
-    let mut wanted = subscription(Shape::Divided { floor: None }, [1, 1]);
-    wanted["spec"]["subscribers"] = subscribers(1);
-    run.create(&apps::SUBSCRIPTIONS, Some("default"), &wanted).await?;
-    // The clusters come one by one, so this is no matter of one edit.
+    let mut object = subscription(Strategy::Divided { floor: None }, [1, 1]);
+    object["spec"]["subscribers"] = subscribers(1);
+    run.create(&apps::SUBSCRIPTIONS, Some("default"), &object).await?;
+    // The clusters join one by one, so the first split does not result from a single edit.
     run.await_split([5, 5]).await?;
-    let pods = run.pods(0).await.map_err(told)?;
+    let pods = run.pods(0).await.map_err(to_text)?;
     for template_first in [true, false] {
         for (total, weight, split) in [(5, 0, [5, 0]), (10, 1, [5, 5])] {
-            run.edit(total, weight, template_first).await.map_err(told)?;
+            run.edit(total, weight, template_first).await.map_err(to_text)?;
             run.await_split(split).await?;
-            if run.pods(0).await.map_err(told)? != pods {
+            if run.pods(0).await.map_err(to_text)? != pods {
                 return Err(format!(
                     "on the way to {split:?} pods of the first cluster were replaced"
                 ));
             }
         }
     }
-    run.flicker(config.seed).await
+    run.toggle_feed(config.seed).await
 }
 
-fn told(error: Error) -> String {
-    said(&error)
+fn to_text(error: Error) -> String {
+    error_text(&error)
 }
 
-/// The first member with the weight 1, the second with this one.
+/// Returns subscribers that give the first member the weight 1, and the second this weight.
 fn subscribers(second: u32) -> Value {
     let one = |(member, weight): (u32, u32)| {
         let name = format!("member-{member}");
@@ -80,26 +83,26 @@ impl Run<'_> {
         let deployment = &templates(0)[2];
         let template = async {
             let patch = json!({"spec": {"replicas": total}});
-            let place = (&shadow(deployment), namespace(deployment));
+            let target = (&shadow(deployment), namespace(deployment));
             let written = self
                 .admin
-                .patch(place.0, place.1, NAME, None, Patch::Merge, &patch)
+                .patch(target.0, target.1, NAME, None, Patch::Merge, &patch)
                 .await;
             written.map(drop)
         };
-        let weights = self.subscribe(json!({"spec": {"subscribers": subscribers(second)}}));
+        let weights = self.patch_subscription(json!({"spec": {"subscribers": subscribers(second)}}));
         if template_first {
             template.await?;
-            tokio::time::sleep(APART).await;
+            tokio::time::sleep(EDIT_GAP).await;
             weights.await
         } else {
             weights.await?;
-            tokio::time::sleep(APART).await;
+            tokio::time::sleep(EDIT_GAP).await;
             template.await
         }
     }
 
-    async fn subscribe(&self, patch: Value) -> Result<(), Error> {
+    async fn patch_subscription(&self, patch: Value) -> Result<(), Error> {
         let written = self
             .admin
             .patch(
@@ -114,12 +117,12 @@ impl Run<'_> {
         written.map(drop)
     }
 
-    /// Waits until the first two members are to have so many replicas, and have them. The first has five all the time,
-    /// once it has them.
+    /// Waits until the Deployments of the first two members have these replica counts. Once the first has five, it must
+    /// keep them.
     async fn await_split(&self, split: [u64; 2]) -> Result<(), String> {
         let begin = tokio::time::Instant::now();
         let mut since = None;
-        let mut has_had = false;
+        let mut reached_five = false;
         loop {
             let mut seen = [None; 2];
             for (member, seen) in seen.iter_mut().enumerate() {
@@ -127,27 +130,29 @@ impl Run<'_> {
                 let live = client
                     .get_opt(&kubernetes::DEPLOYMENTS, Some(NAMESPACE), NAME)
                     .await;
-                *seen = live.map_err(told)?.and_then(|it| it["spec"]["replicas"].as_u64());
+                *seen = live
+                    .map_err(to_text)?
+                    .and_then(|it| it["spec"]["replicas"].as_u64());
             }
-            has_had |= seen[0] == Some(5);
-            if has_had && seen[0] != Some(5) {
+            reached_five |= seen[0] == Some(5);
+            if reached_five && seen[0] != Some(5) {
                 return Err(format!("on the way to {split:?} the members are to run {seen:?}"));
             }
-            let here = seen == split.map(Some);
+            let is_reached = seen == split.map(Some);
             let now = tokio::time::Instant::now();
-            since = since.filter(|_| here).or(here.then_some(now));
-            if since.is_some_and(|since| now - since >= STEADY) {
+            since = since.filter(|_| is_reached).or(is_reached.then_some(now));
+            if since.is_some_and(|since| now - since >= STABLE_PERIOD) {
                 self.trace.line("-", &format!("the members run {split:?}"));
                 return Ok(());
             }
-            if now - begin > LIMIT {
+            if now - begin > TIMEOUT {
                 return Err(format!("the members are never to run {split:?}, but {seen:?}"));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The uids of a member's pods.
+    /// Returns the UIDs of a member's pods.
     async fn pods(&self, member: usize) -> Result<BTreeSet<String>, Error> {
         let client = self.fleet.members[member].cluster.administrator();
         let pods = client
@@ -156,11 +161,11 @@ impl Run<'_> {
         Ok(pods.items.iter().map(|pod| meta::uid(pod).to_owned()).collect())
     }
 
-    /// A feed comes and goes again and again; the last edit is what counts.
-    async fn flicker(&self, seed: u64) -> Result<(), String> {
+    /// Adds and removes a feed repeatedly, and checks that the last edit wins.
+    async fn toggle_feed(&self, seed: u64) -> Result<(), String> {
         let mut random = SplitMix::named(seed, "flicker");
         let mut pause = move || Duration::from_millis(random.below(101) as u64);
-        let feeds = subscription(Shape::Divided { floor: None }, [1, 1])["spec"]["feeds"].clone();
+        let feeds = subscription(Strategy::Divided { floor: None }, [1, 1])["spec"]["feeds"].clone();
         let mut fewer = feeds.clone();
         if let Some(fewer) = fewer.as_array_mut() {
             fewer.retain(|feed| feed["kind"] != "Service");
@@ -168,25 +173,25 @@ impl Run<'_> {
         let agents = self.fleet.roles.iter().filter(|role| role.name == "agent");
         let victim = agents.into_iter().find(|role| role.cluster == "member-1");
         for round in 0..ROUNDS {
-            // Half of them with every edit on its own.
+            // In the second half of the rounds, each edit is applied on its own.
             let settle = (round >= ROUNDS / 2).then_some("0");
             let annotations = json!({"annotations": {annotations::SETTLE: settle}});
             let all = json!({"metadata": annotations, "spec": {"feeds": feeds}});
-            self.subscribe(all).await.map_err(told)?;
+            self.patch_subscription(all).await.map_err(to_text)?;
             tokio::time::sleep(Duration::from_millis(20)).await;
-            self.subscribe(json!({"spec": {"feeds": fewer}}))
+            self.patch_subscription(json!({"spec": {"feeds": fewer}}))
                 .await
-                .map_err(told)?;
+                .map_err(to_text)?;
             if let Some(victim) = victim.filter(|_| round == ROUNDS * 3 / 4) {
-                victim.fuse.light(1, Moment::After);
+                victim.fuse.arm(1, KillPoint::After);
             }
             tokio::time::sleep(pause()).await;
         }
-        self.until("what was taken out of the feeds stays out", |run| {
+        self.wait_until("what was taken out of the feeds stays out", |run| {
             Box::pin(run.services_left())
         })
         .await?;
-        self.quiet().await
+        self.check_quiet().await
     }
 
     async fn services_left(&self) -> Vec<String> {
@@ -198,7 +203,7 @@ impl Run<'_> {
                 Ok(found) => {
                     left.extend(found.map(|_| format!("the Service remains in {}", member.cluster.name())));
                 }
-                Err(error) => left.push(said(&error)),
+                Err(error) => left.push(error_text(&error)),
             }
         }
         left
