@@ -142,7 +142,7 @@ pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationTok
         metrics: Box::new(move || counted.render() + &queues.render()),
     };
     let clients = ::controllers::Clients {
-        parent: client,
+        hub: client,
         cluster_api,
     };
     let work = ::controllers::run(config, clients, env, shutdown.clone());

@@ -1,4 +1,4 @@
-//! Which controllers run, and how.
+//! The selection and settings of the controllers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use distribution::protection::InUse;
 use distribution::replicas::OwnKinds;
 use kubeio::ElectorConfig;
 
-/// A controller.
+/// A controller that `--controllers` can enable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Controller {
     /// `crrapprover`.
     Approver,
     /// `clusterlifecycle`.
-    LifeCycle,
+    Lifecycle,
     /// `deployer`.
     Deployer,
     /// `serviceimport`.
@@ -25,20 +25,19 @@ pub enum Controller {
 }
 
 impl Controller {
-    /// All that this build has.
     pub const ALL: [Self; 5] = [
         Self::Approver,
-        Self::LifeCycle,
+        Self::Lifecycle,
         Self::Deployer,
         Self::ServiceImport,
         Self::ClusterDiscovery,
     ];
 
-    /// Its name in `--controllers`.
+    /// Returns the controller's name in `--controllers`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Approver => "crrapprover",
-            Self::LifeCycle => "clusterlifecycle",
+            Self::Lifecycle => "clusterlifecycle",
             Self::Deployer => "deployer",
             Self::ServiceImport => "serviceimport",
             Self::ClusterDiscovery => "clusterdiscovery",
@@ -46,50 +45,50 @@ impl Controller {
     }
 }
 
-/// Why a configuration makes no sense.
+/// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// There is no controller of this name.
     #[error(
         "unknown controller \"{0}\"; choose from *, crrapprover, clusterlifecycle, deployer, serviceimport, \
          clusterdiscovery"
     )]
     UnknownController(String),
-    /// The feature gates.
     #[error(transparent)]
     Gates(#[from] GateError),
 }
 
-/// How the controllers work.
+/// The settings of the controllers.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Those that run. Default: all.
+    /// The enabled controllers. Default: all.
     pub controllers: BTreeSet<Controller>,
-    /// How many objects of one controller are worked on at a time. Default 10, at least 1.
+    /// The number of objects that each controller reconciles concurrently. Default 10, at least 1.
     pub workers: usize,
-    /// Whether FeedInventories are made here (the gate `FeedInventory`); else somebody else makes them. Default true.
+    /// Whether to create FeedInventories (the `FeedInventory` gate). If not, another controller must. Default true.
     pub feed_inventory: bool,
-    /// Kinds of users' own that can be divided. Default none.
+    /// The user-defined kinds whose replicas can be divided. Default none.
     pub own_kinds: OwnKinds,
-    /// What becomes of a template that is deleted while it is in use (the gate `FeedInUseProtection`). Default: it stays.
+    /// What happens to a template that is deleted while in use (the `FeedInUseProtection` gate). Default: it is
+    /// protected.
     pub in_use: InUse,
     /// Whether new clusters wait for their init workload (the gate `ClusterInit`). Default false.
     pub cluster_init: bool,
-    /// Whether ServiceImports are served (the gate `MultiClusterService`). Default false: what was derived of them is
-    /// taken back.
+    /// Whether ServiceImports are reconciled (the `MultiClusterService` gate). Default false, which deletes the objects
+    /// derived from them.
     pub multi_cluster_service: bool,
-    /// For how long edits are waited for where Descriptions are already, unless a Subscription says something else.
+    /// How long to wait for further edits before updating existing Descriptions. A Subscription can override it.
     /// Default 250 ms.
     pub settle: Duration,
-    /// Where what Rollouts may go back to is kept, beside the Manifests. Default `clusternet-reserved`.
+    /// The namespace that holds the Manifests and the revisions that Rollouts can roll back to. Default
+    /// `clusternet-reserved`.
     pub reserved_namespace: String,
-    /// The Helm program, which looks for charts and installs them in Push mode. Default none.
+    /// The Helm binary, which verifies charts and installs them in Push mode. Default none.
     pub helm: helm::Helm,
-    /// The Lease to hold while working; none in a process that is alone. Default none.
+    /// The leader election settings, or `None` for a single process. Default `None`.
     pub election: Option<ElectorConfig>,
-    /// What is counted of applying into children; whoever keeps a clone can show it.
+    /// The metrics of pushing to members. Keep a clone to serve them.
     pub metrics: ::deployer::Metrics,
-    /// The `workqueue_*` metrics of the controllers; whoever keeps a clone can serve them.
+    /// The controllers' `workqueue_*` metrics. Keep a clone to serve them.
     pub queue_metrics: kubeio::controller::Metrics,
 }
 
@@ -114,27 +113,28 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads the words of `--controllers`: `*` is all, `NAME` one more, `-NAME` takes one out. No word is all.
+    /// Applies the values of `--controllers`: `*` enables all, `NAME` enables one and `-NAME` disables one. An empty
+    /// list keeps the current set, which is all by default.
     ///
     /// # Errors
-    /// A name that nobody knows.
+    /// If a name is unknown.
     pub fn with_controllers<'a>(
         mut self,
-        words: impl IntoIterator<Item = &'a str>,
+        args: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, ConfigError> {
         let (mut on, mut off, mut any) = (BTreeSet::new(), BTreeSet::new(), false);
-        for word in words {
+        for arg in args {
             any = true;
-            let (name, set) = match word.strip_prefix('-') {
+            let (name, set) = match arg.strip_prefix('-') {
                 Some(name) => (name, &mut off),
-                None => (word, &mut on),
+                None => (arg, &mut on),
             };
             if name == "*" {
                 set.extend(Controller::ALL);
             } else if let Some(controller) = Controller::ALL.into_iter().find(|it| it.name() == name) {
                 set.insert(controller);
             } else {
-                return Err(ConfigError::UnknownController(word.to_owned()));
+                return Err(ConfigError::UnknownController(arg.to_owned()));
             }
         }
         if any {
@@ -143,10 +143,10 @@ impl Config {
         Ok(self)
     }
 
-    /// Takes what `--feature-gates` says.
+    /// Applies the value of `--feature-gates`.
     ///
     /// # Errors
-    /// The first pair that makes no sense.
+    /// For the first invalid pair.
     pub fn with_gates(mut self, text: &str) -> Result<Self, ConfigError> {
         let own = [
             "ClusterInit",
@@ -174,7 +174,7 @@ impl Config {
         Ok(self)
     }
 
-    /// Whether the controller of ServiceImports runs, and its gate is open.
+    /// Returns whether both the ServiceImport controller and its gate are enabled.
     pub(crate) fn imports_services(&self) -> bool {
         self.multi_cluster_service && self.controllers.contains(&Controller::ServiceImport)
     }
@@ -222,29 +222,29 @@ mod tests {
 
     #[test]
     fn reads_the_list_of_controllers() {
-        use Controller::{Approver, ClusterDiscovery, Deployer, LifeCycle, ServiceImport};
-        for (words, expected) in [
+        use Controller::{Approver, ClusterDiscovery, Deployer, Lifecycle, ServiceImport};
+        for (args, expected) in [
             ("", Controller::ALL.to_vec()),
             ("*", Controller::ALL.to_vec()),
             (
                 "* -deployer",
-                vec![Approver, LifeCycle, ServiceImport, ClusterDiscovery],
+                vec![Approver, Lifecycle, ServiceImport, ClusterDiscovery],
             ),
             (
                 "-deployer -clusterdiscovery *",
-                vec![Approver, LifeCycle, ServiceImport],
+                vec![Approver, Lifecycle, ServiceImport],
             ),
             ("crrapprover clusterdiscovery", vec![Approver, ClusterDiscovery]),
             ("deployer", vec![Deployer]),
             ("serviceimport", vec![ServiceImport]),
         ] {
             let config = Config::default()
-                .with_controllers(words.split_whitespace())
+                .with_controllers(args.split_whitespace())
                 .unwrap();
             assert_eq!(
                 config.controllers.into_iter().collect::<Vec<_>>(),
                 expected,
-                "{words}"
+                "{args}"
             );
         }
         let error = Config::default().with_controllers(["-depoyer"]).unwrap_err();

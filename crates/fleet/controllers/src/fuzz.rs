@@ -1,4 +1,4 @@
-//! Bodies of fuzz tests: what children write about themselves must never panic.
+//! Fuzz test bodies: nothing that members write about themselves may cause a panic.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::lifecycle::init::Init;
 use crate::{lifecycle, registration};
 
-/// A JSON array of a ClusterRegistrationRequest, a ManagedCluster, its namespace, and one object of each kind that
-/// belongs to it: plans with them.
+/// Runs the plans on a JSON array of a ClusterRegistrationRequest, a ManagedCluster, its namespace and an object that
+/// stands in for every related kind.
 pub fn fuzz_plans(bytes: &[u8]) {
     let Ok(Value::Array(parts)) = serde_json::from_slice::<Value>(bytes) else {
         return;
@@ -22,10 +22,10 @@ pub fn fuzz_plans(bytes: &[u8]) {
         now: Timestamp::UNIX_EPOCH,
         namespace: part(2),
         cluster: part(1),
-        namesake: part(1),
+        name_conflict: part(1),
         service_account: part(3),
         token: part(3),
-        authority: part(3).map(|it| it.to_string()),
+        ca: part(3).map(|it| it.to_string()),
         cluster_role: part(3),
         cluster_role_binding: part(3),
         role: part(3),
@@ -44,7 +44,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             descriptions: &others,
         },
     ];
-    let look = |init| {
+    let plan_health = |init| {
         lifecycle::plan::plan(&lifecycle::plan::View {
             cluster: &cluster,
             now: Timestamp::UNIX_EPOCH,
@@ -55,11 +55,11 @@ pub fn fuzz_plans(bytes: &[u8]) {
     let plans = [
         registration::plan::plan(&view),
         registration::plan::plan(&fresh),
-        registration::plan::keep_up(&view),
-        lifecycle::leave::plan(&lifecycle::leave::View {
+        registration::plan::maintain(&view),
+        lifecycle::deregister::plan(&lifecycle::deregister::View {
             subscriptions: Vec::new(),
             cluster: cluster.clone(),
-            alone: true,
+            is_only_cluster: true,
             namespace: part(2),
             bases: Vec::new(),
             descriptions: Vec::new(),
@@ -67,12 +67,12 @@ pub fn fuzz_plans(bytes: &[u8]) {
             role: part(3),
             binding: part(3),
             credential: part(3),
-            granted: Vec::new(),
-            left: part(3)
+            access: Vec::new(),
+            remaining: part(3)
                 .map(|it| (api::kubernetes::SECRETS, it))
                 .into_iter()
                 .collect(),
         }),
     ];
-    drop((plans, inits.map(look)));
+    drop((plans, inits.map(plan_health)));
 }

@@ -1,28 +1,26 @@
-//! Looking up cached objects by what they belong to.
+//! Indexes of cached objects by what they belong to or use.
 
 use std::sync::Arc;
 
 use api::entry::Digest;
 use serde_json::Value;
 
-/// What an object belongs to, or uses.
+/// Something that an object belongs to or uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Tie {
+pub(crate) enum IndexKey {
     /// The object with this uid.
     Uid(String),
-    /// A namespace.
     Namespace(String),
     /// A cluster, by its name.
     Cluster(String),
     /// A template: kind, namespace, name.
     Feed(String, String, String),
-    /// A payload.
     Payload(Digest),
     /// A Subscription: namespace, name.
     Subscription(String, String),
-    /// Those that take effect together, by what their annotation says.
+    /// A change set, by the value of its annotation.
     ChangeSet(String),
 }
 
-/// The objects of an informer by their ties.
-pub(crate) type Index<V = Arc<Value>> = kubeio::controller::Index<Tie, V>;
+/// The objects of an informer by [`IndexKey`].
+pub(crate) type Index<V = Arc<Value>> = kubeio::controller::Index<IndexKey, V>;

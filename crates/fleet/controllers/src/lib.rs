@@ -1,17 +1,17 @@
-//! The controllers on the parent: approval of clusters, their life cycle, and what they get.
+//! The hub's controllers: cluster registration, cluster lifecycle and application delivery.
 //!
-//! | name | does |
+//! | name | responsibility |
 //! |---|---|
-//! | `crrapprover` | ClusterRegistrationRequest → namespace, ManagedCluster, credential, rights ([`registration`]) |
-//! | `clusterlifecycle` | heartbeats → condition and taints; a deleted ManagedCluster leaves the fleet ([`lifecycle`]) |
-//! | `deployer` | Subscription → Base → Description, status back, protection of templates ([`deployer`]) |
-//! | | Description → child, where the parent applies ([`push`]) |
-//! | | HelmChart → its status; pull secrets → the clusters' namespaces |
-//! | `clusterdiscovery` | clusters of Cluster API → the agent in them ([`discovery`]) |
-//! | `serviceimport` | ServiceImport → Service with the endpoints of all clusters that export it ([`services`]) |
+//! | `crrapprover` | ClusterRegistrationRequest → namespace, ManagedCluster, credential, RBAC ([`registration`]) |
+//! | `clusterlifecycle` | heartbeats → condition and taints; deregisters deleted ManagedClusters ([`lifecycle`]) |
+//! | `deployer` | Subscription → Base → Description, status aggregation, template protection ([`deployer`]) |
+//! | | Description → member, for clusters that the hub pushes to ([`push`]) |
+//! | | HelmChart → its status; pull secrets → cluster namespaces |
+//! | `clusterdiscovery` | installs the agent in Cluster API clusters ([`discovery`]) |
+//! | `serviceimport` | ServiceImport → Service with the endpoints of all exporting clusters ([`services`]) |
 //!
-//! Decisions are pure functions, in `distribution` or in the `plan` modules here; the shells watch, plan and carry
-//! out. The entry is [`run`].
+//! Decisions are pure functions in `distribution` or in this crate's `plan` modules. The controllers watch, call those
+//! functions and execute the plans. The entry point is [`run`].
 
 mod config;
 pub mod deployer;
@@ -41,38 +41,37 @@ pub use distribution::replicas::OwnKind;
 use crate::seal::Sealer;
 use crate::shared::Shared;
 
-/// Where the controllers work.
+/// The clients that the controllers use.
 #[derive(Debug, Clone)]
 pub struct Clients {
-    /// The parent.
-    pub parent: Client,
-    /// The management cluster of Cluster API; none, and its clusters are not looked for.
+    pub hub: Client,
+    /// The Cluster API management cluster. `None` disables cluster discovery.
     pub cluster_api: Option<Client>,
 }
 
 impl From<Client> for Clients {
-    fn from(parent: Client) -> Self {
+    fn from(hub: Client) -> Self {
         Self {
-            parent,
+            hub,
             cluster_api: None,
         }
     }
 }
 
-/// Runs the controllers that the configuration names until `shutdown`.
+/// Runs the configured controllers until `shutdown`.
 ///
 /// # Errors
-/// None at present: what fails is tried again.
+/// Currently none, because failures are retried.
 pub fn run(
     config: Config,
     clients: impl Into<Clients>,
     env: Env,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), kubeio::Error>> {
-    lead(config, clients.into(), env, shutdown)
+    run_with_election(config, clients.into(), env, shutdown)
 }
 
-fn lead(
+fn run_with_election(
     config: Config,
     clients: Clients,
     env: Env,
@@ -82,7 +81,7 @@ fn lead(
         let manager = Manager {
             election: config.election.clone(),
             metrics: config.queue_metrics.clone(),
-            ..Manager::new(clients.parent.clone(), env, names::CONTROLLERS)
+            ..Manager::new(clients.hub.clone(), env, names::CONTROLLERS)
         };
         manager
             .run(&shutdown, |context| run_term(&config, &clients, context))
@@ -94,28 +93,28 @@ fn lead(
 async fn run_term(config: &Config, clients: &Clients, context: Context) {
     let (client, env, stop) = (context.client(), context.env(), context.stop());
     let shared = Arc::new(Shared::start(&context, config));
-    let on = |controller| config.controllers.contains(&controller);
+    let is_enabled = |controller| config.controllers.contains(&controller);
     tokio::select! {
         biased;
         () = stop.cancelled() => return,
         () = shared.ready() => {}
     }
     let approver = async {
-        if on(Controller::Approver) {
+        if is_enabled(Controller::Approver) {
             registration::run(&shared, config.workers, stop).await;
         }
     };
-    let life_cycle = async {
-        if on(Controller::LifeCycle) {
+    let lifecycle = async {
+        if is_enabled(Controller::Lifecycle) {
             lifecycle::run(&shared, config.workers).await;
         }
     };
     let deployer = async {
-        if on(Controller::Deployer) {
+        if is_enabled(Controller::Deployer) {
             let sealer = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                sealer = Sealer::obtain(client, env) => Arc::new(sealer),
+                sealer = Sealer::load(client, env) => Arc::new(sealer),
             };
             tokio::join!(
                 deployer::run(&shared, config, &sealer, stop),
@@ -127,16 +126,16 @@ async fn run_term(config: &Config, clients: &Clients, context: Context) {
     let imports = async {
         if config.imports_services() {
             services::run(&shared, config.workers).await;
-        } else if on(Controller::ServiceImport) {
-            services::take_back(&shared, stop).await;
+        } else if is_enabled(Controller::ServiceImport) {
+            services::clean_up(&shared, stop).await;
         }
     };
     let discovery = async {
         if let Some(client) = &clients.cluster_api
-            && on(Controller::ClusterDiscovery)
+            && is_enabled(Controller::ClusterDiscovery)
         {
             discovery::run(&context.for_cluster(client.clone())).await;
         }
     };
-    tokio::join!(approver, life_cycle, deployer, imports, discovery);
+    tokio::join!(approver, lifecycle, deployer, imports, discovery);
 }

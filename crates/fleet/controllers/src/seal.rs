@@ -1,6 +1,7 @@
-//! What the controllers encrypt with: their own key, and what tells whether something sealed is still right.
+//! The controllers' key pair, and the fingerprint key that shows whether a sealed entry is still current.
 //!
-//! Both are in a Secret on the parent that the first of them makes. Who deletes it makes everything be sealed anew.
+//! Both are in a Secret on the hub that the first controller process creates. Deleting it causes everything to be
+//! sealed again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,27 +17,28 @@ use sealing::{Fingerprints, KeyPair, KeyRing, PublicKey};
 use serde_json::{Value, json};
 
 const FINGERPRINT: &str = "fingerprintKey";
-/// The longest pause before the Secret is looked for again.
-const RETRY: Duration = Duration::from_secs(4);
+/// The maximum delay between attempts to get the Secret.
+const MAX_BACKOFF: Duration = Duration::from_secs(4);
 
 /// Encrypts for clusters, and decrypts what the controllers themselves apply.
 #[derive(Debug)]
 pub(crate) struct Sealer {
     fingerprints: Fingerprints,
     own: PublicKey,
-    /// What opens what is sealed to the parent.
+    /// The keys that open entries sealed to the hub.
     pub(crate) ring: Arc<KeyRing>,
 }
 
 impl Sealer {
-    /// From the Secret, which is made if it is not there. Nothing is delivered before it is, so this waits.
-    pub(crate) async fn obtain(client: &Client, env: &Env) -> Self {
-        kubeio::until_answered("the controllers' key", RETRY, env, || async {
-            let sealer = Self::try_obtain(client, env).await.inspect_err(|why| {
+    /// Loads the keys from the Secret, creating it if needed. Retries until it succeeds, because nothing is delivered
+    /// without them.
+    pub(crate) async fn load(client: &Client, env: &Env) -> Self {
+        kubeio::until_answered("the controllers' key", MAX_BACKOFF, env, || async {
+            let sealer = Self::try_load(client, env).await.inspect_err(|error| {
                 tracing::warn!(
                     namespace = names::SYSTEM_NAMESPACE,
                     name = names::CONTROLLERS_KEY_SECRET,
-                    error = why,
+                    error = error,
                     "cannot get the encryption key; nothing is delivered without it"
                 );
             });
@@ -45,29 +47,29 @@ impl Sealer {
         .await
     }
 
-    async fn try_obtain(client: &Client, env: &Env) -> Result<Self, String> {
+    async fn try_load(client: &Client, env: &Env) -> Result<Self, String> {
         let (secrets, namespace) = (&kubernetes::SECRETS, Some(names::SYSTEM_NAMESPACE));
-        let told = |error: kubeio::Error| Chain(&error).to_string();
-        let there = client.get_opt(secrets, namespace, names::CONTROLLERS_KEY_SECRET);
-        let object = match there.await.map_err(told)? {
-            Some(there) => there,
+        let describe = |error: kubeio::Error| Chain(&error).to_string();
+        let existing = client.get_opt(secrets, namespace, names::CONTROLLERS_KEY_SECRET);
+        let object = match existing.await.map_err(describe)? {
+            Some(existing) => existing,
             None => {
-                let wanted = new_secret(env).map_err(|error| error.to_string())?;
-                let made = client.create_or_get(secrets, namespace, &wanted).await;
-                made.map_err(told)?
+                let new = new_secret(env).map_err(|error| error.to_string())?;
+                let created = client.create_or_get(secrets, namespace, &new).await;
+                created.map_err(describe)?
             }
         };
-        Self::of(&object)
+        Self::from_secret(&object)
     }
 
-    fn of(object: &Value) -> Result<Self, String> {
-        let wrong = |error: sealing::Error| {
+    fn from_secret(object: &Value) -> Result<Self, String> {
+        let invalid = |error: sealing::Error| {
             format!("the Secret's content is invalid; delete the Secret to have it regenerated: {error}")
         };
         let fingerprint = secret::bytes(object, FINGERPRINT).unwrap_or_default();
-        let pair = KeyPair::from_secret(object).map_err(wrong)?;
+        let pair = KeyPair::from_secret(object).map_err(invalid)?;
         Ok(Self {
-            fingerprints: Fingerprints::new(&fingerprint).map_err(wrong)?,
+            fingerprints: Fingerprints::new(&fingerprint).map_err(invalid)?,
             own: pair.public().clone(),
             ring: Arc::new(KeyRing::of(pair)),
         })
@@ -104,7 +106,7 @@ impl Seal for Sealer {
     }
 
     fn holds(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool {
-        let is_its_key = key.parse::<PublicKey>().is_ok_and(|key| key.id() == sealed.key);
-        is_its_key && self.fingerprints.holds(sealed, json)
+        let has_same_key = key.parse::<PublicKey>().is_ok_and(|key| key.id() == sealed.key);
+        has_same_key && self.fingerprints.holds(sealed, json)
     }
 }

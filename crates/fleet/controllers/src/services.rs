@@ -1,4 +1,4 @@
-//! ServiceImports: the shell around `distribution::services::import`.
+//! The ServiceImport controller, which executes the plans of `distribution::services::import`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use serde_json::Value;
 
 use crate::shared::Shared;
 
-/// Before an import that is blocked is looked at again: what blocks it is not watched.
-const BLOCKED_PAUSE: Duration = Duration::from_mins(1);
+/// The requeue delay of a blocked import, whose blocker is not watched.
+const BLOCKED_RETRY: Duration = Duration::from_mins(1);
 
-/// One thing to look at.
+/// One unit of work.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
-    /// What a namespace imports.
+    /// Reconciles a Service that a namespace imports.
     Import { namespace: String, id: ServiceId },
-    /// Whether the clusters agree about a Service.
+    /// Checks whether the exporting clusters agree about a Service.
     Compare(ServiceId),
 }
 
@@ -64,10 +64,10 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
         .watches(slices, |slice| this.jobs_of_slice(slice))
         .watches(shared.cache(&kubernetes::SERVICES), import_job)
         .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
-            this.home_changed(change, &change.key.namespace)
+            this.cluster_changed(change, &change.key.namespace)
         })
         .watches_changes(shared.cache(&kubernetes::NAMESPACES), |change| {
-            this.home_changed(change, &change.key.name)
+            this.cluster_changed(change, &change.key.name)
         })
         .on_error(|job, error| {
             if let Job::Import { namespace, id } = job
@@ -82,12 +82,15 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
         .await;
 }
 
-/// Takes back what was derived while the gate was open: nobody keeps it as it should be.
-pub(crate) async fn take_back(shared: &Shared, stop: &CancellationToken) {
-    let longest = Duration::from_mins(5);
-    let done = kubeio::until_answered("taking derived services back", longest, &shared.env, || async {
-        remove_derived(shared).await.map(Some)
-    });
+/// Deletes the objects derived while the gate was enabled, since nothing maintains them any more.
+pub(crate) async fn clean_up(shared: &Shared, stop: &CancellationToken) {
+    let max_backoff = Duration::from_mins(5);
+    let done = kubeio::until_answered(
+        "taking derived services back",
+        max_backoff,
+        &shared.env,
+        || async { remove_derived(shared).await.map(Some) },
+    );
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
@@ -96,23 +99,26 @@ pub(crate) async fn take_back(shared: &Shared, stop: &CancellationToken) {
 }
 
 async fn remove_derived(shared: &Shared) -> Result<(), Error> {
-    let (of, by) = (labels::MULTI_CLUSTER_SERVICE_NAME, labels::CREATED_BY);
-    let derived = ListOptions::labels(format!("{of},{by}={}", labels::CREATED_BY_CONTROLLERS));
+    let (service_label, creator_label) = (labels::MULTI_CLUSTER_SERVICE_NAME, labels::CREATED_BY);
+    let derived = ListOptions::labels(format!(
+        "{service_label},{creator_label}={}",
+        labels::CREATED_BY_CONTROLLERS
+    ));
     let mut plan = Plan::default();
     for resource in [&kubernetes::ENDPOINT_SLICES, &kubernetes::SERVICES] {
         match shared.client.list_all(resource, None, &derived).await {
             Ok(listed) => plan
                 .actions
                 .extend(listed.items.iter().map(|it| Action::delete(resource, it))),
-            // A parent that was prepared before there were such: there are none.
+            // The hub was set up before this feature existed, so there are none.
             Err(error) if error.is_forbidden() => {}
             Err(error) => return Err(error),
         }
     }
-    shared.carry_out(plan).await
+    shared.execute(plan).await
 }
 
-/// For something in the namespace that a Service is imported into.
+/// Returns the job for an object in the namespace that a Service is imported into.
 fn import_job(object: &Value) -> Vec<Job> {
     let namespace = meta::namespace(object).to_owned();
     Vec::from_iter(ServiceId::of_labels(object).map(|id| Job::Import { namespace, id }))
@@ -137,7 +143,7 @@ impl Imports<'_> {
         change.states().flat_map(import_job).collect()
     }
 
-    /// For a copy of an agent's, or one that was derived from such.
+    /// Returns the jobs for an EndpointSlice that an agent exported, or that was derived from one.
     fn jobs_of_slice(&self, slice: &Value) -> Vec<Job> {
         if meta::label(slice, labels::CREATED_BY) != Some(labels::CREATED_BY_AGENT) {
             return import_job(slice);
@@ -150,8 +156,8 @@ impl Imports<'_> {
         jobs.chain([Job::Compare(id)]).collect()
     }
 
-    /// A ManagedCluster or a dedicated namespace: whether slices in it count.
-    fn home_changed(&self, change: &Change, namespace: &str) -> Vec<Job> {
+    /// Handles a change to a ManagedCluster or cluster namespace, which decides whether the slices in it count.
+    fn cluster_changed(&self, change: &Change, namespace: &str) -> Vec<Job> {
         let view = |it: &Arc<Value>| {
             let id = meta::label(it, labels::CLUSTER_ID).map(str::to_owned);
             (it["spec"]["clusterId"].clone(), id, meta::is_deleting(it))
@@ -178,30 +184,30 @@ impl Imports<'_> {
     async fn plan(&self, job: Job) -> Result<Plan, Error> {
         let mut plan = match job {
             Job::Import { namespace, id } => self.plan_import(&namespace, &id).await?,
-            Job::Compare(id) => {
-                import::compare(&id, &self.slices.find(&id), &|namespace| self.home(namespace))
-            }
+            Job::Compare(id) => import::compare(&id, &self.slices.find(&id), &|namespace| {
+                self.cluster_of(namespace)
+            }),
         };
         if matches!(plan.next, Next::Blocked(_)) {
-            plan.next = Next::Again(BLOCKED_PAUSE);
+            plan.next = Next::Again(BLOCKED_RETRY);
         }
         Ok(plan)
     }
 
     async fn plan_import(&self, namespace: &str, id: &ServiceId) -> Result<Plan, Error> {
         let (shared, imports) = (self.shared, &self.imports_in(namespace, id));
-        // What others have there matters for the names.
-        let there = shared
+        // Other slices in the namespace can conflict by name.
+        let in_namespace = shared
             .cache(&kubernetes::ENDPOINT_SLICES)
             .list_namespace(namespace);
         let of_service = self.slices.find(id);
-        let all = there.into_iter().chain(of_service);
+        let all = in_namespace.into_iter().chain(of_service);
         let slices: BTreeMap<ObjectKey, Arc<Value>> = all.map(|it| (ObjectKey::of(&it), it)).collect();
         let name = id.derived_name();
-        let known = shared.cache(&kubernetes::SERVICES).get(Some(namespace), &name);
-        let service = match known {
+        let cached = shared.cache(&kubernetes::SERVICES).get(Some(namespace), &name);
+        let service = match cached {
             Some(service) => Some(service),
-            // Somebody else's is not in the cache.
+            // A Service that someone else created is not in the cache.
             None if !imports.is_empty() => {
                 let services = &kubernetes::SERVICES;
                 let found = shared.client.get_opt(services, Some(namespace), &name).await?;
@@ -214,15 +220,15 @@ impl Imports<'_> {
             namespace,
             imports,
             slices: &slices.into_values().collect::<Vec<_>>(),
-            home: &|namespace| self.home(namespace),
+            home: &|namespace| self.cluster_of(namespace),
             service: service.as_deref(),
         }))
     }
 
-    /// Whose dedicated namespace that is.
-    fn home(&self, namespace: &str) -> Option<Home> {
-        let dedicated = self.shared.cache(&kubernetes::NAMESPACES).get(None, namespace)?;
+    /// Returns the cluster that a cluster namespace belongs to.
+    fn cluster_of(&self, namespace: &str) -> Option<Home> {
+        let cluster_namespace = self.shared.cache(&kubernetes::NAMESPACES).get(None, namespace)?;
         let members = self.shared.cache(&clusters::MANAGED_CLUSTERS);
-        import::home(Some(&dedicated), &members.list_namespace(namespace))
+        import::home(Some(&cluster_namespace), &members.list_namespace(namespace))
     }
 }

@@ -13,22 +13,22 @@ use serde_json::Value;
 
 use crate::config::Config;
 
-/// What only services across clusters need, and may not be there on a parent that was prepared for less.
-const OF_SERVICES: [ApiResource; 3] = [
+/// The kinds that only multi-cluster Services need. A hub set up by an earlier version may lack them.
+const SERVICE_RESOURCES: [ApiResource; 3] = [
     mcs::SERVICE_IMPORTS,
     kubernetes::SERVICES,
     kubernetes::ENDPOINT_SLICES,
 ];
 
-/// How long payloads, which a parent may not know that was prepared for less, are waited for.
-const PAYLOADS_DEADLINE: Duration = Duration::from_secs(5);
+/// How long to wait for the Payload cache. A hub set up by an earlier version may not serve the kind.
+const PAYLOADS_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client and the caches.
 pub(crate) struct Shared {
     pub(crate) client: Client,
     pub(crate) env: Env,
     pub(crate) context: Context,
-    /// The gate `ClusterInit`: approval and life cycle read it.
+    /// The `ClusterInit` gate, read by the registration and lifecycle controllers.
     pub(crate) cluster_init: bool,
     pub(crate) helm: helm::Helm,
     /// By plural; each kind once.
@@ -36,9 +36,9 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Starts to fill every cache.
+    /// Starts all informers.
     pub(crate) fn start(context: &Context, config: &Config) -> Self {
-        let dedicated = format!("{}={}", labels::CREATED_BY, labels::CREATED_BY_AGENT);
+        let cluster_namespaces = format!("{}={}", labels::CREATED_BY, labels::CREATED_BY_AGENT);
         let kinds = [
             (apps::SUBSCRIPTIONS, CacheOptions::default()),
             (apps::BASES, CacheOptions::default()),
@@ -51,7 +51,7 @@ impl Shared {
             (apps::FEED_INVENTORIES, CacheOptions::default()),
             (clusters::MANAGED_CLUSTERS, CacheOptions::default()),
             (clusters::REGISTRATION_REQUESTS, CacheOptions::default()),
-            (kubernetes::NAMESPACES, CacheOptions::labels(dedicated)),
+            (kubernetes::NAMESPACES, CacheOptions::labels(cluster_namespaces)),
             (rollouts::ROLLOUTS, CacheOptions::default()),
             (
                 kubernetes::SECRETS,
@@ -62,7 +62,7 @@ impl Shared {
             ),
         ];
         let marked = CacheOptions::labels(labels::MULTI_CLUSTER_SERVICE_NAME);
-        let of_services = OF_SERVICES.map(|resource| {
+        let service_kinds = SERVICE_RESOURCES.map(|resource| {
             let all = resource == mcs::SERVICE_IMPORTS;
             (
                 resource,
@@ -80,8 +80,8 @@ impl Shared {
             let options = CacheOptions { project, ..options };
             (resource.plural.to_string(), context.informer(resource, options))
         };
-        let of_services = of_services.into_iter().filter(|_| config.imports_services());
-        let caches = kinds.chain(of_services).map(start).collect();
+        let service_kinds = service_kinds.into_iter().filter(|_| config.imports_services());
+        let caches = kinds.chain(service_kinds).map(start).collect();
         Self {
             client: context.client().clone(),
             env: context.env().clone(),
@@ -92,20 +92,23 @@ impl Shared {
         }
     }
 
-    /// Waits until every first list is in that the controllers need in any case.
+    /// Waits until the required caches have synced.
     pub(crate) async fn ready(&self) {
         for cache in self.caches.values() {
-            let wanted = if *cache.resource() == rollouts::ROLLOUTS {
-                self.knows_rollouts().await
+            let required = if *cache.resource() == rollouts::ROLLOUTS {
+                self.serves_rollouts().await
             } else {
-                !OF_SERVICES.contains(cache.resource()) && *cache.resource() != payloads::PAYLOADS
+                !SERVICE_RESOURCES.contains(cache.resource()) && *cache.resource() != payloads::PAYLOADS
             };
-            if wanted {
+            if required {
                 cache.ready().await;
             }
         }
         let payloads = self.cache(&payloads::PAYLOADS).ready();
-        if tokio::time::timeout(PAYLOADS_DEADLINE, payloads).await.is_err() {
+        if tokio::time::timeout(PAYLOADS_SYNC_TIMEOUT, payloads)
+            .await
+            .is_err()
+        {
             tracing::warn!(
                 "cannot read Payloads, so large objects are delivered inline; apply the output of `tombolo \
                  install` again"
@@ -113,8 +116,9 @@ impl Shared {
         }
     }
 
-    /// Whether there may be Rollouts: a parent that was prepared for less has none. Once it has, the cache tells.
-    async fn knows_rollouts(&self) -> bool {
+    /// Returns whether the hub may have Rollouts. One set up by an earlier version has none, and the cache syncs once
+    /// that changes.
+    async fn serves_rollouts(&self) -> bool {
         let one = ListOptions {
             limit: 1,
             ..ListOptions::default()
@@ -132,7 +136,7 @@ impl Shared {
         }
     }
 
-    /// The cache of a kind that was started.
+    /// Returns the cache of a kind whose informer was started.
     pub(crate) fn cache(&self, resource: &ApiResource) -> &Cache {
         self.caches
             .get(&*resource.plural)
@@ -140,31 +144,31 @@ impl Shared {
             .expect("every kind that controllers read is started")
     }
 
-    /// Executes a plan whose `next` is the caller's business.
-    pub(crate) async fn carry_out(&self, plan: Plan) -> Result<(), Error> {
+    /// Executes a plan and ignores its `next`, which the caller handles.
+    pub(crate) async fn execute(&self, plan: Plan) -> Result<(), Error> {
         self.context.execute(plan).await.map(drop)
     }
 
     /// Logs and records a failed plan, unless it was merely stale; it is retried.
-    pub(crate) fn failed(&self, about: &Value, reason: &str, error: &Error) -> Outcome {
-        let metadata = &about["metadata"];
+    pub(crate) fn report_failure(&self, object: &Value, reason: &str, error: &Error) -> Outcome {
+        let metadata = &object["metadata"];
         if is_stale(error) {
             tracing::debug!(
-                kind = %about["kind"], namespace = %metadata["namespace"], name = %metadata["name"],
+                kind = %object["kind"], namespace = %metadata["namespace"], name = %metadata["name"],
                 error = %Chain(error), "planned from an old state, trying again"
             );
         } else {
             tracing::warn!(
-                kind = %about["kind"], namespace = %metadata["namespace"], name = %metadata["name"],
+                kind = %object["kind"], namespace = %metadata["namespace"], name = %metadata["name"],
                 error = %Chain(error), "write failed, retrying"
             );
         }
-        self.context.record_error(about, reason, error);
+        self.context.record_error(object, reason, error);
         Outcome::Retry
     }
 }
 
-/// Which fields of a kind are kept.
+/// Returns the function that trims objects of a kind before they are cached.
 fn projection(resource: &ApiResource) -> fn(Value) -> Value {
     if *resource == payloads::PAYLOADS {
         project_payload
@@ -173,7 +177,7 @@ fn projection(resource: &ApiResource) -> fn(Value) -> Value {
     }
 }
 
-/// That a piece is there is all that is asked.
+/// Drops a chunk's data, because only its existence matters.
 fn project_payload(mut object: Value) -> Value {
     if let Some(object) = object.as_object_mut() {
         object.remove("spec");
@@ -181,7 +185,7 @@ fn project_payload(mut object: Value) -> Value {
     project(object)
 }
 
-/// Leaves out what nothing here reads.
+/// Drops `managedFields`, which no controller reads.
 fn project(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
     object

@@ -1,4 +1,4 @@
-//! What belongs to what.
+//! The informer indexes that relate the deployer's objects to each other.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use kubeio::{Changes, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
 
-use crate::index::{Index, Tie};
+use crate::index::{Index, IndexKey};
 use crate::shared::Shared;
 
-/// Every look-up that planning needs.
+/// The indexes that planning needs.
 pub(crate) struct Indexes {
-    /// By uid, bound namespace, feed, and the change sets that they have taken.
+    /// By UID, bound namespace, feed and completed change set.
     pub(crate) subscriptions: Index,
-    /// By the Subscription's uid, their own, and feed.
+    /// By their own UID, their Subscription's UID and feed.
     pub(crate) bases: Index,
-    /// By the Base's and the Subscription's uid, which are the child's to write, and the payloads that they refer to.
+    /// By referenced payload, and by the Base and Subscription UID labels, which the member can modify.
     pub(crate) descriptions: Index<Arc<Tally>>,
     /// By the Description's uid.
     pub(crate) releases: Index,
@@ -27,13 +27,14 @@ pub(crate) struct Indexes {
     pub(crate) localizations: Index,
     /// By feed.
     pub(crate) globalizations: Index,
-    /// Of every kind that can be part of a change set, those that are, by it, and those that change a feed by that.
+    /// One index for each kind that can be in a change set. Members of a set are indexed by the set, and overrides also
+    /// by their feed.
     change_sets: [Index; 5],
     /// By their Subscription.
     pub(crate) rollouts: Index,
     /// By their Subscription.
     pub(crate) revisions: Index,
-    /// By what they are pieces of.
+    /// By the digest of the payload that they are chunks of.
     pub(crate) payloads: Index,
     templates: FeedIndex,
     manifests: Changes,
@@ -43,14 +44,14 @@ pub(crate) struct Indexes {
 impl Indexes {
     pub(crate) fn new(shared: &Shared) -> Self {
         Self {
-            subscriptions: Index::new(shared.cache(&apps::SUBSCRIPTIONS), subscription_ties),
-            bases: Index::new(shared.cache(&apps::BASES), base_ties),
-            descriptions: Index::keeping(shared.cache(&apps::DESCRIPTIONS), description_ties, |it| {
+            subscriptions: Index::new(shared.cache(&apps::SUBSCRIPTIONS), subscription_keys),
+            bases: Index::new(shared.cache(&apps::BASES), base_keys),
+            descriptions: Index::keeping(shared.cache(&apps::DESCRIPTIONS), description_keys, |it| {
                 Arc::new(Tally::of(it))
             }),
-            releases: Index::new(shared.cache(&apps::HELM_RELEASES), release_ties),
-            localizations: Index::new(shared.cache(&apps::LOCALIZATIONS), policy_ties),
-            globalizations: Index::new(shared.cache(&apps::GLOBALIZATIONS), policy_ties),
+            releases: Index::new(shared.cache(&apps::HELM_RELEASES), release_keys),
+            localizations: Index::new(shared.cache(&apps::LOCALIZATIONS), policy_keys),
+            globalizations: Index::new(shared.cache(&apps::GLOBALIZATIONS), policy_keys),
             change_sets: [
                 &apps::SUBSCRIPTIONS,
                 &apps::MANIFESTS,
@@ -58,17 +59,17 @@ impl Indexes {
                 &apps::LOCALIZATIONS,
                 &apps::GLOBALIZATIONS,
             ]
-            .map(|kind| Index::new(shared.cache(kind), change_set_ties)),
-            rollouts: Index::new(shared.cache(&rollouts::ROLLOUTS), rollout_ties),
-            revisions: Index::new(shared.cache(&kubernetes::SECRETS), revision_ties),
-            payloads: Index::new(shared.cache(&payloads::PAYLOADS), payload_ties),
+            .map(|kind| Index::new(shared.cache(kind), change_set_keys)),
+            rollouts: Index::new(shared.cache(&rollouts::ROLLOUTS), rollout_keys),
+            revisions: Index::new(shared.cache(&kubernetes::SECRETS), revision_keys),
+            payloads: Index::new(shared.cache(&payloads::PAYLOADS), payload_keys),
             templates: FeedIndex::default(),
             manifests: shared.cache(&apps::MANIFESTS).subscribe(),
             charts: shared.cache(&apps::HELM_CHARTS).subscribe(),
         }
     }
 
-    /// Manifests and HelmCharts.
+    /// Returns the up-to-date index of Manifests and HelmCharts.
     pub(crate) fn templates(&mut self) -> &FeedIndex {
         for changes in [&mut self.manifests, &mut self.charts] {
             while let Some(change) = changes.try_next() {
@@ -83,44 +84,45 @@ impl Indexes {
         &self.templates
     }
 
-    /// Everything that carries a change set.
-    pub(crate) fn carriers(&self, set: &str) -> Vec<Arc<Value>> {
-        let tie = Tie::ChangeSet(set.to_owned());
+    /// Returns every object annotated with a change set.
+    pub(crate) fn change_set_members(&self, set: &str) -> Vec<Arc<Value>> {
+        let key = IndexKey::ChangeSet(set.to_owned());
         self.change_sets
             .iter()
-            .flat_map(|index| index.find(&tie))
+            .flat_map(|index| index.find(&key))
             .collect()
     }
 
-    /// Whether any Subscription has noted a change set as complete.
+    /// Returns whether any Subscription has recorded a change set as complete.
     pub(crate) fn was_complete(&self, set: &str) -> bool {
-        self.subscriptions.has(&Tie::ChangeSet(set.to_owned()))
+        self.subscriptions.has(&IndexKey::ChangeSet(set.to_owned()))
     }
 
     /// The Localizations and Globalizations of a feed that are part of a change set.
     pub(crate) fn policies_in_sets(&self, feed: &Feed) -> Vec<Arc<Value>> {
-        let tie = feed_tie(feed);
+        let key = feed_key(feed);
         let [_, _, _, localizations, globalizations] = &self.change_sets;
-        [localizations.find(&tie), globalizations.find(&tie)].concat()
+        [localizations.find(&key), globalizations.find(&key)].concat()
     }
 
-    /// The Descriptions of a Subscription, in the namespaces of its Bases: in others they only claim to be its own.
+    /// Returns the tallies of a Subscription's Descriptions in the namespaces of its Bases. Descriptions elsewhere only
+    /// claim to belong to it.
     pub(crate) fn tallies(&self, subscription: &Value) -> Vec<Arc<Tally>> {
-        let uid = Tie::Uid(meta::uid(subscription).to_owned());
+        let uid = IndexKey::Uid(meta::uid(subscription).to_owned());
         let bases = self.bases.find(&uid);
-        let homes: BTreeSet<&str> = bases.iter().map(|base| meta::namespace(base)).collect();
+        let namespaces: BTreeSet<&str> = bases.iter().map(|base| meta::namespace(base)).collect();
         let mut tallies = self.descriptions.find(&uid);
-        tallies.retain(|it| homes.contains(meta::namespace(it.description())));
+        tallies.retain(|it| namespaces.contains(meta::namespace(it.description())));
         tallies
     }
 
-    /// Whether a Subscription has Rollouts, or something is kept for them.
-    pub(crate) fn rolls_out(&self, subscription: &ObjectKey) -> bool {
-        let tie = subscription_tie(&subscription.namespace, &subscription.name);
-        self.rollouts.has(&tie) || self.revisions.has(&tie)
+    /// Returns whether a Subscription has Rollouts or stored revisions.
+    pub(crate) fn has_rollout_state(&self, subscription: &ObjectKey) -> bool {
+        let key = subscription_key(&subscription.namespace, &subscription.name);
+        self.rollouts.has(&key) || self.revisions.has(&key)
     }
 
-    /// The templates of some feeds, in their order.
+    /// Returns the template of each feed, in order.
     pub(crate) fn templates_of(&mut self, feeds: &[Feed]) -> Vec<(Feed, Option<Arc<Value>>)> {
         let templates = self.templates();
         feeds
@@ -130,84 +132,86 @@ impl Indexes {
     }
 }
 
-/// The tie of everything that uses a feed.
-pub(crate) fn feed_tie(feed: &Feed) -> Tie {
-    Tie::Feed(feed.kind.clone(), feed.namespace.clone(), feed.name.clone())
+/// Returns the index key of the objects that use a feed.
+pub(crate) fn feed_key(feed: &Feed) -> IndexKey {
+    IndexKey::Feed(feed.kind.clone(), feed.namespace.clone(), feed.name.clone())
 }
 
-/// The tie of everything that a Subscription is named by.
-pub(crate) fn subscription_tie(namespace: &str, name: &str) -> Tie {
-    Tie::Subscription(namespace.to_owned(), name.to_owned())
+/// Returns the index key of the objects that name a Subscription.
+pub(crate) fn subscription_key(namespace: &str, name: &str) -> IndexKey {
+    IndexKey::Subscription(namespace.to_owned(), name.to_owned())
 }
 
-fn rollout_ties(object: &Value) -> Vec<Tie> {
+fn rollout_keys(object: &Value) -> Vec<IndexKey> {
     let name = object["spec"]["subscription"].as_str().unwrap_or_default();
-    vec![subscription_tie(meta::namespace(object), name)]
+    vec![subscription_key(meta::namespace(object), name)]
 }
 
-fn revision_ties(object: &Value) -> Vec<Tie> {
-    let of = meta::annotation(object, annotations::REVISION_OF).unwrap_or_default();
-    let of = of
+fn revision_keys(object: &Value) -> Vec<IndexKey> {
+    let owner = meta::annotation(object, annotations::REVISION_OF).unwrap_or_default();
+    let owner = owner
         .split_once('/')
-        .map(|(namespace, name)| subscription_tie(namespace, name));
-    of.into_iter().collect()
+        .map(|(namespace, name)| subscription_key(namespace, name));
+    owner.into_iter().collect()
 }
 
-fn feed_ties(object: &Value) -> impl Iterator<Item = Tie> {
+fn feed_keys(object: &Value) -> impl Iterator<Item = IndexKey> {
     Feed::all_from_spec(object)
         .into_iter()
-        .map(|feed| feed_tie(&feed))
+        .map(|feed| feed_key(&feed))
 }
 
-fn label_ties<'a>(object: &'a Value, keys: &'a [&str]) -> impl Iterator<Item = Tie> + 'a {
+fn label_keys<'a>(object: &'a Value, keys: &'a [&str]) -> impl Iterator<Item = IndexKey> + 'a {
     keys.iter()
         .filter_map(|key| meta::label(object, key))
-        .map(|uid| Tie::Uid(uid.to_owned()))
+        .map(|uid| IndexKey::Uid(uid.to_owned()))
 }
 
-fn subscription_ties(object: &Value) -> Vec<Tie> {
+fn subscription_keys(object: &Value) -> Vec<IndexKey> {
     let bound = object["status"]["bindingClusters"]
         .as_array()
         .into_iter()
         .flatten();
     let bound = bound.filter_map(|key| key.as_str()?.split_once('/'));
-    let mut ties = vec![Tie::Uid(meta::uid(object).to_owned())];
-    ties.extend(api::change_set::completed(object).map(|set| Tie::ChangeSet(set.to_owned())));
-    ties.extend(bound.map(|(namespace, _)| Tie::Namespace(namespace.to_owned())));
-    ties.extend(feed_ties(object));
-    ties
+    let mut keys = vec![IndexKey::Uid(meta::uid(object).to_owned())];
+    keys.extend(api::change_set::completed(object).map(|set| IndexKey::ChangeSet(set.to_owned())));
+    keys.extend(bound.map(|(namespace, _)| IndexKey::Namespace(namespace.to_owned())));
+    keys.extend(feed_keys(object));
+    keys
 }
 
-fn base_ties(object: &Value) -> Vec<Tie> {
-    let mut ties = vec![Tie::Uid(meta::uid(object).to_owned())];
-    ties.extend(label_ties(object, &[labels::CONFIG_UID]));
-    ties.extend(feed_ties(object));
-    ties
+fn base_keys(object: &Value) -> Vec<IndexKey> {
+    let mut keys = vec![IndexKey::Uid(meta::uid(object).to_owned())];
+    keys.extend(label_keys(object, &[labels::CONFIG_UID]));
+    keys.extend(feed_keys(object));
+    keys
 }
 
-fn description_ties(object: &Value) -> Vec<Tie> {
-    let owners = label_ties(object, &[labels::CONFIG_UID, labels::SUBSCRIPTION_UID]);
-    owners.chain(entry::digests(object).map(Tie::Payload)).collect()
+fn description_keys(object: &Value) -> Vec<IndexKey> {
+    let owners = label_keys(object, &[labels::CONFIG_UID, labels::SUBSCRIPTION_UID]);
+    owners
+        .chain(entry::digests(object).map(IndexKey::Payload))
+        .collect()
 }
 
-fn change_set_ties(object: &Value) -> Vec<Tie> {
+fn change_set_keys(object: &Value) -> Vec<IndexKey> {
     let Some(set) = api::change_set::from_object(object) else {
         return Vec::new();
     };
-    let mut ties = policy_ties(object);
-    ties.push(Tie::ChangeSet(set.to_owned()));
-    ties
+    let mut keys = policy_keys(object);
+    keys.push(IndexKey::ChangeSet(set.to_owned()));
+    keys
 }
 
-fn payload_ties(object: &Value) -> Vec<Tie> {
+fn payload_keys(object: &Value) -> Vec<IndexKey> {
     let digest = payloads::digest_from_name(meta::name(object));
-    digest.map(Tie::Payload).into_iter().collect()
+    digest.map(IndexKey::Payload).into_iter().collect()
 }
 
-fn policy_ties(object: &Value) -> Vec<Tie> {
-    vec![feed_tie(&Feed::from_value(&object["spec"]["feed"]))]
+fn policy_keys(object: &Value) -> Vec<IndexKey> {
+    vec![feed_key(&Feed::from_value(&object["spec"]["feed"]))]
 }
 
-fn release_ties(object: &Value) -> Vec<Tie> {
-    label_ties(object, &[labels::CONFIG_UID]).collect()
+fn release_keys(object: &Value) -> Vec<IndexKey> {
+    label_keys(object, &[labels::CONFIG_UID]).collect()
 }

@@ -1,15 +1,15 @@
-//! Subscription → Base → Description → status: the shell around `distribution`'s plans.
+//! Reconciles Subscription → Base → Description → status by executing `distribution`'s plans.
 //!
-//! One task reads the changes of all caches and says which objects have to be looked at ([`route`]); workers look at
-//! them ([`work`]). Plans are level-triggered: it does not matter which change, or how many, woke them.
+//! One task maps the changes of all caches to jobs ([`route`]), and workers reconcile those ([`reconcile`]). Plans are
+//! level-triggered, so it does not matter which changes, or how many, queued a job.
 
+mod handlers;
 mod indexes;
+mod reconcile;
 mod rendering;
 mod rollout;
-mod route;
 mod settle;
 mod waits;
-mod work;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -33,14 +33,14 @@ use crate::deployer::waits::Waits;
 use crate::seal::Sealer;
 use crate::shared::Shared;
 
-/// One object to look at.
+/// One object to reconcile.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Job {
     /// A Subscription's Bases.
     Subscription(ObjectKey),
     /// A Base's Descriptions.
     Base(ObjectKey),
-    /// A Description that goes.
+    /// A terminating Description, or the HelmReleases of a Helm Description.
     Description(ObjectKey),
     /// A Subscription's status.
     Status(ObjectKey),
@@ -48,13 +48,13 @@ pub(crate) enum Job {
     Inventory(ObjectKey),
     /// A Manifest's protection.
     Manifest(ObjectKey),
-    /// A payload, which may be used no longer.
+    /// A payload that may have become unused.
     Payload(Digest),
     /// A HelmChart's protection.
     Chart(ObjectKey),
     /// A Localization, or without a namespace a Globalization.
     Policy(ObjectKey),
-    /// The Rollouts of a Subscription, by its key: one at a time, whichever of them counts.
+    /// The Rollouts of the Subscription with this key. They share one job, so they are never reconciled concurrently.
     Rollout(ObjectKey),
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Deployer {
     sealer: Arc<Sealer>,
     indexes: Mutex<Indexes>,
     queue: Queue<Job>,
-    /// Whether FeedInventories are made here.
+    /// Whether this controller creates FeedInventories.
     feed_inventory: bool,
     own_kinds: OwnKinds,
     in_use: InUse,
@@ -71,9 +71,9 @@ pub(crate) struct Deployer {
     waits: Waits,
     rendering: Rendering,
     reserved_namespace: String,
-    /// The size of the smallest Description that the parent did not store.
-    refused: AtomicUsize,
-    /// Versions that were read, by their Subscription's uid and their name: they never change.
+    /// The size of the smallest Description that the hub rejected as too large.
+    rejected_size: AtomicUsize,
+    /// A cache of immutable versions, by Subscription UID and version name.
     versions: Mutex<BTreeMap<(String, String), Arc<Version>>>,
 }
 
@@ -83,7 +83,7 @@ impl Deployer {
     }
 }
 
-/// Runs the group until the token is cancelled.
+/// Runs the controller until `stop` is cancelled.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     config: &Config,
@@ -106,11 +106,11 @@ pub(crate) async fn run(
         waits: Waits::default(),
         rendering: Rendering::default(),
         reserved_namespace: config.reserved_namespace.clone(),
-        refused: AtomicUsize::new(usize::MAX),
+        rejected_size: AtomicUsize::new(usize::MAX),
         versions: Mutex::default(),
     };
     let subscribe = |resource: &ApiResource| shared.cache(resource).subscribe();
-    let changes = Sources {
+    let changes = Watches {
         subscriptions: subscribe(&apps::SUBSCRIPTIONS),
         bases: subscribe(&apps::BASES),
         descriptions: subscribe(&apps::DESCRIPTIONS),
@@ -128,13 +128,13 @@ pub(crate) async fn run(
     };
     tokio::select! {
         biased;
-        () = deployer.route(changes) => {}
-        () = deployer.queue.serve(config.workers, stop, |job| deployer.work(job)) => {}
+        () = deployer.handle_changes(changes) => {}
+        () = deployer.queue.serve(config.workers, stop, |job| deployer.reconcile(job)) => {}
     }
 }
 
-/// The changes of every kind that matters here.
-struct Sources {
+/// The change streams of every watched kind.
+struct Watches {
     subscriptions: Changes,
     bases: Changes,
     descriptions: Changes,

@@ -1,4 +1,4 @@
-//! Which Bases have edits that their Descriptions do not show yet. Until they do, what clusters report is about
+//! Tracks the Bases whose Descriptions do not reflect the latest edits yet. Until they do, cluster reports are about
 //! earlier content.
 
 use std::collections::BTreeMap;
@@ -34,21 +34,21 @@ impl Rendering {
         self.generations.lock().expect("no holder panics")
     }
 
-    /// Something that a Base is rendered from was edited.
+    /// Records an edit to something that a Base is rendered from.
     pub(super) fn edited(&self, base: &ObjectKey) {
         if let Some(state) = self.states().get_mut(base) {
             *state = State::Edited;
         }
     }
 
-    /// A reconcile of a Base is about to read the caches.
+    /// Records that a reconcile of a Base is about to read the caches.
     pub(super) fn begin(&self, base: &ObjectKey) {
         if let Some(state @ State::Edited) = self.states().get_mut(base) {
             *state = State::Rendering;
         }
     }
 
-    /// That reconcile has written the Descriptions. Returns whether this made the Base current.
+    /// Records that the reconcile has written the Descriptions. Returns whether this made the Base current.
     pub(super) fn finish(&self, base: &ObjectKey) -> bool {
         let mut states = self.states();
         let state = states.entry(base.clone()).or_insert(State::Current);
@@ -59,7 +59,7 @@ impl Rendering {
         caught_up
     }
 
-    /// A Base is gone.
+    /// Forgets a deleted Base.
     pub(super) fn forget(&self, base: &ObjectKey) {
         self.states().remove(base);
         self.generations().remove(base);

@@ -1,4 +1,5 @@
-//! Rollouts: the snapshot for their plan. And what a Base is made of: a version or the templates, and the overrides in force.
+//! Reconciles Rollouts, and determines what a Base is rendered from: a version or the current templates, and the
+//! overrides in force.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,47 +19,47 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::Deployer;
-use super::indexes::{feed_tie, subscription_tie};
-use super::work::lookup;
-use crate::index::Tie;
+use super::indexes::{feed_key, subscription_key};
+use super::reconcile::lookup;
+use crate::index::IndexKey;
 
-/// How many versions are kept at hand.
-const AT_HAND: usize = 64;
+/// The number of versions cached in memory.
+const VERSION_CACHE_SIZE: usize = 64;
 
-/// What a Base is to be made of.
-pub(super) enum Made {
+/// The content that a Base is rendered from.
+pub(super) enum BaseSource {
     Current,
-    Of(Arc<Version>),
+    Version(Arc<Version>),
     Held(String),
 }
 
-impl Made {
+impl BaseSource {
     pub(super) fn content(&self) -> Content<'_> {
         match self {
             Self::Current => Content::Current,
-            Self::Of(version) => Content::Version(version),
-            Self::Held(why) => Content::Held(why.clone()),
+            Self::Version(version) => Content::Version(version),
+            Self::Held(reason) => Content::Held(reason.clone()),
         }
     }
 
     pub(super) fn version(&self) -> Option<&Version> {
         match self {
-            Self::Of(version) => Some(version),
+            Self::Version(version) => Some(version),
             Self::Current | Self::Held(_) => None,
         }
     }
 
-    /// What goes out, given the templates as they are now.
+    /// Returns the templates to render, given the current ones.
     pub(super) fn templates<'a>(
         &'a self,
-        now: &'a [(Feed, Option<Arc<Value>>)],
+        current: &'a [(Feed, Option<Arc<Value>>)],
     ) -> Vec<(&'a Feed, &'a Value)> {
         match self {
-            Self::Current => now
+            Self::Current => current
                 .iter()
                 .filter_map(|(feed, it)| Some((feed, it.as_deref()?)))
                 .collect(),
-            Self::Of(version) => version.templates().collect(),
+            Self::Version(version) => version.templates().collect(),
             Self::Held(_) => Vec::new(),
         }
     }
@@ -67,31 +68,31 @@ impl Made {
 impl Deployer {
     pub(super) async fn sync_rollout(&self, key: &ObjectKey) -> Outcome {
         let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key);
-        // Half of a change set is no version, and no Description is rewritten until it is complete.
+        // An incomplete change set is not a version, and no Description is rewritten until it is complete.
         if subscription
             .as_deref()
-            .is_some_and(|it| self.standing(it).is_frozen())
+            .is_some_and(|it| self.change_set_state(it).is_frozen())
         {
             return Outcome::Done;
         }
-        let tie = subscription_tie(&key.namespace, &key.name);
+        let index_key = subscription_key(&key.namespace, &key.name);
         let feeds = subscription
             .as_deref()
             .map(Feed::all_from_spec)
             .unwrap_or_default();
-        let (found, revisions, bases, descriptions, templates) = {
+        let (rollouts, revisions, bases, descriptions, templates) = {
             let mut indexes = self.indexes();
             let (bases, tallies) = match subscription.as_deref() {
                 Some(it) => (
-                    indexes.bases.find(&Tie::Uid(meta::uid(it).to_owned())),
+                    indexes.bases.find(&IndexKey::Uid(meta::uid(it).to_owned())),
                     indexes.tallies(it),
                 ),
                 None => (Vec::new(), Vec::new()),
             };
             let descriptions: Vec<_> = tallies.iter().map(|it| Arc::clone(it.description())).collect();
             (
-                indexes.rollouts.find(&tie),
-                indexes.revisions.find(&tie),
+                indexes.rollouts.find(&index_key),
+                indexes.revisions.find(&index_key),
                 bases,
                 descriptions,
                 indexes.templates_of(&feeds),
@@ -102,7 +103,7 @@ impl Deployer {
         }
         let plan = rollout::plan(&rollout::View {
             subscription: subscription.as_deref(),
-            rollouts: &found,
+            rollouts: &rollouts,
             bases: &bases,
             descriptions: &descriptions,
             cluster: &|namespace, name| {
@@ -116,35 +117,36 @@ impl Deployer {
                 let Some(subscription) = subscription.as_deref() else {
                     return BTreeSet::new();
                 };
-                let going: Vec<(&Feed, &Value)> = version.templates().collect();
-                let in_force = self.in_force(base, subscription, &going, Some(version));
-                self.changes(base, subscription, &going, &in_force)
+                let rendered: Vec<(&Feed, &Value)> = version.templates().collect();
+                let in_force = self.in_force(base, subscription, &rendered, Some(version));
+                self.changes(base, subscription, &rendered, &in_force)
             },
             revisions: &revisions,
             reserved_namespace: &self.reserved_namespace,
             now: self.shared.env.now(),
         });
-        let about = rollout::in_charge(&found).map_or_else(
+        let event_object = rollout::in_charge(&rollouts).map_or_else(
             || json!({"kind": kubernetes::SECRETS.kind, "metadata": {"namespace": self.reserved_namespace}}),
             |it| Value::clone(it),
         );
-        self.finish(&about, reasons::FAILED_ROLLING_OUT, plan).await
+        self.execute(&event_object, reasons::FAILED_ROLLING_OUT, plan)
+            .await
     }
 
-    /// The overrides to render a Base with, given the templates that go out and the version that they are of.
+    /// Returns the overrides to render a Base with, given the templates to render and their version.
     pub(super) fn in_force(
         &self,
         base: &Value,
         subscription: &Value,
-        going: &[(&Feed, &Value)],
+        rendered: &[(&Feed, &Value)],
         version: Option<&Version>,
     ) -> InForce {
         let key = ObjectKey::of(base);
         let globalizations = version.map_or_else(
             || {
-                let ties: BTreeSet<Tie> = going.iter().map(|(feed, _)| feed_tie(feed)).collect();
+                let keys: BTreeSet<IndexKey> = rendered.iter().map(|(feed, _)| feed_key(feed)).collect();
                 let indexes = self.indexes();
-                ties.iter()
+                keys.iter()
                     .flat_map(|it| indexes.globalizations.find(it))
                     .collect()
             },
@@ -155,7 +157,7 @@ impl Deployer {
             base,
             subscription,
             rendered_generation,
-            templates: going,
+            templates: rendered,
             overrides: &Overrides {
                 globalizations: &globalizations,
                 localizations: &self
@@ -167,7 +169,7 @@ impl Deployer {
             },
             is_versioned: version.is_some(),
             descriptions: &|| self.descriptions_of(base),
-            changes: &|in_force| self.changes(base, subscription, going, in_force),
+            changes: &|in_force| self.changes(base, subscription, rendered, in_force),
             secret: &|name| self.revision_secret(name),
             reserved_namespace: &self.reserved_namespace,
         })
@@ -178,28 +180,28 @@ impl Deployer {
         secrets.get(Some(&self.reserved_namespace), name)
     }
 
-    /// What a cluster would get otherwise, were its Base made of these templates and overrides with the replicas that it
-    /// has.
+    /// Returns the feeds that would change in a cluster if its Base were rendered from these templates and overrides,
+    /// with its current replicas.
     fn changes(
         &self,
         base: &Value,
         subscription: &Value,
-        going: &[(&Feed, &Value)],
+        rendered: &[(&Feed, &Value)],
         in_force: &InForce,
     ) -> BTreeSet<Feed> {
-        let home = meta::namespace(base);
+        let namespace = meta::namespace(base);
         let (inventory, descriptions) = (self.inventory_of(subscription), self.descriptions_of(base));
         let situation = Situation {
             subscription,
             inventory: inventory.as_deref(),
-            namespace: home,
+            namespace,
             own: &descriptions,
-            // Knowing of no other cluster, it takes nothing over.
+            // Without other clusters in view, it takes over no replicas.
             all: &Vec::new,
-            clusters: &|home| self.clusters_of(home),
+            clusters: &|namespace| self.clusters_of(namespace),
         };
         let undivided = Division::Shares(Vec::new());
-        let division = undivided::complete(&situation, going, &self.own_kinds, undivided);
+        let division = undivided::complete(&situation, rendered, &self.own_kinds, undivided);
         let view = base::View {
             base,
             content: Content::Current,
@@ -208,50 +210,50 @@ impl Deployer {
             overrides: &Overrides {
                 globalizations: &in_force.globalizations,
                 localizations: &in_force.localizations,
-                clusters: &self.clusters_of(home),
+                clusters: &self.clusters_of(namespace),
                 division: Some(&division),
             },
             packing: &Packing {
                 stored: None,
                 seal: Some(&*self.sealer),
-                refused: self.refused(),
+                refused: self.rejected_size(),
             },
         };
-        base::changes(&view, going)
+        base::changes(&view, rendered)
     }
 
-    /// What a Base is to be made of now.
-    pub(super) fn told(&self, base: &Value, subscription: Option<&Value>) -> Made {
+    /// Returns what a Base must be rendered from now.
+    pub(super) fn base_source(&self, base: &Value, subscription: Option<&Value>) -> BaseSource {
         let Some(subscription) = subscription else {
-            return Made::Current;
+            return BaseSource::Current;
         };
         let key = ObjectKey::of(subscription);
-        let tie = subscription_tie(&key.namespace, &key.name);
-        let found = self.indexes().rollouts.find(&tie);
-        let is_known = self.shared.cache(&rollouts::ROLLOUTS).has_synced();
-        match rollout::told(base, is_known.then_some(&found)) {
-            Told::Current => Made::Current,
-            Told::Wait(why) => Made::Held(why),
+        let index_key = subscription_key(&key.namespace, &key.name);
+        let rollouts = self.indexes().rollouts.find(&index_key);
+        let has_synced = self.shared.cache(&rollouts::ROLLOUTS).has_synced();
+        match rollout::told(base, has_synced.then_some(&rollouts)) {
+            Told::Current => BaseSource::Current,
+            Told::Wait(reason) => BaseSource::Held(reason),
             Told::Version(name) => match self.version(&name, subscription) {
-                Ok(version) => Made::Of(version),
-                Err(why) => Made::Held(why),
+                Ok(version) => BaseSource::Version(version),
+                Err(reason) => BaseSource::Held(reason),
             },
         }
     }
 
     fn version(&self, name: &str, subscription: &Value) -> Result<Arc<Version>, String> {
         let key = (meta::uid(subscription).to_owned(), name.to_owned());
-        let at_hand = || self.versions.lock().expect("no holder panics");
-        if let Some(version) = at_hand().get(&key) {
+        let lock_cache = || self.versions.lock().expect("no holder panics");
+        if let Some(version) = lock_cache().get(&key) {
             return Ok(Arc::clone(version));
         }
         let version = Version::load(name, subscription, &|name| self.revision_secret(name));
         let version = Arc::new(version.map_err(|error| format!("version {name}: {error}"))?);
-        let mut kept = at_hand();
-        if kept.len() >= AT_HAND {
-            kept.pop_first();
+        let mut cache = lock_cache();
+        if cache.len() >= VERSION_CACHE_SIZE {
+            cache.pop_first();
         }
-        kept.insert(key, Arc::clone(&version));
+        cache.insert(key, Arc::clone(&version));
         Ok(version)
     }
 }

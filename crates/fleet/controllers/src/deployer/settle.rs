@@ -1,5 +1,5 @@
-//! Edits that are made together take effect together: what is out already is not changed while edits go on, while the
-//! scheduler has not answered them, and while a change set is incomplete.
+//! Makes edits that are made together take effect together. Existing Descriptions are not updated while edits continue,
+//! while the scheduler has not caught up with them, or while a change set is incomplete.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -15,13 +15,13 @@ use machinery::meta;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::indexes::feed_tie;
+use super::indexes::feed_key;
 use super::{Deployer, Job};
-use crate::index::Tie;
+use crate::index::IndexKey;
 
-/// What is known of the edits of Subscriptions, by their uids.
+/// The recent edits of Subscriptions, by UID.
 pub(super) struct Settle {
-    /// Where a Subscription says nothing else.
+    /// The default, which a Subscription can override.
     window: Duration,
     started: Instant,
     edits: Mutex<Settling<String>>,
@@ -50,22 +50,22 @@ impl Settle {
         self.waiting.lock().expect("no holder panics")
     }
 
-    /// A Subscription, or what it distributes, was edited.
+    /// Records an edit to a Subscription or to something it distributes.
     pub(super) fn edited(&self, subscription: &Value) {
         let window = Window::of(api::settle::for_subscription(subscription, self.window));
         let uid = meta::uid(subscription).to_owned();
         self.edits().edited(uid, window, self.now());
     }
 
-    /// A Subscription is gone.
+    /// Forgets a deleted Subscription.
     pub(super) fn forget(&self, subscription: &Value) {
         self.edits().forget(&meta::uid(subscription).to_owned());
         self.waiting().forget(meta::uid(subscription));
     }
 }
 
-/// What a look at a Base has found of its Subscription.
-pub(super) struct Found<'a> {
+/// A Base and the related objects that its reconcile has read.
+pub(super) struct BaseInputs<'a> {
     pub(super) base: &'a Value,
     pub(super) subscription: &'a Value,
     pub(super) inventory: Option<&'a Value>,
@@ -79,92 +79,92 @@ fn is_bound(subscription: &Value, namespace: &str) -> bool {
 }
 
 impl Deployer {
-    /// Something was edited that these use.
-    pub(super) fn edited(&self, ties: &[Tie]) {
-        let keys = self.indexes().subscriptions.keys(ties);
+    /// Records an edit for every Subscription with one of these index keys.
+    pub(super) fn edited(&self, index_keys: &[IndexKey]) {
+        let keys = self.indexes().subscriptions.keys(index_keys);
         let all = self.shared.cache(&apps::SUBSCRIPTIONS);
         for subscription in keys.iter().filter_map(|key| all.get_key(key)) {
             self.settle.edited(&subscription);
         }
     }
 
-    /// Why the Descriptions of a Base are to stay as they are, as what its worker has to answer.
-    pub(super) fn holds(&self, found: &Found<'_>) -> Option<Outcome> {
-        let subscription = found.subscription;
+    /// Returns the reconcile outcome if a Base's Descriptions must stay unchanged for now.
+    pub(super) fn hold_outcome(&self, inputs: &BaseInputs<'_>) -> Option<Outcome> {
+        let subscription = inputs.subscription;
         let uid = meta::uid(subscription);
         let view = View {
             subscription,
-            inventory: found.inventory,
-            template: self.feed_inventory.then_some(found.template),
+            inventory: inputs.inventory,
+            template: self.feed_inventory.then_some(inputs.template),
         };
         let now = self.settle.now();
-        let is_placed = || self.indexes().descriptions.has(&Tie::Uid(uid.to_owned()));
+        let is_placed = || self.indexes().descriptions.has(&IndexKey::Uid(uid.to_owned()));
         let waits = self.settle.waiting().look(uid, &view, is_placed, now);
-        let hold = |why: &str, outcome: Outcome| {
+        let hold = |reason: &str, outcome: Outcome| {
             let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
             tracing::debug!(
                 namespace,
                 name,
-                why,
+                why = reason,
                 "the Descriptions of a Subscription stay as they are"
             );
             Some(outcome)
         };
-        if let Some(incomplete) = self.standing(subscription).incomplete.first() {
+        if let Some(incomplete) = self.change_set_state(subscription).incomplete.first() {
             return hold(&incomplete.to_string(), Outcome::Done);
         }
-        // The old feeds with the new templates are half of an edit. The Base of a cluster that is not bound keeps them.
-        if found.base["spec"]["feeds"] != subscription["spec"]["feeds"]
-            && Feed::all_from_spec(found.base) != Feed::all_from_spec(subscription)
-            && is_bound(subscription, meta::namespace(found.base))
+        // Old feeds with new templates would be half of an edit. The Base of an unbound cluster keeps its old feeds.
+        if inputs.base["spec"]["feeds"] != subscription["spec"]["feeds"]
+            && Feed::all_from_spec(inputs.base) != Feed::all_from_spec(subscription)
+            && is_bound(subscription, meta::namespace(inputs.base))
         {
             return hold("the Base does not have the new feeds yet", Outcome::Done);
         }
-        if let Some((unsettled, left)) = waits {
-            return hold(unsettled.why(), Outcome::After(left));
+        if let Some((unsettled, remaining)) = waits {
+            return hold(unsettled.why(), Outcome::After(remaining));
         }
-        let left = self.settle.edits().left(&uid.to_owned(), now)?;
+        let remaining = self.settle.edits().left(&uid.to_owned(), now)?;
         if is_placed() {
-            return hold("waiting for edits to settle", Outcome::After(left));
+            return hold("waiting for edits to settle", Outcome::After(remaining));
         }
         None
     }
 
-    /// How a Subscription stands to the change sets that concern it.
-    pub(super) fn standing(&self, subscription: &Value) -> Standing {
+    /// Returns the state of the change sets that affect a Subscription.
+    pub(super) fn change_set_state(&self, subscription: &Value) -> Standing {
         let mut indexes = self.indexes();
-        let mut concerning = Vec::new();
+        let mut related = Vec::new();
         for feed in Feed::all_from_spec(subscription) {
-            concerning.extend(indexes.templates().get(&feed).cloned());
-            concerning.extend(indexes.policies_in_sets(&feed));
+            related.extend(indexes.templates().get(&feed).cloned());
+            related.extend(indexes.policies_in_sets(&feed));
         }
         let indexes = std::cell::RefCell::new(indexes);
         change_set::standing(
             subscription,
-            &concerning,
-            &|set| indexes.borrow_mut().carriers(set),
+            &related,
+            &|set| indexes.borrow_mut().change_set_members(set),
             &|set| indexes.borrow_mut().was_complete(set),
         )
     }
 
-    /// Wakes whom a change set concerns that an object has joined or left, or that is noted as complete when it is so no
-    /// more.
-    pub(super) fn change_sets(&self, change: &Change) {
-        let of = |state: &Option<Arc<Value>>| {
+    /// Queues the Subscriptions affected by a change set that an object joined or left, or that was recorded as
+    /// complete but no longer is.
+    pub(super) fn handle_change_sets(&self, change: &Change) {
+        let set_name = |state: &Option<Arc<Value>>| {
             state
                 .as_deref()
                 .and_then(api::change_set::from_object)
                 .map(str::to_owned)
         };
-        let (old, new) = (of(&change.old), of(&change.new));
-        let mut concerned = Vec::new();
+        let (old, new) = (set_name(&change.old), set_name(&change.new));
+        let mut affected = Vec::new();
         if old != new {
-            concerned.extend([&change.old, &change.new].into_iter().flatten().cloned());
+            affected.extend([&change.old, &change.new].into_iter().flatten().cloned());
             for set in [old, new].into_iter().flatten() {
-                concerned.extend(self.indexes().carriers(&set));
+                affected.extend(self.indexes().change_set_members(&set));
             }
         }
-        let is_news = |set: &&str| {
+        let is_new = |set: &&str| {
             change
                 .old
                 .iter()
@@ -176,22 +176,22 @@ impl Deployer {
             .iter()
             .filter(|_| change.old.is_some())
             .flat_map(|it| completed(it))
-            .filter(is_news)
+            .filter(is_new)
         {
-            let left = self.indexes().carriers(set);
-            if count(set).is_ok_and(|count| left.len() < count) {
-                concerned.extend(left);
+            let remaining = self.indexes().change_set_members(set);
+            if count(set).is_ok_and(|count| remaining.len() < count) {
+                affected.extend(remaining);
             }
         }
         let mut keys = std::collections::BTreeSet::new();
-        for object in concerned {
+        for object in affected {
             if meta::kind(&object) == apps::SUBSCRIPTIONS.kind {
                 keys.insert(ObjectKey::of(&object));
                 continue;
             }
             let feed =
                 Feed::from_template(&object).unwrap_or_else(|| Feed::from_value(&object["spec"]["feed"]));
-            keys.extend(self.indexes().subscriptions.keys(&[feed_tie(&feed)]));
+            keys.extend(self.indexes().subscriptions.keys(&[feed_key(&feed)]));
         }
         let all = self.shared.cache(&apps::SUBSCRIPTIONS);
         for key in keys {
@@ -200,13 +200,13 @@ impl Deployer {
                 if change.old.is_some() {
                     self.settle.edited(&subscription);
                 }
-                let uid = Tie::Uid(meta::uid(&subscription).to_owned());
+                let uid = IndexKey::Uid(meta::uid(&subscription).to_owned());
                 for base in self.indexes().bases.keys(&[uid]) {
                     self.queue.add(Job::Base(base));
                 }
             }
             self.queue.add(Job::Subscription(key.clone()));
-            self.wake_rollouts([key.clone()]);
+            self.enqueue_rollouts([key.clone()]);
             self.queue.add(Job::Inventory(key));
         }
     }

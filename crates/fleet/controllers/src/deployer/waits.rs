@@ -1,12 +1,12 @@
-//! Looks that are to come again when a cluster reports: replicas are held back in one until they are, or are not, in
-//! another.
+//! Tracks the jobs to requeue when a cluster reports. Replicas are held in one cluster until they have started, or
+//! stopped, in another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
 use super::Job;
 
-/// The looks that wait, by the uid of their Subscription.
+/// The waiting jobs, by Subscription UID.
 #[derive(Debug, Default)]
 pub(super) struct Waits(Mutex<BTreeMap<String, BTreeSet<Job>>>);
 
@@ -15,27 +15,27 @@ impl Waits {
         self.0.lock().expect("no holder panics")
     }
 
-    /// A look begins that may have to wait. Said before anything is read, so that no report is missed.
-    pub(super) fn begin(&self, subscription: &str, look: &Job) {
+    /// Registers a job that may have to wait. Call this before reading anything, so that no report is missed.
+    pub(super) fn begin(&self, subscription: &str, job: &Job) {
         let mut inner = self.inner();
         inner
             .entry(subscription.to_owned())
             .or_default()
-            .insert(look.clone());
+            .insert(job.clone());
     }
 
-    /// A look has found nothing to wait for.
-    pub(super) fn end(&self, subscription: &str, look: &Job) {
+    /// Unregisters a job that has nothing to wait for.
+    pub(super) fn end(&self, subscription: &str, job: &Job) {
         let mut inner = self.inner();
-        if let Some(looks) = inner.get_mut(subscription) {
-            looks.remove(look);
-            if looks.is_empty() {
+        if let Some(jobs) = inner.get_mut(subscription) {
+            jobs.remove(job);
+            if jobs.is_empty() {
                 inner.remove(subscription);
             }
         }
     }
 
-    /// The looks that wait: they come again now, and begin anew.
+    /// Removes and returns the waiting jobs. They register again when they run.
     pub(super) fn take(&self, subscription: &str) -> BTreeSet<Job> {
         self.inner().remove(subscription).unwrap_or_default()
     }

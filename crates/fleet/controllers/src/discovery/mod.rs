@@ -1,7 +1,6 @@
-//! Clusters of Cluster API join by themselves: a ClusterResourceSet carries the agent into each that is provisioned.
+//! Joins Cluster API clusters automatically: a ClusterResourceSet installs the agent in each provisioned cluster.
 //!
-//! The management cluster may be another than the parent, so it has a client of its own. What a namespace needs is
-//! decided in [`plan`].
+//! The management cluster may differ from the hub, so it has its own client. [`plan`] decides what a namespace needs.
 
 pub mod plan;
 
@@ -17,13 +16,13 @@ use serde_json::Value;
 
 use plan::{SETTINGS, SETTINGS_NAMESPACE, Settings};
 
-/// The versions that are understood.
+/// The supported API versions.
 const VERSIONS: [&str; 3] = ["v1beta1", "v1beta2", "v1alpha4"];
 
 /// How often the preferred versions are looked up again.
 const DISCOVERY_PERIOD: Duration = Duration::from_mins(1);
 
-/// How many namespaces are worked on at a time.
+/// The number of namespaces reconciled concurrently.
 const WORKERS: usize = 2;
 
 struct Discovery<'a> {
@@ -102,7 +101,7 @@ async fn reconcile(context: &Context, (clusters, sets): (ApiResource, ApiResourc
         .await;
 }
 
-/// The first version of a resource that is understood. Discovery lists the preferred one first.
+/// Returns the first supported version of a resource. Discovery lists the preferred one first.
 fn choose(served: &[Discovered], group: &str, plural: &str) -> Option<ApiResource> {
     let mut resources = served.iter().map(|it| &it.resource);
     resources
@@ -119,7 +118,7 @@ impl Discovery<'_> {
 
     async fn plan(&self, namespace: String) -> Result<Plan, Error> {
         let (clusters, mut plan) = (self.provisioned(&namespace), Plan::default());
-        // Whoever enters the settings later wakes the namespace.
+        // Creating the Secret later requeues the namespace.
         let Some(secret) = self.settings.get(Some(SETTINGS_NAMESPACE), SETTINGS) else {
             tracing::debug!(
                 namespace,
@@ -130,7 +129,7 @@ impl Discovery<'_> {
         if clusters.is_empty() {
             return Ok(plan);
         }
-        let settings = match Settings::of(&secret) {
+        let settings = match Settings::from_secret(&secret) {
             Ok(settings) => settings,
             Err(fault) => {
                 tracing::warn!(fault, "cannot join Cluster API clusters");
@@ -139,17 +138,20 @@ impl Discovery<'_> {
             }
         };
         let client = self.context.client();
-        for (resource, object) in plan::wanted(&settings, &self.sets, &namespace) {
-            let have = client
+        for (resource, object) in plan::desired_objects(&settings, &self.sets, &namespace) {
+            let current = client
                 .get_opt(&resource, Some(&namespace), meta::name(&object))
                 .await?;
-            plan.actions.extend(match have {
+            plan.actions.extend(match current {
                 None => Some(Action::Create { resource, object }),
-                Some(have) => plan::correction(&have, &object).map(|it| Action::patch(&resource, &have, it)),
+                Some(current) => {
+                    plan::update_patch(&current, &object).map(|it| Action::patch(&resource, &current, it))
+                }
             });
         }
         for cluster in &clusters {
-            let label = plan::label(cluster).map(|it| Action::patch(self.clusters.resource(), cluster, it));
+            let label =
+                plan::label_patch(cluster).map(|it| Action::patch(self.clusters.resource(), cluster, it));
             plan.actions.extend(label);
         }
         Ok(plan)
@@ -172,9 +174,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_preferred_version_that_is_understood_is_used() {
+    fn uses_the_preferred_supported_version() {
         let served = |versions: &[&str]| -> Vec<Discovered> {
-            let of = |version: &&str| Discovered {
+            let discovered = |version: &&str| Discovered {
                 resource: ApiResource {
                     group: "cluster.x-k8s.io".into(),
                     version: (*version).to_owned().into(),
@@ -187,7 +189,7 @@ mod tests {
                 categories: Vec::new(),
                 subresources: Vec::new(),
             };
-            versions.iter().map(of).collect()
+            versions.iter().map(discovered).collect()
         };
         for (versions, expected) in [
             (&["v9", "v1beta1", "v1alpha4"][..], Some("v1beta1")),

@@ -1,40 +1,41 @@
-//! What a namespace of Cluster API needs so that its clusters join. Pure.
+//! Plans the objects that a Cluster API namespace needs for its clusters to join. Pure.
 //!
-//! The objects' names, the settings' keys and the agent's mode are Clusternet's, so that a setup of its is taken over.
+//! The object names, the settings keys and the agent's mode match Clusternet's, so that an existing Clusternet setup is
+//! taken over.
 
 use api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
 use api::{annotations, kubernetes, labels, secret};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use crate::registration::rights;
+use crate::registration::rbac;
 
-/// Where the settings are.
+/// The namespace of the settings Secret.
 pub const SETTINGS_NAMESPACE: &str = "capi-system";
 /// The Secret with the settings.
 pub const SETTINGS: &str = "clusternet-cluster-api";
-/// Names the objects' cluster: Cluster API's own label.
+/// Cluster API's label for the cluster that an object belongs to.
 const CLUSTER_LABEL: &str = "cluster.x-k8s.io/cluster-name";
 
 const RESOURCE_SET: &str = "clusternet-cluster-api";
-const RIGHTS: &str = "clusternet-agent-rbac";
+const RBAC: &str = "clusternet-agent-rbac";
 const TOKEN: &str = "clusternet-agent-token";
 const DEPLOYMENT: &str = "clusternet-agent-deploy";
-/// The only type of Secret that Cluster API carries into clusters.
-const CARRIED_SECRET: &str = "addons.cluster.x-k8s.io/resource-set";
+/// The only Secret type that a ClusterResourceSet applies.
+const RESOURCE_SET_SECRET_TYPE: &str = "addons.cluster.x-k8s.io/resource-set";
 
-/// How clusters join.
+/// The settings that clusters join with.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Settings {
     image: String,
     parent_url: String,
     token: String,
-    authority: Option<String>,
+    ca: Option<String>,
 }
 
 impl std::fmt::Debug for Settings {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The token is nobody's business.
+        // Omit the token.
         let Self {
             image, parent_url, ..
         } = self;
@@ -43,13 +44,13 @@ impl std::fmt::Debug for Settings {
 }
 
 impl Settings {
-    /// From the Secret: `image`, `parentURL`, `regToken`, and, ours, `parentCA` (PEM; without it the clusters' machines
-    /// must trust the parent's authority anyway).
+    /// Reads the Secret's keys `image`, `parentURL`, `regToken` and Tombolo's optional `parentCA` (PEM). Without that,
+    /// the clusters' machines must already trust the hub's CA.
     ///
     /// # Errors
-    /// For people: the key that is wrong, and what it should be.
-    pub fn of(object: &Value) -> Result<Self, String> {
-        let needed = |key: &str, what: &str| {
+    /// A message that names the invalid key and what it should contain.
+    pub fn from_secret(object: &Value) -> Result<Self, String> {
+        let required = |key: &str, what: &str| {
             secret::text(object, key)
                 .map(|text| text.trim().to_owned())
                 .filter(|text| !text.is_empty())
@@ -57,44 +58,48 @@ impl Settings {
                     format!("Secret {SETTINGS_NAMESPACE}/{SETTINGS} has no \"{key}\": it must contain {what}")
                 })
         };
-        let parent_url = needed("parentURL", "the https URL of the hub's API server")?;
+        let parent_url = required("parentURL", "the https URL of the hub's API server")?;
         if !parent_url.starts_with("https://") {
             return Err(format!(
                 "\"parentURL\" of Secret {SETTINGS_NAMESPACE}/{SETTINGS} is {parent_url:?}: it must begin with https://"
             ));
         }
         Ok(Self {
-            image: needed("image", "the agent's image")?,
+            image: required("image", "the agent's image")?,
             parent_url,
-            token: needed("regToken", "a bootstrap token for the hub")?,
-            authority: secret::text(object, "parentCA"),
+            token: required("regToken", "a bootstrap token for the hub")?,
+            ca: secret::text(object, "parentCA"),
         })
     }
 }
 
-/// Whether its machines are there, so that an agent can run.
+/// Returns whether a cluster's machines exist, so that an agent can run.
 pub fn is_provisioned(cluster: &Value) -> bool {
     cluster["status"]["phase"] == "Provisioned" && !meta::is_deleting(cluster)
 }
 
-/// The patch that lets a cluster be found by the label that the set selects by; `None` if it has it.
-pub fn label(cluster: &Value) -> Option<Value> {
+/// Returns the patch that adds the label the ClusterResourceSet selects, or `None` if the cluster has it.
+pub fn label_patch(cluster: &Value) -> Option<Value> {
     meta::label(cluster, CLUSTER_LABEL)
         .is_none()
         .then(|| json!({"metadata": {"labels": {CLUSTER_LABEL: meta::name(cluster)}}}))
 }
 
-/// What a namespace with provisioned clusters is to have, in an order in which it can be made.
-pub fn wanted(settings: &Settings, sets: &ApiResource, namespace: &str) -> Vec<(ApiResource, Value)> {
-    let rights = member(&MemberOptions::default());
-    let token = bootstrap_secret(&settings.token, settings.authority.as_deref());
+/// Returns the objects that a namespace with provisioned clusters needs, in creation order.
+pub fn desired_objects(
+    settings: &Settings,
+    sets: &ApiResource,
+    namespace: &str,
+) -> Vec<(ApiResource, Value)> {
+    let rbac = member(&MemberOptions::default());
+    let token = bootstrap_secret(&settings.token, settings.ca.as_deref());
     let deployment = agent(&AgentOptions {
         image: &settings.image,
         hub_url: &settings.parent_url,
         name: None,
         sync_mode: Some("Dual"),
         replicas: 3,
-        has_ca: settings.authority.is_some(),
+        has_ca: settings.ca.is_some(),
     });
     let metadata = |name: &str| {
         json!({
@@ -110,8 +115,8 @@ pub fn wanted(settings: &Settings, sets: &ApiResource, namespace: &str) -> Vec<(
         });
         (kubernetes::CONFIG_MAPS, object)
     };
-    let carried = json!({
-        "apiVersion": "v1", "kind": "Secret", "type": CARRIED_SECRET, "metadata": metadata(TOKEN),
+    let token_secret = json!({
+        "apiVersion": "v1", "kind": "Secret", "type": RESOURCE_SET_SECRET_TYPE, "metadata": metadata(TOKEN),
         "data": {"token.yaml": secret::encode(yaml(&[token]))},
     });
     let reference = |kind: &str, name: &str| json!({"kind": kind, "name": name});
@@ -120,15 +125,15 @@ pub fn wanted(settings: &Settings, sets: &ApiResource, namespace: &str) -> Vec<(
         "spec": {
             "clusterSelector": {"matchExpressions": [{"key": CLUSTER_LABEL, "operator": "Exists"}]},
             "resources": [
-                reference("ConfigMap", RIGHTS), reference("Secret", TOKEN), reference("ConfigMap", DEPLOYMENT),
+                reference("ConfigMap", RBAC), reference("Secret", TOKEN), reference("ConfigMap", DEPLOYMENT),
             ],
             // A new image or token reaches the clusters that have joined.
             "strategy": "Reconcile",
         },
     });
     vec![
-        map(RIGHTS, "rbac.yaml", &rights),
-        (kubernetes::SECRETS, carried),
+        map(RBAC, "rbac.yaml", &rbac),
+        (kubernetes::SECRETS, token_secret),
         map(DEPLOYMENT, "deploy.yaml", &[deployment]),
         (sets.clone(), set),
     ]
@@ -139,16 +144,16 @@ fn yaml(objects: &[Value]) -> String {
     documents.map(|text| format!("---\n{text}")).collect()
 }
 
-/// The patch that gives an object what is wanted of it, if it lets itself be changed.
-pub fn correction(have: &Value, wanted: &Value) -> Option<Value> {
-    if wanted["spec"].is_null() {
-        return rights::correction(have, wanted, "data");
+/// Returns the patch that updates an object to its desired content, unless it is up to date or frozen.
+pub fn update_patch(current: &Value, desired: &Value) -> Option<Value> {
+    if desired["spec"].is_null() {
+        return rbac::update_patch(current, desired, "data");
     }
     // The selector and the strategy of a set cannot be changed.
-    rights::correction(&resources_of(have), &resources_of(wanted), "spec")
+    rbac::update_patch(&resources_of(current), &resources_of(desired), "spec")
 }
 
-/// A set cut down to what can be changed of it.
+/// Reduces a ClusterResourceSet to its mutable fields.
 fn resources_of(set: &Value) -> Value {
     json!({"metadata": set["metadata"], "spec": {"resources": set["spec"]["resources"]}})
 }
@@ -169,7 +174,7 @@ mod tests {
             .iter()
             .map(|(key, value)| ((*key).to_owned(), json!(secret::encode(value))))
             .collect();
-        Settings::of(&json!({"data": data}))
+        Settings::from_secret(&json!({"data": data}))
     }
 
     const GOOD: [(&str, &str); 4] = [
@@ -188,19 +193,19 @@ mod tests {
             "a token is in nobody's log"
         );
         for (missing, key) in ["image", "parentURL", "regToken"].into_iter().enumerate() {
-            let mut less = GOOD.to_vec();
-            less.remove(missing);
-            assert!(settings(&less).unwrap_err().contains(&format!("\"{key}\"")));
-            less.insert(0, (key, " "));
-            assert!(settings(&less).unwrap_err().contains(&format!("\"{key}\"")));
+            let mut partial = GOOD.to_vec();
+            partial.remove(missing);
+            assert!(settings(&partial).unwrap_err().contains(&format!("\"{key}\"")));
+            partial.insert(0, (key, " "));
+            assert!(settings(&partial).unwrap_err().contains(&format!("\"{key}\"")));
         }
         let plain = [GOOD[0], ("parentURL", "http://hub"), GOOD[2]];
         assert!(settings(&plain).unwrap_err().contains("https://"));
-        assert_eq!(settings(&GOOD[..3]).unwrap().authority, None);
+        assert_eq!(settings(&GOOD[..3]).unwrap().ca, None);
     }
 
     #[test]
-    fn clusters_whose_machines_are_there_are_served() {
+    fn selects_and_labels_provisioned_clusters() {
         for (cluster, expected) in [
             (json!({"status": {"phase": "Provisioned"}}), true),
             (json!({"status": {"phase": "Provisioning"}}), false),
@@ -214,31 +219,31 @@ mod tests {
         }
         let named = json!({"metadata": {"name": "a"}});
         let patch = json!({"metadata": {"labels": {CLUSTER_LABEL: "a"}}});
-        assert_eq!(label(&named), Some(patch));
+        assert_eq!(label_patch(&named), Some(patch));
         assert_eq!(
-            label(&json!({"metadata": {"name": "a", "labels": {CLUSTER_LABEL: "b"}}})),
+            label_patch(&json!({"metadata": {"name": "a", "labels": {CLUSTER_LABEL: "b"}}})),
             None
         );
     }
 
     #[test]
-    fn carries_rights_token_and_agent_in_this_order_and_the_token_in_a_secret_only() {
-        let objects = wanted(&settings(&GOOD).unwrap(), &SETS, "fleet");
+    fn delivers_rbac_token_and_agent_in_order_with_the_token_in_a_secret() {
+        let objects = desired_objects(&settings(&GOOD).unwrap(), &SETS, "fleet");
         let names: Vec<&str> = objects.iter().map(|(_, object)| meta::name(object)).collect();
-        assert_eq!(names, [RIGHTS, TOKEN, DEPLOYMENT, RESOURCE_SET]);
-        let carried: Vec<&str> = objects[3].1["spec"]["resources"]
+        assert_eq!(names, [RBAC, TOKEN, DEPLOYMENT, RESOURCE_SET]);
+        let resources: Vec<&str> = objects[3].1["spec"]["resources"]
             .as_array()
             .unwrap()
             .iter()
             .filter_map(|it| it["name"].as_str())
             .collect();
-        assert_eq!(carried, names[..3]);
+        assert_eq!(resources, names[..3]);
         for (resource, object) in &objects {
             assert_eq!(meta::namespace(object), "fleet");
             assert_eq!(meta::api_version(object), resource.api_version());
             let text = object.to_string();
             assert!(!text.contains("0123456789abcdef"), "{text}");
-            assert_eq!(correction(object, object), None, "{text}");
+            assert_eq!(update_patch(object, object), None, "{text}");
         }
         let deployment =
             codec::yaml::parse_one(objects[2].1["data"]["deploy.yaml"].as_str().unwrap()).unwrap();
@@ -258,24 +263,24 @@ mod tests {
     }
 
     #[test]
-    fn corrects_what_can_be_changed_of_what_is_not_frozen() {
-        let objects = wanted(&settings(&GOOD).unwrap(), &SETS, "fleet");
+    fn updates_mutable_fields_unless_frozen() {
+        let objects = desired_objects(&settings(&GOOD).unwrap(), &SETS, "fleet");
         for (_, object) in &objects {
-            let mut have = object.clone();
+            let mut current = object.clone();
             let field = if object["spec"].is_null() { "data" } else { "spec" };
-            have[field] = json!({"clusterSelector": {}, "strategy": "ApplyOnce"});
-            let patch = correction(&have, object).unwrap();
-            machinery::patch::merge_patch(&mut have, &patch);
-            assert_eq!(correction(&have, object), None);
+            current[field] = json!({"clusterSelector": {}, "strategy": "ApplyOnce"});
+            let patch = update_patch(&current, object).unwrap();
+            machinery::patch::merge_patch(&mut current, &patch);
+            assert_eq!(update_patch(&current, object), None);
             if field == "spec" {
                 assert_eq!(
-                    have["spec"]["strategy"], "ApplyOnce",
+                    current["spec"]["strategy"], "ApplyOnce",
                     "Cluster API lets nobody change it"
                 );
             }
-            have["metadata"]["annotations"] = json!({});
-            have[field] = json!({});
-            assert_eq!(correction(&have, object), None, "frozen");
+            current["metadata"]["annotations"] = json!({});
+            current[field] = json!({});
+            assert_eq!(update_patch(&current, object), None, "frozen");
         }
     }
 }

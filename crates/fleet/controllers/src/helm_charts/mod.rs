@@ -1,5 +1,5 @@
-//! What the parent does for charts in every sync mode: it looks for each HelmChart in its repository ([`verify`]), and
-//! copies pull secrets to where the clusters can read them ([`pull_secrets`]).
+//! The hub's chart controllers, which run in every sync mode. [`verify`] looks up each HelmChart in its repository, and
+//! [`pull_secrets`] copies pull secrets to where the clusters can read them.
 
 mod pull_secrets;
 mod verify;
@@ -19,9 +19,9 @@ pub(crate) async fn run(shared: &Shared, stop: &CancellationToken) {
     tokio::join!(verify::run(shared, stop), pull_secrets::run(shared, stop));
 }
 
-/// The HelmChart, after overrides, that a HelmRelease was rendered from; `None` if the release or its Description is not
-/// as the controllers wrote it. A child can edit both, and would otherwise choose which Secret the parent copies for it
-/// and which chart runs on the hub.
+/// Returns the HelmChart, after overrides, that a HelmRelease was rendered from, or `None` if the release or its
+/// Description differs from what the controllers wrote. A member can edit both, and could otherwise choose which Secret
+/// the hub copies for it and which chart runs on the hub.
 pub(crate) fn rendered_from(shared: &Shared, helm_release: &Value) -> Option<Value> {
     let get = |resource: &machinery::ApiResource, name: &str| -> Option<Arc<Value>> {
         shared

@@ -1,4 +1,5 @@
-//! Keeps a copy of each HelmRelease's pull secret beside it: a child reads Secrets of its own namespace only.
+//! Copies each HelmRelease's pull secret into its namespace, because a member can only read Secrets in its cluster
+//! namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -15,14 +16,14 @@ use tokio::task::JoinSet;
 
 use crate::shared::Shared;
 
-/// Between two writes of a copy that has not changed: somebody may have deleted it.
+/// The interval for rewriting an unchanged copy, in case it was deleted.
 const RESYNC: Duration = Duration::from_mins(30);
-/// How long the first list of a Secret's watch is waited for.
-const FIRST_LIST: Duration = Duration::from_secs(30);
+/// How long to wait for the initial list of a Secret's watch.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 const WORKERS: usize = 4;
 
 /// A watch of each pull secret that is in use, which queues its users when it changes.
-pub(super) struct Watched {
+pub(super) struct SecretWatches {
     queue: Queue<ObjectKey>,
     secrets: Mutex<BTreeMap<ObjectKey, Watch>>,
 }
@@ -30,20 +31,20 @@ pub(super) struct Watched {
 struct Watch {
     cache: Cache,
     users: Arc<Mutex<BTreeSet<ObjectKey>>>,
-    /// Ends the task that queues them.
+    /// Aborts the task that queues the users.
     _task: JoinSet<()>,
 }
 
-impl Watched {
+impl SecretWatches {
     pub(super) fn new(queue: Queue<ObjectKey>) -> Self {
         let secrets = Mutex::default();
         Self { queue, secrets }
     }
 
-    /// The pull secret that a HelmChart names, for a user who is queued when it changes.
+    /// Returns the pull secret that a HelmChart names, and queues `user` whenever it changes.
     ///
     /// # Errors
-    /// Why the chart cannot have it, for people.
+    /// A message if the Secret is not allowed, does not exist or cannot be read.
     pub(super) async fn read(
         &self,
         shared: &Shared,
@@ -72,7 +73,7 @@ impl Watched {
             watch.users.lock().expect("no holder panics").insert(user.clone());
             watch.cache.clone()
         };
-        let listed = tokio::time::timeout(FIRST_LIST, cache.ready()).await;
+        let listed = tokio::time::timeout(SYNC_TIMEOUT, cache.ready()).await;
         let problem = if listed.is_ok() {
             "does not exist"
         } else {
@@ -84,7 +85,7 @@ impl Watched {
             .ok_or_else(|| format!("spec.chartPullSecret: Secret {key} {problem}"))
     }
 
-    /// Notes that a user needs no Secret but `kept`.
+    /// Unregisters a user from every Secret except `kept`.
     pub(super) fn release(&self, user: &ObjectKey, kept: Option<&ObjectKey>) {
         self.secrets
             .lock()
@@ -102,12 +103,12 @@ impl Watched {
         };
         let cache = shared.context.informer(kubernetes::SECRETS, options);
         let users = Arc::new(Mutex::new(BTreeSet::<ObjectKey>::new()));
-        let (mut changes, queue, told) = (cache.subscribe(), self.queue.clone(), Arc::clone(&users));
+        let (mut changes, queue, task_users) = (cache.subscribe(), self.queue.clone(), Arc::clone(&users));
         let mut task = JoinSet::new();
         task.spawn(async move {
             loop {
                 changes.next().await;
-                for user in told.lock().expect("no holder panics").iter() {
+                for user in task_users.lock().expect("no holder panics").iter() {
                     queue.add(user.clone());
                 }
             }
@@ -126,7 +127,7 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
         max: Duration::from_mins(1),
     };
     let queue = shared.context.queue("chart_pull_secrets", options);
-    let watched = Watched::new(queue.clone());
+    let watches = SecretWatches::new(queue.clone());
     let mut changes = shared.cache(&apps::HELM_RELEASES).subscribe();
     let route = async {
         loop {
@@ -140,40 +141,40 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
     tokio::select! {
         biased;
         () = route => {}
-        () = queue.serve(WORKERS, stop, |key| reconcile(shared, &watched, key)) => {}
+        () = queue.serve(WORKERS, stop, |key| reconcile(shared, &watches, key)) => {}
     }
 }
 
-async fn reconcile(shared: &Shared, watched: &Watched, key: ObjectKey) -> Outcome {
+async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> Outcome {
     let release = shared.cache(&apps::HELM_RELEASES).get_key(&key);
     let Some(release) = release.filter(|it| !meta::is_deleting(it)) else {
-        watched.release(&key, None);
+        watches.release(&key, None);
         return Outcome::Done;
     };
     let (copy, outcome) = if release["spec"]["chartPullSecret"]["name"].is_string() {
         let Some(chart) = super::rendered_from(shared, &release) else {
             return Outcome::Retry;
         };
-        let source = watched.read(shared, &key, &chart).await;
+        let source = watches.read(shared, &key, &chart).await;
         (Some(copy_of(&release, source)), Outcome::After(RESYNC))
     } else {
-        watched.release(&key, None);
+        watches.release(&key, None);
         (None, Outcome::Done)
     };
     match write(shared, &release, copy.as_ref()).await {
         Ok(()) => outcome,
-        Err(error) => shared.failed(&release, reasons::HELM_RELEASE_FAILURE, &error),
+        Err(error) => shared.report_failure(&release, reasons::HELM_RELEASE_FAILURE, &error),
     }
 }
 
-/// Writes or deletes the copy, and notes its version on the HelmRelease, which wakes whoever deploys that.
+/// Writes or deletes the copy and records its version on the HelmRelease, which requeues the release in its deployer.
 async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result<(), kubeio::Error> {
     let (client, secrets) = (&shared.client, &kubernetes::SECRETS);
     let (namespace, name) = (
         Some(meta::namespace(release)),
         pull_secret_name(meta::name(release)),
     );
-    let noted = meta::annotation(release, annotations::PULL_SECRET_VERSION);
+    let recorded = meta::annotation(release, annotations::PULL_SECRET_VERSION);
     let version = match copy {
         Some(copy) => {
             let manager = names::CONTROLLERS.to_owned();
@@ -189,7 +190,7 @@ async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result
                 .await?;
             Some(meta::resource_version(&written).to_owned())
         }
-        None if noted.is_none() => None,
+        None if recorded.is_none() => None,
         None => match client
             .delete(secrets, namespace, &name, &DeleteOptions::default())
             .await
@@ -198,7 +199,7 @@ async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result
             Ok(()) | Err(_) => None,
         },
     };
-    if version.as_deref() != noted {
+    if version.as_deref() != recorded {
         let patch = json!({"metadata": {"annotations": {annotations::PULL_SECRET_VERSION: version}}});
         let written = client
             .patch(
@@ -215,7 +216,7 @@ async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result
     Ok(())
 }
 
-/// The copy: the keys that a pull needs, or the reason why there are none.
+/// Builds the copy, with either the keys that a pull needs or an annotation that explains their absence.
 fn copy_of(release: &Value, source: Result<Option<Arc<Value>>, String>) -> Value {
     let mut copy = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "Opaque", "data": {},

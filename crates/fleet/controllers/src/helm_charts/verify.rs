@@ -12,7 +12,7 @@ use machinery::meta;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
-use super::pull_secrets::Watched;
+use super::pull_secrets::SecretWatches;
 use crate::shared::Shared;
 
 pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
@@ -24,7 +24,7 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
     let verifier = Verifier {
         shared,
         stop,
-        secrets: Watched::new(queue.clone()),
+        secrets: SecretWatches::new(queue.clone()),
     };
     let [mut charts, mut global, mut local] = [apps::HELM_CHARTS, apps::GLOBALIZATIONS, apps::LOCALIZATIONS]
         .map(|it| shared.cache(&it).subscribe());
@@ -61,11 +61,11 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
 struct Verifier<'a> {
     shared: &'a Shared,
     stop: &'a CancellationToken,
-    secrets: Watched,
+    secrets: SecretWatches,
 }
 
 impl Verifier<'_> {
-    /// What was resolved for the current spec stays: a range does not move on by itself, nor at a restart.
+    /// A version resolved for the current spec is kept: a range is not resolved again, even after a restart.
     async fn reconcile(&self, key: ObjectKey) -> Outcome {
         let cache = self.shared.cache(&apps::HELM_CHARTS);
         let Some(object) = cache.get_key(&key) else {
@@ -85,9 +85,9 @@ impl Verifier<'_> {
         };
         let mut status = match &own {
             Ok(version) => json!({"phase": "Found", "version": version, "reason": null}),
-            // A cluster may reach a repository that the parent cannot, so only absence is `NotFound`.
-            Err((is_absent, why)) => {
-                json!({"phase": is_absent.then_some("NotFound"), "version": null, "reason": why})
+            // A cluster may reach a repository that the hub cannot, so only absence is `NotFound`.
+            Err((is_absent, message)) => {
+                json!({"phase": is_absent.then_some("NotFound"), "version": null, "reason": message})
             }
         };
         status["observedGeneration"] = json!(generation);
@@ -126,7 +126,11 @@ impl Verifier<'_> {
                 .await
             {
                 Ok(written) => cache.put(written),
-                Err(error) => return self.shared.failed(&object, reasons::FAILED_SYNCED, &error),
+                Err(error) => {
+                    return self
+                        .shared
+                        .report_failure(&object, reasons::FAILED_SYNCED, &error);
+                }
             }
         }
         if is_complete {
@@ -145,18 +149,19 @@ impl Verifier<'_> {
             .unwrap_or_default()
     }
 
-    /// The version that a HelmChart's spec pulls, or whether the chart is absent and why it was not pulled.
+    /// Returns the version that a HelmChart's spec resolves to. The error holds whether the chart is absent, and a
+    /// message.
     async fn resolve(&self, key: &ObjectKey, object: &Value) -> Result<String, (bool, String)> {
         let mut source = Source::of(object).map_err(|error| (false, error.to_string()))?;
         let secret = self.secrets.read(self.shared, key, object).await;
-        if let Some(secret) = secret.map_err(|why| (false, why))? {
+        if let Some(secret) = secret.map_err(|message| (false, message))? {
             source
                 .add_pull_secret(&secret)
                 .map_err(|error| (false, error.to_string()))?;
         }
         match self.shared.helm.pull(&source, self.stop).await {
             Ok(chart) => Ok(chart.version.clone()),
-            Err(helm::Error::Failed(why)) => Err((output::is_absent(&why), why)),
+            Err(helm::Error::Failed(message)) => Err((output::is_absent(&message), message)),
             Err(error) => Err((false, format!("not verified: {error}"))),
         }
     }

@@ -1,8 +1,8 @@
-//! Finishes deletions that did not go through a ManagedCluster's finalizer ([`super::leave`]).
+//! Finishes deletions that did not go through a ManagedCluster's finalizer ([`super::deregister`]).
 //!
-//! The Secret that a cluster publishes carries our finalizer, so that the parent can still remove what it pushed. It is
-//! released as soon as nothing needs it. A dedicated namespace that is deleted without a ManagedCluster in it also
-//! gets the cluster's request denied, and no HelmRelease in it waits for an agent.
+//! The Secret that a cluster publishes carries our finalizer, so that the hub can still remove what it pushed. The
+//! finalizer is removed as soon as nothing needs the Secret. When a cluster namespace without a ManagedCluster is
+//! deleted, the cluster's registration request is denied and its HelmReleases stop waiting for an agent.
 
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ use kubeio::{CacheOptions, Error, ListOptions};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use super::leave::{disown, release};
+use super::deregister::{remove_finalizer, revoke};
 use crate::shared::Shared;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
     /// The published Secret of a namespace.
     Credential(String),
-    /// A dedicated namespace that is terminating or gone.
+    /// A cluster namespace that is terminating or gone.
     Namespace { name: String, cluster_id: String },
 }
 
@@ -52,8 +52,8 @@ pub(super) async fn run(shared: &Shared, workers: usize) {
             )
         })
         .watches_changes(namespaces, |change| {
-            let goes = change.new.as_deref().is_none_or(meta::is_deleting);
-            Vec::from_iter(namespace_job(change.object()).filter(|_| goes))
+            let is_deleted = change.new.as_deref().is_none_or(meta::is_deleting);
+            Vec::from_iter(namespace_job(change.object()).filter(|_| is_deleted))
         })
         .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
             let namespace = namespaces.get(None, &change.key.namespace);
@@ -61,14 +61,16 @@ pub(super) async fn run(shared: &Shared, workers: usize) {
             Vec::from_iter(emptied.and_then(|it| namespace_job(&it)))
         })
         .on_error(|job, error| {
-            let about = match job {
+            let object = match job {
                 Job::Credential(namespace) => credential(namespace),
                 Job::Namespace { name, .. } => Some(Arc::new(
                     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
                 )),
             };
-            if let Some(about) = about {
-                shared.context.record_error(&about, reasons::FAILED_SYNCED, error);
+            if let Some(object) = object {
+                shared
+                    .context
+                    .record_error(&object, reasons::FAILED_SYNCED, error);
             }
         })
         .run(|job| async move {
@@ -89,17 +91,17 @@ fn namespace_job(namespace: &Value) -> Option<Job> {
     })
 }
 
-/// Releases a deleted credential once no Description is left that the parent may have to remove with it.
+/// Removes the finalizer of a deleted credential once no Description remains that the hub may need it for.
 fn plan_credential(secret: &Value, descriptions: &[Arc<Value>]) -> Plan {
     let mut plan = Plan::default();
     if meta::is_deleting(secret) && meta::has_finalizer(secret, finalizers::APP) && descriptions.is_empty() {
-        plan.push(release(&kubernetes::SECRETS, secret, finalizers::APP));
+        plan.push(remove_finalizer(&kubernetes::SECRETS, secret, finalizers::APP));
     }
     plan
 }
 
-/// What is left of the cluster of a deleted namespace. Read live: this is rare, and a stale answer would take a working
-/// cluster's permissions away.
+/// Plans the cleanup after a deleted cluster namespace. Reads are uncached: this is rare, and a stale read could revoke
+/// a working cluster's permissions.
 async fn plan_namespace(shared: &Shared, namespace: &str, cluster_id: &str) -> Result<Plan, Error> {
     let (client, mut plan) = (&shared.client, Plan::default());
     let list = async |resource: &ApiResource| {
@@ -116,7 +118,11 @@ async fn plan_namespace(shared: &Shared, namespace: &str, cluster_id: &str) -> R
     }
     for helm_release in list(&apps::HELM_RELEASES).await? {
         if meta::has_finalizer(&helm_release, finalizers::APP) {
-            plan.push(release(&apps::HELM_RELEASES, &helm_release, finalizers::APP));
+            plan.push(remove_finalizer(
+                &apps::HELM_RELEASES,
+                &helm_release,
+                finalizers::APP,
+            ));
         }
     }
     // A cluster that has registered again has objects of the same names, which refer to its new namespace.
@@ -131,11 +137,11 @@ async fn plan_namespace(shared: &Shared, namespace: &str, cluster_id: &str) -> R
         .get_opt(&clusters::REGISTRATION_REQUESTS, None, &name)
         .await?;
     let request = request.filter(|it| it["status"]["dedicatedNamespace"] == namespace);
-    disown([&request, &role, &binding], &mut plan);
+    revoke([&request, &role, &binding], &mut plan);
     Ok(plan)
 }
 
-/// Keeps what releasing a Secret takes, and none of its content.
+/// Keeps only the metadata needed to remove a Secret's finalizer.
 fn project_secret(mut secret: Value) -> Value {
     let mut metadata = secret["metadata"].take();
     if let Some(metadata) = metadata.as_object_mut() {

@@ -1,4 +1,4 @@
-//! What a new cluster begins with: nothing else may be placed there before its init workload is.
+//! Cluster initialization: nothing else may be scheduled to a new cluster before its init workload is deployed.
 
 use std::sync::Arc;
 
@@ -13,42 +13,46 @@ pub enum Init<'a> {
     Off,
     /// They wait for their init workload.
     On {
-        /// The Bases of the dedicated namespace.
+        /// The Bases in the cluster namespace.
         bases: &'a [Arc<Value>],
-        /// Its Descriptions.
+        /// The Descriptions in the cluster namespace.
         descriptions: &'a [Arc<Value>],
     },
 }
 
-/// What a cluster waits for before it gets anything else.
-pub(super) enum Beginning {
-    /// For nothing.
+/// The state of a cluster's initialization.
+pub(super) enum InitState {
     Disabled,
-    /// For this workload, if it is known which.
-    Waiting { base: Option<String>, message: String },
-    /// It has it now.
-    Done { base: String },
-    /// It has begun before.
-    Begun,
+    /// Waiting for the init workload, whose Base may not be known yet.
+    Waiting {
+        base: Option<String>,
+        message: String,
+    },
+    /// The init workload has just been deployed.
+    Done {
+        base: String,
+    },
+    /// The `ClusterInit` condition is already true.
+    AlreadyInitialized,
 }
 
-/// Whether a cluster has what it begins with. Once it has begun, be it before the gate was switched on, nothing that
-/// becomes of the workload keeps others off again.
-pub(super) fn beginning(cluster: &Value, init: Init<'_>) -> Beginning {
+/// Returns a cluster's initialization state. Once it is initialized, even from before the gate was enabled, later
+/// changes to the workload never block scheduling again.
+pub(super) fn init_state(cluster: &Value, init: Init<'_>) -> InitState {
     let Init::On { bases, descriptions } = init else {
-        return Beginning::Disabled;
+        return InitState::Disabled;
     };
     if meta::annotation(cluster, annotations::SKIP_CLUSTER_INIT) == Some("true") {
-        return Beginning::Disabled;
+        return InitState::Disabled;
     }
     let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
     if conditions.any(|it| it["type"] == reasons::CLUSTER_INIT && it["status"] == "True") {
-        return Beginning::Begun;
+        return InitState::AlreadyInitialized;
     }
     let Some(base) = init_base(cluster, bases) else {
         let message =
             "there is no init workload yet: none of the cluster's Subscriptions is marked as its default";
-        return Beginning::Waiting {
+        return InitState::Waiting {
             base: None,
             message: message.to_owned(),
         };
@@ -57,18 +61,19 @@ pub(super) fn beginning(cluster: &Value, init: Init<'_>) -> Beginning {
         .iter()
         .find(|it| meta::name(it) == base)
         .map(|it| meta::uid(it));
-    let is_its = |it: &&Arc<Value>| owner.is_some() && meta::label(it, labels::CONFIG_UID) == owner;
-    let mut its = descriptions.iter().filter(is_its).peekable();
-    if its.peek().is_some() && its.all(|it| it["status"]["phase"] == "Success") {
-        return Beginning::Done { base };
+    let is_owned = |it: &&Arc<Value>| owner.is_some() && meta::label(it, labels::CONFIG_UID) == owner;
+    let mut owned = descriptions.iter().filter(is_owned).peekable();
+    if owned.peek().is_some() && owned.all(|it| it["status"]["phase"] == "Success") {
+        return InitState::Done { base };
     }
-    Beginning::Waiting {
+    InitState::Waiting {
         message: format!("waiting for the init workload of Base \"{base}\""),
         base: Some(base),
     }
 }
 
-/// The Base of a cluster's init workload: the one that is fixed, else the one that is named, else the newest default.
+/// Returns the Base of a cluster's init workload: the one in its spec, else the one in its annotation, else the newest
+/// default.
 fn init_base(cluster: &Value, bases: &[Arc<Value>]) -> Option<String> {
     let fixed = cluster["spec"]["clusterInitBaseName"]
         .as_str()
@@ -120,8 +125,8 @@ mod tests {
                 json!({"metadata": {"labels": {labels::CONFIG_UID: format!("uid-{base}")}}, "status": {"phase": phase}}),
             )
         };
-        // Applies one look to the cluster; says the condition's reason and whether the taint is there.
-        let look = |cluster: &mut Value, bases: &[Arc<Value>], descriptions: &[Arc<Value>]| {
+        // Reconciles the cluster once. Returns the condition's reason and whether the taint is set.
+        let reconcile = |cluster: &mut Value, bases: &[Arc<Value>], descriptions: &[Arc<Value>]| {
             let view = plan::View {
                 cluster,
                 now: NOW.parse().unwrap(),
@@ -145,35 +150,35 @@ mod tests {
         let waiting = ("ClusterInitWaiting".to_owned(), true);
         let done = ("ClusterInitDone".to_owned(), false);
         let mut new = cluster();
-        assert_eq!(look(&mut new, &[], &[]), waiting);
-        assert_eq!(look(&mut new, &bases, &[]), waiting);
+        assert_eq!(reconcile(&mut new, &[], &[]), waiting);
+        assert_eq!(reconcile(&mut new, &bases, &[]), waiting);
         assert_eq!(new["spec"]["clusterInitBaseName"], "new");
         let half = [
             description("new", "Success"),
             description("new", "Pending"),
             description("old", "Success"),
         ];
-        assert_eq!(look(&mut new, &bases[1..], &half), waiting);
-        assert_eq!(look(&mut new, &bases, &half[..1]), done);
-        assert_eq!(look(&mut new, &bases, &half), done, "once begun is begun");
+        assert_eq!(reconcile(&mut new, &bases[1..], &half), waiting);
+        assert_eq!(reconcile(&mut new, &bases, &half[..1]), done);
+        assert_eq!(reconcile(&mut new, &bases, &half), done, "once begun is begun");
 
         let mut named = cluster();
         meta::set_annotation(&mut named, annotations::CLUSTER_INIT_BASE, "old");
-        assert_eq!(look(&mut named, &bases, &half), done);
+        assert_eq!(reconcile(&mut named, &bases, &half), done);
         assert_eq!(named["spec"]["clusterInitBaseName"], "old");
 
-        let mut begun = cluster();
-        begun["status"]["conditions"] =
+        let mut initialized = cluster();
+        initialized["status"]["conditions"] =
             json!([{"type": "ClusterInit", "status": "True", "reason": "ClusterInitDisabled"}]);
         assert_eq!(
-            look(&mut begun, &bases, &[]),
+            reconcile(&mut initialized, &bases, &[]),
             ("ClusterInitDisabled".to_owned(), false),
             "the fleet of before goes on"
         );
         let mut skipped = cluster();
         meta::set_annotation(&mut skipped, annotations::SKIP_CLUSTER_INIT, "true");
         assert_eq!(
-            look(&mut skipped, &bases, &[]),
+            reconcile(&mut skipped, &bases, &[]),
             ("ClusterInitDisabled".to_owned(), false)
         );
     }

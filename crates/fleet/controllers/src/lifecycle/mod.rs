@@ -1,9 +1,10 @@
-//! The life of a ManagedCluster: heartbeats become a condition and a taint; a deleted one leaves the fleet.
+//! The ManagedCluster lifecycle controller. It turns heartbeats into a condition and a taint, and deregisters deleted
+//! clusters.
 
 mod cleanup;
-mod heard;
+pub mod deregister;
+mod heartbeats;
 pub mod init;
-pub mod leave;
 pub mod plan;
 
 use api::{apps, clusters, kubernetes, labels, names, reasons};
@@ -13,25 +14,26 @@ use machinery::{ApiResource, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::lifecycle::heard::Heard;
+use crate::lifecycle::heartbeats::Heartbeats;
 use crate::lifecycle::init::Init;
 use crate::shared::Shared;
 
 /// Runs the controller until the context is stopped.
 pub(crate) async fn run(shared: &Shared, workers: usize) {
-    let (members, heard) = (shared.cache(&clusters::MANAGED_CLUSTERS), Heard::default());
-    // Whoever leaves waits for the last of these, whoever begins for the first.
+    let (members, heartbeats) = (shared.cache(&clusters::MANAGED_CLUSTERS), Heartbeats::default());
+    // A terminating cluster waits for its last Base and Description to go, and an initializing one for its first to
+    // arrive.
     let waiting = |change: &Change| {
-        let comes_or_goes = change.old.is_none() || change.new.is_none();
+        let is_add_or_delete = change.old.is_none() || change.new.is_none();
         let mut found = members.list_namespace(&change.key.namespace);
-        found.retain(|member| shared.cluster_init || (comes_or_goes && meta::is_deleting(member)));
+        found.retain(|member| shared.cluster_init || (is_add_or_delete && meta::is_deleting(member)));
         found.iter().map(|member| ObjectKey::of(member)).collect()
     };
     let controller = Controller::new("clusterlifecycle", &shared.context)
         .workers(workers)
         .watches_changes(members, |change| {
             if change.new.is_none() {
-                heard.forget(&change.key);
+                heartbeats.forget(&change.key);
             }
             vec![change.key.clone()]
         })
@@ -44,20 +46,20 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
                     .record_error(&cluster, reasons::FAILED_UPDATING_CLUSTER_STATUS, error);
             }
         })
-        .run(|key| reconcile(shared, &heard, key));
+        .run(|key| reconcile(shared, &heartbeats, key));
     tokio::join!(controller, cleanup::run(shared, workers));
 }
 
-/// Writes a cluster's health, then plans its departure from the result.
-async fn reconcile(shared: &Shared, heard: &Heard, key: ObjectKey) -> Result<Plan, Error> {
+/// Updates a cluster's health, then plans its deregistration if it is being deleted.
+async fn reconcile(shared: &Shared, heartbeats: &Heartbeats, key: ObjectKey) -> Result<Plan, Error> {
     let members = shared.cache(&clusters::MANAGED_CLUSTERS);
     let Some(cluster) = members.get_key(&key) else {
         return Ok(Plan::default());
     };
-    let of_namespace = |resource| shared.cache(resource).list_namespace(&key.namespace);
+    let list_cached = |resource| shared.cache(resource).list_namespace(&key.namespace);
     let (bases, descriptions);
     let init = if shared.cluster_init {
-        (bases, descriptions) = (of_namespace(&apps::BASES), of_namespace(&apps::DESCRIPTIONS));
+        (bases, descriptions) = (list_cached(&apps::BASES), list_cached(&apps::DESCRIPTIONS));
         Init::On {
             bases: &bases,
             descriptions: &descriptions,
@@ -68,51 +70,51 @@ async fn reconcile(shared: &Shared, heard: &Heard, key: ObjectKey) -> Result<Pla
     let health = plan::plan(&plan::View {
         cluster: &cluster,
         now: shared.env.now(),
-        report_age: heard.age(&key, plan::report(&cluster), Instant::now()),
+        report_age: heartbeats.age(&key, plan::last_heartbeat(&cluster), Instant::now()),
         init,
     });
     let next = shared.context.execute(health).await?;
     let Some(cluster) = members.get_key(&key) else {
         return Ok(Plan::default());
     };
-    if !meta::is_deleting(&cluster) || !meta::has_finalizer(&cluster, leave::FINALIZER) {
+    if !meta::is_deleting(&cluster) || !meta::has_finalizer(&cluster, deregister::FINALIZER) {
         return Ok(Plan {
             next,
             ..Plan::default()
         });
     }
-    let mut departure = leave::plan(&snapshot(shared, &key, &cluster).await?);
-    // While a departure waits, the heartbeat still counts: it is what ends waiting for a dead agent.
-    if matches!(departure.next, Next::Blocked(_)) {
-        departure.next = next;
+    let mut deregistration = deregister::plan(&snapshot(shared, &key, &cluster).await?);
+    // Keep checking the heartbeat while deregistration is blocked, because its timeout ends the wait for a dead agent.
+    if matches!(deregistration.next, Next::Blocked(_)) {
+        deregistration.next = next;
     }
-    Ok(departure)
+    Ok(deregistration)
 }
 
-/// What a departure has to know. These are rare, so the objects are asked for one by one and not watched.
-async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<leave::View, Error> {
+/// Reads the input for a deregistration. That is rare, so the objects are fetched individually rather than watched.
+async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<deregister::View, Error> {
     let client = &shared.client;
     let namespace = client
         .get_opt(&kubernetes::NAMESPACES, None, &key.namespace)
         .await?;
-    // Whose rights go is the namespace's to say: the child could name another on its ManagedCluster.
+    // Take the cluster ID from the namespace, because the member could put another cluster's ID on its ManagedCluster.
     let id = namespace
         .as_ref()
         .and_then(|it| meta::label(it, labels::CLUSTER_ID));
     let name = id.map(names::for_cluster);
-    let of_cluster = async |resource: &ApiResource| match &name {
+    let get_for_cluster = async |resource: &ApiResource| match &name {
         Some(name) => client.get_opt(resource, None, name).await,
         None => Ok(None),
     };
     let cache = |resource: &ApiResource| shared.cache(resource).list_namespace(&key.namespace);
     let others = cache(&clusters::MANAGED_CLUSTERS);
-    let alone = others.len() <= 1;
-    let (mut granted, mut left, mut subscriptions) = (Vec::new(), Vec::new(), Vec::new());
-    if (leave::is_expelled(cluster) || leave::keeps_objects(cluster)) && alone {
-        let home = Some(key.namespace.as_str());
+    let is_only_cluster = others.len() <= 1;
+    let (mut access, mut remaining, mut subscriptions) = (Vec::new(), Vec::new(), Vec::new());
+    if (deregister::is_expelled(cluster) || deregister::keeps_objects(cluster)) && is_only_cluster {
+        let cluster_namespace = Some(key.namespace.as_str());
         let list = async |resource: ApiResource| -> Result<Vec<(ApiResource, Value)>, Error> {
             let found = client
-                .list_all(&resource, home, &ListOptions::default())
+                .list_all(&resource, cluster_namespace, &ListOptions::default())
                 .await?
                 .items;
             Ok(found
@@ -121,52 +123,52 @@ async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<l
                 .collect())
         };
         for resource in [kubernetes::SERVICE_ACCOUNTS, kubernetes::ROLE_BINDINGS] {
-            granted.extend(list(resource).await?);
+            access.extend(list(resource).await?);
         }
-        // Nor does it come back by itself.
-        let named = namespace
+        // Delete its bootstrap tokens too, so that it cannot rejoin on its own.
+        let cluster_name = namespace
             .as_ref()
             .and_then(|it| meta::label(it, labels::CLUSTER_NAME));
-        if let Some(named) = named.filter(|_| leave::is_expelled(cluster)) {
-            let own = ListOptions::labels(format!("{}={named}", labels::CLUSTER_NAME));
+        if let Some(cluster_name) = cluster_name.filter(|_| deregister::is_expelled(cluster)) {
+            let selector = ListOptions::labels(format!("{}={cluster_name}", labels::CLUSTER_NAME));
             let tokens = client
-                .list_all(&kubernetes::SECRETS, Some("kube-system"), &own)
+                .list_all(&kubernetes::SECRETS, Some("kube-system"), &selector)
                 .await?
                 .items;
             let tokens = tokens
                 .into_iter()
                 .filter(|it| it["type"] == "bootstrap.kubernetes.io/token");
-            granted.extend(tokens.map(|token| (kubernetes::SECRETS, token)));
+            access.extend(tokens.map(|token| (kubernetes::SECRETS, token)));
         }
-        // Each namespace gets this one again as long as it is there; nobody gave it anything.
-        granted.retain(|(_, object)| meta::name(object) != "default");
+        // The default ServiceAccount is recreated as long as the namespace exists, and has no permissions.
+        access.retain(|(_, object)| meta::name(object) != "default");
         for resource in [
             apps::HELM_RELEASES,
             kubernetes::SECRETS,
             kubernetes::ENDPOINT_SLICES,
             kubernetes::EVENTS,
         ] {
-            left.extend(list(resource).await?);
+            remaining.extend(list(resource).await?);
         }
-        // What nobody holds goes with the namespace.
-        left.retain(|(_, object)| meta::finalizers(object).next().is_some());
+        // Objects without finalizers are deleted with the namespace.
+        remaining.retain(|(_, object)| meta::finalizers(object).next().is_some());
         for resource in [apps::BASES, apps::DESCRIPTIONS] {
-            left.extend(list(resource).await?);
+            remaining.extend(list(resource).await?);
         }
         subscriptions = shared.cache(&apps::SUBSCRIPTIONS).list();
     }
-    Ok(leave::View {
-        granted,
-        left,
+    Ok(deregister::View {
+        access,
+        remaining,
         subscriptions,
         cluster: cluster.clone(),
-        alone,
+        is_only_cluster,
         namespace,
         bases: cache(&apps::BASES),
         descriptions: cache(&apps::DESCRIPTIONS),
-        request: of_cluster(&clusters::REGISTRATION_REQUESTS).await?,
-        role: of_cluster(&kubernetes::CLUSTER_ROLES).await?,
-        binding: of_cluster(&kubernetes::CLUSTER_ROLE_BINDINGS).await?,
+        request: get_for_cluster(&clusters::REGISTRATION_REQUESTS).await?,
+        role: get_for_cluster(&kubernetes::CLUSTER_ROLES).await?,
+        binding: get_for_cluster(&kubernetes::CLUSTER_ROLE_BINDINGS).await?,
         credential: client
             .get_opt(
                 &kubernetes::SECRETS,

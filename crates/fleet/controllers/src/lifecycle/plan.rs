@@ -1,5 +1,4 @@
-//! Is a cluster still there, and has it what it begins with? Conditions and taints, as a function of the objects and
-//! the time.
+//! Computes a cluster's liveness and initialization conditions and taints from its objects and the time. Pure.
 
 use std::time::Duration;
 
@@ -9,30 +8,27 @@ use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use super::init::{Beginning, Init, beginning};
-use super::leave;
+use super::deregister;
+use super::init::{Init, InitState, init_state};
 
-/// The heartbeat of a cluster that states none.
+/// The heartbeat period of a cluster that reports none.
 const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(180);
-/// How many heartbeats may be missing.
-const MISSED: u32 = 3;
-/// Heartbeats above this are not believed.
-const LONGEST_HEARTBEAT: u64 = 24 * 3_600;
+const MAX_MISSED_HEARTBEATS: u32 = 3;
+/// Longer heartbeat periods are clamped to this.
+const MAX_HEARTBEAT_SECS: u64 = 24 * 3_600;
 
-/// What one plan may look at.
+/// The input of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The ManagedCluster.
     pub cluster: &'a Value,
-    /// Now.
     pub now: Timestamp,
-    /// For how long the parent has had the cluster's latest report, by its own clock: that of the child may be wrong.
+    /// How long ago the hub first saw the cluster's latest heartbeat. It is measured on the hub, because the member's
+    /// clock may be wrong.
     pub report_age: Duration,
-    /// What the cluster waits for before it gets anything else.
     pub init: Init<'a>,
 }
 
-/// What to do about a ManagedCluster at a time.
+/// Plans the updates to a ManagedCluster.
 pub fn plan(view: &View<'_>) -> Plan {
     let View {
         cluster,
@@ -41,10 +37,10 @@ pub fn plan(view: &View<'_>) -> Plan {
         init,
     } = *view;
     let mut plan = Plan::default();
-    let verdict = judge(cluster, now, report_age);
-    let beginning = beginning(cluster, init);
-    let conditions = conditions(cluster, &verdict, &beginning, now);
-    if let Some(patch) = status_patch(cluster, &verdict, &conditions) {
+    let liveness = check_liveness(cluster, now, report_age);
+    let init_state = init_state(cluster, init);
+    let conditions = conditions(cluster, &liveness, &init_state, now);
+    if let Some(patch) = status_patch(cluster, &liveness, &conditions) {
         plan.push(Action::Patch {
             resource: clusters::MANAGED_CLUSTERS,
             target: distribution::Target::of(cluster),
@@ -52,49 +48,49 @@ pub fn plan(view: &View<'_>) -> Plan {
             patch,
         });
     }
-    if let Some(patch) = spec_patch(cluster, &beginning, &conditions, now) {
+    if let Some(patch) = spec_patch(cluster, &init_state, &conditions, now) {
         plan.push(Action::patch(&clusters::MANAGED_CLUSTERS, cluster, patch));
     }
-    plan.next = match verdict {
-        Verdict::Alive { left } => Next::Again(left),
-        Verdict::Silent { .. } => Next::Done,
+    plan.next = match liveness {
+        Liveness::Alive { remaining } => Next::Again(remaining),
+        Liveness::Silent { .. } => Next::Done,
     };
     plan
 }
 
-/// What tells a cluster's latest report from the one before: the time that it states, by whatever clock.
-pub(crate) fn report(cluster: &Value) -> Option<&str> {
-    let stated = cluster["status"]["lastObservedTime"].as_str();
-    stated.filter(|stated| !stated.is_empty())
+/// Returns the timestamp of a cluster's latest heartbeat, which is only used to tell heartbeats apart.
+pub(crate) fn last_heartbeat(cluster: &Value) -> Option<&str> {
+    let time = cluster["status"]["lastObservedTime"].as_str();
+    time.filter(|time| !time.is_empty())
 }
 
-/// Whether the cluster was heard of in time.
+/// Whether the cluster sent a heartbeat in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Verdict {
-    /// It was; ask again after this time.
-    Alive { left: Duration },
-    /// It was not.
+enum Liveness {
+    /// It did. Check again after `remaining`.
+    Alive { remaining: Duration },
+    /// It did not.
     Silent { reason: &'static str, message: String },
 }
 
-fn judge(cluster: &Value, now: Timestamp, report_age: Duration) -> Verdict {
+fn check_liveness(cluster: &Value, now: Timestamp, report_age: Duration) -> Liveness {
     let heartbeat = match cluster["status"]["heartbeatFrequencySeconds"].as_u64() {
-        Some(seconds) if seconds > 0 => Duration::from_secs(seconds.min(LONGEST_HEARTBEAT)),
+        Some(seconds) if seconds > 0 => Duration::from_secs(seconds.min(MAX_HEARTBEAT_SECS)),
         Some(_) | None => DEFAULT_HEARTBEAT,
     };
-    let grace = heartbeat * MISSED;
-    let reported = report(cluster).is_some();
+    let grace = heartbeat * MAX_MISSED_HEARTBEATS;
+    let reported = last_heartbeat(cluster).is_some();
     let age = if reported {
         report_age
     } else {
         let Ok(created) = meta::creation_timestamp(cluster).parse::<Timestamp>() else {
-            return Verdict::Alive { left: grace };
+            return Liveness::Alive { remaining: grace };
         };
         Duration::try_from(now.duration_since(created)).unwrap_or(Duration::ZERO)
     };
     if age <= grace {
-        return Verdict::Alive {
-            left: grace - age + Duration::from_secs(1),
+        return Liveness::Alive {
+            remaining: grace - age + Duration::from_secs(1),
         };
     }
     let (reason, message) = if reported {
@@ -108,49 +104,49 @@ fn judge(cluster: &Value, now: Timestamp, report_age: Duration) -> Verdict {
             "agent never posted cluster status",
         )
     };
-    Verdict::Silent {
+    Liveness::Silent {
         reason,
         message: format!("{message} (limit {}s)", grace.as_secs()),
     }
 }
 
-/// The conditions as they should be; a condition that says what it said keeps its times.
-fn conditions(cluster: &Value, verdict: &Verdict, beginning: &Beginning, now: Timestamp) -> Vec<Value> {
+/// Returns the desired conditions. An unchanged condition keeps its timestamps.
+fn conditions(cluster: &Value, liveness: &Liveness, init_state: &InitState, now: Timestamp) -> Vec<Value> {
     let mut conditions = cluster["status"]["conditions"]
         .as_array()
         .cloned()
         .unwrap_or_default();
-    let mut say = |kind: &str, status: &str, reason: &str, message: &str| {
+    let mut set = |kind: &str, status: &str, reason: &str, message: &str| {
         let new = json!({
             "type": kind, "status": status, "reason": reason, "message": message,
             "lastTransitionTime": conditions::time(now),
         });
         conditions = conditions::merge(&conditions, new);
     };
-    if let Verdict::Silent { reason, message } = verdict {
-        say(reasons::READY, "Unknown", reason, message);
+    if let Liveness::Silent { reason, message } = liveness {
+        set(reasons::READY, "Unknown", reason, message);
     }
-    let (status, reason, message) = match beginning {
-        Beginning::Disabled => ("True", reasons::CLUSTER_INIT_DISABLED, "cluster init is disabled"),
-        Beginning::Waiting { message, .. } => ("False", reasons::CLUSTER_INIT_WAITING, message.as_str()),
-        Beginning::Done { .. } => (
+    let (status, reason, message) = match init_state {
+        InitState::Disabled => ("True", reasons::CLUSTER_INIT_DISABLED, "cluster init is disabled"),
+        InitState::Waiting { message, .. } => ("False", reasons::CLUSTER_INIT_WAITING, message.as_str()),
+        InitState::Done { .. } => (
             "True",
             reasons::CLUSTER_INIT_DONE,
             "the init workload is deployed",
         ),
-        Beginning::Begun => return conditions,
+        InitState::AlreadyInitialized => return conditions,
     };
-    say(reasons::CLUSTER_INIT, status, reason, message);
+    set(reasons::CLUSTER_INIT, status, reason, message);
     conditions
 }
 
-fn status_patch(cluster: &Value, verdict: &Verdict, conditions: &[Value]) -> Option<Value> {
+fn status_patch(cluster: &Value, liveness: &Liveness, conditions: &[Value]) -> Option<Value> {
     let status = &cluster["status"];
     let mut patch = json!({});
     if status["conditions"].as_array().map(Vec::as_slice) != Some(conditions) {
         patch["conditions"] = json!(conditions);
     }
-    if matches!(verdict, Verdict::Silent { .. }) {
+    if matches!(liveness, Liveness::Silent { .. }) {
         for field in ["healthz", "livez", "readyz"] {
             if status[field] == true {
                 patch[field] = json!(false);
@@ -160,21 +156,26 @@ fn status_patch(cluster: &Value, verdict: &Verdict, conditions: &[Value]) -> Opt
     (patch != json!({})).then(|| at_version(cluster, json!({"status": patch})))
 }
 
-/// The taints, the init workload, the finalizer, the labels that say who the cluster is, and when it turned ready.
-fn spec_patch(cluster: &Value, beginning: &Beginning, conditions: &[Value], now: Timestamp) -> Option<Value> {
+/// Returns the patch for the taints, the init workload, the finalizer, the identity labels and the readiness history.
+fn spec_patch(
+    cluster: &Value,
+    init_state: &InitState,
+    conditions: &[Value],
+    now: Timestamp,
+) -> Option<Value> {
     let mut patch = json!({});
-    let have = cluster["spec"]["taints"].as_array().cloned().unwrap_or_default();
-    let wanted = taints(&have, conditions);
-    if wanted != have {
-        patch["spec"] = json!({"taints": wanted});
+    let current = cluster["spec"]["taints"].as_array().cloned().unwrap_or_default();
+    let desired = taints(&current, conditions);
+    if desired != current {
+        patch["spec"] = json!({"taints": desired});
     }
-    if let Beginning::Waiting { base: Some(base), .. } | Beginning::Done { base } = beginning
+    if let InitState::Waiting { base: Some(base), .. } | InitState::Done { base } = init_state
         && cluster["spec"]["clusterInitBaseName"].is_null()
     {
         patch["spec"]["clusterInitBaseName"] = json!(base);
     }
-    if !meta::is_deleting(cluster) && !meta::has_finalizer(cluster, leave::FINALIZER) {
-        let finalizers: Vec<&str> = meta::finalizers(cluster).chain([leave::FINALIZER]).collect();
+    if !meta::is_deleting(cluster) && !meta::has_finalizer(cluster, deregister::FINALIZER) {
+        let finalizers: Vec<&str> = meta::finalizers(cluster).chain([deregister::FINALIZER]).collect();
         patch["metadata"]["finalizers"] = json!(finalizers);
     }
     for (key, value) in clusters::identity_labels(cluster) {
@@ -191,9 +192,9 @@ fn spec_patch(cluster: &Value, beginning: &Beginning, conditions: &[Value], now:
     (patch != json!({})).then(|| at_version(cluster, patch))
 }
 
-/// The taints that the conditions ask for; those of others stay.
-fn taints(have: &[Value], conditions: &[Value]) -> Vec<Value> {
-    let mut taints = have.to_vec();
+/// Returns the taints that the conditions require. Other taints are kept.
+fn taints(current: &[Value], conditions: &[Value]) -> Vec<Value> {
+    let mut taints = current.to_vec();
     let find = |kind: &str| conditions.iter().find(|condition| condition["type"] == kind);
     match find(reasons::READY) {
         Some(ready) if ready["status"] != "True" => {
@@ -217,13 +218,13 @@ fn taints(have: &[Value], conditions: &[Value]) -> Vec<Value> {
     taints
 }
 
-/// Adds a taint of the effect NoSchedule, or gives the one that is there its value.
+/// Adds a `NoSchedule` taint, or updates the value of the existing one.
 fn add_taint(taints: &mut Vec<Value>, key: &str, value: &str) {
-    let wanted = json!({"key": key, "value": value, "effect": "NoSchedule"});
+    let desired = json!({"key": key, "value": value, "effect": "NoSchedule"});
     match taints.iter_mut().find(|taint| is_taint(taint, key)) {
-        Some(have) if have["value"] == value => {}
-        Some(have) => *have = wanted,
-        None => taints.push(wanted),
+        Some(current) if current["value"] == value => {}
+        Some(current) => *current = desired,
+        None => taints.push(desired),
     }
 }
 
@@ -236,7 +237,7 @@ fn is_taint(taint: &Value, key: &str) -> bool {
     taint["key"] == key && taint["effect"] == "NoSchedule"
 }
 
-/// Lists are replaced whole, so only in the state that they were read from.
+/// Adds a resource version precondition, because a merge patch replaces whole lists.
 fn at_version(cluster: &Value, mut patch: Value) -> Value {
     if !patch["metadata"].is_object() {
         patch["metadata"] = json!({});
@@ -274,14 +275,14 @@ mod tests {
         object
     }
 
-    fn look(cluster: &Value, at: &str) -> Plan {
+    fn plan_at(cluster: &Value, at: &str) -> Plan {
         let now: Timestamp = at.parse().unwrap();
-        let reported = report(cluster).and_then(|report| report.parse().ok());
+        let reported = last_heartbeat(cluster).and_then(|last_heartbeat| last_heartbeat.parse().ok());
         let age = reported.map(|reported: Timestamp| now.duration_since(reported));
-        looked(cluster, at, age.map_or(0, |age| age.as_secs()))
+        plan_with_age(cluster, at, age.map_or(0, |age| age.as_secs()))
     }
 
-    fn looked(cluster: &Value, at: &str, report_age: i64) -> Plan {
+    fn plan_with_age(cluster: &Value, at: &str, report_age: i64) -> Plan {
         plan(&View {
             cluster,
             now: at.parse().unwrap(),
@@ -291,13 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_a_child_may_be_wrong() {
-        for wrong in [-86_400, -600, 0, 600, 86_400] {
-            let object = cluster(9_000, Some(wrong), Some(60));
+    fn tolerates_member_clock_skew() {
+        for skew in [-86_400, -600, 0, 600, 86_400] {
+            let object = cluster(9_000, Some(skew), Some(60));
             for (age, silent) in [(0, false), (179, false), (181, true)] {
-                let status = after_actions(&object, looked(&object, NOW, age).actions);
+                let status = after_actions(&object, plan_with_age(&object, NOW, age).actions);
                 let unknown = ready(&status).is_some_and(|(status, _)| status == "Unknown");
-                assert_eq!(unknown, silent, "wrong by {wrong} s, {age} s old");
+                assert_eq!(unknown, silent, "wrong by {skew} s, {age} s old");
             }
         }
     }
@@ -312,9 +313,9 @@ mod tests {
         object
     }
 
-    /// Carries the plan out as a server would.
+    /// Applies the plan as a server would.
     fn after(cluster: &Value, at: &str) -> Value {
-        after_actions(cluster, look(cluster, at).actions)
+        after_actions(cluster, plan_at(cluster, at).actions)
     }
 
     fn ready(object: &Value) -> Option<(String, String)> {
@@ -329,7 +330,7 @@ mod tests {
     #[test]
     fn notices_silence() {
         let unknown = |reason: &str| Some(("Unknown".to_owned(), reason.to_owned()));
-        let well = Some(("True".to_owned(), "ManagedClusterReady".to_owned()));
+        let healthy = Some(("True".to_owned(), "ManagedClusterReady".to_owned()));
         for (row, object, expected) in [
             ("H1", cluster(60, None, Some(60)), None),
             (
@@ -342,13 +343,13 @@ mod tests {
                 cluster(9_000, Some(240), Some(60)),
                 unknown("ClusterStatusUnknown"),
             ),
-            ("H4", cluster(9_000, Some(30), Some(60)), well.clone()),
+            ("H4", cluster(9_000, Some(30), Some(60)), healthy.clone()),
             (
                 "H5",
                 cluster(9_000, Some(600), None),
                 unknown("ClusterStatusUnknown"),
             ),
-            ("9 minutes by default", cluster(9_000, Some(530), None), well),
+            ("9 minutes by default", cluster(9_000, Some(530), None), healthy),
         ] {
             let after = after(&object, NOW);
             assert_eq!(ready(&after), expected, "{row}");
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn puts_back_the_labels_that_say_who_it_is() {
+    fn restores_the_identity_labels() {
         let mut object = cluster(9_000, Some(30), Some(60));
         object["spec"]["clusterId"] = json!("id-c");
         object["metadata"]["labels"] = json!({labels::CLUSTER_NAME: "member-1", "region": "north"});
@@ -380,24 +381,24 @@ mod tests {
             after["metadata"]["labels"],
             json!({labels::CLUSTER_NAME: "c", labels::CLUSTER_ID: "id-c", "region": "north"})
         );
-        assert!(!look(&after, NOW).writes());
+        assert!(!plan_at(&after, NOW).writes());
     }
 
     #[test]
-    fn asks_for_nothing_more_once_it_is_said() {
+    fn writes_nothing_once_up_to_date() {
         let silent = after(&cluster(9_000, Some(600), Some(60)), NOW);
-        let again = look(&silent, NOW);
+        let again = plan_at(&silent, NOW);
         assert_eq!(again, Plan::default());
-        let later = look(&silent, "2026-01-01T13:00:00Z");
+        let later = plan_at(&silent, "2026-01-01T13:00:00Z");
         assert!(!later.writes(), "time alone changes nothing");
         let alive = after(&cluster(9_000, Some(30), Some(60)), NOW);
-        let again = look(&alive, NOW);
+        let again = plan_at(&alive, NOW);
         assert!(!again.writes());
         assert_eq!(again.next, Next::Again(Duration::from_secs(151)));
     }
 
     #[test]
-    fn takes_both_taints_off_at_once_and_leaves_those_of_others() {
+    fn removes_both_taints_and_keeps_foreign_ones() {
         let mut object = cluster(9_000, Some(30), Some(60));
         let theirs = json!({"key": reasons::TAINT_UNSCHEDULABLE, "value": "x", "effect": "NoExecute"});
         object["spec"]["taints"] = json!([
@@ -407,13 +408,13 @@ mod tests {
         ]);
         assert_eq!(after(&object, NOW)["spec"]["taints"], json!([theirs]), "K3");
         assert!(
-            !look(&after(&object, NOW), NOW).writes(),
+            !plan_at(&after(&object, NOW), NOW).writes(),
             "K3: what is absent is not taken off"
         );
     }
 
     #[test]
-    fn a_taint_that_is_there_takes_the_new_reason() {
+    fn updates_the_value_of_an_existing_taint() {
         let taint = |value: &str, effect: &str| json!({"key": reasons::TAINT_UNSCHEDULABLE, "value": value, "effect": effect});
         let mut object = cluster(9_000, Some(600), Some(60));
         object["spec"]["taints"] = json!([

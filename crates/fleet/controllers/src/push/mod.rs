@@ -1,12 +1,12 @@
-//! Description → child, from the parent: for clusters whose sync mode says that the parent applies, and those whose agent
-//! applies and leaves what is wanted no longer to the parent.
+//! Pushes Descriptions from the hub to members. This covers clusters whose sync mode makes the hub apply, and clusters
+//! whose agent applies but leaves pruning to the hub.
 //!
-//! Each such cluster has a [`deployer::Deployer`] and a [`helm::Releases`] here, the very ones that agents run. It reaches
-//! the child with the credential that the agent published, through the hub's proxy or straight ([`way`]); a new
-//! credential replaces its client at once.
+//! Each such cluster gets a [`deployer::Deployer`] and a [`helm::Releases`], the same ones that agents run. They
+//! connect with the credential that the agent published, through the hub's proxy or directly ([`route`]). A new
+//! credential replaces the client immediately.
 
-mod hitch;
-pub mod way;
+mod errors;
+pub mod route;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -25,23 +25,23 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::hitch::Hitches;
-use self::way::{Link, Way};
+use self::errors::DeliveryErrors;
+use self::route::{ConnectionSettings, Route};
 use crate::helm_charts::rendered_from;
 use crate::shared::Shared;
 
-/// How many Descriptions of one cluster are worked on at once.
+/// The number of one cluster's Descriptions that are reconciled concurrently.
 const WORKERS: usize = 2;
-/// How long what is under way may take once a cluster is pushed to no more, or another way.
-const FINISH: Duration = Duration::from_secs(4);
-/// What is read of a child: it may be hostile, and must leave room for the others.
+/// How long reconciles in progress may take after pushing to a cluster stops or its route changes.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
+/// Limits on reads from a member, which may be hostile and must not starve the others of memory.
 const BOUNDS: Bounds = Bounds {
     answer: 16 << 20,
     whole: 128 << 20,
     page: 50,
 };
 
-/// Pushes until the token is cancelled, then finishes what is under way.
+/// Pushes until `stop` is cancelled, then finishes the reconciles in progress.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     metrics: &Metrics,
@@ -51,124 +51,133 @@ pub(crate) async fn run(
     let mut members = shared.cache(&clusters::MANAGED_CLUSTERS).subscribe();
     let mut namespaces = shared.cache(&kubernetes::NAMESPACES).subscribe();
     let mut descriptions = shared.cache(&apps::DESCRIPTIONS).subscribe();
-    let hitches = Arc::new(Hitches::new(shared));
+    let errors = Arc::new(DeliveryErrors::new(shared));
     let mut pusher = Pusher {
         shared: Arc::clone(shared),
-        hitches: Arc::clone(&hitches),
+        errors: Arc::clone(&errors),
         metrics: metrics.clone(),
         contents: Contents::new(Arc::new(Store(shared.client.clone())), Arc::clone(keys)),
         demand: Arc::new(demand::Reader::new(shared.client.clone())),
         pushed: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
-    let follow = async {
+    let watch_loop = async {
         loop {
             tokio::select! {
                 biased;
                 change = members.next() => {
-                    let applies = |cluster| Option::map(cluster, sync::deployer_of);
-                    if applies(change.old.as_deref()) != applies(change.new.as_deref()) {
-                        hitches.look_at_all(&change.key.namespace);
+                    let deployer = |cluster| Option::map(cluster, sync::deployer_of);
+                    if deployer(change.old.as_deref()) != deployer(change.new.as_deref()) {
+                        errors.enqueue_namespace(&change.key.namespace);
                     }
-                    pusher.follow(&change.key);
+                    pusher.sync(&change.key);
                 }
                 change = namespaces.next() => {
                     for cluster in shared.cache(&clusters::MANAGED_CLUSTERS).list_namespace(&change.key.name) {
-                        pusher.follow(&ObjectKey::of(&cluster));
+                        pusher.sync(&ObjectKey::of(&cluster));
                     }
                 }
-                change = descriptions.next() => hitches.look_at(change.key),
+                change = descriptions.next() => errors.enqueue(change.key),
             }
         }
     };
     tokio::select! {
         biased;
-        () = hitches.serve(stop) => {}
-        () = follow => {}
+        () = errors.serve(stop) => {}
+        () = watch_loop => {}
     }
     pusher.stop().await;
 }
 
-/// All that are pushed to.
+/// Manages the push tasks of all clusters.
 struct Pusher {
     shared: Arc<Shared>,
-    hitches: Arc<Hitches>,
+    errors: Arc<DeliveryErrors>,
     metrics: Metrics,
-    /// One for all clusters: what is kept of payloads is kept once.
+    /// Shared by all clusters, so that each payload is cached once.
     contents: Contents,
     /// One for all clusters, which share its reads.
     demand: Arc<demand::Reader>,
     /// By ManagedCluster.
-    pushed: BTreeMap<ObjectKey, Pushed>,
+    pushed: BTreeMap<ObjectKey, PushTask>,
     tasks: JoinSet<()>,
 }
 
-/// A cluster that is pushed to.
-struct Pushed {
-    link: Link,
-    duty: Mode,
+/// The task that pushes to one cluster.
+struct PushTask {
+    link: ConnectionSettings,
+    mode: Mode,
     stop: CancellationToken,
-    /// Cancelled when its task is over.
-    over: CancellationToken,
+    /// Cancelled when the task has ended.
+    done: CancellationToken,
 }
 
 impl Pusher {
-    /// Starts or stops pushing to a cluster, or starts it anew when the way to it is another.
-    fn follow(&mut self, key: &ObjectKey) {
+    /// Starts or stops pushing to a cluster, or restarts it when its connection settings or mode change.
+    fn sync(&mut self, key: &ObjectKey) {
         let ObjectKey { namespace, name } = key;
         let cluster = self.shared.cache(&clusters::MANAGED_CLUSTERS).get_key(key);
-        let home = self.shared.cache(&kubernetes::NAMESPACES).get(None, namespace);
+        let namespace_object = self.shared.cache(&kubernetes::NAMESPACES).get(None, namespace);
         let found = cluster.and_then(|cluster| {
-            let duty = duty_of(&cluster)?;
-            Some(Link::of(&cluster, home.as_deref()).map(|link| (link, duty)))
+            let mode = push_mode(&cluster)?;
+            Some(
+                ConnectionSettings::from_cluster(&cluster, namespace_object.as_deref())
+                    .map(|link| (link, mode)),
+            )
         });
-        let lack = found.as_ref().and_then(|found| found.as_ref().err());
-        if let Some(lack) = lack {
-            self.hitches.set(namespace, Some(lack.to_string()));
+        let error = found.as_ref().and_then(|found| found.as_ref().err());
+        if let Some(error) = error {
+            self.errors.set(namespace, Some(error.to_string()));
         }
-        let wanted = found.and_then(Result::ok);
-        let current = self.pushed.get(key).map(|pushed| (&pushed.link, pushed.duty));
-        if current == wanted.as_ref().map(|(link, duty)| (link, *duty)) {
+        let desired = found.and_then(Result::ok);
+        let current = self.pushed.get(key).map(|pushed| (&pushed.link, pushed.mode));
+        if current == desired.as_ref().map(|(link, mode)| (link, *mode)) {
             return;
         }
-        // What is under way there ends by itself.
-        let earlier = self.pushed.remove(key);
-        if let Some(earlier) = &earlier {
-            earlier.stop.cancel();
+        // The previous task finishes its work in the background.
+        let previous = self.pushed.remove(key);
+        if let Some(previous) = &previous {
+            previous.stop.cancel();
         }
-        tracing::info!(%namespace, %name, way = ?wanted, "push responsibility changed");
-        if let Some((link, duty)) = wanted {
-            let pushed = self.start(namespace.clone(), link, duty, earlier);
+        tracing::info!(%namespace, %name, way = ?desired, "push responsibility changed");
+        if let Some((link, mode)) = desired {
+            let pushed = self.start(namespace.clone(), link, mode, previous);
             self.pushed.insert(key.clone(), pushed);
         }
     }
 
-    fn start(&mut self, namespace: String, link: Link, duty: Mode, earlier: Option<Pushed>) -> Pushed {
+    fn start(
+        &mut self,
+        namespace: String,
+        link: ConnectionSettings,
+        mode: Mode,
+        previous: Option<PushTask>,
+    ) -> PushTask {
         while self.tasks.try_join_next().is_some() {}
-        let (stop, over) = (CancellationToken::new(), CancellationToken::new());
-        let pushed = Pushed {
+        let (stop, done) = (CancellationToken::new(), CancellationToken::new());
+        let pushed = PushTask {
             link: link.clone(),
-            duty,
+            mode,
             stop: stop.clone(),
-            over: over.clone(),
+            done: done.clone(),
         };
         let (shared, metrics) = (Arc::clone(&self.shared), self.metrics.clone());
-        let (hitches, contents) = (Arc::clone(&self.hitches), self.contents.clone());
+        let (errors, contents) = (Arc::clone(&self.errors), self.contents.clone());
         let demand = Arc::clone(&self.demand);
         self.tasks.spawn(async move {
-            let _over = over.drop_guard();
-            if let Some(earlier) = earlier {
-                earlier.over.cancelled().await;
+            let _done = done.drop_guard();
+            if let Some(previous) = previous {
+                previous.done.cancelled().await;
             }
-            let child = Child {
+            let member = Member {
                 shared: &shared,
-                hitches: &hitches,
+                errors: &errors,
                 namespace: &namespace,
                 link: &link,
                 contents: &contents,
                 demand: &demand,
             };
-            push(&child, duty, &metrics, &stop).await;
+            push(&member, mode, &metrics, &stop).await;
         });
         pushed
     }
@@ -181,8 +190,8 @@ impl Pusher {
     }
 }
 
-/// What the parent does in the child of a ManagedCluster, if anything.
-fn duty_of(cluster: &Value) -> Option<Mode> {
+/// Returns the mode in which the hub deploys to a cluster, if it does.
+fn push_mode(cluster: &Value) -> Option<Mode> {
     match sync::deployer_of(cluster) {
         sync::Deployer::Parent => Some(Mode::Deploy),
         sync::Deployer::Agent => sync::parent_prunes(cluster).then_some(Mode::Prune),
@@ -190,26 +199,26 @@ fn duty_of(cluster: &Value) -> Option<Mode> {
     }
 }
 
-/// A child, as it is looked for.
-struct Child<'a> {
+/// What a push task needs for one member.
+struct Member<'a> {
     shared: &'a Arc<Shared>,
-    hitches: &'a Hitches,
+    errors: &'a DeliveryErrors,
     namespace: &'a str,
-    link: &'a Link,
+    link: &'a ConnectionSettings,
     contents: &'a Contents,
     demand: &'a Arc<demand::Reader>,
 }
 
-/// Does its duty about the Descriptions of one namespace until `stop`.
-async fn push(child: &Child<'_>, duty: Mode, metrics: &Metrics, stop: &CancellationToken) {
-    let Child {
+/// Runs the deployers for one cluster namespace until `stop`.
+async fn push(member: &Member<'_>, mode: Mode, metrics: &Metrics, stop: &CancellationToken) {
+    let Member {
         shared,
         namespace,
         link,
         contents,
         demand,
-        hitches: _,
-    } = *child;
+        errors: _,
+    } = *member;
     let options = CacheOptions {
         field_selector: format!("metadata.name={}", names::CHILD_DEPLOYER_SECRET),
         ..CacheOptions::namespace(namespace)
@@ -217,20 +226,20 @@ async fn push(child: &Child<'_>, duty: Mode, metrics: &Metrics, stop: &Cancellat
     let published = Cache::start(shared.client.clone(), kubernetes::SECRETS, options);
     let mut changes = published.subscribe();
     while !stop.is_cancelled() {
-        let (way, client) = tokio::select! {
+        let (route, client) = tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            reached = reach(child, &published, &mut changes) => reached,
+            connected = connect(member, &published, &mut changes) => connected,
         };
-        let over = stop.child_token();
+        let session = stop.child_token();
         let deployer = Arc::new(Deployer::new(DeployerConfig {
             hub: shared.client.clone(),
             member: client.clone(),
             namespace: namespace.to_owned(),
             contents: contents.clone(),
             demand: demand.clone(),
-            uninstall: shared.helm.uninstaller(&client, &shared.env, &over),
-            mode: watch::channel(Some(duty)).1,
+            uninstall: shared.helm.uninstaller(&client, &shared.env, &session),
+            mode: watch::channel(Some(mode)).1,
             recovery: true,
             workers: WORKERS,
             component: names::CONTROLLERS,
@@ -251,36 +260,39 @@ async fn push(child: &Child<'_>, duty: Mode, metrics: &Metrics, stop: &Cancellat
             component: names::CONTROLLERS,
             env: shared.env.clone(),
         };
-        let chart_duty = watch::channel((duty == Mode::Deploy).then_some(helm::Duty::Deploy)).1;
+        let chart_mode = watch::channel((mode == Mode::Deploy).then_some(helm::Duty::Deploy)).1;
         let deploying = async {
-            tokio::join!(deployer.run(over.clone()), releases.run(chart_duty, over.clone()));
+            tokio::join!(
+                deployer.run(session.clone()),
+                releases.run(chart_mode, session.clone())
+            );
         };
-        let mut running = pin!(until(&over, namespace, deploying));
-        let other_way = async {
-            while find(link, &published) == Ok(way.clone()) {
+        let mut running = pin!(run_with_grace(&session, namespace, deploying));
+        let route_changed = async {
+            while find_route(link, &published) == Ok(route.clone()) {
                 changes.next().await;
             }
         };
         tokio::select! {
             biased;
             () = &mut running => {}
-            () = other_way => {
-                over.cancel();
+            () = route_changed => {
+                session.cancel();
                 running.await;
             }
         }
     }
 }
 
-/// Gives what runs until a token is cancelled a while to finish what is under way. A child that hangs holds up nobody.
-async fn until(over: &CancellationToken, namespace: &str, running: impl Future<Output = ()>) {
+/// Runs a future, and gives it a limited time to finish once `stop` is cancelled, so that a hung member blocks nothing.
+async fn run_with_grace(stop: &CancellationToken, namespace: &str, running: impl Future<Output = ()>) {
     let mut running = pin!(running);
     tokio::select! {
         biased;
         () = &mut running => return,
-        () = over.cancelled() => {}
+        () = stop.cancelled() => {}
     }
-    if tokio::time::timeout(FINISH, running).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, running).await.is_err() {
         tracing::warn!(
             namespace,
             "stopped while applying a Description; the next deployer resumes it"
@@ -288,42 +300,42 @@ async fn until(over: &CancellationToken, namespace: &str, running: impl Future<O
     }
 }
 
-fn find(link: &Link, published: &Cache) -> Result<Way, way::Lack> {
-    Way::of(link, published.list().first().map(|secret| &**secret))
+fn find_route(link: &ConnectionSettings, published: &Cache) -> Result<Route, route::RouteError> {
+    Route::new(link, published.list().first().map(|secret| &**secret))
 }
 
-/// Waits for a credential with which the child can be reached.
-async fn reach(child: &Child<'_>, published: &Cache, changes: &mut Changes) -> (Way, kubeio::Client) {
-    let Child {
+/// Waits for a usable credential and returns a client for the member.
+async fn connect(member: &Member<'_>, published: &Cache, changes: &mut Changes) -> (Route, kubeio::Client) {
+    let Member {
         shared,
-        hitches,
+        errors,
         namespace,
         link,
         contents: _,
         demand: _,
-    } = *child;
+    } = *member;
     published.ready().await;
     loop {
-        let lack = match find(link, published) {
-            Ok(way) => match way.client(&shared.client) {
+        let error = match find_route(link, published) {
+            Ok(route) => match route.client(&shared.client) {
                 Ok(client) => {
-                    hitches.set(namespace, None);
+                    errors.set(namespace, None);
                     let client = client.with_user_agent(names::CONTROLLERS).bounded(BOUNDS);
                     let client = match link.rate {
                         Some(rate) => client.limited(rate),
                         None => client,
                     };
-                    return (way, client);
+                    return (route, client);
                 }
                 Err(error) => format!(
                     "the credential that its agent published is invalid: {}",
                     Chain(&error)
                 ),
             },
-            Err(lack) => lack.to_string(),
+            Err(error) => error.to_string(),
         };
-        tracing::warn!(namespace, error = %lack, "cannot reach the member cluster from the hub");
-        hitches.set(namespace, Some(lack));
+        tracing::warn!(namespace, error = %error, "cannot reach the member cluster from the hub");
+        errors.set(namespace, Some(error));
         changes.next().await;
     }
 }

@@ -1,7 +1,7 @@
-//! A ClusterRegistrationRequest becomes a cluster of the fleet, and keeps what it was granted ([`upkeep`]).
+//! Approves ClusterRegistrationRequests, and maintains what approved clusters were granted ([`upkeep`]).
 
 pub mod plan;
-pub mod rights;
+pub mod rbac;
 mod upkeep;
 
 use std::sync::Arc;
@@ -14,45 +14,45 @@ use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Chain};
 use serde_json::{Value, json};
 
-use crate::index::{Index, Tie};
+use crate::index::{Index, IndexKey};
 use crate::shared::Shared;
 
-/// Reason of the events about a request that does not come forward.
+/// The event reason for a request that makes no progress.
 const FAILED_APPROVING: &str = "FailedApproving";
-/// Reason of the events about an approved request whose cluster gets no new credential.
+/// The event reason for an approved request whose cluster gets no new credential.
 const NO_CREDENTIAL: &str = "NoCredential";
-/// What is told of a token that does not come.
+/// The message for a token Secret that stays empty.
 const NO_TOKEN: &str =
     "its ServiceAccount's token Secret is not populated: is the hub cluster's token controller running?";
-/// After so many looks for a token, each after twice the time, people hear of it.
-const LOOKS: u32 = 6;
+/// The number of retries, with exponential backoff, after which a missing token is reported.
+const TOKEN_WARNING_RETRIES: u32 = 6;
 /// One registration takes a handful of passes; more would be a loop.
-const MOST_PASSES: usize = 16;
+const MAX_PASSES: usize = 16;
 
 /// Runs the controller until the token is cancelled.
 pub(crate) async fn run(shared: &Arc<Shared>, workers: usize, stop: &CancellationToken) {
     tokio::join!(
-        answer_requests(shared, workers, stop),
+        run_approver(shared, workers, stop),
         upkeep::run(shared, workers, stop)
     );
 }
 
-async fn answer_requests(shared: &Shared, workers: usize, stop: &CancellationToken) {
+async fn run_approver(shared: &Shared, workers: usize, stop: &CancellationToken) {
     let options = QueueOptions {
         base: Duration::from_millis(50),
         max: Duration::from_secs(15),
     };
-    // By the name that is asked for, so that of two clusters that want one name the second meets the first.
+    // Key the queue by the requested name, so that the second of two clusters with one name sees the first.
     let queue = shared.context.queue::<String>("crrapprover", options);
     let open = Index::new(shared.cache(&clusters::REGISTRATION_REQUESTS), |it| {
-        let name = plan::is_open(it).then(|| Tie::Cluster(plan::cluster_name(it).to_owned()));
+        let name = plan::is_open(it).then(|| IndexKey::Cluster(plan::cluster_name(it).to_owned()));
         name.into_iter().collect()
     });
     let route = async {
         let mut requests = shared.cache(&clusters::REGISTRATION_REQUESTS).subscribe();
         loop {
             let change = requests.next().await;
-            // Else it would hold on to the old states of requests until the next one is open.
+            // Otherwise the index would retain old states of requests until the next one is open.
             open.catch_up();
             if let Some(request) = change.new.filter(|request| plan::is_open(request)) {
                 queue.add(plan::cluster_name(&request).to_owned());
@@ -62,83 +62,83 @@ async fn answer_requests(shared: &Shared, workers: usize, stop: &CancellationTok
     tokio::select! {
         biased;
         () = route => {}
-        () = queue.serve(workers, stop, |name| work(shared, &open, &queue, name)) => {}
+        () = queue.serve(workers, stop, |name| reconcile(shared, &open, &queue, name)) => {}
     }
 }
 
-/// Answers every open request for a name, the first first.
-async fn work(shared: &Shared, open: &Index, queue: &Queue<String>, name: String) -> Outcome {
-    let mut open = open.find(&Tie::Cluster(name.clone()));
-    open.sort_by(|one, other| plan::age(one).cmp(&plan::age(other)));
-    let looks = queue.failures(&name);
+/// Reconciles every open request for a cluster name, oldest first.
+async fn reconcile(shared: &Shared, open: &Index, queue: &Queue<String>, name: String) -> Outcome {
+    let mut open = open.find(&IndexKey::Cluster(name.clone()));
+    open.sort_by(|one, other| plan::creation_order(one).cmp(&plan::creation_order(other)));
+    let retries = queue.failures(&name);
     let mut outcome = Outcome::Done;
     for request in open {
-        if !answer(shared, &request, &name, looks).await {
+        if !reconcile_request(shared, &request, &name, retries).await {
             outcome = Outcome::Retry;
         }
     }
     outcome
 }
 
-/// Brings one request forward; whether that was all. `looks` is how often its name came again.
-async fn answer(shared: &Shared, request: &Value, name: &str, looks: u32) -> bool {
-    // One that was changed to another name in between is another worker's.
-    let is_for_it = |request: &Value| plan::cluster_name(request) == name;
-    match settle(shared, request, plan::plan, is_for_it).await {
-        // A token comes soon, or not before somebody does something about it.
+/// Advances one request and returns whether it is done. `retries` counts the requeues of its name.
+async fn reconcile_request(shared: &Shared, request: &Value, name: &str, retries: u32) -> bool {
+    // A request that has been renamed in the meantime belongs to another worker.
+    let has_name = |request: &Value| plan::cluster_name(request) == name;
+    match converge(shared, request, plan::plan, has_name).await {
+        // A token either arrives soon or needs an operator's attention.
         Ok(Next::Again(_)) => {
-            if looks >= LOOKS {
-                surface(shared, request, NO_TOKEN).await;
+            if retries >= TOKEN_WARNING_RETRIES {
+                report_blocked(shared, request, NO_TOKEN).await;
             }
             false
         }
         Ok(Next::Done) => {
             let requests = shared.cache(&clusters::REGISTRATION_REQUESTS);
-            let answered = requests.get_key(&ObjectKey::of(request));
-            if let Some(approved) = answered.filter(|it| it["status"]["result"] == "Approved") {
+            let latest = requests.get_key(&ObjectKey::of(request));
+            if let Some(approved) = latest.filter(|it| it["status"]["result"] == "Approved") {
                 let namespace = approved["status"]["dedicatedNamespace"].as_str();
                 tracing::info!(target: "joined::hub", name, namespace, "member cluster joined");
             }
             true
         }
-        Ok(Next::Blocked(why)) => {
-            surface(shared, request, &why).await;
+        Ok(Next::Blocked(message)) => {
+            report_blocked(shared, request, &message).await;
             false
         }
         Err(error) if error.is_conflict() => false,
         Err(error) => {
-            let why = Chain(&error).to_string();
-            tracing::warn!(name = %meta::name(request), error = %why, "registration is not progressing, retrying");
-            surface(shared, request, &why).await;
+            let message = Chain(&error).to_string();
+            tracing::warn!(name = %meta::name(request), error = %message, "registration is not progressing, retrying");
+            report_blocked(shared, request, &message).await;
             false
         }
     }
 }
 
-/// Looks, plans and carries out until nothing is left to write, or the request is none of those that are meant.
-async fn settle(
+/// Repeats snapshot, plan and execute until nothing is left to write or `is_applicable` rejects the request.
+async fn converge(
     shared: &Shared,
     request: &Value,
     plan: fn(&plan::View) -> distribution::Plan,
-    is_meant: impl Fn(&Value) -> bool,
+    is_applicable: impl Fn(&Value) -> bool,
 ) -> Result<Next, Error> {
     let key = ObjectKey::of(request);
-    let mut home = request["status"]["dedicatedNamespace"]
+    let mut cluster_namespace = request["status"]["dedicatedNamespace"]
         .as_str()
         .map(str::to_owned);
-    for _ in 0..MOST_PASSES {
-        // As it is after what was written already.
+    for _ in 0..MAX_PASSES {
+        // Reread the request to see the previous pass's writes.
         let Some(request) = shared.cache(&clusters::REGISTRATION_REQUESTS).get_key(&key) else {
             return Ok(Next::Done);
         };
-        if !is_meant(&request) {
+        if !is_applicable(&request) {
             return Ok(Next::Done);
         }
-        let view = snapshot(shared, &request, home.as_deref()).await?;
-        home = view.namespace.as_ref().map(|it| meta::name(it).to_owned());
+        let view = snapshot(shared, &request, cluster_namespace.as_deref()).await?;
+        cluster_namespace = view.namespace.as_ref().map(|it| meta::name(it).to_owned());
         let plan = plan(&view);
         let (writes, next) = (plan.writes(), plan.next.clone());
-        shared.carry_out(plan).await?;
+        shared.execute(plan).await?;
         if !writes || next != Next::Done {
             return Ok(next);
         }
@@ -148,15 +148,15 @@ async fn settle(
     ))
 }
 
-/// Tells whoever looks at the request why it waits; the result stays open.
-async fn surface(shared: &Shared, request: &Value, why: &str) {
-    if request["status"]["errorMessage"] == why {
+/// Reports on the request why it is blocked. The result stays unset.
+async fn report_blocked(shared: &Shared, request: &Value, message: &str) {
+    if request["status"]["errorMessage"] == message {
         return;
     }
     shared
         .context
-        .record(request, EventKind::Warning, FAILED_APPROVING, why);
-    let patch = json!({"metadata": {"uid": meta::uid(request)}, "status": {"errorMessage": why}});
+        .record(request, EventKind::Warning, FAILED_APPROVING, message);
+    let patch = json!({"metadata": {"uid": meta::uid(request)}, "status": {"errorMessage": message}});
     let written = shared
         .client
         .patch(
@@ -173,9 +173,13 @@ async fn surface(shared: &Shared, request: &Value, why: &str) {
     }
 }
 
-/// Everything a pass has to know, asked for live: registrations are rare, and a stale answer would make things twice.
-/// `home` is what its dedicated namespace was last called, which spares the parent a look at all of them.
-async fn snapshot(shared: &Shared, request: &Value, home: Option<&str>) -> Result<plan::View, Error> {
+/// Reads the input of one pass without caches: registrations are rare, and a stale read would create duplicates.
+/// `cluster_namespace` is the last known name of the cluster namespace, which avoids listing all namespaces.
+async fn snapshot(
+    shared: &Shared,
+    request: &Value,
+    cluster_namespace: Option<&str>,
+) -> Result<plan::View, Error> {
     let id = request["spec"]["clusterId"].as_str().unwrap_or_default();
     let mut view = plan::View {
         request: request.clone(),
@@ -188,23 +192,25 @@ async fn snapshot(shared: &Shared, request: &Value, home: Option<&str>) -> Resul
         return Ok(view);
     }
     let client = &shared.client;
-    let own = format!(
+    let selector = format!(
         "{}={},{}={id}",
         labels::CREATED_BY,
         labels::CREATED_BY_AGENT,
         labels::CLUSTER_ID
     );
-    let own = ListOptions::labels(own);
+    let selector = ListOptions::labels(selector);
     let list = async |resource: &ApiResource, namespace: Option<&str>| -> Result<Vec<Value>, Error> {
-        Ok(client.list(resource, namespace, &own).await?.items)
+        Ok(client.list(resource, namespace, &selector).await?.items)
     };
     let name = names::for_cluster(id);
     view.cluster_role = client.get_opt(&kubernetes::CLUSTER_ROLES, None, &name).await?;
     view.cluster_role_binding = client
         .get_opt(&kubernetes::CLUSTER_ROLE_BINDINGS, None, &name)
         .await?;
-    if let Some(home) = home {
-        let found = client.get_opt(&kubernetes::NAMESPACES, None, home).await?;
+    if let Some(cluster_namespace) = cluster_namespace {
+        let found = client
+            .get_opt(&kubernetes::NAMESPACES, None, cluster_namespace)
+            .await?;
         view.namespace = found.filter(|it| {
             meta::label(it, labels::CREATED_BY) == Some(labels::CREATED_BY_AGENT)
                 && meta::label(it, labels::CLUSTER_ID) == Some(id)
@@ -214,59 +220,67 @@ async fn snapshot(shared: &Shared, request: &Value, home: Option<&str>) -> Resul
     if view.namespace.is_none() {
         view.namespace = plan::oldest(list(&kubernetes::NAMESPACES, None).await?);
     }
-    let Some(home) = view
+    let Some(cluster_namespace) = view
         .namespace
         .as_ref()
         .map(|namespace| meta::name(namespace).to_owned())
     else {
-        view.namesake = namesake(shared, request, id).await?;
+        view.name_conflict = find_name_conflict(shared, request, id).await?;
         return Ok(view);
     };
-    let home = Some(home.as_str());
-    // By what the child cannot change: the labels are its to write.
+    let cluster_namespace = Some(cluster_namespace.as_str());
+    // Match on the immutable cluster ID, because the member can modify the labels.
     let mut members = client
-        .list(&clusters::MANAGED_CLUSTERS, home, &ListOptions::default())
+        .list(
+            &clusters::MANAGED_CLUSTERS,
+            cluster_namespace,
+            &ListOptions::default(),
+        )
         .await?
         .items;
     members.retain(|member| member["spec"]["clusterId"] == id);
     view.cluster = plan::oldest(members);
     if view.cluster.is_none() {
-        view.namesake = namesake(shared, request, id).await?;
+        view.name_conflict = find_name_conflict(shared, request, id).await?;
     }
-    view.service_account = plan::oldest(list(&kubernetes::SERVICE_ACCOUNTS, home).await?);
+    view.service_account = plan::oldest(list(&kubernetes::SERVICE_ACCOUNTS, cluster_namespace).await?);
     view.role = client
-        .get_opt(&kubernetes::ROLES, home, names::MANAGED_CLUSTER_ROLE)
+        .get_opt(&kubernetes::ROLES, cluster_namespace, names::MANAGED_CLUSTER_ROLE)
         .await?;
     view.role_binding = client
-        .get_opt(&kubernetes::ROLE_BINDINGS, home, names::MANAGED_CLUSTER_ROLE)
+        .get_opt(
+            &kubernetes::ROLE_BINDINGS,
+            cluster_namespace,
+            names::MANAGED_CLUSTER_ROLE,
+        )
         .await?;
     if let Some(account) = &view.service_account {
         view.token = client
-            .get_opt(&kubernetes::SECRETS, home, meta::name(account))
+            .get_opt(&kubernetes::SECRETS, cluster_namespace, meta::name(account))
             .await?;
     }
     let system = Some(names::SYSTEM_NAMESPACE);
-    let authority = client
+    let ca = client
         .get_opt(&kubernetes::CONFIG_MAPS, system, names::ROOT_CA_CONFIG_MAP)
         .await;
-    view.authority = match authority {
-        Ok(found) => found.as_ref().and_then(authority_of),
-        // A parent that was prepared by an earlier version.
+    view.ca = match ca {
+        Ok(found) => found.as_ref().and_then(encoded_ca),
+        // The hub was set up by an earlier version.
         Err(error) if error.is_forbidden() => None,
         Err(error) => return Err(error),
     };
     Ok(view)
 }
 
-/// What a ConfigMap says of the parent's authorities, as answers have it.
-fn authority_of(config_map: &Value) -> Option<String> {
+/// Returns the hub's CA bundle from a ConfigMap, base64-encoded as in a request's status.
+fn encoded_ca(config_map: &Value) -> Option<String> {
     config_map["data"]["ca.crt"].as_str().map(secret::encode)
 }
 
-/// A ManagedCluster of another id that has the name which a request is open for. Looks at the clusters of the whole
-/// fleet, so only ask where the answer matters.
-async fn namesake(shared: &Shared, request: &Value, id: &str) -> Result<Option<Value>, Error> {
-    if !plan::is_open(request) || plan::fault(request).is_some() {
+/// Finds a ManagedCluster with another ID that has the name an open request asks for. This lists clusters in all
+/// namespaces, so call it only when the result matters.
+async fn find_name_conflict(shared: &Shared, request: &Value, id: &str) -> Result<Option<Value>, Error> {
+    if !plan::is_open(request) || plan::validation_error(request).is_some() {
         return Ok(None);
     }
     let named = ListOptions {

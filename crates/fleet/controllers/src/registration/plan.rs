@@ -1,7 +1,7 @@
-//! The steps from a request to an approved cluster, each made if it is absent and safe to repeat.
+//! Plans the steps from a request to an approved cluster. Each step creates what is missing and is idempotent.
 //!
-//! Approval is automatic for every well-formed request, and comes last: never before the credential exists. A name is
-//! the first cluster's that asks for it: what is selected by name must not go to whoever takes the same one.
+//! Every well-formed request is approved automatically, as the last step and never before the credential exists. A name
+//! belongs to the first cluster that requests it, so that workloads selected by name cannot be diverted to another.
 
 use std::time::Duration;
 
@@ -11,50 +11,43 @@ use jiff::Timestamp;
 use machinery::{ApiResource, meta, names as rules};
 use serde_json::{Map, Value, json};
 
-use super::rights;
-use crate::lifecycle::leave;
+use super::rbac;
+use crate::lifecycle::deregister;
 
-/// How soon to look again for the token, the first time.
+/// The initial delay before checking for the token again.
 const TOKEN_POLL: Duration = Duration::from_millis(100);
 /// The schema's limit for a ManagedCluster's name in statuses.
 const CLUSTER_NAME_LIMIT: usize = 63;
 /// The type of a token Secret.
 pub(super) const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
 
-/// What one plan may look at: what there is already.
+/// The input of a plan: the objects that already exist.
 #[derive(Debug, Clone, Default)]
 pub struct View {
-    /// The ClusterRegistrationRequest.
     pub request: Value,
     /// Whether a new cluster waits for its init workload (the gate `ClusterInit`).
     pub waits_for_init: bool,
-    /// What time it is.
     pub now: Timestamp,
-    /// A random end for a new name. With `generateName`, a create that arrives twice would make two objects.
+    /// A random suffix for new names. With `generateName`, a create that is sent twice would create two objects.
     pub suffix: String,
-    /// The dedicated namespace.
+    /// The cluster namespace.
     pub namespace: Option<Value>,
-    /// The ManagedCluster.
     pub cluster: Option<Value>,
-    /// A ManagedCluster of the same name that is another cluster's; looked for only while there is none of its own.
-    pub namesake: Option<Value>,
-    /// The child's ServiceAccount.
+    /// Another cluster's ManagedCluster with the same name. Only looked up while this cluster has none.
+    pub name_conflict: Option<Value>,
+    /// The member's ServiceAccount.
     pub service_account: Option<Value>,
     /// Its token Secret.
     pub token: Option<Value>,
-    /// The parent's certificate authorities, base64, as far as they are known otherwise.
-    pub authority: Option<String>,
-    /// Its ClusterRole.
+    /// The hub's CA bundle from its ConfigMap, in base64.
+    pub ca: Option<String>,
     pub cluster_role: Option<Value>,
-    /// Its ClusterRoleBinding.
     pub cluster_role_binding: Option<Value>,
-    /// Its Role.
     pub role: Option<Value>,
-    /// Its RoleBinding.
     pub role_binding: Option<Value>,
 }
 
-/// Whether a request waits for an answer.
+/// Returns whether a request is still undecided.
 pub fn is_open(request: &Value) -> bool {
     !meta::is_deleting(request)
         && request["status"]["result"]
@@ -63,7 +56,6 @@ pub fn is_open(request: &Value) -> bool {
             .is_empty()
 }
 
-/// Whether a request was granted.
 pub fn is_approved(request: &Value) -> bool {
     !meta::is_deleting(request) && request["status"]["result"] == "Approved"
 }
@@ -73,25 +65,25 @@ pub fn is_named_after(request: &Value, id: &str) -> bool {
     !id.is_empty() && meta::name(request) == names::for_cluster(id)
 }
 
-/// The name that a request is for.
+/// Returns the cluster name that a request asks for.
 pub fn cluster_name(request: &Value) -> &str {
     request["spec"]["clusterName"].as_str().unwrap_or_default()
 }
 
-/// What puts objects in the order in which they were made.
-pub fn age(object: &Value) -> (&str, &str) {
+/// Returns a sort key that orders objects by creation time, then name.
+pub fn creation_order(object: &Value) -> (&str, &str) {
     (meta::creation_timestamp(object), meta::name(object))
 }
 
-/// Of several objects the one that was there first.
+/// Returns the oldest object that is not being deleted.
 pub fn oldest(objects: Vec<Value>) -> Option<Value> {
     objects
         .into_iter()
         .filter(|object| !meta::is_deleting(object))
-        .min_by(|one, other| age(one).cmp(&age(other)))
+        .min_by(|one, other| creation_order(one).cmp(&creation_order(other)))
 }
 
-/// The next steps for a request. Carry them out, look again, and plan again until there is nothing to write.
+/// Plans the next steps for a request. Execute them and plan again until there is nothing to write.
 pub fn plan(view: &View) -> Plan {
     let mut plan = Plan::default();
     let request = &view.request;
@@ -100,19 +92,22 @@ pub fn plan(view: &View) -> Plan {
     }
     let id = request["spec"]["clusterId"].as_str().unwrap_or_default();
     if !is_named_after(request, id) {
-        let why = format!(
+        let message = format!(
             "ClusterRegistrationRequest must be named \"{}\", after spec.clusterId",
             names::for_cluster(id)
         );
-        plan.push(answer(request, json!({"result": "Denied", "errorMessage": why})));
+        plan.push(status_patch(
+            request,
+            json!({"result": "Denied", "errorMessage": message}),
+        ));
         return plan;
     }
-    if let Some(why) = fault(request) {
-        plan.next = Next::Blocked(why);
+    if let Some(message) = validation_error(request) {
+        plan.next = Next::Blocked(message);
         return plan;
     }
-    if view.cluster.is_none() && view.namesake.is_some() {
-        plan.next = Next::Blocked(taken(request));
+    if view.cluster.is_none() && view.name_conflict.is_some() {
+        plan.next = Next::Blocked(name_taken_message(request));
         return plan;
     }
     let Some(namespace) = &view.namespace else {
@@ -122,8 +117,8 @@ pub fn plan(view: &View) -> Plan {
     if view.cluster.is_none() {
         plan.push(create(&clusters::MANAGED_CLUSTERS, new_cluster(view, namespace)));
     }
-    if let Some(account) = enable(view, id, namespace, &mut plan)
-        && let Some(secret) = equip(view, account, &mut plan)
+    if let Some(account) = ensure_account(view, id, namespace, &mut plan)
+        && let Some(secret) = ensure_token(view, account, &mut plan)
         && !plan.writes()
     {
         approve(view, secret, &mut plan);
@@ -131,21 +126,20 @@ pub fn plan(view: &View) -> Plan {
     plan
 }
 
-/// Whether an agent works with a credential that ends and that it renews itself, and is heard from: then the one that
-/// never ends is nobody's to have. As soon as it is not heard from any more it may come back with nothing but a bootstrap
-/// token.
-pub fn renews_itself(cluster: &Value, now: Timestamp) -> bool {
-    let ends = meta::annotation(cluster, annotations::CREDENTIAL_EXPIRY);
-    let holds = ends
+/// Returns whether a ready cluster's agent holds an expiring token that it renews itself, so that the long-lived token
+/// must not exist. Once the cluster is not ready, its agent may come back with only a bootstrap token.
+pub fn renews_own_token(cluster: &Value, now: Timestamp) -> bool {
+    let expires = meta::annotation(cluster, annotations::CREDENTIAL_EXPIRY);
+    let is_valid = expires
         .and_then(|text| text.parse::<Timestamp>().ok())
-        .is_some_and(|ends| now < ends);
-    holds && clusters::is_ready(cluster)
+        .is_some_and(|expires| now < expires);
+    is_valid && clusters::is_ready(cluster)
 }
 
-/// The next steps for a request that was granted: its account, its rights as this version wants them, its credential,
-/// and the answer, which hands that out, or neither as long as the agent needs none. Nothing for a cluster that leaves:
-/// it loses all of this on purpose.
-pub fn keep_up(view: &View) -> Plan {
+/// Plans the upkeep of an approved request: its ServiceAccount, its RBAC objects as this version defines them, and the
+/// long-lived token in the Secret and the status, which is revoked while the agent does not need it. Plans nothing for
+/// a cluster that is being deregistered, which loses all of this on purpose.
+pub fn maintain(view: &View) -> Plan {
     let mut plan = Plan::default();
     let request = &view.request;
     let id = request["spec"]["clusterId"].as_str().unwrap_or_default();
@@ -155,19 +149,19 @@ pub fn keep_up(view: &View) -> Plan {
     let (Some(namespace), Some(cluster)) = (&view.namespace, &view.cluster) else {
         return plan;
     };
-    let Some(account) = enable(view, id, namespace, &mut plan) else {
+    let Some(account) = ensure_account(view, id, namespace, &mut plan) else {
         return plan;
     };
-    if renews_itself(cluster, view.now) {
-        put_away(view, account, &mut plan);
-    } else if let Some(secret) = equip(view, account, &mut plan) {
-        hand_out(request, secret, &mut plan);
+    if renews_own_token(cluster, view.now) {
+        revoke_token(view, account, &mut plan);
+    } else if let Some(secret) = ensure_token(view, account, &mut plan) {
+        publish_token(request, secret, &mut plan);
     }
     plan
 }
 
-/// As what a cluster works on the parent: its account and its rights. Gives the account once it is there.
-fn enable<'a>(view: &'a View, id: &str, namespace: &Value, plan: &mut Plan) -> Option<&'a Value> {
+/// Ensures the cluster's ServiceAccount and RBAC objects on the hub. Returns the account once it exists.
+fn ensure_account<'a>(view: &'a View, id: &str, namespace: &Value, plan: &mut Plan) -> Option<&'a Value> {
     let Some(account) = &view.service_account else {
         plan.push(create(
             &kubernetes::SERVICE_ACCOUNTS,
@@ -179,8 +173,8 @@ fn enable<'a>(view: &'a View, id: &str, namespace: &Value, plan: &mut Plan) -> O
     Some(account)
 }
 
-/// The credential of an account that never ends, once it is there.
-fn equip<'a>(view: &'a View, account: &Value, plan: &mut Plan) -> Option<&'a Value> {
+/// Ensures the account's long-lived token Secret, and returns it once it exists.
+fn ensure_token<'a>(view: &'a View, account: &Value, plan: &mut Plan) -> Option<&'a Value> {
     let Some(token) = &view.token else {
         plan.push(create(&kubernetes::SECRETS, new_token(&view.request, account)));
         return None;
@@ -188,7 +182,7 @@ fn equip<'a>(view: &'a View, account: &Value, plan: &mut Plan) -> Option<&'a Val
     if is_token_of(token, account) {
         return Some(token);
     }
-    // The child may write Secrets. One of another kind in the token's place is never filled, and makes room for it.
+    // The member may write Secrets. Any other Secret with the token's name would never be populated, so delete it.
     if meta::is_deleting(token) {
         plan.next = Next::Again(TOKEN_POLL);
     } else {
@@ -197,57 +191,54 @@ fn equip<'a>(view: &'a View, account: &Value, plan: &mut Plan) -> Option<&'a Val
     None
 }
 
-/// Takes that credential back, and out of the answer, which goes on telling the parent's authority: agents follow it there.
-fn put_away(view: &View, account: &Value, plan: &mut Plan) {
-    let lasting = view.token.as_ref().filter(|token| is_token_of(token, account));
-    if let Some(token) = lasting.filter(|token| !meta::is_deleting(token)) {
+/// Deletes the long-lived token and removes it from the status. The status keeps the hub's current CA, which agents
+/// follow.
+fn revoke_token(view: &View, account: &Value, plan: &mut Plan) {
+    let long_lived = view.token.as_ref().filter(|token| is_token_of(token, account));
+    if let Some(token) = long_lived.filter(|token| !meta::is_deleting(token)) {
         plan.push(Action::delete(&kubernetes::SECRETS, token));
     }
-    let (told, mut changes) = (&view.request["status"], Map::new());
-    if !told["token"].is_null() {
+    let (status, mut changes) = (&view.request["status"], Map::new());
+    if !status["token"].is_null() {
         changes.insert("token".to_owned(), Value::Null);
     }
-    if let Some(authority) = view
-        .authority
-        .as_deref()
-        .filter(|it| told["caCertificate"] != **it)
-    {
-        changes.insert("caCertificate".to_owned(), authority.into());
+    if let Some(ca) = view.ca.as_deref().filter(|it| status["caCertificate"] != **it) {
+        changes.insert("caCertificate".to_owned(), ca.into());
     }
     if !changes.is_empty() {
-        plan.push(answer(&view.request, Value::Object(changes)));
+        plan.push(status_patch(&view.request, Value::Object(changes)));
     }
 }
 
-/// Whether a Secret is one that the parent fills with the token of an account.
+/// Returns whether a Secret is the token Secret of an account.
 fn is_token_of(secret: &Value, account: &Value) -> bool {
     secret["type"] == TOKEN_TYPE
         && meta::annotation(secret, annotations::SERVICE_ACCOUNT_NAME) == Some(meta::name(account))
 }
 
-/// Puts a credential into the answer that has another.
-fn hand_out(request: &Value, secret: &Value, plan: &mut Plan) {
-    let Some((token, authority)) = credential(secret) else {
+/// Updates the credential in a request's status if it differs from the Secret's.
+fn publish_token(request: &Value, secret: &Value, plan: &mut Plan) {
+    let Some((token, ca)) = credential(secret) else {
         plan.next = Next::Again(TOKEN_POLL);
         return;
     };
     let status = &request["status"];
-    if status["token"] != token || status["caCertificate"] != authority {
-        plan.push(answer(
+    if status["token"] != token || status["caCertificate"] != ca {
+        plan.push(status_patch(
             request,
-            json!({"token": token, "caCertificate": authority}),
+            json!({"token": token, "caCertificate": ca}),
         ));
     }
 }
 
-/// Token and authority of a token Secret, as the wire has them, once both are there.
+/// Returns the base64 token and CA of a token Secret, once both are populated.
 fn credential(secret: &Value) -> Option<(&str, &str)> {
     let data = |key: &str| secret["data"][key].as_str().filter(|text| !text.is_empty());
     data("token").zip(data("ca.crt"))
 }
 
-/// Why a request can never be granted as it is; it may still be corrected.
-pub fn fault(request: &Value) -> Option<String> {
+/// Returns why a request cannot be approved as it is. It may still be corrected.
+pub fn validation_error(request: &Value) -> Option<String> {
     let name = cluster_name(request);
     if name.is_empty() {
         return Some("spec.clusterName: Required value".to_owned());
@@ -262,9 +253,9 @@ pub fn fault(request: &Value) -> Option<String> {
         .map(|problem| format!("spec.clusterName: Invalid value: \"{name}\": {problem}"))
 }
 
-/// What is said of a name that another cluster has. Nothing that leads to that cluster: whoever knows its id may read
-/// its credential with any bootstrap token.
-fn taken(request: &Value) -> String {
+/// Returns the message for a name that another cluster has. It must not identify that cluster, because anyone who knows
+/// its ID may read its credential with any bootstrap token.
+fn name_taken_message(request: &Value) -> String {
     let name = cluster_name(request);
     format!(
         "spec.clusterName: \"{name}\" is the name of another cluster: choose a unique name, or delete the \
@@ -272,27 +263,26 @@ fn taken(request: &Value) -> String {
     )
 }
 
-/// Once the credential is there.
+/// Approves the request once the credential is populated.
 fn approve(view: &View, secret: &Value, plan: &mut Plan) {
-    let Some((token, authority)) = credential(secret) else {
+    let Some((token, ca)) = credential(secret) else {
         plan.next = Next::Again(TOKEN_POLL);
         return;
     };
     let (Some(namespace), Some(cluster)) = (&view.namespace, &view.cluster) else {
         return;
     };
-    plan.push(answer(
+    plan.push(status_patch(
         &view.request,
         json!({
             "result": "Approved", "errorMessage": null,
             "dedicatedNamespace": meta::name(namespace), "managedClusterName": meta::name(cluster),
-            "token": token, "caCertificate": authority,
+            "token": token, "caCertificate": ca,
         }),
     ));
 }
 
-/// The patch of a request's status.
-pub(crate) fn answer(request: &Value, status: Value) -> Action {
+pub(crate) fn status_patch(request: &Value, status: Value) -> Action {
     Action::Patch {
         resource: clusters::REGISTRATION_REQUESTS,
         target: Target::of(request),
@@ -308,7 +298,7 @@ fn create(resource: &ApiResource, object: Value) -> Action {
     }
 }
 
-/// The labels that tie everything of a child together.
+/// Returns the labels that identify all objects of a member.
 fn own_labels(request: &Value) -> Map<String, Value> {
     let spec = &request["spec"];
     Map::from_iter([
@@ -323,8 +313,8 @@ fn new_name(view: &View) -> String {
 }
 
 fn new_namespace(view: &View) -> Value {
-    let asked = view.request["spec"]["clusterNamespace"].as_str();
-    let name = asked
+    let requested = view.request["spec"]["clusterNamespace"].as_str();
+    let name = requested
         .filter(|name| !name.is_empty())
         .map_or_else(|| new_name(view), str::to_owned);
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": own_labels(&view.request)}})
@@ -333,14 +323,14 @@ fn new_namespace(view: &View) -> Value {
 fn new_cluster(view: &View, namespace: &Value) -> Value {
     let request = &view.request;
     let spec = &request["spec"];
-    // A child chooses its labels, but cannot pass for another.
+    // A member chooses its labels, but cannot override those that identify it.
     let mut all = spec["clusterLabels"].as_object().cloned().unwrap_or_default();
     all.extend(own_labels(request));
     let mut cluster = json!({
         "apiVersion": clusters::MANAGED_CLUSTERS.api_version(), "kind": clusters::MANAGED_CLUSTERS.kind,
         "metadata": {
             "namespace": meta::name(namespace), "name": spec["clusterName"], "labels": all,
-            "finalizers": [leave::FINALIZER],
+            "finalizers": [deregister::FINALIZER],
         },
         "spec": {"clusterId": spec["clusterId"]},
     });
@@ -349,11 +339,11 @@ fn new_cluster(view: &View, namespace: &Value) -> Value {
             cluster["spec"][field] = spec[field].clone();
         }
     }
-    if let Some(why) = meta::annotation(request, annotations::HOLD_ORPHANS) {
-        meta::set_annotation(&mut cluster, annotations::HOLD_ORPHANS, why);
+    if let Some(message) = meta::annotation(request, annotations::HOLD_ORPHANS) {
+        meta::set_annotation(&mut cluster, annotations::HOLD_ORPHANS, message);
     }
-    // From the first moment: nothing may be placed before, and nothing where nobody ever is. Whoever may ask for a cluster
-    // gets no share of what others have by asking for many.
+    // Taint the cluster from creation, so that nothing is scheduled before it is ready or to a cluster that never
+    // reports. Registering many clusters must not attract a share of other clusters' workloads.
     let taint = |key: &str, value: &str| json!({"key": key, "value": value, "effect": "NoSchedule"});
     let mut taints = vec![taint(
         reasons::TAINT_UNSCHEDULABLE,
@@ -386,41 +376,41 @@ fn new_token(request: &Value, account: &Value) -> Value {
     })
 }
 
-/// Roles and bindings, made or corrected.
+/// Creates or updates the roles and bindings.
 fn grant(view: &View, id: &str, namespace: &Value, account: &Value, plan: &mut Plan) {
-    let home = meta::name(namespace);
-    let wanted = [
+    let cluster_namespace = meta::name(namespace);
+    let desired = [
         (
             &kubernetes::CLUSTER_ROLES,
             &view.cluster_role,
-            rights::cluster_role(id),
+            rbac::cluster_role(id),
             "rules",
         ),
         (
             &kubernetes::CLUSTER_ROLE_BINDINGS,
             &view.cluster_role_binding,
-            rights::cluster_role_binding(id, account, cluster_name(&view.request)),
+            rbac::cluster_role_binding(id, account, cluster_name(&view.request)),
             "subjects",
         ),
         (
             &kubernetes::ROLES,
             &view.role,
-            rights::role(id, home, account),
+            rbac::role(id, cluster_namespace, account),
             "rules",
         ),
         (
             &kubernetes::ROLE_BINDINGS,
             &view.role_binding,
-            rights::role_binding(id, home, account),
+            rbac::role_binding(id, cluster_namespace, account),
             "subjects",
         ),
     ];
-    for (resource, have, object, field) in wanted {
-        match have {
+    for (resource, current, object, field) in desired {
+        match current {
             None => plan.push(create(resource, object)),
-            Some(have) => {
-                if let Some(patch) = rights::correction(have, &object, field) {
-                    plan.push(Action::patch(resource, have, patch));
+            Some(current) => {
+                if let Some(patch) = rbac::update_patch(current, &object, field) {
+                    plan.push(Action::patch(resource, current, patch));
                 }
             }
         }
@@ -456,7 +446,7 @@ mod tests {
         }
     }
 
-    /// Carries a plan out on the view, as the server would.
+    /// Applies a plan to the view, as the server would.
     fn apply(view: &mut View, plan: &Plan) {
         for action in &plan.actions {
             match action {
@@ -486,11 +476,11 @@ mod tests {
         }
     }
 
-    fn settle(view: &mut View) -> Next {
-        settle_by(plan, view)
+    fn converge(view: &mut View) -> Next {
+        converge_with(plan, view)
     }
 
-    fn settle_by(plan: fn(&View) -> Plan, view: &mut View) -> Next {
+    fn converge_with(plan: fn(&View) -> Plan, view: &mut View) -> Next {
         view.suffix = "x7k2p".to_owned();
         for _ in 0..10 {
             let plan = plan(view);
@@ -506,7 +496,7 @@ mod tests {
         json!({"token": token, "ca.crt": "Y2E="})
     }
 
-    /// What happened, and what the view is then.
+    /// The name of a test case, and the change that it makes to the view.
     type Case = (&'static str, fn(&mut View));
 
     /// A view of a cluster that was approved.
@@ -515,48 +505,49 @@ mod tests {
             request: request(),
             ..View::default()
         };
-        settle(&mut view);
+        converge(&mut view);
         view.token.as_mut().unwrap()["data"] = credential_of("dG9r");
-        settle(&mut view);
+        converge(&mut view);
         assert!(is_approved(&view.request));
         view
     }
 
     #[test]
-    fn a_cluster_that_was_a_member_before_keeps_what_the_parent_does_not_know() {
-        for why in [None, Some("restored")] {
+    fn copies_hold_orphans_from_the_request() {
+        for message in [None, Some("restored")] {
             let mut view = View {
                 request: request(),
                 ..View::default()
             };
-            if let Some(why) = why {
-                meta::set_annotation(&mut view.request, annotations::HOLD_ORPHANS, why);
+            if let Some(message) = message {
+                meta::set_annotation(&mut view.request, annotations::HOLD_ORPHANS, message);
             }
-            settle(&mut view);
+            converge(&mut view);
             let cluster = view.cluster.as_ref().unwrap();
-            assert_eq!(meta::annotation(cluster, annotations::HOLD_ORPHANS), why);
+            assert_eq!(meta::annotation(cluster, annotations::HOLD_ORPHANS), message);
         }
     }
 
-    /// Before 1.24 a parent makes a token Secret for each account by itself, and names it there. Nobody asks for the version.
+    /// Before Kubernetes 1.24, the hub creates a token Secret for each ServiceAccount and lists it there. The plan does
+    /// not check the version.
     #[test]
-    fn a_cluster_gets_a_token_whether_or_not_the_parent_makes_one_by_itself() {
-        for made in [Value::Null, json!([{"name": "made-by-the-parent"}])] {
+    fn issues_a_token_whether_or_not_the_hub_generates_one() {
+        for secrets in [Value::Null, json!([{"name": "made-by-the-parent"}])] {
             let mut view = approved();
             view.request = request();
             view.token = None;
-            view.service_account.as_mut().unwrap()["secrets"] = made.clone();
-            settle(&mut view);
+            view.service_account.as_mut().unwrap()["secrets"] = secrets.clone();
+            converge(&mut view);
             view.token.as_mut().unwrap()["data"] = credential_of("dG9r");
-            settle(&mut view);
-            assert_eq!(view.request["status"]["token"], "dG9r", "{made}");
+            converge(&mut view);
+            assert_eq!(view.request["status"]["token"], "dG9r", "{secrets}");
         }
     }
 
     #[test]
-    fn an_approved_cluster_gets_back_what_it_lost() {
-        let whole = approved();
-        assert_eq!(keep_up(&whole), Plan::default());
+    fn restores_the_objects_of_an_approved_cluster() {
+        let complete = approved();
+        assert_eq!(maintain(&complete), Plan::default());
         let losses: [Case; 11] = [
             ("another Secret in place of the token", |it| {
                 let name = it.token.as_ref().unwrap()["metadata"]["name"].clone();
@@ -583,28 +574,28 @@ mod tests {
             ("no token", |it| it.token = None),
             ("no account", |it| (it.service_account, it.token) = (None, None)),
         ];
-        for (what, lose) in losses {
-            let mut view = whole.clone();
+        for (case, lose) in losses {
+            let mut view = complete.clone();
             lose(&mut view);
-            let mut next = settle_by(keep_up, &mut view);
+            let mut next = converge_with(maintain, &mut view);
             if next == Next::Again(TOKEN_POLL) {
                 view.token.as_mut().unwrap()["data"] = credential_of("bmV3");
-                next = settle_by(keep_up, &mut view);
-                assert_eq!(view.request["status"]["token"], "bmV3", "{what}");
+                next = converge_with(maintain, &mut view);
+                assert_eq!(view.request["status"]["token"], "bmV3", "{case}");
             }
-            assert_eq!(next, Next::Done, "{what}");
-            assert_eq!(view.role, whole.role, "{what}");
-            assert_eq!(view.cluster_role, whole.cluster_role, "{what}");
-            assert_eq!(view.role_binding, whole.role_binding, "{what}");
-            assert_eq!(view.cluster_role_binding, whole.cluster_role_binding, "{what}");
-            assert_eq!(view.request["status"]["result"], "Approved", "{what}");
+            assert_eq!(next, Next::Done, "{case}");
+            assert_eq!(view.role, complete.role, "{case}");
+            assert_eq!(view.cluster_role, complete.cluster_role, "{case}");
+            assert_eq!(view.role_binding, complete.role_binding, "{case}");
+            assert_eq!(view.cluster_role_binding, complete.cluster_role_binding, "{case}");
+            assert_eq!(view.request["status"]["result"], "Approved", "{case}");
         }
     }
 
     #[test]
-    fn the_credential_that_never_ends_is_there_for_whoever_needs_it_alone() {
+    fn keeps_the_long_lived_token_only_while_it_is_needed() {
         let now: Timestamp = "2026-12-01T00:00:00Z".parse().unwrap();
-        for (ends, ready, is_put_away) in [
+        for (expires, ready, is_revoked) in [
             (None, Some("True"), false),
             (Some("2026-12-02T00:00:00Z"), Some("True"), true),
             (Some("2026-12-02T00:00:00Z"), Some("Unknown"), false),
@@ -613,60 +604,60 @@ mod tests {
             (Some("2026-12-01T00:00:00Z"), Some("True"), false),
             (Some("soon"), Some("True"), false),
         ] {
-            let what = format!("{ends:?} {ready:?}");
+            let case = format!("{expires:?} {ready:?}");
             let mut view = View { now, ..approved() };
             let conditions: Vec<Value> = ready
                 .iter()
                 .map(|status| json!({"type": "Ready", "status": status}))
                 .collect();
             let cluster = view.cluster.as_mut().unwrap();
-            if let Some(ends) = ends {
-                meta::set_annotation(cluster, annotations::CREDENTIAL_EXPIRY, ends);
+            if let Some(expires) = expires {
+                meta::set_annotation(cluster, annotations::CREDENTIAL_EXPIRY, expires);
             }
             cluster["status"]["conditions"] = json!(conditions);
-            assert_eq!(settle_by(keep_up, &mut view), Next::Done, "{what}");
-            let is_away = view.token.is_none() && view.request["status"]["token"].is_null();
-            assert_eq!(is_away, is_put_away, "{what}");
+            assert_eq!(converge_with(maintain, &mut view), Next::Done, "{case}");
+            let is_absent = view.token.is_none() && view.request["status"]["token"].is_null();
+            assert_eq!(is_absent, is_revoked, "{case}");
             assert!(
                 view.role_binding.is_some() && view.request["status"]["caCertificate"].is_string(),
-                "{what}"
+                "{case}"
             );
-            // Another authority is told all the same, by the Secret if there is one.
-            view.authority = Some("bmV4dA==".to_owned());
+            // A new CA is published in either case, from the Secret if there is one.
+            view.ca = Some("bmV4dA==".to_owned());
             if let Some(token) = &mut view.token {
                 token["data"]["ca.crt"] = json!("bmV4dA==");
             }
-            assert_eq!(settle_by(keep_up, &mut view), Next::Done, "{what}");
-            assert_eq!(view.request["status"]["caCertificate"], "bmV4dA==", "{what}");
-            // Once it is not heard from any more, it gets one again.
+            assert_eq!(converge_with(maintain, &mut view), Next::Done, "{case}");
+            assert_eq!(view.request["status"]["caCertificate"], "bmV4dA==", "{case}");
+            // Once the cluster is no longer ready, it gets a token again.
             view.cluster.as_mut().unwrap()["status"]["conditions"] = json!([]);
-            if settle_by(keep_up, &mut view) == Next::Again(TOKEN_POLL) {
+            if converge_with(maintain, &mut view) == Next::Again(TOKEN_POLL) {
                 view.token.as_mut().unwrap()["data"] = credential_of("bmV3");
-                assert_eq!(settle_by(keep_up, &mut view), Next::Done, "{what}");
+                assert_eq!(converge_with(maintain, &mut view), Next::Done, "{case}");
             }
-            assert!(view.request["status"]["token"].is_string(), "{what}");
+            assert!(view.request["status"]["token"].is_string(), "{case}");
         }
     }
 
     #[test]
-    fn a_secret_that_will_not_go_is_waited_for() {
+    fn waits_for_a_terminating_secret() {
         let mut view = approved();
         view.token = Some(json!({"type": "Opaque", "metadata": {"deletionTimestamp": "x"}}));
-        let plan = keep_up(&view);
+        let plan = maintain(&view);
         assert_eq!((plan.writes(), plan.next), (false, Next::Again(TOKEN_POLL)));
     }
 
     #[test]
-    fn a_new_credential_is_handed_out_in_the_answer() {
+    fn publishes_a_new_credential_in_the_status() {
         let mut view = approved();
         view.token.as_mut().unwrap()["data"] = credential_of("bmV3");
-        assert_eq!(settle_by(keep_up, &mut view), Next::Done);
+        assert_eq!(converge_with(maintain, &mut view), Next::Done);
         assert_eq!(view.request["status"]["token"], "bmV3");
         assert_eq!(view.request["status"]["dedicatedNamespace"], "clusternet-x7k2p");
     }
 
     #[test]
-    fn whoever_leaves_or_was_not_approved_gets_nothing_back() {
+    fn restores_nothing_for_removed_or_unapproved_clusters() {
         let cases: [Case; 4] = [
             ("its cluster is gone", |it| it.cluster = None),
             ("its namespace is gone", |it| it.namespace = None),
@@ -677,11 +668,11 @@ mod tests {
                 it.request["status"]["result"] = json!("Denied")
             }),
         ];
-        for (what, change) in cases {
+        for (case, change) in cases {
             let mut view = approved();
             (view.role, view.cluster_role, view.token) = (None, None, None);
             change(&mut view);
-            assert_eq!(keep_up(&view), Plan::default(), "{what}");
+            assert_eq!(maintain(&view), Plan::default(), "{case}");
         }
     }
 
@@ -691,16 +682,16 @@ mod tests {
             request: request(),
             ..View::default()
         };
-        assert_eq!(settle(&mut view), Next::Again(TOKEN_POLL));
+        assert_eq!(converge(&mut view), Next::Again(TOKEN_POLL));
         assert!(is_open(&view.request));
         view.token.as_mut().unwrap()["data"] = json!({"token": "dG9r"});
         assert_eq!(
-            settle(&mut view),
+            converge(&mut view),
             Next::Again(TOKEN_POLL),
             "the authority is missing"
         );
         view.token.as_mut().unwrap()["data"] = json!({"token": "dG9r", "ca.crt": "Y2E="});
-        assert_eq!(settle(&mut view), Next::Done);
+        assert_eq!(converge(&mut view), Next::Done);
         assert_eq!(
             view.request["status"],
             json!({"result": "Approved", "dedicatedNamespace": "clusternet-x7k2p", "managedClusterName": "edge-7",
@@ -710,12 +701,12 @@ mod tests {
     }
 
     #[test]
-    fn makes_a_cluster_that_cannot_pass_for_another() {
+    fn a_cluster_cannot_impersonate_another() {
         let mut view = View {
             request: request(),
             ..View::default()
         };
-        settle(&mut view);
+        converge(&mut view);
         let cluster = view.cluster.unwrap();
         assert_eq!(meta::label(&cluster, labels::CLUSTER_ID), Some(ID));
         assert_eq!(meta::label(&cluster, "region"), Some("north"));
@@ -732,33 +723,41 @@ mod tests {
 
     #[test]
     fn a_name_belongs_to_the_first_that_asked_for_it() {
-        let namesake = json!({
+        let name_conflict = json!({
             "metadata": {"namespace": "clusternet-aaaaa", "name": "edge-7"}, "spec": {"clusterId": "id-of-another"}});
         let mut view = View {
             request: request(),
-            namesake: Some(namesake.clone()),
+            name_conflict: Some(name_conflict.clone()),
             ..View::default()
         };
-        let Next::Blocked(why) = settle(&mut view) else {
+        let Next::Blocked(message) = converge(&mut view) else {
             panic!("it waits")
         };
-        for (part, told) in [
+        for (part, expected) in [
             ("spec.clusterName", true),
             ("edge-7", true),
             ("clusternet-aaaaa", false),
             ("id-of-another", false),
         ] {
-            assert_eq!(why.contains(part), told, "{part} in {why}");
+            assert_eq!(message.contains(part), expected, "{part} in {message}");
         }
         assert!(
             view.namespace.is_none() && view.cluster.is_none(),
             "nothing is made for it"
         );
-        view.namesake = None;
-        assert_ne!(settle(&mut view), Next::Blocked(why.clone()), "the other left");
+        view.name_conflict = None;
+        assert_ne!(
+            converge(&mut view),
+            Next::Blocked(message.clone()),
+            "the other left"
+        );
         assert!(view.cluster.is_some());
-        view.namesake = Some(namesake);
-        assert_ne!(settle(&mut view), Next::Blocked(why), "it has the name already");
+        view.name_conflict = Some(name_conflict);
+        assert_ne!(
+            converge(&mut view),
+            Next::Blocked(message),
+            "it has the name already"
+        );
     }
 
     #[test]
@@ -769,7 +768,7 @@ mod tests {
             request: object,
             ..View::default()
         };
-        settle(&mut view);
+        converge(&mut view);
         assert_eq!(view.request["status"]["result"], "Denied");
         assert!(
             view.request["status"]["errorMessage"]
@@ -783,7 +782,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong_with_a_request() {
+    fn reports_an_invalid_cluster_name() {
         for (name, problem) in [
             ("", "spec.clusterName: Required value"),
             ("Edge_7", "spec.clusterName: Invalid value: \"Edge_7\": "),
@@ -791,7 +790,7 @@ mod tests {
         ] {
             let mut object = request();
             object["spec"]["clusterName"] = json!(name);
-            let Next::Blocked(why) = plan(&View {
+            let Next::Blocked(message) = plan(&View {
                 request: object,
                 ..View::default()
             })
@@ -799,7 +798,7 @@ mod tests {
             else {
                 panic!("{name}")
             };
-            assert!(why.contains(problem), "{why}");
+            assert!(message.contains(problem), "{message}");
         }
     }
 
@@ -818,7 +817,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_waits_for_its_init_workload_is_closed_from_the_first_moment() {
+    fn creates_clusters_with_their_initial_taints() {
         let taints = |waits_for_init: bool| {
             let view = View {
                 request: request(),
@@ -838,11 +837,11 @@ mod tests {
                 .map(|taint| taint["key"].as_str().unwrap().to_owned())
                 .collect()
         };
-        let (unheard, waiting) = (
+        let (unschedulable, waiting) = (
             "clusters.clusternet.io/unschedulable",
             "clusters.clusternet.io/initialization",
         );
-        assert_eq!(keys(&taints(false)), [unheard]);
-        assert_eq!(keys(&taints(true)), [unheard, waiting]);
+        assert_eq!(keys(&taints(false)), [unschedulable]);
+        assert_eq!(keys(&taints(true)), [unschedulable, waiting]);
     }
 }

@@ -1,8 +1,7 @@
-//! Keeps what approved clusters were granted: their rights as this version wants them, whatever became of those since,
-//! and a credential that works, told in the answer to their request.
+//! Maintains what approved clusters were granted: their RBAC objects as this version defines them, and a working
+//! credential in their request's status.
 //!
-//! Caches of the few objects tell when something is amiss, projected to what that takes; then everything is asked for
-//! live and planned by [`plan::keep_up`].
+//! Small projected caches detect drift. The objects are then read live and planned by [`plan::maintain`].
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -15,23 +14,24 @@ use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Chain};
 use serde_json::{Value, json};
 
-use super::{LOOKS, NO_CREDENTIAL, NO_TOKEN, authority_of, plan, rights, settle};
+use super::{NO_CREDENTIAL, NO_TOKEN, TOKEN_WARNING_RETRIES, converge, encoded_ca, plan, rbac};
 use crate::shared::Shared;
 
-/// The field of a projected object that says whether it is as it is to be.
-const AS_WANTED: &str = "asWanted";
-/// The field of a projected Role that says whose token it lets its holder renew; empty in a frozen one that lets nobody.
+/// The field of a projected object that says whether its rules are up to date.
+const UP_TO_DATE: &str = "asWanted";
+/// The field of a projected Role that names the ServiceAccount whose token it allows renewing. Empty in a frozen Role
+/// without that rule.
 const RENEWING: &str = "renewing";
-/// The field of a projected Secret, and of nothing on the wire, that stands for its credential.
+/// The field of a projected Secret that holds a hash of its credential. It is never sent.
 const FINGERPRINT: &str = "fingerprint";
 
 /// Runs until the token is cancelled.
 pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &CancellationToken) {
-    let granted = Granted::start(shared);
+    let grants = Grants::start(shared);
     tokio::select! {
         biased;
         () = stop.cancelled() => return,
-        () = granted.ready() => {}
+        () = grants.ready() => {}
     }
     let queue = shared.context.queue(
         "cluster_credentials",
@@ -42,26 +42,26 @@ pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
     );
     tokio::select! {
         biased;
-        () = granted.route(shared, &queue) => {}
-        () = queue.serve(workers, stop, |key| work(shared, &granted, &queue, key)) => {}
+        () = grants.handle_changes(shared, &queue) => {}
+        () = queue.serve(workers, stop, |key| reconcile(shared, &grants, &queue, key)) => {}
     }
 }
 
-/// What approved clusters were granted.
-struct Granted {
+/// The caches of the objects granted to approved clusters.
+struct Grants {
     cluster_roles: Cache,
     cluster_role_bindings: Cache,
     roles: Cache,
     role_bindings: Cache,
     tokens: Cache,
-    /// The parent's authorities. Nobody waits for them: a parent that was prepared by an earlier version does not let
-    /// the controllers read them.
-    authority: Cache,
+    /// The hub's CA ConfigMap. Its sync is not awaited, because a hub set up by an earlier version does not let the
+    /// controllers read it.
+    ca: Cache,
 }
 
-impl Granted {
+impl Grants {
     fn start(shared: &Shared) -> Self {
-        let rights = |resource: ApiResource| {
+        let rbac = |resource: ApiResource| {
             let ours = format!(
                 "{}={},{}={}",
                 labels::CREATED_BY,
@@ -70,7 +70,7 @@ impl Granted {
                 labels::RBAC_DEFAULTS
             );
             let options = CacheOptions {
-                project: project_rights,
+                project: project_rbac,
                 ..CacheOptions::labels(ours)
             };
             Cache::start(shared.client.clone(), resource, options)
@@ -85,17 +85,17 @@ impl Granted {
                 labels::CLUSTER_ID
             ))
         };
-        let authority = CacheOptions {
+        let ca = CacheOptions {
             field_selector: format!("metadata.name={}", names::ROOT_CA_CONFIG_MAP),
             ..CacheOptions::namespace(names::SYSTEM_NAMESPACE)
         };
         Self {
-            cluster_roles: rights(kubernetes::CLUSTER_ROLES),
-            cluster_role_bindings: rights(kubernetes::CLUSTER_ROLE_BINDINGS),
-            roles: rights(kubernetes::ROLES),
-            role_bindings: rights(kubernetes::ROLE_BINDINGS),
+            cluster_roles: rbac(kubernetes::CLUSTER_ROLES),
+            cluster_role_bindings: rbac(kubernetes::CLUSTER_ROLE_BINDINGS),
+            roles: rbac(kubernetes::ROLES),
+            role_bindings: rbac(kubernetes::ROLE_BINDINGS),
             tokens: Cache::start(shared.client.clone(), kubernetes::SECRETS, tokens),
-            authority: Cache::start(shared.client.clone(), kubernetes::CONFIG_MAPS, authority),
+            ca: Cache::start(shared.client.clone(), kubernetes::CONFIG_MAPS, ca),
         }
     }
 
@@ -106,7 +106,7 @@ impl Granted {
             roles,
             role_bindings,
             tokens,
-            authority: _,
+            ca: _,
         } = self;
         [cluster_roles, cluster_role_bindings, roles, role_bindings, tokens]
     }
@@ -117,11 +117,11 @@ impl Granted {
         }
     }
 
-    /// Queues the request that a change concerns, for ever.
-    async fn route(&self, shared: &Shared, queue: &Queue<ObjectKey>) {
+    /// Queues the affected request for every change, forever.
+    async fn handle_changes(&self, shared: &Shared, queue: &Queue<ObjectKey>) {
         let mut requests = shared.cache(&clusters::REGISTRATION_REQUESTS).subscribe();
         let mut members = shared.cache(&clusters::MANAGED_CLUSTERS).subscribe();
-        let mut authority = self.authority.subscribe();
+        let mut ca = self.ca.subscribe();
         let [mut first, mut second, mut third, mut fourth, mut fifth] = self.all().map(Cache::subscribe);
         loop {
             let change = tokio::select! {
@@ -135,7 +135,7 @@ impl Granted {
                     queue.add(ObjectKey::new("", names::for_cluster(id)));
                     continue;
                 }
-                _ = authority.next() => {
+                _ = ca.next() => {
                     for request in shared.cache(&clusters::REGISTRATION_REQUESTS).list() {
                         queue.add(ObjectKey::of(&request));
                     }
@@ -151,57 +151,58 @@ impl Granted {
         }
     }
 
-    /// Whether a request that was granted has all that belongs to it, as far as the caches show.
-    fn has_all(&self, shared: &Shared, request: &Value) -> bool {
+    /// Returns whether the caches show everything that an approved request needs.
+    fn is_up_to_date(&self, shared: &Shared, request: &Value) -> bool {
         let name = meta::name(request);
-        let home = request["status"]["dedicatedNamespace"].as_str();
+        let cluster_namespace = request["status"]["dedicatedNamespace"].as_str();
         let (Some(cluster_role), Some(cluster_role_binding), Some(role), Some(role_binding)) = (
             self.cluster_roles.get(None, name),
             self.cluster_role_bindings.get(None, name),
-            self.roles.get(home, names::MANAGED_CLUSTER_ROLE),
-            self.role_bindings.get(home, names::MANAGED_CLUSTER_ROLE),
+            self.roles.get(cluster_namespace, names::MANAGED_CLUSTER_ROLE),
+            self.role_bindings
+                .get(cluster_namespace, names::MANAGED_CLUSTER_ROLE),
         ) else {
             return false;
         };
         let account = json!({"metadata": role_binding["subjects"][0]});
-        let token = self.tokens.get(home, meta::name(&account));
+        let token = self.tokens.get(cluster_namespace, meta::name(&account));
         let status = &request["status"];
         let cluster = status["managedClusterName"].as_str().unwrap_or_default();
-        let cluster = shared.cache(&clusters::MANAGED_CLUSTERS).get(home, cluster);
-        let is_equipped = if cluster.is_some_and(|it| plan::renews_itself(&it, shared.env.now())) {
-            let authority = self.authority.list().first().and_then(|it| authority_of(it));
-            token.is_none()
-                && status["token"].is_null()
-                && authority.is_none_or(|authority| status["caCertificate"] == authority)
+        let cluster = shared
+            .cache(&clusters::MANAGED_CLUSTERS)
+            .get(cluster_namespace, cluster);
+        let has_credential = if cluster.is_some_and(|it| plan::renews_own_token(&it, shared.env.now())) {
+            let ca = self.ca.list().first().and_then(|it| encoded_ca(it));
+            token.is_none() && status["token"].is_null() && ca.is_none_or(|ca| status["caCertificate"] == ca)
         } else {
-            let handed_out = fingerprint(&status["token"], &status["caCertificate"]);
-            token.is_some_and(|token| token[FINGERPRINT] == handed_out)
+            let published = fingerprint(&status["token"], &status["caCertificate"]);
+            token.is_some_and(|token| token[FINGERPRINT] == published)
         };
-        cluster_role[AS_WANTED] == true
-            && role[AS_WANTED] == true
+        cluster_role[UP_TO_DATE] == true
+            && role[UP_TO_DATE] == true
             && cluster_role_binding["subjects"]
-                == rights::cluster_subjects(&account, plan::cluster_name(request))
+                == rbac::cluster_subjects(&account, plan::cluster_name(request))
             && [meta::name(&account), ""].contains(&role[RENEWING].as_str().unwrap_or_default())
-            && is_equipped
+            && has_credential
     }
 }
 
-/// The request of the cluster that an object belongs to.
+/// Returns the key of the request of the cluster that an object belongs to.
 fn request_of(change: &Change) -> ObjectKey {
     let id = meta::label(change.object(), labels::CLUSTER_ID).unwrap_or_default();
     ObjectKey::new("", names::for_cluster(id))
 }
 
-async fn work(shared: &Shared, granted: &Granted, queue: &Queue<ObjectKey>, key: ObjectKey) -> Outcome {
+async fn reconcile(shared: &Shared, grants: &Grants, queue: &Queue<ObjectKey>, key: ObjectKey) -> Outcome {
     let Some(request) = shared.cache(&clusters::REGISTRATION_REQUESTS).get_key(&key) else {
         return Outcome::Done;
     };
-    if !plan::is_approved(&request) || granted.has_all(shared, &request) {
+    if !plan::is_approved(&request) || grants.is_up_to_date(shared, &request) {
         return Outcome::Done;
     }
-    match settle(shared, &request, plan::keep_up, |_| true).await {
+    match converge(shared, &request, plan::maintain, |_| true).await {
         Ok(Next::Again(_)) => {
-            if queue.failures(&key) == LOOKS {
+            if queue.failures(&key) == TOKEN_WARNING_RETRIES {
                 shared
                     .context
                     .record(&request, EventKind::Warning, NO_CREDENTIAL, NO_TOKEN);
@@ -221,37 +222,37 @@ async fn work(shared: &Shared, granted: &Granted, queue: &Queue<ObjectKey>, key:
     }
 }
 
-/// Of roles and bindings, what tells whether they are as they are to be.
-fn project_rights(object: Value) -> Value {
+/// Reduces a role or binding to what shows whether it is up to date.
+fn project_rbac(object: Value) -> Value {
     let id = meta::label(&object, labels::CLUSTER_ID).unwrap_or_default();
     let rules = match meta::kind(&object) {
-        "ClusterRole" => rights::cluster_rules(id),
-        "Role" => rights::namespace_rules(rights::renewing(&object)),
+        "ClusterRole" => rbac::cluster_rules(id),
+        "Role" => rbac::namespace_rules(rbac::renewable_account(&object)),
         _ => object["rules"].clone(),
     };
-    let as_wanted = rights::correction(&object, &json!({"rules": rules}), "rules").is_none();
+    let up_to_date = rbac::update_patch(&object, &json!({"rules": rules}), "rules").is_none();
     json!({
-        "metadata": essence(&object), "subjects": object["subjects"], AS_WANTED: as_wanted,
-        RENEWING: rights::renewing(&object),
+        "metadata": minimal_metadata(&object), "subjects": object["subjects"], UP_TO_DATE: up_to_date,
+        RENEWING: rbac::renewable_account(&object),
     })
 }
 
 fn project_token(secret: Value) -> Value {
     let fingerprint = fingerprint(&secret["data"]["token"], &secret["data"]["ca.crt"]);
-    json!({"metadata": essence(&secret), FINGERPRINT: fingerprint})
+    json!({"metadata": minimal_metadata(&secret), FINGERPRINT: fingerprint})
 }
 
-fn essence(object: &Value) -> Value {
+fn minimal_metadata(object: &Value) -> Value {
     json!({
         "name": meta::name(object), "namespace": meta::namespace(object),
         "labels": {labels::CLUSTER_ID: meta::label(object, labels::CLUSTER_ID)},
     })
 }
 
-/// Stands for a credential without holding it.
-fn fingerprint(token: &Value, authority: &Value) -> u64 {
+/// Hashes a credential, so that it can be compared without being cached.
+fn fingerprint(token: &Value, ca: &Value) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (token.as_str(), authority.as_str()).hash(&mut hasher);
+    (token.as_str(), ca.as_str()).hash(&mut hasher);
     hasher.finish()
 }
 
@@ -260,9 +261,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_projected_right_says_whether_it_is_as_it_is_to_be() {
+    fn projection_reports_whether_rules_are_up_to_date() {
         let account = json!({"metadata": {"name": "a", "namespace": "ns"}});
-        let spoilt = |mut object: Value| {
+        let modified = |mut object: Value| {
             object["rules"] = json!([]);
             object
         };
@@ -271,14 +272,14 @@ mod tests {
             object
         };
         for (object, expected) in [
-            (rights::cluster_role("id"), true),
-            (rights::role("id", "ns", &account), true),
-            (rights::cluster_role_binding("id", &account, "edge-7"), true),
-            (spoilt(rights::cluster_role("id")), false),
-            (spoilt(rights::role("id", "ns", &account)), false),
-            (frozen(spoilt(rights::role("id", "ns", &account))), true),
+            (rbac::cluster_role("id"), true),
+            (rbac::role("id", "ns", &account), true),
+            (rbac::cluster_role_binding("id", &account, "edge-7"), true),
+            (modified(rbac::cluster_role("id")), false),
+            (modified(rbac::role("id", "ns", &account)), false),
+            (frozen(modified(rbac::role("id", "ns", &account))), true),
         ] {
-            assert_eq!(project_rights(object.clone())[AS_WANTED], expected, "{object}");
+            assert_eq!(project_rbac(object.clone())[UP_TO_DATE], expected, "{object}");
         }
     }
 }

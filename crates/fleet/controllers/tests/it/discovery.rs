@@ -1,4 +1,4 @@
-//! Clusters of Cluster API, whose management cluster is played by hand.
+//! Tests cluster discovery against a simulated Cluster API management cluster.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ const SETS: ApiResource = ApiResource::namespaced(
     "ClusterResourceSet",
 );
 
-/// A definition that lets everything through.
-fn definition(resource: &ApiResource) -> Value {
+/// Returns a CRD that accepts any object.
+fn crd_for(resource: &ApiResource) -> Value {
     json!({
         "metadata": {"name": format!("{}.{}", resource.plural, resource.group)},
         "spec": {
@@ -60,36 +60,34 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
         clock: Arc::new(StandingClock::default()),
         ..paused_env()
     };
-    let parent = Plane::start_parent(&env).await;
+    let hub = Plane::start_parent(&env).await;
     let management = Plane::start(&env).await;
     for resource in [&CLUSTERS, &SETS] {
         management
-            .create(
-                &kubernetes::CUSTOM_RESOURCE_DEFINITIONS,
-                None,
-                &definition(resource),
-            )
+            .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd_for(resource))
             .await;
     }
     management.create_namespaces(&["capi-system", "old", "new"]).await;
-    // It was there before anybody looked.
+    // This cluster exists before the controller starts.
     provision(&management, "old", "first").await;
 
     let stop = CancellationToken::new();
     let clients = Clients {
-        parent: parent.client.clone(),
+        hub: hub.client.clone(),
         cluster_api: Some(management.client.clone()),
     };
     let config = Config::default().with_controllers(["clusterdiscovery"]).unwrap();
     let running = tokio::spawn(controllers::run(config, clients, env, stop.clone()));
 
-    // Half of what is needed is told.
-    let mut half = settings("tombolo:1");
-    half["data"]["regToken"] = json!("");
-    let home = Some("capi-system");
-    management.create(&kubernetes::SECRETS, home, &half).await;
+    // Incomplete settings are reported.
+    let mut incomplete = settings("tombolo:1");
+    incomplete["data"]["regToken"] = json!("");
+    let namespace = Some("capi-system");
     management
-        .await_any(&kubernetes::EVENTS, home, |event| {
+        .create(&kubernetes::SECRETS, namespace, &incomplete)
+        .await;
+    management
+        .await_any(&kubernetes::EVENTS, namespace, |event| {
             event["reason"] == "FailedClusterDiscovery"
                 && event["message"].as_str().unwrap().contains("\"regToken\"")
         })
@@ -97,8 +95,10 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
     assert!(management.list(&SETS, Some("old")).await.is_empty());
 
     let name = "clusternet-cluster-api";
-    let whole = settings("tombolo:1");
-    management.change(&kubernetes::SECRETS, home, name, &whole).await;
+    let complete = settings("tombolo:1");
+    management
+        .change(&kubernetes::SECRETS, namespace, name, &complete)
+        .await;
     let set = management.await_object(&SETS, Some("old"), name, |_| true).await;
     for reference in set["spec"]["resources"].as_array().unwrap() {
         let resource = match reference["kind"].as_str().unwrap() {
@@ -114,11 +114,11 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
         })
         .await;
 
-    // One that comes later, and one that is not there yet.
+    // A cluster that is provisioned later.
     provision(&management, "new", "second").await;
     management.await_object(&SETS, Some("new"), name, |_| true).await;
     management
-        .change(&kubernetes::SECRETS, home, name, &settings("tombolo:2"))
+        .change(&kubernetes::SECRETS, namespace, name, &settings("tombolo:2"))
         .await;
     for namespace in ["old", "new"] {
         management
@@ -137,7 +137,7 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
         ..old
     });
     for resource in [&clusters, &sets] {
-        let mut crd = definition(resource);
+        let mut crd = crd_for(resource);
         let new = crd["spec"]["versions"][0].take();
         let mut old = new.clone();
         (old["name"], old["served"], old["storage"]) = (json!("v1beta1"), json!(false), json!(false));

@@ -8,52 +8,52 @@ use super::harness::{self, Fleet};
 
 const MANIFEST: &str = "deployments.shop.web";
 
-/// What an agent reports of the present generation of its Description, with so many replicas ready.
-async fn report(fleet: &Fleet, home: &str, replicas: i64) {
-    let description = fleet.await_one(&apps::DESCRIPTIONS, home).await;
+/// Reports, as an agent would, that `replicas` replicas of the current generation are ready.
+async fn report(fleet: &Fleet, namespace: &str, replicas: i64) {
+    let description = fleet.await_one(&apps::DESCRIPTIONS, namespace).await;
     let ready = json!({"observedGeneration": 1, "replicas": replicas, "updatedReplicas": replicas,
         "readyReplicas": replicas, "availableReplicas": replicas});
     let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web", "observedStatus": ready});
     let status = json!({"phase": "Success", "observedGeneration": meta::generation(&description), "manifestStatuses": [web]});
-    fleet.report(home, meta::name(&description), &status).await;
+    fleet.report(namespace, meta::name(&description), &status).await;
 }
 
 async fn edit(fleet: &Fleet, template: Value) {
     let patch = json!({"template": template});
     fleet
-        .change(&apps::MANIFESTS, "clusternet-reserved", MANIFEST, None, &patch)
+        .patch(&apps::MANIFESTS, "clusternet-reserved", MANIFEST, None, &patch)
         .await;
 }
 
 /// A Deployment of two replicas that is available in one cluster, and that cluster's namespace.
 async fn available() -> (Fleet, String) {
     let fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
-    fleet.heartbeat(&home, "edge-7").await;
+    let namespace = fleet.join("edge-7").await;
+    fleet.heartbeat(&namespace, "edge-7").await;
     fleet.manifest("apps/v1", "Deployment", "shop", "web").await;
     edit(&fleet, json!({"spec": {"replicas": 2}})).await;
-    fleet.subscribe(&[&home]).await;
-    report(&fleet, &home, 2).await;
+    fleet.subscribe(&[&namespace]).await;
+    report(&fleet, &namespace, 2).await;
     fleet.await_condition("Available", "True", "").await;
-    (fleet, home)
+    (fleet, namespace)
 }
 
-async fn await_neither(fleet: &Fleet, why: &str) {
+async fn await_neither(fleet: &Fleet, message: &str) {
     for kind in ["Applied", "Available"] {
-        fleet.await_condition(kind, "False", why).await;
+        fleet.await_condition(kind, "False", message).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edit_counts_from_the_moment_it_is_stored_until_a_cluster_reports_on_it() {
-    let (mut fleet, home) = available().await;
+async fn an_edit_is_unapplied_until_a_cluster_reports_it() {
+    let (mut fleet, namespace) = available().await;
     let slow = json!({"metadata": {"annotations": {annotations::SETTLE: "10s"}}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &slow)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &slow)
         .await;
     edit(&fleet, json!({"spec": {"replicas": 5}})).await;
     await_neither(&fleet, "the latest generation is not applied yet").await;
-    let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+    let description = fleet.await_one(&apps::DESCRIPTIONS, &namespace).await;
     assert_eq!(harness::replicas(&description), 2, "the edit has not settled");
     let conditions = async || {
         let subscription = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
@@ -62,14 +62,14 @@ async fn an_edit_counts_from_the_moment_it_is_stored_until_a_cluster_reports_on_
     let before = conditions().await;
     let name = meta::name(&description);
     fleet
-        .await_object(&apps::DESCRIPTIONS, Some(&home), name, |it| {
+        .await_object(&apps::DESCRIPTIONS, Some(&namespace), name, |it| {
             harness::replicas(it) == 5
         })
         .await;
     fleet.idle().await;
     assert_eq!(conditions().await, before, "they were never True in between");
 
-    report(&fleet, &home, 2).await;
+    report(&fleet, &namespace, 2).await;
     fleet.await_condition("Applied", "True", "").await;
     fleet
         .await_condition(
@@ -78,7 +78,7 @@ async fn an_edit_counts_from_the_moment_it_is_stored_until_a_cluster_reports_on_
             "Deployment shop/web has 2 of 5 replicas ready",
         )
         .await;
-    report(&fleet, &home, 5).await;
+    report(&fleet, &namespace, 5).await;
     fleet.await_condition("Available", "True", "").await;
     await_neither(&fleet, "the cluster is not ready (Ready is Unknown) (edge-7)").await;
     fleet.stop().await;
@@ -94,13 +94,15 @@ async fn an_edit_that_changes_no_description_ends_as_applied() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_override_is_told_until_it_is_gone() {
-    let (mut fleet, home) = available().await;
+async fn reports_a_dropped_override_until_it_is_deleted() {
+    let (mut fleet, namespace) = available().await;
     let patch = "[{op: replace, path: /spec/replicas, value: 3}, {op: add, path: /spec/no/such, value: 1}]";
     let policy = json!({"metadata": {"name": "site"}, "spec": {"overridePolicy": "ApplyNow",
         "feed": {"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web"},
         "overrides": [{"name": "grow", "type": "JSONPatch", "value": patch}]}});
-    fleet.create(&apps::LOCALIZATIONS, Some(&home), &policy).await;
+    fleet
+        .create(&apps::LOCALIZATIONS, Some(&namespace), &policy)
+        .await;
     let dropped = fleet
         .await_condition("OverridesDropped", "True", "Localization site: override \"grow\"")
         .await;
@@ -120,7 +122,7 @@ async fn a_dropped_override_is_told_until_it_is_gone() {
         .await;
     fleet.await_condition("Available", "True", "").await;
 
-    fleet.delete(&apps::LOCALIZATIONS, Some(&home), "site").await;
+    fleet.delete(&apps::LOCALIZATIONS, Some(&namespace), "site").await;
     fleet.await_condition("Applied", "True", "").await;
     let subscription = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     assert_eq!(subscription["status"]["conditions"].as_array().unwrap().len(), 2);

@@ -1,4 +1,4 @@
-//! Deletions on the hub end in every order, and say what they wait for and what they leave.
+//! Deletions on the hub finish in every order, and report what they wait for and what they leave behind.
 
 use api::{annotations, apps, clusters, finalizers, kubernetes, labels, names};
 use kubeio::{DeleteOptions, ListOptions, Patch, WatchEvent};
@@ -10,7 +10,7 @@ use super::harness::Fleet;
 /// A hub that deletes namespaces, with the templates of an application.
 async fn hub() -> Fleet {
     let fleet = Fleet::start().await;
-    fleet.govern().await;
+    fleet.start_gc().await;
     fleet.manifest("v1", "Namespace", "", "shop").await;
     fleet.manifest("v1", "ConfigMap", "shop", "prices").await;
     fleet
@@ -19,19 +19,21 @@ async fn hub() -> Fleet {
 /// Adds a cluster that got the application and whose agent has stopped since. Returns the cluster's namespace and the name
 /// of its Description.
 async fn deliver(fleet: &Fleet) -> (String, String) {
-    let home = fleet.join("edge-7").await;
-    fleet.heartbeat(&home, "edge-7").await;
+    let cluster_namespace = fleet.join("edge-7").await;
+    fleet.heartbeat(&cluster_namespace, "edge-7").await;
     let credential =
         json!({"metadata": {"name": names::CHILD_DEPLOYER_SECRET, "finalizers": [finalizers::APP]}});
-    fleet.create(&kubernetes::SECRETS, Some(&home), &credential).await;
-    fleet.subscribe(&[&home]).await;
-    let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
-    (home, meta::name(&description).to_owned())
+    fleet
+        .create(&kubernetes::SECRETS, Some(&cluster_namespace), &credential)
+        .await;
+    fleet.subscribe(&[&cluster_namespace]).await;
+    let description = fleet.await_one(&apps::DESCRIPTIONS, &cluster_namespace).await;
+    (cluster_namespace, meta::name(&description).to_owned())
 }
 
 async fn all(fleet: &Fleet, resource: &ApiResource) -> Vec<Value> {
-    let own = ListOptions::labels(labels::CLUSTER_ID);
-    fleet.client.list(resource, None, &own).await.unwrap().items
+    let selector = ListOptions::labels(labels::CLUSTER_ID);
+    fleet.client.list(resource, None, &selector).await.unwrap().items
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -44,19 +46,34 @@ enum Step {
 }
 
 impl Step {
-    async fn take(self, fleet: &Fleet, home: &str, request: &str) {
+    async fn run(self, fleet: &Fleet, cluster_namespace: &str, request: &str) {
         let (client, managed) = (&fleet.client, &clusters::MANAGED_CLUSTERS);
         let options = DeleteOptions::background();
         let result = match self {
-            Self::Cluster => client.delete(managed, Some(home), "edge-7", &options).await,
+            Self::Cluster => {
+                client
+                    .delete(managed, Some(cluster_namespace), "edge-7", &options)
+                    .await
+            }
             Self::ForceCluster => {
                 let patch = json!({"metadata": {"finalizers": null}});
                 client
-                    .patch(managed, Some(home), "edge-7", None, Patch::Merge, &patch)
+                    .patch(
+                        managed,
+                        Some(cluster_namespace),
+                        "edge-7",
+                        None,
+                        Patch::Merge,
+                        &patch,
+                    )
                     .await
                     .map(drop)
             }
-            Self::Namespace => client.delete(&kubernetes::NAMESPACES, None, home, &options).await,
+            Self::Namespace => {
+                client
+                    .delete(&kubernetes::NAMESPACES, None, cluster_namespace, &options)
+                    .await
+            }
             Self::Subscription => {
                 client
                     .delete(&apps::SUBSCRIPTIONS, Some("default"), "app", &options)
@@ -88,7 +105,7 @@ fn orders(steps: &[Step]) -> Vec<Vec<Step>> {
     (0..steps.len()).flat_map(beginning_with).collect()
 }
 
-/// Takes the steps in every order, each after the controllers have reacted to the one before.
+/// Runs the steps in every order, each after the controllers have reacted to the one before.
 #[expect(
     clippy::print_stderr,
     reason = "a failure shows the order that it happened in"
@@ -97,17 +114,19 @@ async fn ends_in_every_order(steps: &[Step]) {
     let mut fleet = hub().await;
     for order in orders(steps) {
         eprintln!("{order:?}");
-        let (home, _) = deliver(&fleet).await;
+        let (cluster_namespace, _) = deliver(&fleet).await;
         let request = all(&fleet, &clusters::REGISTRATION_REQUESTS).await.remove(0);
         for step in &order {
-            step.take(&fleet, &home, meta::name(&request)).await;
+            step.run(&fleet, &cluster_namespace, meta::name(&request)).await;
             fleet.idle().await;
         }
         fleet.env.advance(30);
         fleet
             .await_gone(&apps::SUBSCRIPTIONS, Some("default"), "app")
             .await;
-        fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+        fleet
+            .await_gone(&kubernetes::NAMESPACES, None, &cluster_namespace)
+            .await;
         fleet.idle().await;
         // A denied request stays, with the permission to read it and no other.
         assert!(
@@ -124,18 +143,18 @@ async fn ends_in_every_order(steps: &[Step]) {
             &kubernetes::CLUSTER_ROLES,
             &kubernetes::CLUSTER_ROLE_BINDINGS,
         ] {
-            for left in all(&fleet, resource).await {
-                assert!(!left.to_string().contains(&home), "{left}");
-                fleet.delete(resource, None, meta::name(&left)).await;
+            for remaining in all(&fleet, resource).await {
+                assert!(!remaining.to_string().contains(&cluster_namespace), "{remaining}");
+                fleet.delete(resource, None, meta::name(&remaining)).await;
             }
         }
-        let told = fleet
+        let messages = fleet
             .await_events("Subscription", "app", "ObjectsLeftBehind")
             .await;
-        assert!(told[0].starts_with("cluster \"edge-7\" "), "{told:?}");
+        assert!(messages[0].starts_with("cluster \"edge-7\" "), "{messages:?}");
         assert!(
-            told[0].ends_with("Namespace shop, ConfigMap shop/prices"),
-            "{told:?}"
+            messages[0].ends_with("Namespace shop, ConfigMap shop/prices"),
+            "{messages:?}"
         );
         let events = fleet
             .client
@@ -155,50 +174,58 @@ async fn ends_in_every_order(steps: &[Step]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_order_of_deletion_ends_and_says_what_is_left() {
+async fn every_deletion_order_finishes_and_reports_leftovers() {
     use Step::{Cluster, ForceCluster, Namespace, Request, Subscription};
     ends_in_every_order(&[Cluster, ForceCluster, Namespace, Subscription, Request]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_namespace_that_is_deleted_takes_its_cluster_along() {
+async fn deleting_a_namespace_deregisters_its_cluster() {
     ends_in_every_order(&[Step::Namespace, Step::Subscription]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_release_without_a_description_does_not_hold_a_namespace() {
     let mut fleet = hub().await;
-    let (home, _) = deliver(&fleet).await;
+    let (cluster_namespace, _) = deliver(&fleet).await;
     let release = json!({"metadata": {"name": "sql", "finalizers": [finalizers::APP]},
         "spec": {"repo": "https://charts.example.com", "chart": "sql", "targetNamespace": "db"}});
-    fleet.create(&apps::HELM_RELEASES, Some(&home), &release).await;
-    fleet.delete(&kubernetes::NAMESPACES, None, &home).await;
+    fleet
+        .create(&apps::HELM_RELEASES, Some(&cluster_namespace), &release)
+        .await;
+    fleet
+        .delete(&kubernetes::NAMESPACES, None, &cluster_namespace)
+        .await;
     fleet.env.advance(30);
-    fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+    fleet
+        .await_gone(&kubernetes::NAMESPACES, None, &cluster_namespace)
+        .await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_cluster_leaves_though_no_scheduler_unbinds_it() {
     let mut fleet = hub().await;
-    let (home, description) = deliver(&fleet).await;
+    let (cluster_namespace, description) = deliver(&fleet).await;
     fleet
-        .delete(&clusters::MANAGED_CLUSTERS, Some(&home), "edge-7")
+        .delete(&clusters::MANAGED_CLUSTERS, Some(&cluster_namespace), "edge-7")
         .await;
-    fleet.take_away(&home, &description).await;
-    fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+    fleet.finalize(&cluster_namespace, &description).await;
+    fleet
+        .await_gone(&kubernetes::NAMESPACES, None, &cluster_namespace)
+        .await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_namespace_that_only_loses_its_label_keeps_its_cluster() {
     let mut fleet = hub().await;
-    let (home, _) = deliver(&fleet).await;
+    let (cluster_namespace, _) = deliver(&fleet).await;
     let patch = json!({"metadata": {"labels": {labels::CREATED_BY: null}}});
     let namespaces = &kubernetes::NAMESPACES;
     fleet
         .client
-        .patch(namespaces, None, &home, None, Patch::Merge, &patch)
+        .patch(namespaces, None, &cluster_namespace, None, Patch::Merge, &patch)
         .await
         .unwrap();
     fleet.idle().await;
@@ -208,14 +235,16 @@ async fn a_namespace_that_only_loses_its_label_keeps_its_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_stays_in_an_expelled_cluster_is_told() {
+async fn reports_objects_left_in_an_expelled_cluster() {
     let mut fleet = hub().await;
-    let (home, _) = deliver(&fleet).await;
+    let (cluster_namespace, _) = deliver(&fleet).await;
     let managed = &clusters::MANAGED_CLUSTERS;
     let expel = json!({"metadata": {"annotations": {annotations::EXPEL: "true"}}});
-    fleet.change(managed, &home, "edge-7", None, &expel).await;
+    fleet
+        .patch(managed, &cluster_namespace, "edge-7", None, &expel)
+        .await;
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
-    fleet.delete(managed, Some(&home), "edge-7").await;
+    fleet.delete(managed, Some(&cluster_namespace), "edge-7").await;
     assert_eq!(
         fleet
             .await_events("Subscription", "app", "ObjectsLeftBehind")
@@ -225,17 +254,19 @@ async fn what_stays_in_an_expelled_cluster_is_told() {
           Namespace shop, ConfigMap shop/prices"
         ]
     );
-    fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+    fleet
+        .await_gone(&kubernetes::NAMESPACES, None, &cluster_namespace)
+        .await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deleted_subscription_says_what_it_waits_for_and_what_a_lost_cluster_keeps() {
+async fn a_deleted_subscription_reports_blockers_and_leftovers() {
     let mut fleet = hub().await;
-    let (home, description) = deliver(&fleet).await;
+    let (cluster_namespace, description) = deliver(&fleet).await;
     let held = json!({"metadata": {"finalizers": [finalizers::APP, "example.com/audit"]}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &held)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &held)
         .await;
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     let applied = fleet
@@ -243,22 +274,22 @@ async fn a_deleted_subscription_says_what_it_waits_for_and_what_a_lost_cluster_k
         .await;
     assert_eq!(applied["reason"], "Deleting");
 
-    let why = "ConfigMap shop/prices: waits for finalizer example.com/backup";
+    let message = "ConfigMap shop/prices: waits for finalizer example.com/backup";
     let removing = json!({"phase": "Uninstalling",
         "manifestStatuses": [{"apiVersion": "v1", "kind": "ConfigMap", "namespace": "shop", "name": "prices"}],
-        "conditions": [{"type": "Applied", "status": "False", "reason": "Removing", "message": why,
+        "conditions": [{"type": "Applied", "status": "False", "reason": "Removing", "message": message,
                         "lastTransitionTime": "2026-01-01T00:00:00Z"}]});
-    fleet.report(&home, &description, &removing).await;
-    let expected = format!("waiting for deletion in 1 of 1 cluster(s): {why} (edge-7)");
+    fleet.report(&cluster_namespace, &description, &removing).await;
+    let expected = format!("waiting for deletion in 1 of 1 cluster(s): {message} (edge-7)");
     fleet.await_condition("Applied", "False", &expected).await;
     fleet.await_condition("Available", "False", &expected).await;
 
-    let told = fleet
+    let messages = fleet
         .await_events("Subscription", "app", "ObjectsLeftBehind")
         .await;
     assert!(
-        told[0].ends_with("(Ready is Unknown)); 1 object(s) may remain in it: ConfigMap shop/prices"),
-        "{told:?}"
+        messages[0].ends_with("(Ready is Unknown)); 1 object(s) may remain in it: ConfigMap shop/prices"),
+        "{messages:?}"
     );
     fleet
         .await_condition(
@@ -273,23 +304,33 @@ async fn a_deleted_subscription_says_what_it_waits_for_and_what_a_lost_cluster_k
 #[tokio::test(start_paused = true)]
 async fn no_agent_sees_a_deletion_when_its_cluster_keeps_its_objects() {
     let mut fleet = hub().await;
-    let (home, _) = deliver(&fleet).await;
+    let (cluster_namespace, _) = deliver(&fleet).await;
     let release = json!({"metadata": {"name": "db", "finalizers": [finalizers::APP]},
         "spec": {"repo": "https://charts.example", "chart": "db", "targetNamespace": "shop"}});
-    fleet.create(&apps::HELM_RELEASES, Some(&home), &release).await;
+    fleet
+        .create(&apps::HELM_RELEASES, Some(&cluster_namespace), &release)
+        .await;
     let mut watches = Vec::new();
     for resource in [&apps::DESCRIPTIONS, &apps::HELM_RELEASES] {
         let watch = fleet
             .client
-            .watch(resource, Some(&home), &kubeio::WatchOptions::default())
+            .watch(
+                resource,
+                Some(&cluster_namespace),
+                &kubeio::WatchOptions::default(),
+            )
             .await;
         watches.push(watch.unwrap());
     }
     let managed = &clusters::MANAGED_CLUSTERS;
     let keep = json!({"metadata": {"annotations": {annotations::KEEP: "true"}}});
-    fleet.change(managed, &home, "edge-7", None, &keep).await;
-    fleet.delete(managed, Some(&home), "edge-7").await;
-    fleet.await_gone(&kubernetes::NAMESPACES, None, &home).await;
+    fleet
+        .patch(managed, &cluster_namespace, "edge-7", None, &keep)
+        .await;
+    fleet.delete(managed, Some(&cluster_namespace), "edge-7").await;
+    fleet
+        .await_gone(&kubernetes::NAMESPACES, None, &cluster_namespace)
+        .await;
     for mut watch in watches {
         loop {
             match watch.next().await.unwrap().unwrap() {

@@ -1,4 +1,4 @@
-//! A server on a simulated disk, the controllers, and everybody else played by hand.
+//! A test fixture with an API server on a simulated disk and the controllers. Tests play all other components.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -19,17 +19,17 @@ use tokio::task::JoinHandle;
 /// The token of every service account.
 pub(crate) const TOKEN: &str = "dG9rZW4=";
 
-/// A wall clock that stands unless it is moved.
+/// A wall clock that only moves when it is advanced.
 #[derive(Debug)]
-pub(crate) struct Wall(AtomicI64);
+pub(crate) struct ManualClock(AtomicI64);
 
-impl Wall {
+impl ManualClock {
     pub(crate) fn advance(&self, seconds: i64) {
         self.0.fetch_add(seconds, Ordering::SeqCst);
     }
 }
 
-impl Clock for Wall {
+impl Clock for ManualClock {
     fn now(&self) -> jiff::Timestamp {
         jiff::Timestamp::from_second(self.0.load(Ordering::SeqCst)).unwrap()
     }
@@ -37,8 +37,8 @@ impl Clock for Wall {
 
 pub(crate) struct Fleet {
     pub(crate) client: Client,
-    pub(crate) env: Arc<Wall>,
-    /// Whether somebody fills token Secrets.
+    pub(crate) env: Arc<ManualClock>,
+    /// Whether the fake token controller populates token Secrets.
     pub(crate) fills_tokens: Arc<AtomicBool>,
     pub(crate) config: controllers::Config,
     /// The resource whose watch events reach the controllers three seconds late, from their next start.
@@ -53,10 +53,10 @@ impl Fleet {
         Self::start_with(controllers::Config::default()).await
     }
 
-    pub(crate) async fn start_with(controlling: controllers::Config) -> Self {
-        let wall = Arc::new(Wall(AtomicI64::new(1_800_000_000)));
+    pub(crate) async fn start_with(controllers_config: controllers::Config) -> Self {
+        let clock = Arc::new(ManualClock(AtomicI64::new(1_800_000_000)));
         let env = Env {
-            clock: wall.clone(),
+            clock: clock.clone(),
             ..Env::system()
         };
         let disk = clock::disk::SimDisk::new(1);
@@ -87,9 +87,9 @@ impl Fleet {
         }
         let mut fleet = Self {
             client,
-            env: wall,
+            env: clock,
             fills_tokens: Arc::new(AtomicBool::new(true)),
-            config: controlling,
+            config: controllers_config,
             lagging: None,
             server,
             stop: CancellationToken::new(),
@@ -105,7 +105,7 @@ impl Fleet {
             move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
                 let uri = request.uri().to_string();
                 let lags = uri.contains(&format!("/{plural}?")) && uri.contains("watch=");
-                let answer = server.handle(
+                let response = server.handle(
                     request.map(rest::Body::new),
                     rest::Caller::User(UserInfo::loopback()),
                 );
@@ -114,7 +114,7 @@ impl Fleet {
                         tokio::time::sleep(Duration::from_secs(3 * u64::from(lags))).map(|()| chunk)
                     };
                     let body = |body: rest::Body| rest::Body::from_stream(body.into_data_stream().then(late));
-                    Ok::<_, std::convert::Infallible>(answer.await.map(body))
+                    Ok::<_, std::convert::Infallible>(response.await.map(body))
                 }
             },
         ))
@@ -138,7 +138,7 @@ impl Fleet {
     }
 
     /// Runs garbage collection and the deletion of namespaces until [`stop`](Self::stop).
-    pub(crate) async fn govern(&self) {
+    pub(crate) async fn start_gc(&self) {
         let (server, client) = (self.server.clone(), self.client.clone());
         testplane::Plane { server, client }.govern(&self.stop).await;
     }
@@ -148,7 +148,7 @@ impl Fleet {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
-    /// Stops them.
+    /// Stops the controllers.
     pub(crate) async fn stop(&mut self) {
         self.stop.cancel();
         for task in self.tasks.drain(..) {
@@ -156,7 +156,7 @@ impl Fleet {
         }
     }
 
-    /// Every object of some kinds with its revision.
+    /// Returns the resource version of every object of the main kinds.
     pub(crate) async fn revisions(&self) -> Vec<(String, String)> {
         let mut all = Vec::new();
         let kinds = [
@@ -214,7 +214,7 @@ impl Fleet {
             .unwrap();
     }
 
-    /// Waits until `until` gives something; 400 s of the paused clock is the limit.
+    /// Polls until `until` returns a value, for at most 400 s of paused time.
     pub(crate) async fn wait<T>(&self, what: &str, mut until: impl AsyncFnMut() -> Option<T>) -> T {
         for _ in 0..1_600 {
             if let Some(found) = until().await {
@@ -264,18 +264,21 @@ impl Fleet {
         .await;
     }
 
-    /// A condition of the Subscription `app`, once it has this status and its message contains these words.
-    pub(crate) async fn await_condition(&self, kind: &str, status: &str, words: &str) -> Value {
-        self.wait(&format!("{kind}={status} with {words:?}"), async || {
+    /// Waits until a condition of the Subscription `app` has this status and its message contains `substring`.
+    pub(crate) async fn await_condition(&self, kind: &str, status: &str, substring: &str) -> Value {
+        self.wait(&format!("{kind}={status} with {substring:?}"), async || {
             let subscription = self.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
             let mut conditions = subscription["status"]["conditions"].as_array()?.iter();
             let found = conditions.find(|it| it["type"] == kind && it["status"] == status)?;
-            found["message"].as_str()?.contains(words).then(|| found.clone())
+            found["message"]
+                .as_str()?
+                .contains(substring)
+                .then(|| found.clone())
         })
         .await
     }
 
-    /// The only object of a kind in a namespace.
+    /// Waits for the only object of a kind in a namespace.
     pub(crate) async fn await_one(&self, resource: &ApiResource, namespace: &str) -> Value {
         self.wait(&format!("a {}", resource.kind), async || {
             let mut items = self
@@ -290,7 +293,7 @@ impl Fleet {
         .await
     }
 
-    /// What events of one reason say about an object, as soon as there is one.
+    /// Waits for events with a reason on an object, and returns their messages.
     pub(crate) async fn await_events(&self, kind: &str, name: &str, reason: &str) -> Vec<String> {
         self.wait(&format!("{reason} on {kind} {name}"), async || {
             let events = self
@@ -299,22 +302,22 @@ impl Fleet {
                 .await
                 .unwrap()
                 .items;
-            let about = |it: &&Value| {
+            let matches = |it: &&Value| {
                 it["involvedObject"]["kind"] == kind
                     && it["involvedObject"]["name"] == name
                     && it["reason"] == reason
             };
-            let notes: Vec<String> = events
+            let messages: Vec<String> = events
                 .iter()
-                .filter(about)
+                .filter(matches)
                 .filter_map(|it| it["message"].as_str().map(str::to_owned))
                 .collect();
-            (!notes.is_empty()).then_some(notes)
+            (!messages.is_empty()).then_some(messages)
         })
         .await
     }
 
-    pub(crate) async fn change(
+    pub(crate) async fn patch(
         &self,
         resource: &ApiResource,
         namespace: &str,
@@ -328,7 +331,7 @@ impl Fleet {
             .unwrap();
     }
 
-    /// A cluster asks to be let in; answers its id.
+    /// Creates a registration request and returns the cluster ID.
     pub(crate) async fn request(&self, cluster: &str) -> String {
         let id = Env::system().uuid();
         let request = json!({
@@ -341,7 +344,7 @@ impl Fleet {
         id
     }
 
-    /// A cluster joins; answers its namespace.
+    /// Registers a cluster and returns its namespace.
     pub(crate) async fn join(&self, cluster: &str) -> String {
         let name = format!("clusternet-{}", self.request(cluster).await);
         let request = self
@@ -355,22 +358,22 @@ impl Fleet {
             .to_owned()
     }
 
-    /// Lets `edge-0` and so on join; their namespaces.
+    /// Registers `edge-0`, `edge-1` and so on, and returns their namespaces.
     pub(crate) async fn join_many(&self, count: usize) -> Vec<String> {
-        let mut homes = Vec::new();
+        let mut namespaces = Vec::new();
         for index in 0..count {
-            homes.push(self.join(&format!("edge-{index}")).await);
+            namespaces.push(self.join(&format!("edge-{index}")).await);
         }
-        homes
+        namespaces
     }
 
-    pub(crate) async fn heartbeat(&self, home: &str, cluster: &str) {
+    pub(crate) async fn heartbeat(&self, namespace: &str, cluster: &str) {
         let status = json!({"lastObservedTime": self.env.now().to_string(), "heartbeatFrequencySeconds": 60,
             "conditions": [{"type": "Ready", "status": "True", "reason": "ManagedClusterReady", "message": "",
                             "lastTransitionTime": self.env.now().to_string()}]});
-        self.change(
+        self.patch(
             &clusters::MANAGED_CLUSTERS,
-            home,
+            namespace,
             cluster,
             Some("status"),
             &json!({"status": status}),
@@ -381,22 +384,22 @@ impl Fleet {
     pub(crate) async fn manifest(&self, api_version: &str, kind: &str, namespace: &str, name: &str) {
         let plural = format!("{}s", kind.to_lowercase());
         let (group, version) = machinery::resource::split_api_version(api_version);
-        let mut of = json!({labels::CONFIG_GROUP: group, labels::CONFIG_VERSION: version, labels::CONFIG_KIND: kind,
+        let mut labels = json!({labels::CONFIG_GROUP: group, labels::CONFIG_VERSION: version, labels::CONFIG_KIND: kind,
                             labels::CONFIG_NAME: name});
         let mut object = json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}});
         let mut full = format!("{plural}.{name}");
         if !namespace.is_empty() {
-            of[labels::CONFIG_NAMESPACE] = json!(namespace);
+            labels[labels::CONFIG_NAMESPACE] = json!(namespace);
             object["metadata"]["namespace"] = json!(namespace);
             full = format!("{plural}.{namespace}.{name}");
         }
-        let manifest = json!({"metadata": {"name": full, "labels": of}, "template": object});
+        let manifest = json!({"metadata": {"name": full, "labels": labels}, "template": object});
         self.create(&apps::MANIFESTS, Some("clusternet-reserved"), &manifest)
             .await;
     }
 
-    /// A Subscription of everything that [`manifest`](Self::manifest) made, bound to some namespaces.
-    pub(crate) async fn subscribe(&self, homes: &[&str]) -> Value {
+    /// Creates a Subscription of all [`manifest`](Self::manifest) templates and binds it to some namespaces.
+    pub(crate) async fn subscribe(&self, namespaces: &[&str]) -> Value {
         let manifests = self
             .client
             .list(&apps::MANIFESTS, None, &ListOptions::default())
@@ -417,26 +420,29 @@ impl Fleet {
         feeds.sort_by_key(|feed| feed["kind"] != "Namespace");
         let subscription = json!({"metadata": {"name": "app"},
             "spec": {"subscribers": [{"clusterAffinity": {}}], "feeds": feeds}});
-        let made = self
+        let created = self
             .create(&apps::SUBSCRIPTIONS, Some("default"), &subscription)
             .await;
-        self.bind(homes).await;
-        made
+        self.bind(namespaces).await;
+        created
     }
 
-    /// What a scheduler would write.
-    pub(crate) async fn bind(&self, homes: &[&str]) {
-        let bound: Vec<String> = homes.iter().map(|home| format!("{home}/edge-7")).collect();
+    /// Writes the binding, as a scheduler would.
+    pub(crate) async fn bind(&self, namespaces: &[&str]) {
+        let bound: Vec<String> = namespaces
+            .iter()
+            .map(|namespace| format!("{namespace}/edge-7"))
+            .collect();
         let status = json!({"status": {"bindingClusters": bound, "desiredReleases": bound.len()}});
-        self.change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
+        self.patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
             .await;
     }
 
-    /// What an agent would report.
-    pub(crate) async fn report(&self, home: &str, description: &str, status: &Value) {
-        self.change(
+    /// Writes a Description's status, as an agent would.
+    pub(crate) async fn report(&self, namespace: &str, description: &str, status: &Value) {
+        self.patch(
             &apps::DESCRIPTIONS,
-            home,
+            namespace,
             description,
             Some("status"),
             &json!({"status": status}),
@@ -444,20 +450,25 @@ impl Fleet {
         .await;
     }
 
-    /// What an agent does about a Description that is deleted.
-    pub(crate) async fn take_away(&self, home: &str, description: &str) {
-        let going = self
-            .await_object(&apps::DESCRIPTIONS, Some(home), description, meta::is_deleting)
+    /// Waits until a Description is terminating and removes its finalizer, as an agent would.
+    pub(crate) async fn finalize(&self, namespace: &str, description: &str) {
+        let terminating = self
+            .await_object(
+                &apps::DESCRIPTIONS,
+                Some(namespace),
+                description,
+                meta::is_deleting,
+            )
             .await;
-        let mut left = going.clone();
-        meta::remove_finalizer(&mut left, finalizers::APP);
-        let left = json!({"metadata": {"finalizers": left["metadata"]["finalizers"]}});
-        self.change(&apps::DESCRIPTIONS, home, description, None, &left)
+        let mut updated = terminating.clone();
+        meta::remove_finalizer(&mut updated, finalizers::APP);
+        let updated = json!({"metadata": {"finalizers": updated["metadata"]["finalizers"]}});
+        self.patch(&apps::DESCRIPTIONS, namespace, description, None, &updated)
             .await;
     }
 }
 
-/// What a token controller does.
+/// Populates token Secrets, as the token controller would.
 async fn fill_tokens(client: Client, on: Arc<AtomicBool>, stop: CancellationToken) {
     while !stop.is_cancelled() {
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,5 +1,6 @@
 //! The controllers against a server in this process, with the test as scheduler, agent and token controller.
 
+mod change_sets;
 mod conditions;
 mod deletion;
 mod harness;
@@ -8,7 +9,6 @@ mod packing;
 mod policies;
 mod rollouts;
 mod services;
-mod together;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,19 +29,28 @@ async fn approves_a_request_once_its_token_is_there() {
             it["status"]["result"] == "Approved"
         })
         .await;
-    let home = request["status"]["dedicatedNamespace"].as_str().unwrap();
-    assert!(home.starts_with("clusternet-") && home.len() == 16, "{home}");
+    let cluster_namespace = request["status"]["dedicatedNamespace"].as_str().unwrap();
+    assert!(
+        cluster_namespace.starts_with("clusternet-") && cluster_namespace.len() == 16,
+        "{cluster_namespace}"
+    );
     assert_eq!(request["status"]["managedClusterName"], "edge-7");
     assert_eq!(request["status"]["token"], harness::TOKEN);
-    let cluster = fleet.get(&clusters::MANAGED_CLUSTERS, Some(home), "edge-7").await;
+    let cluster = fleet
+        .get(&clusters::MANAGED_CLUSTERS, Some(cluster_namespace), "edge-7")
+        .await;
     assert_eq!(cluster["metadata"]["labels"]["region"], "north");
     for (resource, namespace, name) in [
         (&kubernetes::CLUSTER_ROLES, None, name.as_str()),
         (&kubernetes::CLUSTER_ROLE_BINDINGS, None, name.as_str()),
-        (&kubernetes::ROLES, Some(home), "clusternet-managedcluster-role"),
+        (
+            &kubernetes::ROLES,
+            Some(cluster_namespace),
+            "clusternet-managedcluster-role",
+        ),
         (
             &kubernetes::ROLE_BINDINGS,
-            Some(home),
+            Some(cluster_namespace),
             "clusternet-managedcluster-role",
         ),
     ] {
@@ -51,38 +60,58 @@ async fn approves_a_request_once_its_token_is_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn permissions_that_drift_come_back_and_a_new_credential_is_handed_out() {
+async fn repairs_rbac_drift_and_publishes_a_new_credential() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
+    let cluster_namespace = fleet.join("edge-7").await;
     let role = "clusternet-managedcluster-role";
-    let before = fleet.get(&kubernetes::ROLES, Some(&home), role).await;
+    let before = fleet
+        .get(&kubernetes::ROLES, Some(&cluster_namespace), role)
+        .await;
 
-    // An older version granted something else; somebody took it away; while nobody looked.
+    // The Role drifts while the controllers are down, as after an upgrade or a manual edit.
     fleet.stop().await;
     fleet
-        .change(&kubernetes::ROLES, &home, role, None, &json!({"rules": []}))
+        .patch(
+            &kubernetes::ROLES,
+            &cluster_namespace,
+            role,
+            None,
+            &json!({"rules": []}),
+        )
         .await;
     fleet.run();
     let as_before = |it: &serde_json::Value| it["rules"] == before["rules"];
     fleet
-        .await_object(&kubernetes::ROLES, Some(&home), role, as_before)
+        .await_object(&kubernetes::ROLES, Some(&cluster_namespace), role, as_before)
         .await;
     fleet
-        .change(&kubernetes::ROLES, &home, role, None, &json!({"rules": []}))
+        .patch(
+            &kubernetes::ROLES,
+            &cluster_namespace,
+            role,
+            None,
+            &json!({"rules": []}),
+        )
         .await;
     fleet
-        .await_object(&kubernetes::ROLES, Some(&home), role, as_before)
+        .await_object(&kubernetes::ROLES, Some(&cluster_namespace), role, as_before)
         .await;
-    fleet.delete(&kubernetes::ROLE_BINDINGS, Some(&home), role).await;
     fleet
-        .await_object(&kubernetes::ROLE_BINDINGS, Some(&home), role, |_| true)
+        .delete(&kubernetes::ROLE_BINDINGS, Some(&cluster_namespace), role)
+        .await;
+    fleet
+        .await_object(&kubernetes::ROLE_BINDINGS, Some(&cluster_namespace), role, |_| {
+            true
+        })
         .await;
 
-    let accounts = fleet.await_one(&kubernetes::SERVICE_ACCOUNTS, &home).await;
+    let accounts = fleet
+        .await_one(&kubernetes::SERVICE_ACCOUNTS, &cluster_namespace)
+        .await;
     let account = accounts["metadata"]["name"].as_str().unwrap();
     let new = json!({"data": {"token": "bmV3", "ca.crt": "Y2E="}});
     fleet
-        .change(&kubernetes::SECRETS, &home, account, None, &new)
+        .patch(&kubernetes::SECRETS, &cluster_namespace, account, None, &new)
         .await;
     let id = accounts["metadata"]["labels"][labels::CLUSTER_ID]
         .as_str()
@@ -97,20 +126,22 @@ async fn permissions_that_drift_come_back_and_a_new_credential_is_handed_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_secret_in_the_tokens_place_makes_room_for_it() {
+async fn replaces_a_secret_that_has_the_tokens_name() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
-    let account = fleet.await_one(&kubernetes::SERVICE_ACCOUNTS, &home).await;
+    let cluster_namespace = fleet.join("edge-7").await;
+    let account = fleet
+        .await_one(&kubernetes::SERVICE_ACCOUNTS, &cluster_namespace)
+        .await;
     let name = account["metadata"]["name"].as_str().unwrap();
     let secrets = &kubernetes::SECRETS;
     fleet.stop().await;
-    fleet.delete(secrets, Some(&home), name).await;
+    fleet.delete(secrets, Some(&cluster_namespace), name).await;
     let other =
         json!({"type": "Opaque", "metadata": {"name": name, "labels": account["metadata"]["labels"]}});
-    fleet.create(secrets, Some(&home), &other).await;
+    fleet.create(secrets, Some(&cluster_namespace), &other).await;
     fleet.run();
     fleet
-        .await_object(secrets, Some(&home), name, |it| {
+        .await_object(secrets, Some(&cluster_namespace), name, |it| {
             it["type"] == "kubernetes.io/service-account-token" && it["data"]["token"] == harness::TOKEN
         })
         .await;
@@ -118,34 +149,41 @@ async fn a_secret_in_the_tokens_place_makes_room_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_that_does_not_come_is_told_once() {
+async fn reports_a_missing_token_once() {
     let mut fleet = Fleet::start().await;
     fleet.fills_tokens.store(false, Ordering::SeqCst);
     let name = format!("clusternet-{}", fleet.request("edge-7").await);
     let (requests, kind) = (&clusters::REGISTRATION_REQUESTS, "ClusterRegistrationRequest");
-    let about = |it: &serde_json::Value| it["status"]["errorMessage"].as_str().map(str::to_owned);
+    let error_message = |it: &serde_json::Value| it["status"]["errorMessage"].as_str().map(str::to_owned);
     let waiting = fleet
-        .await_object(requests, None, &name, |it| about(it).is_some())
+        .await_object(requests, None, &name, |it| error_message(it).is_some())
         .await;
-    assert!(about(&waiting).unwrap().contains("token controller"), "{waiting}");
+    assert!(
+        error_message(&waiting).unwrap().contains("token controller"),
+        "{waiting}"
+    );
     tokio::time::sleep(Duration::from_mins(5)).await;
     assert_eq!(fleet.await_events(kind, &name, "FailedApproving").await.len(), 1);
     fleet.fills_tokens.store(true, Ordering::SeqCst);
     let approved = |it: &serde_json::Value| it["status"]["result"] == "Approved";
-    let answered = fleet.await_object(requests, None, &name, approved).await;
-    assert_eq!(about(&answered), None);
+    let decided = fleet.await_object(requests, None, &name, approved).await;
+    assert_eq!(error_message(&decided), None);
 
-    let home = answered["status"]["dedicatedNamespace"].as_str().unwrap();
-    let account = fleet.await_one(&kubernetes::SERVICE_ACCOUNTS, home).await;
+    let cluster_namespace = decided["status"]["dedicatedNamespace"].as_str().unwrap();
+    let account = fleet
+        .await_one(&kubernetes::SERVICE_ACCOUNTS, cluster_namespace)
+        .await;
     let account = account["metadata"]["name"].as_str().unwrap();
     fleet.fills_tokens.store(false, Ordering::SeqCst);
-    fleet.delete(&kubernetes::SECRETS, Some(home), account).await;
+    fleet
+        .delete(&kubernetes::SECRETS, Some(cluster_namespace), account)
+        .await;
     assert_eq!(fleet.await_events(kind, &name, "NoCredential").await.len(), 1);
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn says_on_the_request_why_it_waits() {
+async fn reports_why_a_request_is_blocked() {
     let mut fleet = Fleet::start().await;
     fleet
         .create(
@@ -166,7 +204,7 @@ async fn says_on_the_request_why_it_waits() {
         .await_object(&clusters::REGISTRATION_REQUESTS, None, &name, |it| {
             it["status"]["errorMessage"]
                 .as_str()
-                .is_some_and(|why| why.contains("already exists"))
+                .is_some_and(|message| message.contains("already exists"))
         })
         .await;
     assert!(request["status"]["result"].is_null());
@@ -174,54 +212,68 @@ async fn says_on_the_request_why_it_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_is_one_clusters_until_that_leaves() {
+async fn a_name_is_taken_until_its_cluster_is_deleted() {
     let mut fleet = Fleet::start().await;
     let requests = &clusters::REGISTRATION_REQUESTS;
-    // At one time, so that only their order can tell them apart.
+    // Send both concurrently, so that only their order distinguishes them.
     let (first, second) = tokio::join!(fleet.request("edge-7"), fleet.request("edge-7"));
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for id in [first, second] {
-        let answered = |it: &serde_json::Value| !it["status"].is_null();
-        answers.push(
+        let decided = |it: &serde_json::Value| !it["status"].is_null();
+        results.push(
             fleet
-                .await_object(requests, None, &format!("clusternet-{id}"), answered)
+                .await_object(requests, None, &format!("clusternet-{id}"), decided)
                 .await,
         );
     }
-    let (approved, waiting): (Vec<_>, Vec<_>) = answers
+    let (approved, waiting): (Vec<_>, Vec<_>) = results
         .into_iter()
         .partition(|it| it["status"]["errorMessage"].is_null());
     let ([approved], [waiting]) = (approved.as_slice(), waiting.as_slice()) else {
         panic!("one of each: {approved:?} {waiting:?}")
     };
-    let why = waiting["status"]["errorMessage"].as_str().unwrap();
-    assert!(why.contains("edge-7") && why.contains("another cluster"), "{why}");
+    let message = waiting["status"]["errorMessage"].as_str().unwrap();
+    assert!(
+        message.contains("edge-7") && message.contains("another cluster"),
+        "{message}"
+    );
     let id = approved["spec"]["clusterId"].as_str().unwrap();
-    let dedicated = |it: &serde_json::Value| it["status"]["dedicatedNamespace"].is_string();
+    let has_namespace = |it: &serde_json::Value| it["status"]["dedicatedNamespace"].is_string();
     let approved = fleet
-        .await_object(requests, None, &format!("clusternet-{id}"), dedicated)
+        .await_object(requests, None, &format!("clusternet-{id}"), has_namespace)
         .await;
-    let home = approved["status"]["dedicatedNamespace"].as_str().unwrap();
+    let cluster_namespace = approved["status"]["dedicatedNamespace"].as_str().unwrap();
 
-    // What the cluster writes about itself does not make it another.
+    // A cluster cannot change its identity through its labels.
     let claim = json!({"metadata": {"labels":
         {labels::CLUSTER_NAME: "member-1", labels::CLUSTER_ID: "another", "region": "south"}}});
     fleet
-        .change(&clusters::MANAGED_CLUSTERS, home, "edge-7", None, &claim)
+        .patch(
+            &clusters::MANAGED_CLUSTERS,
+            cluster_namespace,
+            "edge-7",
+            None,
+            &claim,
+        )
         .await;
     let own = json!({labels::CLUSTER_NAME: "edge-7", labels::CLUSTER_ID: id, "region": "south"});
     fleet
-        .await_object(&clusters::MANAGED_CLUSTERS, Some(home), "edge-7", |it| {
-            let labels = &it["metadata"]["labels"];
-            own.as_object()
-                .unwrap()
-                .iter()
-                .all(|(key, value)| labels[key] == *value)
-        })
+        .await_object(
+            &clusters::MANAGED_CLUSTERS,
+            Some(cluster_namespace),
+            "edge-7",
+            |it| {
+                let labels = &it["metadata"]["labels"];
+                own.as_object()
+                    .unwrap()
+                    .iter()
+                    .all(|(key, value)| labels[key] == *value)
+            },
+        )
         .await;
 
     fleet
-        .delete(&clusters::MANAGED_CLUSTERS, Some(home), "edge-7")
+        .delete(&clusters::MANAGED_CLUSTERS, Some(cluster_namespace), "edge-7")
         .await;
     fleet
         .await_object(
@@ -235,15 +287,15 @@ async fn a_name_is_one_clusters_until_that_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn delivers_reports_and_takes_away() {
+async fn delivers_aggregates_status_and_deletes() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
+    let cluster_namespace = fleet.join("edge-7").await;
     fleet.manifest("v1", "Namespace", "", "foo").await;
     fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
-    let subscription = fleet.subscribe(&[&home]).await;
+    let subscription = fleet.subscribe(&[&cluster_namespace]).await;
     let uid = subscription["metadata"]["uid"].as_str().unwrap().to_owned();
 
-    let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+    let description = fleet.await_one(&apps::DESCRIPTIONS, &cluster_namespace).await;
     let raw = description["spec"]["raw"].as_array().unwrap();
     assert_eq!(raw.len(), 2);
     let manifest = fleet
@@ -260,7 +312,7 @@ async fn delivers_reports_and_takes_away() {
     let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": "web", "observedStatus": ready});
     fleet
         .report(
-            &home,
+            &cluster_namespace,
             &name,
             &json!({"phase": "Success", "manifestStatuses": [web]}),
         )
@@ -276,10 +328,10 @@ async fn delivers_reports_and_takes_away() {
         2
     );
 
-    // What an earlier write says that comes late, unanswered, does not stay.
+    // An earlier write that lands late is corrected.
     let late = json!({"status": {"aggregatedStatuses": [], "completedReleases": 0}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &late)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &late)
         .await;
     fleet
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", |it| {
@@ -304,7 +356,7 @@ async fn delivers_reports_and_takes_away() {
         .await;
 
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
-    fleet.take_away(&home, &name).await;
+    fleet.finalize(&cluster_namespace, &name).await;
     fleet
         .await_gone(&apps::SUBSCRIPTIONS, Some("default"), "app")
         .await;
@@ -322,101 +374,106 @@ async fn delivers_reports_and_takes_away() {
     fleet.stop().await;
 }
 
-/// The labels are Clusternet's: people find by them who uses a template.
+/// These are Clusternet's labels, which users query to find who uses a template.
 #[tokio::test(start_paused = true)]
-async fn a_template_carries_the_uids_of_its_users_and_of_nobody_else() {
+async fn labels_a_template_with_exactly_its_users() {
     let mut fleet = Fleet::start().await;
-    let homes = fleet.join_many(5).await;
+    let namespaces = fleet.join_many(5).await;
     fleet.manifest("v1", "Namespace", "", "foo").await;
-    let homes: Vec<&str> = homes.iter().map(String::as_str).collect();
+    let namespaces: Vec<&str> = namespaces.iter().map(String::as_str).collect();
     let users = |it: &serde_json::Value, kind: &str| {
         let labels = meta::labels(it).into_iter().flatten();
         labels.filter(|(_, value)| *value == kind).count()
     };
     let reserved = Some("clusternet-reserved");
     let used = async |bases: usize, subscriptions: usize| {
-        let is_so =
+        let matches =
             |it: &serde_json::Value| (users(it, "Base"), users(it, "Subscription")) == (bases, subscriptions);
         fleet
-            .await_object(&apps::MANIFESTS, reserved, "namespaces.foo", is_so)
+            .await_object(&apps::MANIFESTS, reserved, "namespaces.foo", matches)
             .await
     };
-    fleet.subscribe(&homes).await;
+    fleet.subscribe(&namespaces).await;
     let labelled = used(5, 1).await;
-    for home in &homes {
-        let base = fleet.await_one(&apps::BASES, home).await;
+    for cluster_namespace in &namespaces {
+        let base = fleet.await_one(&apps::BASES, cluster_namespace).await;
         assert_eq!(meta::label(&labelled, meta::uid(&base)), Some("Base"));
     }
     let mut descriptions = Vec::new();
-    for home in &homes {
-        let description = fleet.await_one(&apps::DESCRIPTIONS, home).await;
+    for cluster_namespace in &namespaces {
+        let description = fleet.await_one(&apps::DESCRIPTIONS, cluster_namespace).await;
         descriptions.push(meta::name(&description).to_owned());
     }
-    fleet.bind(&homes[..2]).await;
-    for (home, description) in homes.iter().zip(&descriptions).skip(2) {
-        fleet.take_away(home, description).await;
+    fleet.bind(&namespaces[..2]).await;
+    for (cluster_namespace, description) in namespaces.iter().zip(&descriptions).skip(2) {
+        fleet.finalize(cluster_namespace, description).await;
     }
     used(2, 1).await;
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
-    for (home, description) in homes.iter().zip(&descriptions).take(2) {
-        fleet.take_away(home, description).await;
+    for (cluster_namespace, description) in namespaces.iter().zip(&descriptions).take(2) {
+        fleet.finalize(cluster_namespace, description).await;
     }
     used(0, 0).await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn declares_a_silent_cluster_unknown_and_lets_its_descriptions_go() {
+async fn marks_a_silent_cluster_unknown_and_finalizes_its_descriptions() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
-    fleet.heartbeat(&home, "edge-7").await;
+    let cluster_namespace = fleet.join("edge-7").await;
+    fleet.heartbeat(&cluster_namespace, "edge-7").await;
     fleet.manifest("v1", "Namespace", "", "foo").await;
-    fleet.subscribe(&[&home]).await;
-    let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+    fleet.subscribe(&[&cluster_namespace]).await;
+    let description = fleet.await_one(&apps::DESCRIPTIONS, &cluster_namespace).await;
     fleet.bind(&[]).await;
     let name = description["metadata"]["name"].as_str().unwrap();
     fleet
-        .await_object(&apps::DESCRIPTIONS, Some(&home), name, |it| {
+        .await_object(&apps::DESCRIPTIONS, Some(&cluster_namespace), name, |it| {
             it["metadata"]["deletionTimestamp"].is_string()
         })
         .await;
     fleet.env.advance(3_600);
     let cluster = fleet
-        .await_object(&clusters::MANAGED_CLUSTERS, Some(&home), "edge-7", |it| {
-            it["spec"]["taints"][0]["value"] == "ClusterStatusUnknown"
-        })
+        .await_object(
+            &clusters::MANAGED_CLUSTERS,
+            Some(&cluster_namespace),
+            "edge-7",
+            |it| it["spec"]["taints"][0]["value"] == "ClusterStatusUnknown",
+        )
         .await;
     assert_eq!(cluster["status"]["conditions"][0]["status"], "Unknown");
-    fleet.await_gone(&apps::DESCRIPTIONS, Some(&home), name).await;
+    fleet
+        .await_gone(&apps::DESCRIPTIONS, Some(&cluster_namespace), name)
+        .await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn takes_a_deleted_cluster_out_of_the_fleet() {
+async fn deregisters_a_deleted_cluster() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
+    let cluster_namespace = fleet.join("edge-7").await;
     let cluster = fleet
-        .get(&clusters::MANAGED_CLUSTERS, Some(&home), "edge-7")
+        .get(&clusters::MANAGED_CLUSTERS, Some(&cluster_namespace), "edge-7")
         .await;
     let id = cluster["metadata"]["labels"][labels::CLUSTER_ID]
         .as_str()
         .unwrap();
     let name = format!("clusternet-{id}");
     fleet
-        .delete(&clusters::MANAGED_CLUSTERS, Some(&home), "edge-7")
+        .delete(&clusters::MANAGED_CLUSTERS, Some(&cluster_namespace), "edge-7")
         .await;
     fleet
-        .await_gone(&clusters::MANAGED_CLUSTERS, Some(&home), "edge-7")
+        .await_gone(&clusters::MANAGED_CLUSTERS, Some(&cluster_namespace), "edge-7")
         .await;
     let request = fleet.get(&clusters::REGISTRATION_REQUESTS, None, &name).await;
-    let why = "the cluster was removed from the fleet; to add it again, run `tombolo join --name edge-7`";
+    let message = "the cluster was removed from the fleet; to add it again, run `tombolo join --name edge-7`";
     assert_eq!(
         request["status"],
-        json!({"result": "Denied", "errorMessage": why})
+        json!({"result": "Denied", "errorMessage": message})
     );
     let namespace = fleet
         .client
-        .get_opt(&kubernetes::NAMESPACES, None, &home)
+        .get_opt(&kubernetes::NAMESPACES, None, &cluster_namespace)
         .await
         .unwrap();
     assert!(namespace.is_none_or(|it| it["metadata"]["deletionTimestamp"].is_string()));
@@ -424,31 +481,35 @@ async fn takes_a_deleted_cluster_out_of_the_fleet() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_leaves_takes_no_other_along() {
+async fn deregistering_a_cluster_affects_no_other() {
     let mut fleet = Fleet::start().await;
-    let (home, other) = (fleet.join("edge-7").await, fleet.join("edge-8").await);
+    let (cluster_namespace, other) = (fleet.join("edge-7").await, fleet.join("edge-8").await);
     let managed = &clusters::MANAGED_CLUSTERS;
     let id = |cluster: &serde_json::Value| cluster["spec"]["clusterId"].as_str().unwrap().to_owned();
-    let own = id(&fleet.get(managed, Some(&home), "edge-7").await);
+    let own = id(&fleet.get(managed, Some(&cluster_namespace), "edge-7").await);
     let theirs = id(&fleet.get(managed, Some(&other), "edge-8").await);
 
-    let posing = json!({"spec": {"clusterId": theirs}});
+    let spoofed = json!({"spec": {"clusterId": theirs}});
     let patched = fleet
         .client
         .patch(
             managed,
-            Some(&home),
+            Some(&cluster_namespace),
             "edge-7",
             None,
             kubeio::Patch::Merge,
-            &posing,
+            &spoofed,
         )
         .await;
     assert!(patched.unwrap_err().is_invalid(), "who it is stays");
-    let posing = json!({"metadata": {"labels": {labels::CLUSTER_ID: theirs}}});
-    fleet.change(managed, &home, "edge-7", None, &posing).await;
-    fleet.delete(managed, Some(&home), "edge-7").await;
-    fleet.await_gone(managed, Some(&home), "edge-7").await;
+    let spoofed = json!({"metadata": {"labels": {labels::CLUSTER_ID: theirs}}});
+    fleet
+        .patch(managed, &cluster_namespace, "edge-7", None, &spoofed)
+        .await;
+    fleet.delete(managed, Some(&cluster_namespace), "edge-7").await;
+    fleet
+        .await_gone(managed, Some(&cluster_namespace), "edge-7")
+        .await;
     for (id, is_removed) in [(own, true), (theirs, false)] {
         let name = format!("clusternet-{id}");
         let request = fleet.get(&clusters::REGISTRATION_REQUESTS, None, &name).await;
@@ -459,19 +520,25 @@ async fn a_cluster_that_leaves_takes_no_other_along() {
     fleet.stop().await;
 }
 
-/// An agent of ours says that it executes no charts, and that the manifests are applied; which feeds are available.
-async fn the_chart_counts_not(fleet: &Fleet, home: &str, name: &str, helm: &str) -> Vec<bool> {
-    // What an agent of ours says of charts.
-    let why = "HelmChart default/mysql is not deployed";
-    let declined = json!({"phase": "Failure", "reason": why, "conditions": [
-        {"type": "Applied", "status": "False", "reason": "ChartsNotExecuted", "message": why,
+/// Reports, as Tombolo's agent would, that charts are not executed and the manifests are applied. Returns which feeds
+/// are available.
+async fn availability_without_the_chart(
+    fleet: &Fleet,
+    cluster_namespace: &str,
+    name: &str,
+    helm: &str,
+) -> Vec<bool> {
+    // The status that Tombolo's agent writes for charts it does not execute.
+    let message = "HelmChart default/mysql is not deployed";
+    let declined = json!({"phase": "Failure", "reason": message, "conditions": [
+        {"type": "Applied", "status": "False", "reason": "ChartsNotExecuted", "message": message,
          "lastTransitionTime": "2026-01-01T00:00:00Z"}]});
-    fleet.report(home, helm, &declined).await;
-    let told = fleet
+    fleet.report(cluster_namespace, helm, &declined).await;
+    let messages = fleet
         .await_events("Subscription", "app", "ChartsNotExecuted")
         .await;
-    assert_eq!(told, [why]);
-    // All of the manifests is there, and the chart is not.
+    assert_eq!(messages, [message]);
+    // All manifests are applied, and the chart is not.
     let ready = json!({"observedGeneration": 1, "replicas": 5, "updatedReplicas": 5, "readyReplicas": 5, "availableReplicas": 5});
     let entries = json!([
         {"apiVersion": "v1", "kind": "Namespace", "name": "foo", "observedStatus": {}},
@@ -479,7 +546,7 @@ async fn the_chart_counts_not(fleet: &Fleet, home: &str, name: &str, helm: &str)
         {"apiVersion": "apps/v1", "kind": "Deployment", "name": "my-nginx", "namespace": "foo", "observedStatus": ready},
     ]);
     let status = json!({"phase": "Success", "manifestStatuses": entries});
-    fleet.report(home, name, &status).await;
+    fleet.report(cluster_namespace, name, &status).await;
     let subscription = fleet
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", |it| {
             it["status"]["aggregatedStatuses"][3]["feedStatusSummary"]["available"] == true
@@ -494,32 +561,36 @@ async fn the_chart_counts_not(fleet: &Fleet, home: &str, name: &str, helm: &str)
         .collect()
 }
 
-/// The Subscription keeps one other feed: the chart's release goes first, then its Description.
-async fn withdraw_chart(fleet: &Fleet, home: &str, helm: &str, kept: &serde_json::Value) {
+/// Drops every feed but `kept`, and checks that the HelmRelease is deleted before its Description.
+async fn withdraw_chart(fleet: &Fleet, cluster_namespace: &str, helm: &str, kept: &serde_json::Value) {
     let release = format!("{helm}-default-mysql");
     let feeds = json!({"spec": {"feeds": [kept]}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &feeds)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &feeds)
         .await;
     fleet
-        .await_object(&apps::HELM_RELEASES, Some(home), &release, |it| {
+        .await_object(&apps::HELM_RELEASES, Some(cluster_namespace), &release, |it| {
             it["metadata"]["deletionTimestamp"].is_string()
         })
         .await;
-    fleet.get(&apps::DESCRIPTIONS, Some(home), helm).await;
+    fleet
+        .get(&apps::DESCRIPTIONS, Some(cluster_namespace), helm)
+        .await;
     let gone = json!({"metadata": {"finalizers": null}});
     fleet
-        .change(&apps::HELM_RELEASES, home, &release, None, &gone)
+        .patch(&apps::HELM_RELEASES, cluster_namespace, &release, None, &gone)
         .await;
-    fleet.await_gone(&apps::DESCRIPTIONS, Some(home), helm).await;
+    fleet
+        .await_gone(&apps::DESCRIPTIONS, Some(cluster_namespace), helm)
+        .await;
 }
 
 /// A Subscription of a chart and of manifests, with overrides for both, as Clusternet's example for replication has it.
 #[tokio::test(start_paused = true)]
-async fn a_chart_goes_out_beside_the_manifests() {
+async fn delivers_a_chart_with_the_manifests() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
-    fleet.heartbeat(&home, "edge-7").await;
+    let cluster_namespace = fleet.join("edge-7").await;
+    fleet.heartbeat(&cluster_namespace, "edge-7").await;
     let chart = json!({"metadata": {"name": "mysql"}, "spec": {"repo": "https://charts.example.com/stable",
         "chart": "mysql", "version": "9.2.0", "targetNamespace": "abc"}});
     fleet.create(&apps::HELM_CHARTS, Some("default"), &chart).await;
@@ -529,7 +600,7 @@ async fn a_chart_goes_out_beside_the_manifests() {
     let template = json!({"template": {"metadata": {"labels": {"app": "nginx", "some-other-label": "x"}},
         "spec": {"replicas": 3, "template": {"spec": {"containers": [{"name": "nginx", "image": "nginx:1.14.2"}]}}}}});
     fleet
-        .change(
+        .patch(
             &apps::MANIFESTS,
             "clusternet-reserved",
             "deployments.foo.my-nginx",
@@ -553,10 +624,16 @@ async fn a_chart_goes_out_beside_the_manifests() {
     for (resource, namespace, name, feed, overrides) in [
         (&apps::GLOBALIZATIONS, None, "nginx", &nginx, &everywhere),
         (&apps::GLOBALIZATIONS, None, "mysql", &mysql, &values),
-        (&apps::LOCALIZATIONS, Some(home.as_str()), "nginx", &nginx, &here),
         (
             &apps::LOCALIZATIONS,
-            Some(home.as_str()),
+            Some(cluster_namespace.as_str()),
+            "nginx",
+            &nginx,
+            &here,
+        ),
+        (
+            &apps::LOCALIZATIONS,
+            Some(cluster_namespace.as_str()),
             "mysql",
             &mysql,
             &values,
@@ -571,13 +648,13 @@ async fn a_chart_goes_out_beside_the_manifests() {
     fleet
         .create(&apps::SUBSCRIPTIONS, Some("default"), &subscription)
         .await;
-    fleet.bind(&[&home]).await;
+    fleet.bind(&[&cluster_namespace]).await;
 
-    let base = fleet.await_one(&apps::BASES, &home).await;
+    let base = fleet.await_one(&apps::BASES, &cluster_namespace).await;
     let base = base["metadata"]["name"].as_str().unwrap();
     let (name, helm) = (format!("{base}-generic"), format!("{base}-helm"));
     let description = fleet
-        .await_object(&apps::DESCRIPTIONS, Some(&home), &name, |_| true)
+        .await_object(&apps::DESCRIPTIONS, Some(&cluster_namespace), &name, |_| true)
         .await;
     let objects = harness::objects(&description);
     let kinds: Vec<&str> = objects.iter().filter_map(|it| it["kind"].as_str()).collect();
@@ -593,7 +670,7 @@ async fn a_chart_goes_out_beside_the_manifests() {
         json!({"app": "nginx", "some-label": "some-value"})
     );
 
-    let release = fleet.await_one(&apps::HELM_RELEASES, &home).await;
+    let release = fleet.await_one(&apps::HELM_RELEASES, &cluster_namespace).await;
     assert_eq!(release["metadata"]["name"], format!("{helm}-default-mysql"));
     let spec = &release["spec"];
     assert_eq!(
@@ -605,67 +682,67 @@ async fn a_chart_goes_out_beside_the_manifests() {
         br#"{"image":{"tag":"8.0.26"}}"#
     );
 
-    let seen = the_chart_counts_not(&fleet, &home, &name, &helm).await;
-    assert_eq!(seen, [false, true, true, true]);
-    withdraw_chart(&fleet, &home, &helm, &nginx).await;
+    let available = availability_without_the_chart(&fleet, &cluster_namespace, &name, &helm).await;
+    assert_eq!(available, [false, true, true, true]);
+    withdraw_chart(&fleet, &cluster_namespace, &helm, &nginx).await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_feed_is_told_on_the_subscription_once() {
+async fn reports_a_missing_feed_once() {
     let mut fleet = Fleet::start().await;
-    let homes = [fleet.join("edge-7").await, fleet.join("edge-8").await];
-    for (home, name) in homes.iter().zip(["edge-7", "edge-8"]) {
-        fleet.heartbeat(home, name).await;
+    let namespaces = [fleet.join("edge-7").await, fleet.join("edge-8").await];
+    for (cluster_namespace, name) in namespaces.iter().zip(["edge-7", "edge-8"]) {
+        fleet.heartbeat(cluster_namespace, name).await;
     }
     fleet.manifest("v1", "Namespace", "", "foo").await;
-    fleet.subscribe(&[&homes[0], &homes[1]]).await;
-    fleet.await_one(&apps::DESCRIPTIONS, &homes[0]).await;
+    fleet.subscribe(&[&namespaces[0], &namespaces[1]]).await;
+    fleet.await_one(&apps::DESCRIPTIONS, &namespaces[0]).await;
     let feeds = json!({"spec": {"feeds": [
         {"apiVersion": "v1", "kind": "Namespace", "name": "foo"},
         {"apiVersion": "v1", "kind": "Service", "name": "web", "namespace": "foo"}]}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &feeds)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &feeds)
         .await;
-    let told = fleet
+    let messages = fleet
         .await_events("Subscription", "app", "NonexistentService")
         .await;
-    assert_eq!(told, ["Service foo/web in v1 does not exist"]);
+    assert_eq!(messages, ["Service foo/web in v1 does not exist"]);
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-    let told = fleet
+    let messages = fleet
         .await_events("Subscription", "app", "NonexistentService")
         .await;
-    assert_eq!(told.len(), 1, "one event for all clusters");
+    assert_eq!(messages.len(), 1, "one event for all clusters");
 
-    // It is not applied, though all that is delivered is.
-    for home in &homes {
-        let description = fleet.await_one(&apps::DESCRIPTIONS, home).await;
+    // The Subscription is not applied, although everything that was delivered is.
+    for cluster_namespace in &namespaces {
+        let description = fleet.await_one(&apps::DESCRIPTIONS, cluster_namespace).await;
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "name": "foo", "observedStatus": {}});
         let status = json!({"phase": "Success", "observedGeneration": 9, "conditions": [], "manifestStatuses": [namespace]});
         let name = description["metadata"]["name"].as_str().unwrap();
-        fleet.report(home, name, &status).await;
+        fleet.report(cluster_namespace, name, &status).await;
     }
-    let says = |it: &serde_json::Value, words: &str| {
+    let applied_starts_with = |it: &serde_json::Value, prefix: &str| {
         let conditions = it["status"]["conditions"].as_array();
         let applied = conditions
             .into_iter()
             .flatten()
             .find(|it| it["type"] == "Applied");
-        applied.is_some_and(|it| it["message"].as_str().unwrap().starts_with(words))
+        applied.is_some_and(|it| it["message"].as_str().unwrap().starts_with(prefix))
     };
     let subscriptions = &apps::SUBSCRIPTIONS;
     fleet
         .await_object(subscriptions, Some("default"), "app", |it| {
-            says(it, "1 of 2 cluster(s): Service foo/web in v1 does not exist")
-                || says(it, "2 of 2 cluster(s): Service foo/web in v1 does not exist")
+            applied_starts_with(it, "1 of 2 cluster(s): Service foo/web in v1 does not exist")
+                || applied_starts_with(it, "2 of 2 cluster(s): Service foo/web in v1 does not exist")
         })
         .await;
-    // Once its template is there, that is no longer what is amiss.
+    // The message clears once the template exists.
     fleet.manifest("v1", "Service", "foo", "web").await;
     fleet
         .await_object(subscriptions, Some("default"), "app", |it| {
-            !says(it, "1 of 2 cluster(s): Service foo/web in v1 does not exist")
-                && !says(it, "2 of 2 cluster(s): Service foo/web in v1 does not exist")
+            !applied_starts_with(it, "1 of 2 cluster(s): Service foo/web in v1 does not exist")
+                && !applied_starts_with(it, "2 of 2 cluster(s): Service foo/web in v1 does not exist")
         })
         .await;
     fleet.stop().await;
@@ -674,11 +751,11 @@ async fn a_missing_feed_is_told_on_the_subscription_once() {
 #[tokio::test(start_paused = true)]
 async fn redoes_nothing_after_a_restart() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
-    fleet.heartbeat(&home, "edge-7").await;
+    let cluster_namespace = fleet.join("edge-7").await;
+    fleet.heartbeat(&cluster_namespace, "edge-7").await;
     fleet.manifest("v1", "Namespace", "", "foo").await;
-    fleet.subscribe(&[&home]).await;
-    fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+    fleet.subscribe(&[&cluster_namespace]).await;
+    fleet.await_one(&apps::DESCRIPTIONS, &cluster_namespace).await;
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
     let before = fleet.revisions().await;
     fleet.stop().await;
@@ -688,18 +765,18 @@ async fn redoes_nothing_after_a_restart() {
     fleet.stop().await;
 }
 
-/// A child may write its Descriptions. What it writes does not take them away from the parent.
+/// A member may write its Descriptions, but cannot detach them from the hub that way.
 #[tokio::test(start_paused = true)]
-async fn a_description_that_its_child_disowns_stays_the_parents() {
+async fn restores_a_description_that_its_member_modified() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
+    let cluster_namespace = fleet.join("edge-7").await;
     fleet.manifest("v1", "Namespace", "", "foo").await;
     fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
-    fleet.subscribe(&[&home]).await;
-    let whole = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
-    let name = whole["metadata"]["name"].as_str().unwrap();
+    fleet.subscribe(&[&cluster_namespace]).await;
+    let original = fleet.await_one(&apps::DESCRIPTIONS, &cluster_namespace).await;
+    let name = original["metadata"]["name"].as_str().unwrap();
     let (uid, subscription) = ("apps.clusternet.io/config.uid", "apps.clusternet.io/subs.uid");
-    for spoilt in [
+    for tampered in [
         json!({"metadata": {"labels": {uid: null}}}),
         json!({"metadata": {"labels": {subscription: null}}}),
         json!({"metadata": {"ownerReferences": null}}),
@@ -708,26 +785,26 @@ async fn a_description_that_its_child_disowns_stays_the_parents() {
         json!({"metadata": {"labels": null, "ownerReferences": null, "finalizers": null}, "spec": {"raw": ["e30="]}}),
     ] {
         fleet
-            .change(&apps::DESCRIPTIONS, &home, name, None, &spoilt)
+            .patch(&apps::DESCRIPTIONS, &cluster_namespace, name, None, &tampered)
             .await;
         fleet
-            .await_object(&apps::DESCRIPTIONS, Some(&home), name, |it| {
+            .await_object(&apps::DESCRIPTIONS, Some(&cluster_namespace), name, |it| {
                 ["labels", "ownerReferences", "finalizers"]
                     .into_iter()
-                    .all(|field| it["metadata"][field] == whole["metadata"][field])
-                    && it["spec"] == whole["spec"]
+                    .all(|field| it["metadata"][field] == original["metadata"][field])
+                    && it["spec"] == original["spec"]
             })
             .await;
     }
-    // Nor from its end, when both come at once.
+    // Nor can it escape their deletion, even if both happen at the same time.
     let disowned = json!({"metadata": {"labels": null, "ownerReferences": null}});
     fleet.stop().await;
     fleet
-        .change(&apps::DESCRIPTIONS, &home, name, None, &disowned)
+        .patch(&apps::DESCRIPTIONS, &cluster_namespace, name, None, &disowned)
         .await;
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     fleet.run();
-    fleet.take_away(&home, name).await;
+    fleet.finalize(&cluster_namespace, name).await;
     fleet
         .await_gone(&apps::SUBSCRIPTIONS, Some("default"), "app")
         .await;

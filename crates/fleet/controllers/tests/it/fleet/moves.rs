@@ -1,4 +1,4 @@
-//! Replicas that move between clusters, and what clusters say of them.
+//! Tests moving replicas between clusters, driven by the clusters' reports.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 
 use super::harness::{self, Fleet};
 
-/// Two clusters, and a Subscription of a Deployment of 12 replicas that are divided; the clusters' namespaces.
+/// Creates two clusters and a Subscription that divides a Deployment of 12 replicas. Returns the cluster namespaces.
 async fn divided(fleet: &Fleet, annotations: &Value) -> [String; 2] {
-    let homes = [fleet.join("edge-7").await, fleet.join("edge-8").await];
+    let namespaces = [fleet.join("edge-7").await, fleet.join("edge-8").await];
     fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
     let patch = json!({"template": {"spec": {"replicas": 12}}});
     fleet
-        .change(
+        .patch(
             &apps::MANIFESTS,
             "clusternet-reserved",
             "deployments.foo.web",
@@ -31,42 +31,42 @@ async fn divided(fleet: &Fleet, annotations: &Value) -> [String; 2] {
         .await;
     let inventory = fleet.await_one(&apps::FEED_INVENTORIES, "default").await;
     assert_eq!(inventory["spec"]["feeds"][0]["desiredReplicas"], 12);
-    homes
+    namespaces
 }
 
-/// What a scheduler writes: the shares of some of the two clusters.
-async fn divide(fleet: &Fleet, homes: &[String; 2], shares: [Option<u64>; 2]) {
-    let chosen = homes.iter().zip(["edge-7", "edge-8"]).zip(shares);
+/// Writes the shares of the two clusters, as a scheduler would. `None` unbinds a cluster.
+async fn divide(fleet: &Fleet, namespaces: &[String; 2], shares: [Option<u64>; 2]) {
+    let chosen = namespaces.iter().zip(["edge-7", "edge-8"]).zip(shares);
     let (bound, shares): (Vec<String>, Vec<u64>) = chosen
-        .filter_map(|((home, name), share)| Some((format!("{home}/{name}"), share?)))
+        .filter_map(|((namespace, name), share)| Some((format!("{namespace}/{name}"), share?)))
         .unzip();
     let status = json!({"bindingClusters": bound, "replicas": {"apps/v1/Deployment/foo/web": shares}});
     let status = json!({"status": status});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
         .await;
 }
 
-/// Waits until a cluster gets so many replicas; its Description's name.
-async fn gets(fleet: &Fleet, home: &str, replicas: i64) -> String {
-    let description = fleet.await_one(&apps::DESCRIPTIONS, home).await;
+/// Waits until a cluster's Description has `replicas` replicas, and returns its name.
+async fn await_replicas(fleet: &Fleet, namespace: &str, replicas: i64) -> String {
+    let description = fleet.await_one(&apps::DESCRIPTIONS, namespace).await;
     let name = description["metadata"]["name"].as_str().unwrap();
     let description = fleet
-        .await_object(&apps::DESCRIPTIONS, Some(home), name, |it| {
+        .await_object(&apps::DESCRIPTIONS, Some(namespace), name, |it| {
             harness::replicas(it) == replicas
         })
         .await;
     description["metadata"]["name"].as_str().unwrap().to_owned()
 }
 
-/// What an agent reports of so many replicas that are ready.
-async fn ready(fleet: &Fleet, home: &str, description: &str, replicas: i64) {
-    let ready = json!({"observedGeneration": 1, "replicas": replicas, "updatedReplicas": replicas,
+/// Reports `replicas` ready replicas, as an agent would.
+async fn report_ready(fleet: &Fleet, namespace: &str, description: &str, replicas: i64) {
+    let report_ready = json!({"observedGeneration": 1, "replicas": replicas, "updatedReplicas": replicas,
         "readyReplicas": replicas, "availableReplicas": replicas});
-    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": "web", "observedStatus": ready});
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": "web", "observedStatus": report_ready});
     fleet
         .report(
-            home,
+            namespace,
             description,
             &json!({"phase": "Success", "manifestStatuses": [web]}),
         )
@@ -76,79 +76,79 @@ async fn ready(fleet: &Fleet, home: &str, description: &str, replicas: i64) {
 #[tokio::test(start_paused = true)]
 async fn replicas_move_as_they_become_ready_elsewhere() {
     let mut fleet = Fleet::start().await;
-    let homes = divided(&fleet, &json!({"apps.tombolo.io/min-available": "75%"})).await;
-    let [first, second] = &homes;
-    let is_heard = async |heard: bool| {
+    let namespaces = divided(&fleet, &json!({"apps.tombolo.io/min-available": "75%"})).await;
+    let [first, second] = &namespaces;
+    let heartbeat = async |is_reachable: bool| {
         fleet.env.advance(1);
-        for (home, name) in homes.iter().zip(["edge-7", "edge-8"]) {
-            fleet.heartbeat(home, name).await;
+        for (namespace, name) in namespaces.iter().zip(["edge-7", "edge-8"]) {
+            fleet.heartbeat(namespace, name).await;
         }
-        if !heard {
+        if !is_reachable {
             let lost = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown", "reason": "Lost",
                 "message": "", "lastTransitionTime": "2027-01-15T08:00:00Z"}]}});
             let (resource, status) = (&clusters::MANAGED_CLUSTERS, Some("status"));
-            fleet.change(resource, second, "edge-8", status, &lost).await;
+            fleet.patch(resource, second, "edge-8", status, &lost).await;
         }
     };
-    is_heard(true).await;
-    divide(&fleet, &homes, [Some(12), Some(0)]).await;
-    let old = gets(&fleet, first, 12).await;
-    ready(&fleet, first, &old, 12).await;
+    heartbeat(true).await;
+    divide(&fleet, &namespaces, [Some(12), Some(0)]).await;
+    let old = await_replicas(&fleet, first, 12).await;
+    report_ready(&fleet, first, &old, 12).await;
 
-    // 9 of 12 are the floor.
-    divide(&fleet, &homes, [Some(2), Some(10)]).await;
-    let new = gets(&fleet, second, 10).await;
-    gets(&fleet, first, 9).await;
-    let told = fleet.await_events("Subscription", "app", "MoveHeld").await;
+    // The minimum is 9 of 12.
+    divide(&fleet, &namespaces, [Some(2), Some(10)]).await;
+    let new = await_replicas(&fleet, second, 10).await;
+    await_replicas(&fleet, first, 9).await;
+    let messages = fleet.await_events("Subscription", "app", "MoveHeld").await;
     assert!(
-        told[0].contains("keeps 9 replica(s) of Deployment foo/web instead of 2"),
-        "{told:?}"
+        messages[0].contains("keeps 9 replica(s) of Deployment foo/web instead of 2"),
+        "{messages:?}"
     );
-    ready(&fleet, second, &new, 4).await;
-    gets(&fleet, first, 5).await;
-    // What a cluster said that is not heard of any more counts for nothing, until it is.
-    is_heard(false).await;
-    ready(&fleet, second, &new, 10).await;
+    report_ready(&fleet, second, &new, 4).await;
+    await_replicas(&fleet, first, 5).await;
+    // The reports of an unreachable cluster do not count until it is back.
+    heartbeat(false).await;
+    report_ready(&fleet, second, &new, 10).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
-    gets(&fleet, first, 5).await;
-    is_heard(true).await;
-    gets(&fleet, first, 2).await;
+    await_replicas(&fleet, first, 5).await;
+    heartbeat(true).await;
+    await_replicas(&fleet, first, 2).await;
 
-    // Neither does a cluster lose its last ones before the others can do without them.
-    ready(&fleet, first, &old, 2).await;
-    ready(&fleet, second, &new, 8).await;
+    // A cluster also keeps its last replicas until the others meet the minimum without them.
+    report_ready(&fleet, first, &old, 2).await;
+    report_ready(&fleet, second, &new, 8).await;
     fleet
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", |it| {
             let details = &it["status"]["aggregatedStatuses"][0]["feedStatusDetails"];
             details[1]["replicaStatus"]["readyReplicas"] == 8
         })
         .await;
-    divide(&fleet, &homes, [None, Some(12)]).await;
-    gets(&fleet, second, 12).await;
+    divide(&fleet, &namespaces, [None, Some(12)]).await;
+    await_replicas(&fleet, second, 12).await;
     tokio::time::sleep(Duration::from_mins(5)).await;
     let base = fleet.await_one(&apps::BASES, first).await;
     assert!(base["metadata"]["deletionTimestamp"].is_null());
-    is_heard(true).await;
-    ready(&fleet, second, &new, 9).await;
-    fleet.take_away(first, &old).await;
+    heartbeat(true).await;
+    report_ready(&fleet, second, &new, 9).await;
+    fleet.finalize(first, &old).await;
     let base = base["metadata"]["name"].as_str().unwrap();
     fleet.await_gone(&apps::BASES, Some(first), base).await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_leaves_keeps_nothing_for_others() {
+async fn a_deleted_cluster_holds_no_replicas() {
     let mut fleet = Fleet::start().await;
-    let homes = divided(&fleet, &json!({"apps.tombolo.io/min-available": "12"})).await;
-    let [first, second] = &homes;
-    divide(&fleet, &homes, [Some(12), Some(0)]).await;
-    let old = gets(&fleet, first, 12).await;
-    divide(&fleet, &homes, [None, Some(12)]).await;
-    gets(&fleet, second, 12).await;
+    let namespaces = divided(&fleet, &json!({"apps.tombolo.io/min-available": "12"})).await;
+    let [first, second] = &namespaces;
+    divide(&fleet, &namespaces, [Some(12), Some(0)]).await;
+    let old = await_replicas(&fleet, first, 12).await;
+    divide(&fleet, &namespaces, [None, Some(12)]).await;
+    await_replicas(&fleet, second, 12).await;
     fleet
         .delete(&clusters::MANAGED_CLUSTERS, Some(first), "edge-7")
         .await;
-    fleet.take_away(first, &old).await;
+    fleet.finalize(first, &old).await;
     fleet
         .await_gone(&clusters::MANAGED_CLUSTERS, Some(first), "edge-7")
         .await;
@@ -158,19 +158,19 @@ async fn a_cluster_that_leaves_keeps_nothing_for_others() {
 #[tokio::test(start_paused = true)]
 async fn sends_each_cluster_its_share_only() {
     let mut fleet = Fleet::start().await;
-    let homes = divided(&fleet, &json!({})).await;
+    let namespaces = divided(&fleet, &json!({})).await;
     for shares in [[4_u64, 8], [9, 3]] {
-        divide(&fleet, &homes, shares.map(Some)).await;
-        for (home, share) in homes.iter().zip(shares) {
+        divide(&fleet, &namespaces, shares.map(Some)).await;
+        for (namespace, share) in namespaces.iter().zip(shares) {
             let mut seen = Vec::new();
             while seen.last() != Some(&i64::try_from(share).unwrap()) {
                 seen.push(harness::replicas(
-                    &fleet.await_one(&apps::DESCRIPTIONS, home).await,
+                    &fleet.await_one(&apps::DESCRIPTIONS, namespace).await,
                 ));
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             assert!(!seen.contains(&12), "the full count never goes out");
-            let localization = fleet.await_one(&apps::LOCALIZATIONS, home).await;
+            let localization = fleet.await_one(&apps::LOCALIZATIONS, namespace).await;
             let value = localization["spec"]["overrides"][0]["value"]
                 .as_str()
                 .unwrap()
@@ -181,59 +181,59 @@ async fn sends_each_cluster_its_share_only() {
     fleet.stop().await;
 }
 
-/// What clusters report at the same time is looked at together: the status is not written once for each of them.
+/// Concurrent reports are batched, so the status is not written once per cluster.
 #[tokio::test(start_paused = true)]
-async fn reports_that_come_together_are_added_up_once() {
+async fn batches_concurrent_reports() {
     let mut fleet = Fleet::start().await;
-    let homes = fleet.join_many(20).await;
+    let namespaces = fleet.join_many(20).await;
     fleet.manifest("v1", "Namespace", "", "foo").await;
     fleet.subscribe(&[]).await;
-    let bound: Vec<String> = homes
+    let bound: Vec<String> = namespaces
         .iter()
         .enumerate()
-        .map(|(index, home)| format!("{home}/edge-{index}"))
+        .map(|(index, namespace)| format!("{namespace}/edge-{index}"))
         .collect();
     let status = json!({"status": {"bindingClusters": bound}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
         .await;
     let mut names = Vec::new();
-    for home in &homes {
-        let description = fleet.await_one(&apps::DESCRIPTIONS, home).await;
+    for namespace in &namespaces {
+        let description = fleet.await_one(&apps::DESCRIPTIONS, namespace).await;
         names.push(meta::name(&description).to_owned());
     }
-    for (home, name) in homes.iter().zip(&names) {
-        fleet.report(home, name, &json!({"phase": "Success"})).await;
+    for (namespace, name) in namespaces.iter().zip(&names) {
+        fleet.report(namespace, name, &json!({"phase": "Success"})).await;
     }
     fleet
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", |it| {
             it["status"]["completedReleases"] == 20
         })
         .await;
-    let told = fleet.await_events("Subscription", "app", "AggregateStatus").await;
-    assert!(told.len() <= 3, "{told:?}");
+    let messages = fleet.await_events("Subscription", "app", "AggregateStatus").await;
+    assert!(messages.len() <= 3, "{messages:?}");
     fleet.stop().await;
 }
 
-/// Labels are the child's to write. Whoever puts another's on its own Description neither holds up what the other's
-/// Subscription is to have, nor its end.
+/// A member can write labels. Copying another Subscription's labels to its own Description blocks neither that
+/// Subscription's delivery nor its deletion.
 #[tokio::test(start_paused = true)]
-async fn a_description_that_claims_to_be_anothers_is_nobodys() {
+async fn ignores_a_description_with_forged_labels() {
     let mut fleet = Fleet::start().await;
-    let homes = divided(&fleet, &json!({})).await;
+    let namespaces = divided(&fleet, &json!({})).await;
     let listed = json!({"template": {"metadata": {"annotations": {annotations::STATEFUL: "true"}}}});
     let (manifests, reserved) = (&apps::MANIFESTS, "clusternet-reserved");
     fleet
-        .change(manifests, reserved, "deployments.foo.web", None, &listed)
+        .patch(manifests, reserved, "deployments.foo.web", None, &listed)
         .await;
     let is_listed = |it: &Value| it["metadata"]["annotations"][annotations::STATEFUL].is_string();
     let inventories = &apps::FEED_INVENTORIES;
     fleet
         .await_object(inventories, Some("default"), "app", is_listed)
         .await;
-    divide(&fleet, &homes, [Some(12), Some(0)]).await;
-    let given = gets(&fleet, &homes[0], 12).await;
-    let base = fleet.await_one(&apps::BASES, &homes[0]).await;
+    divide(&fleet, &namespaces, [Some(12), Some(0)]).await;
+    let given = await_replicas(&fleet, &namespaces[0], 12).await;
+    let base = fleet.await_one(&apps::BASES, &namespaces[0]).await;
     let subscription = meta::label(&base, labels::SUBSCRIPTION_UID).unwrap().to_owned();
 
     let intruder = fleet.join("edge-9").await;
@@ -245,15 +245,15 @@ async fn a_description_that_claims_to_be_anothers_is_nobodys() {
         "spec": {"deployer": "Generic", "raw": []},
     });
     fleet.create(&apps::DESCRIPTIONS, Some(&intruder), &claim).await;
-    ready(&fleet, &intruder, "claim-generic", 1_000).await;
-    ready(&fleet, &homes[0], &given, 2).await;
-    divide(&fleet, &homes, [Some(2), Some(10)]).await;
-    gets(&fleet, &homes[0], 2).await;
-    let taken = gets(&fleet, &homes[1], 10).await;
+    report_ready(&fleet, &intruder, "claim-generic", 1_000).await;
+    report_ready(&fleet, &namespaces[0], &given, 2).await;
+    divide(&fleet, &namespaces, [Some(2), Some(10)]).await;
+    await_replicas(&fleet, &namespaces[0], 2).await;
+    let taken = await_replicas(&fleet, &namespaces[1], 10).await;
 
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
-    fleet.take_away(&homes[0], &given).await;
-    fleet.take_away(&homes[1], &taken).await;
+    fleet.finalize(&namespaces[0], &given).await;
+    fleet.finalize(&namespaces[1], &taken).await;
     fleet
         .await_gone(&apps::SUBSCRIPTIONS, Some("default"), "app")
         .await;
@@ -265,30 +265,30 @@ async fn a_description_that_claims_to_be_anothers_is_nobodys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_whole_object_leaves_a_cluster_when_it_is_ready_in_another() {
+async fn an_undivided_object_moves_once_it_is_ready_elsewhere() {
     let mut fleet = Fleet::start().await;
-    let homes = [fleet.join("north").await, fleet.join("south").await];
-    for (home, name) in homes.iter().zip(["north", "south"]) {
-        fleet.heartbeat(home, name).await;
+    let namespaces = [fleet.join("north").await, fleet.join("south").await];
+    for (namespace, name) in namespaces.iter().zip(["north", "south"]) {
+        fleet.heartbeat(namespace, name).await;
     }
     fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
-    fleet.subscribe(&[&homes[0]]).await;
+    fleet.subscribe(&[&namespaces[0]]).await;
     let floor = json!({"metadata": {"annotations": {annotations::MIN_AVAILABLE: "1"}}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &floor)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &floor)
         .await;
-    let old = fleet.await_one(&apps::DESCRIPTIONS, &homes[0]).await;
-    fleet.bind(&[&homes[1]]).await;
-    let new = fleet.await_one(&apps::DESCRIPTIONS, &homes[1]).await;
-    let told = fleet.await_events("Subscription", "app", "MoveHeld").await;
+    let old = fleet.await_one(&apps::DESCRIPTIONS, &namespaces[0]).await;
+    fleet.bind(&[&namespaces[1]]).await;
+    let new = fleet.await_one(&apps::DESCRIPTIONS, &namespaces[1]).await;
+    let messages = fleet.await_events("Subscription", "app", "MoveHeld").await;
     assert!(
-        told[0].contains("keeps 1 replica(s) of Deployment foo/web instead of 0"),
-        "{told:?}"
+        messages[0].contains("keeps 1 replica(s) of Deployment foo/web instead of 0"),
+        "{messages:?}"
     );
     tokio::time::sleep(Duration::from_mins(2)).await;
-    let base = fleet.await_one(&apps::BASES, &homes[0]).await;
+    let base = fleet.await_one(&apps::BASES, &namespaces[0]).await;
     assert!(!meta::is_deleting(&base));
-    ready(&fleet, &homes[1], meta::name(&new), 1).await;
-    fleet.take_away(&homes[0], meta::name(&old)).await;
+    report_ready(&fleet, &namespaces[1], meta::name(&new), 1).await;
+    fleet.finalize(&namespaces[0], meta::name(&old)).await;
     fleet.stop().await;
 }

@@ -19,33 +19,33 @@ fn policy(name: &str, when: &str) -> Value {
 }
 
 /// Waits until the Deployment that goes out has this label `by`.
-async fn await_by(fleet: &Fleet, home: &str, by: Option<&str>) {
-    let description = fleet.await_one(&apps::DESCRIPTIONS, home).await;
+async fn await_by(fleet: &Fleet, namespace: &str, by: Option<&str>) {
+    let description = fleet.await_one(&apps::DESCRIPTIONS, namespace).await;
     let name = description["metadata"]["name"].as_str().unwrap();
-    let is_so = |it: &Value| objects(it)[0]["metadata"]["labels"]["by"].as_str() == by;
+    let matches = |it: &Value| objects(it)[0]["metadata"]["labels"]["by"].as_str() == by;
     fleet
-        .await_object(&apps::DESCRIPTIONS, Some(home), name, is_so)
+        .await_object(&apps::DESCRIPTIONS, Some(namespace), name, matches)
         .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn apply_now_or_with_the_next_change_and_leave_nothing_behind() {
+async fn overrides_apply_now_or_with_the_next_change() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
-    fleet.heartbeat(&home, "edge-7").await;
+    let namespace = fleet.join("edge-7").await;
+    fleet.heartbeat(&namespace, "edge-7").await;
     fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
     let place = ("clusternet-reserved", "deployments.foo.web");
     let manifest = fleet.get(&apps::MANIFESTS, Some(place.0), place.1).await;
     let uid = manifest["metadata"]["uid"].as_str().unwrap();
-    fleet.subscribe(&[&home]).await;
-    await_by(&fleet, &home, None).await;
+    fleet.subscribe(&[&namespace]).await;
+    await_by(&fleet, &namespace, None).await;
 
-    let localizations = (&apps::LOCALIZATIONS, Some(home.as_str()));
+    let localizations = (&apps::LOCALIZATIONS, Some(namespace.as_str()));
     let labelled = |it: &Value| it["metadata"]["labels"][uid] == "Deployment";
     fleet
         .create(localizations.0, localizations.1, &policy("now", "ApplyNow"))
         .await;
-    await_by(&fleet, &home, Some("now")).await;
+    await_by(&fleet, &namespace, Some("now")).await;
     let policy_object = fleet
         .await_object(localizations.0, localizations.1, "now", labelled)
         .await;
@@ -55,7 +55,7 @@ async fn apply_now_or_with_the_next_change_and_leave_nothing_behind() {
     );
     fleet.delete(localizations.0, localizations.1, "now").await;
     fleet.await_gone(localizations.0, localizations.1, "now").await;
-    await_by(&fleet, &home, None).await;
+    await_by(&fleet, &namespace, None).await;
 
     fleet
         .create(localizations.0, localizations.1, &policy("later", "ApplyLater"))
@@ -64,32 +64,32 @@ async fn apply_now_or_with_the_next_change_and_leave_nothing_behind() {
         .await_object(localizations.0, localizations.1, "later", labelled)
         .await;
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-    await_by(&fleet, &home, None).await;
+    await_by(&fleet, &namespace, None).await;
     let change = json!({"template": {"metadata": {"annotations": {"a": "b"}}}});
     fleet
-        .change(&apps::MANIFESTS, place.0, place.1, None, &change)
+        .patch(&apps::MANIFESTS, place.0, place.1, None, &change)
         .await;
-    await_by(&fleet, &home, Some("later")).await;
+    await_by(&fleet, &namespace, Some("later")).await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_globalization_follows_the_labels_of_clusters() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
-    fleet.heartbeat(&home, "edge-7").await;
+    let namespace = fleet.join("edge-7").await;
+    fleet.heartbeat(&namespace, "edge-7").await;
     fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
-    fleet.subscribe(&[&home]).await;
+    fleet.subscribe(&[&namespace]).await;
     let mut north = policy("north", "ApplyNow");
     north["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "north"}});
     fleet.create(&apps::GLOBALIZATIONS, None, &north).await;
-    await_by(&fleet, &home, None).await;
+    await_by(&fleet, &namespace, None).await;
     for (area, by) in [("north", Some("north")), ("south", None)] {
         let labels = json!({"metadata": {"labels": {"area": area}}});
         fleet
-            .change(&clusters::MANAGED_CLUSTERS, &home, "edge-7", None, &labels)
+            .patch(&clusters::MANAGED_CLUSTERS, &namespace, "edge-7", None, &labels)
             .await;
-        await_by(&fleet, &home, by).await;
+        await_by(&fleet, &namespace, by).await;
     }
     fleet.delete(&apps::GLOBALIZATIONS, None, "north").await;
     fleet.await_gone(&apps::GLOBALIZATIONS, None, "north").await;
@@ -99,23 +99,23 @@ async fn a_globalization_follows_the_labels_of_clusters() {
 /// A fleet whose Subscription delivers a ConfigMap and the Deployment to one cluster.
 struct App {
     fleet: Fleet,
-    home: String,
+    namespace: String,
 }
 
 impl App {
     /// With these Globalizations in force from the start.
     async fn start(overrides: &[Value]) -> Self {
         let fleet = Fleet::start().await;
-        let home = fleet.join("edge-7").await;
-        fleet.heartbeat(&home, "edge-7").await;
+        let namespace = fleet.join("edge-7").await;
+        fleet.heartbeat(&namespace, "edge-7").await;
         fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
         fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
         for it in overrides {
             fleet.create(&apps::GLOBALIZATIONS, None, it).await;
         }
-        fleet.subscribe(&[&home]).await;
-        fleet.await_one(&apps::DESCRIPTIONS, &home).await;
-        Self { fleet, home }
+        fleet.subscribe(&[&namespace]).await;
+        fleet.await_one(&apps::DESCRIPTIONS, &namespace).await;
+        Self { fleet, namespace }
     }
 
     async fn patch(&self, name: &str, patch: &Value) {
@@ -127,13 +127,13 @@ impl App {
     async fn edit_template(&self, name: &str, text: &str) {
         let patch = json!({"template": {"metadata": {"annotations": {"note": text}}}});
         self.fleet
-            .change(&apps::MANIFESTS, RESERVED, name, None, &patch)
+            .patch(&apps::MANIFESTS, RESERVED, name, None, &patch)
             .await;
     }
 
     async fn edit_subscription(&self, patch: &Value) {
         self.fleet
-            .change(&apps::SUBSCRIPTIONS, "default", "app", None, patch)
+            .patch(&apps::SUBSCRIPTIONS, "default", "app", None, patch)
             .await;
     }
 
@@ -143,14 +143,14 @@ impl App {
     }
 
     /// The Deployment that a cluster gets once the controllers are idle.
-    async fn web(&self, home: &str) -> Value {
+    async fn web(&self, namespace: &str) -> Value {
         self.fleet.idle().await;
         self.fleet.idle().await;
-        objects(&self.fleet.await_one(&apps::DESCRIPTIONS, home).await).remove(1)
+        objects(&self.fleet.await_one(&apps::DESCRIPTIONS, namespace).await).remove(1)
     }
 
     async fn label(&self, key: &str) -> Value {
-        self.web(&self.home).await["metadata"]["labels"][key].take()
+        self.web(&self.namespace).await["metadata"]["labels"][key].take()
     }
 
     async fn waiting(&self) -> Vec<(String, bool)> {
@@ -160,8 +160,8 @@ impl App {
     }
 
     async fn stored(&self) -> usize {
-        let (client, pieces) = (&self.fleet.client, ListOptions::labels(labels::REVISION));
-        let listed = client.list(&kubernetes::SECRETS, Some(RESERVED), &pieces).await;
+        let (client, selector) = (&self.fleet.client, ListOptions::labels(labels::REVISION));
+        let listed = client.list(&kubernetes::SECRETS, Some(RESERVED), &selector).await;
         listed.unwrap().items.len()
     }
 }
@@ -194,7 +194,7 @@ async fn wait_and_release(edit: &str, release: &str) {
     let mut app = App::start(Vec::from_iter((edit != "create").then_some(old)).as_slice()).await;
     let before = app.label("later").await;
     assert_eq!(before, json!((edit != "create").then_some("old")), "{case}");
-    // Once with no controllers to see it.
+    // In one case the edit happens while the controllers are down.
     if release == "template" {
         app.fleet.stop().await;
     }
@@ -209,7 +209,13 @@ async fn wait_and_release(edit: &str, release: &str) {
     let relabel = json!({"metadata": {"labels": {"area": "south"}}});
     let fleet = &app.fleet;
     fleet
-        .change(&clusters::MANAGED_CLUSTERS, &app.home, "edge-7", None, &relabel)
+        .patch(
+            &clusters::MANAGED_CLUSTERS,
+            &app.namespace,
+            "edge-7",
+            None,
+            &relabel,
+        )
         .await;
     fleet
         .create(&apps::GLOBALIZATIONS, None, &setting("now", "set", "ApplyNow"))
@@ -218,7 +224,7 @@ async fn wait_and_release(edit: &str, release: &str) {
         json!((edit != "delete").then_some("new")),
         fleet.join("edge-8").await,
     );
-    fleet.bind(&[&app.home, &second]).await;
+    fleet.bind(&[&app.namespace, &second]).await;
     assert_eq!(
         app.web(&second).await["metadata"]["labels"]["later"],
         after,
@@ -252,7 +258,7 @@ async fn wait_and_release(edit: &str, release: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_apply_later_override_goes_with_what_it_came_with() {
+async fn the_first_apply_later_override_ships_with_its_accompanying_edit() {
     for with in ["template", "spec", "change set", "apply now"] {
         let mut app = App::start(&[]).await;
         let mut later = setting("later", "new", "ApplyLater");
@@ -283,19 +289,17 @@ async fn the_first_apply_later_override_goes_with_what_it_came_with() {
 async fn replicas_move_while_an_override_waits() {
     let mut app = App::start(&[setting("later", "old", "ApplyLater")]).await;
     let ten = json!({"template": {"spec": {"replicas": 10}}});
-    app.fleet
-        .change(&apps::MANIFESTS, RESERVED, WEB, None, &ten)
-        .await;
+    app.fleet.patch(&apps::MANIFESTS, RESERVED, WEB, None, &ten).await;
     let dividing = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Static"}});
     app.edit_subscription(&json!({"spec": dividing})).await;
     let second = app.fleet.join("edge-8").await;
-    app.fleet.bind(&[&app.home, &second]).await;
+    app.fleet.bind(&[&app.namespace, &second]).await;
     for (share, value) in [(5, "new"), (10, "newer")] {
         let status = json!({"status": {"replicas": {"apps/v1/Deployment/foo/web": [share, 10 - share]}}});
         app.fleet
-            .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
+            .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
             .await;
-        let web = app.web(&app.home).await;
+        let web = app.web(&app.namespace).await;
         assert_eq!(
             (&web["spec"]["replicas"], &web["metadata"]["labels"]["later"]),
             (&json!(share), &json!("old"))
@@ -313,7 +317,13 @@ async fn an_override_in_force_follows_the_labels_of_clusters() {
     assert_eq!(app.label("later").await, Value::Null);
     let relabel = json!({"metadata": {"labels": {"area": "south"}}});
     app.fleet
-        .change(&clusters::MANAGED_CLUSTERS, &app.home, "edge-7", None, &relabel)
+        .patch(
+            &clusters::MANAGED_CLUSTERS,
+            &app.namespace,
+            "edge-7",
+            None,
+            &relabel,
+        )
         .await;
     assert_eq!(app.label("later").await, "old");
     app.fleet.stop().await;
@@ -326,7 +336,7 @@ async fn a_localization_waits_when_a_rollout_comes_and_goes() {
     fleet
         .create(
             &apps::LOCALIZATIONS,
-            Some(&app.home),
+            Some(&app.namespace),
             &setting("later", "new", "ApplyLater"),
         )
         .await;
@@ -350,7 +360,7 @@ async fn a_localization_waits_when_a_rollout_comes_and_goes() {
 async fn an_upgrade_rewrites_no_description() {
     let mut app = App::start(&[]).await;
     app.fleet.idle().await;
-    let base = app.fleet.await_one(&apps::BASES, &app.home).await;
+    let base = app.fleet.await_one(&apps::BASES, &app.namespace).await;
     assert_eq!(meta::annotation(&base, annotations::OVERRIDES_IN_FORCE), None);
     for (name, when) in [("later", "ApplyLater"), ("now", "ApplyNow")] {
         app.fleet
@@ -362,7 +372,7 @@ async fn an_upgrade_rewrites_no_description() {
     app.fleet.stop().await;
     let unrecorded = json!({"metadata": {"annotations": {annotations::OVERRIDES_IN_FORCE: null}}});
     app.fleet
-        .change(&apps::BASES, &app.home, meta::name(&base), None, &unrecorded)
+        .patch(&apps::BASES, &app.namespace, meta::name(&base), None, &unrecorded)
         .await;
     app.fleet
         .create(
@@ -371,12 +381,15 @@ async fn an_upgrade_rewrites_no_description() {
             &setting("waiting", "new", "ApplyLater"),
         )
         .await;
-    let before = app.fleet.await_one(&apps::DESCRIPTIONS, &app.home).await;
+    let before = app.fleet.await_one(&apps::DESCRIPTIONS, &app.namespace).await;
     app.fleet.run();
     app.fleet.idle().await;
     app.patch("later", &setting("later", "new", "ApplyLater")).await;
     app.fleet.idle().await;
-    assert_eq!(app.fleet.await_one(&apps::DESCRIPTIONS, &app.home).await, before);
+    assert_eq!(
+        app.fleet.await_one(&apps::DESCRIPTIONS, &app.namespace).await,
+        before
+    );
     assert_eq!(app.waiting().await.len(), 2);
     app.fleet.stop().await;
 }
@@ -384,11 +397,11 @@ async fn an_upgrade_rewrites_no_description() {
 #[tokio::test(start_paused = true)]
 async fn chart_values_wait_for_the_spec_of_the_chart() {
     let mut fleet = Fleet::start().await;
-    let home = fleet.join("edge-7").await;
+    let namespace = fleet.join("edge-7").await;
     let feed = json!({"apiVersion": apps::HELM_CHARTS.api_version(), "kind": "HelmChart", "namespace": "default", "name": "db"});
     let values = |text: &str| json!({"metadata": {"name": "db"}, "spec": {"feed": feed, "overrides": [{"name": "values", "type": "Helm", "value": text}]}});
     fleet
-        .create(&apps::LOCALIZATIONS, Some(&home), &values("size: 1"))
+        .create(&apps::LOCALIZATIONS, Some(&namespace), &values("size: 1"))
         .await;
     // The check of the chart ends at the missing pull secret, and runs no Helm.
     let chart = json!({"metadata": {"name": "db"}, "spec": {"repo": "http://127.0.0.1:1", "chart": "db", "version": "1.0.0",
@@ -398,20 +411,20 @@ async fn chart_values_wait_for_the_spec_of_the_chart() {
     fleet
         .create(&apps::SUBSCRIPTIONS, Some("default"), &subscription)
         .await;
-    fleet.bind(&[&home]).await;
-    fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+    fleet.bind(&[&namespace]).await;
+    fleet.await_one(&apps::DESCRIPTIONS, &namespace).await;
     fleet
-        .change(&apps::LOCALIZATIONS, &home, "db", None, &values("size: 2"))
+        .patch(&apps::LOCALIZATIONS, &namespace, "db", None, &values("size: 2"))
         .await;
     for (edit, size) in [
         (json!({"metadata": {"labels": {"team": "a"}}}), 1),
         (json!({"spec": {"version": "1.1.0"}}), 2),
     ] {
         fleet
-            .change(&apps::HELM_CHARTS, "default", "db", None, &edit)
+            .patch(&apps::HELM_CHARTS, "default", "db", None, &edit)
             .await;
         fleet.idle().await;
-        let description = fleet.await_one(&apps::DESCRIPTIONS, &home).await;
+        let description = fleet.await_one(&apps::DESCRIPTIONS, &namespace).await;
         assert_eq!(objects(&description), [json!({"size": size})]);
         let chart = api::secret::decode(&description["spec"]["chartRaw"][0]).unwrap();
         let chart: Value = serde_json::from_slice(&chart).unwrap();

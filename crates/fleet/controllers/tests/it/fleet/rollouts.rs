@@ -1,4 +1,4 @@
-//! A Rollout through the real controllers, with the test as scheduler and agents, and a restart in its midst.
+//! Tests Rollouts through the real controllers, including restarts. The test plays the scheduler and the agents.
 
 use api::{annotations, apps, kubernetes, labels, rollouts};
 use kubeio::ListOptions;
@@ -10,10 +10,10 @@ use super::harness::{Fleet, objects};
 const MANIFEST: (&str, &str) = ("clusternet-reserved", "configmaps.foo.settings");
 
 async fn revisions(fleet: &Fleet) -> usize {
-    let kept = ListOptions::labels(labels::REVISION);
+    let selector = ListOptions::labels(labels::REVISION);
     let listed = fleet
         .client
-        .list(&kubernetes::SECRETS, Some(MANIFEST.0), &kept)
+        .list(&kubernetes::SECRETS, Some(MANIFEST.0), &selector)
         .await;
     let items = listed.unwrap().items;
     assert!(
@@ -24,11 +24,11 @@ async fn revisions(fleet: &Fleet) -> usize {
     items.len()
 }
 
-/// A new state of the template.
+/// Updates the template.
 async fn write(fleet: &Fleet, text: &str) {
     let patch = json!({"template": {"data": {"text": text}}});
     fleet
-        .change(&apps::MANIFESTS, MANIFEST.0, MANIFEST.1, None, &patch)
+        .patch(&apps::MANIFESTS, MANIFEST.0, MANIFEST.1, None, &patch)
         .await;
 }
 
@@ -39,15 +39,17 @@ fn text(description: &Value) -> String {
         .to_owned()
 }
 
-/// Waits until a cluster is to have this text, and reports what became of it.
-async fn take_in(fleet: &Fleet, home: &str, expected: &str, phase: &str) -> Value {
-    let name = meta::name(&fleet.await_one(&apps::DESCRIPTIONS, home).await).to_owned();
+/// Waits until a cluster's Description has this text, then reports `phase` for it.
+async fn await_and_report(fleet: &Fleet, namespace: &str, expected: &str, phase: &str) -> Value {
+    let name = meta::name(&fleet.await_one(&apps::DESCRIPTIONS, namespace).await).to_owned();
     let description = fleet
-        .await_object(&apps::DESCRIPTIONS, Some(home), &name, |it| text(it) == expected)
+        .await_object(&apps::DESCRIPTIONS, Some(namespace), &name, |it| {
+            text(it) == expected
+        })
         .await;
     let status = json!({"phase": phase, "reason": "it is not well",
         "observedGeneration": meta::generation(&description)});
-    fleet.report(home, &name, &status).await;
+    fleet.report(namespace, &name, &status).await;
     description
 }
 
@@ -60,7 +62,7 @@ async fn await_phase(fleet: &Fleet, phase: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn goes_wave_by_wave_and_back_whoever_carries_it_on() {
+async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
     let mut fleet = Fleet::start().await;
     let (canary, edge) = (fleet.join("canary").await, fleet.join("edge").await);
     fleet.heartbeat(&canary, "canary").await;
@@ -75,41 +77,41 @@ async fn goes_wave_by_wave_and_back_whoever_carries_it_on() {
     fleet.subscribe(&[]).await;
     let bound = json!({"status": {"bindingClusters": [format!("{canary}/canary"), format!("{edge}/edge")]}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
         .await;
 
     // The first version.
     fleet.await_one(&apps::BASES, &edge).await;
-    let first = take_in(&fleet, &canary, "one", "Pending").await;
+    let first = await_and_report(&fleet, &canary, "one", "Pending").await;
     let none = fleet
         .client
         .list(&apps::DESCRIPTIONS, Some(&edge), &ListOptions::default())
         .await
         .unwrap();
     assert!(none.items.is_empty(), "its wave has not come");
-    take_in(&fleet, &canary, "one", "Success").await;
-    take_in(&fleet, &edge, "one", "Success").await;
+    await_and_report(&fleet, &canary, "one", "Success").await;
+    await_and_report(&fleet, &edge, "one", "Success").await;
     let complete = await_phase(&fleet, "Complete").await;
     let version = meta::annotation(&first, annotations::VERSION).unwrap();
     assert_eq!(complete["status"]["stableVersion"], version);
     assert_eq!(revisions(&fleet).await, 2, "a template and an index");
 
-    // A bad one, and other controllers that find it half done.
+    // A bad version, with a controller restart halfway through.
     write(&fleet, "bad").await;
-    take_in(&fleet, &canary, "bad", "Failure").await;
+    await_and_report(&fleet, &canary, "bad", "Failure").await;
     fleet.stop().await;
     fleet.env.advance(31);
     fleet.heartbeat(&canary, "canary").await;
     fleet.heartbeat(&edge, "edge").await;
     fleet.run();
-    take_in(&fleet, &canary, "one", "Success").await;
-    let back = await_phase(&fleet, "RolledBack").await;
+    await_and_report(&fleet, &canary, "one", "Success").await;
+    let rolled_back = await_phase(&fleet, "RolledBack").await;
     assert_eq!(
-        back["status"]["failures"],
+        rolled_back["status"]["failures"],
         json!([{"cluster": "canary", "reason": "it is not well"}])
     );
-    let told = fleet.await_events("Rollout", "careful", "RollingBack").await;
-    assert!(told[0].contains("canary: it is not well"), "{told:?}");
+    let messages = fleet.await_events("Rollout", "careful", "RollingBack").await;
+    assert!(messages[0].contains("canary: it is not well"), "{messages:?}");
     let at_edge = fleet.await_one(&apps::DESCRIPTIONS, &edge).await;
     assert_eq!(
         (text(&at_edge).as_str(), meta::generation(&at_edge)),
@@ -117,12 +119,12 @@ async fn goes_wave_by_wave_and_back_whoever_carries_it_on() {
         "it never saw it"
     );
 
-    // Without the Rollout all is as ever.
+    // Without the Rollout, the current template is delivered directly.
     fleet
         .delete(&rollouts::ROLLOUTS, Some("default"), "careful")
         .await;
-    for home in [&canary, &edge] {
-        let description = take_in(&fleet, home, "bad", "Success").await;
+    for namespace in [&canary, &edge] {
+        let description = await_and_report(&fleet, namespace, "bad", "Success").await;
         assert_eq!(meta::annotation(&description, annotations::VERSION), None);
     }
     fleet
@@ -136,7 +138,7 @@ async fn goes_wave_by_wave_and_back_whoever_carries_it_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_version_goes_out_whichever_watch_lags() {
+async fn delivers_a_version_whichever_watch_lags() {
     for plural in [
         "secrets",
         "bases",
@@ -146,8 +148,8 @@ async fn a_version_goes_out_whichever_watch_lags() {
         "subscriptions",
     ] {
         let mut fleet = Fleet::start().await;
-        let home = fleet.join("canary").await;
-        fleet.heartbeat(&home, "canary").await;
+        let namespace = fleet.join("canary").await;
+        fleet.heartbeat(&namespace, "canary").await;
         fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
         write(&fleet, "one").await;
         let rollout = json!({"metadata": {"name": "careful"}, "spec": {"subscription": "app"}});
@@ -156,15 +158,15 @@ async fn a_version_goes_out_whichever_watch_lags() {
         fleet.lagging = Some(plural);
         fleet.run();
         fleet.subscribe(&[]).await;
-        let bound = json!({"status": {"bindingClusters": [format!("{home}/canary")]}});
+        let bound = json!({"status": {"bindingClusters": [format!("{namespace}/canary")]}});
         fleet
-            .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
+            .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
             .await;
         let versions = async {
-            take_in(&fleet, &home, "one", "Success").await;
+            await_and_report(&fleet, &namespace, "one", "Success").await;
             await_phase(&fleet, "Complete").await;
             write(&fleet, "two").await;
-            take_in(&fleet, &home, "two", "Success").await;
+            await_and_report(&fleet, &namespace, "two", "Success").await;
         };
         // On paused time, and less than any periodic resync.
         let done = tokio::time::timeout(std::time::Duration::from_secs(55), versions).await;
@@ -174,7 +176,7 @@ async fn a_version_goes_out_whichever_watch_lags() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_parent_without_rollouts_is_served_as_ever() {
+async fn works_on_a_hub_without_the_rollout_crd() {
     let mut fleet = Fleet::start().await;
     fleet.stop().await;
     let definition = "rollouts.apps.tombolo.io";
@@ -185,34 +187,35 @@ async fn a_parent_without_rollouts_is_served_as_ever() {
         .await_gone(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, definition)
         .await;
     fleet.run();
-    let home = fleet.join("edge-7").await;
-    fleet.heartbeat(&home, "edge-7").await;
+    let namespace = fleet.join("edge-7").await;
+    fleet.heartbeat(&namespace, "edge-7").await;
     fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
     write(&fleet, "one").await;
-    fleet.subscribe(&[&home]).await;
-    take_in(&fleet, &home, "one", "Success").await;
+    fleet.subscribe(&[&namespace]).await;
+    await_and_report(&fleet, &namespace, "one", "Success").await;
     fleet.stop().await;
 }
 
-/// A Subscription that drops a feed has no share of it any more, but who waits for its wave goes on with the one it has.
+/// A dropped feed has no share any more, but a cluster that waits for its wave keeps the share it has.
 #[tokio::test(start_paused = true)]
 async fn a_feed_that_was_dropped_keeps_its_share_until_the_wave_comes() {
-    for at_once in [false, true] {
-        drop_a_feed(at_once).await;
+    for with_first_rollout in [false, true] {
+        drop_a_feed(with_first_rollout).await;
     }
 }
 
-/// `at_once`: together with the first Rollout, which then finds in the clusters what nothing else says any more.
-async fn drop_a_feed(at_once: bool) {
+/// With `with_first_rollout`, the feed is dropped as the first Rollout is created, so only the clusters' Descriptions
+/// still record it.
+async fn drop_a_feed(with_first_rollout: bool) {
     let mut fleet = Fleet::start().await;
     let (canary, edge) = (fleet.join("canary").await, fleet.join("edge").await);
     fleet.heartbeat(&canary, "canary").await;
     fleet.heartbeat(&edge, "edge").await;
     for name in ["api", "web"] {
         fleet.manifest("apps/v1", "Deployment", "foo", name).await;
-        let (home, name) = (MANIFEST.0, format!("deployments.foo.{name}"));
+        let (namespace, name) = (MANIFEST.0, format!("deployments.foo.{name}"));
         let ten = json!({"template": {"spec": {"replicas": 10}}});
-        fleet.change(&apps::MANIFESTS, home, &name, None, &ten).await;
+        fleet.patch(&apps::MANIFESTS, namespace, &name, None, &ten).await;
     }
     let feed =
         |name: &str| json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": name});
@@ -226,38 +229,40 @@ async fn drop_a_feed(at_once: bool) {
         let bound = [format!("{canary}/canary"), format!("{edge}/edge")];
         let status = json!({"status": {"bindingClusters": bound, "replicas": shares}});
         fleet
-            .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
+            .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
             .await;
     };
     let (web, api) = ("apps/v1/Deployment/foo/web", "apps/v1/Deployment/foo/api");
     divide(json!({web: [2, 8], api: [2, 8]})).await;
-    let gets = async |home: &str, expected: &[i64]| {
-        let name = meta::name(&fleet.await_one(&apps::DESCRIPTIONS, home).await).to_owned();
-        let has = |it: &Value| -> Vec<i64> {
+    let await_replicas = async |namespace: &str, expected: &[i64]| {
+        let name = meta::name(&fleet.await_one(&apps::DESCRIPTIONS, namespace).await).to_owned();
+        let replicas = |it: &Value| -> Vec<i64> {
             objects(it)
                 .iter()
                 .filter_map(|it| it["spec"]["replicas"].as_i64())
                 .collect()
         };
         fleet
-            .await_object(&apps::DESCRIPTIONS, Some(home), &name, |it| has(it) == expected)
+            .await_object(&apps::DESCRIPTIONS, Some(namespace), &name, |it| {
+                replicas(it) == expected
+            })
             .await;
     };
-    gets(&canary, &[2, 2]).await;
-    gets(&edge, &[8, 8]).await;
+    await_replicas(&canary, &[2, 2]).await;
+    await_replicas(&edge, &[8, 8]).await;
     let rollout = json!({"metadata": {"name": "careful"}, "spec": {"subscription": "app",
         "waves": [{"name": "canary", "clusterSelector": {"matchLabels": {labels::CLUSTER_NAME: "canary"}}}]}});
     fleet.create(&rollouts::ROLLOUTS, Some("default"), &rollout).await;
-    if !at_once {
+    if !with_first_rollout {
         await_phase(&fleet, "Complete").await;
     }
     let dropped = json!({"spec": {"feeds": [feed("web")]}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &dropped)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &dropped)
         .await;
     divide(json!({web: [4, 6], api: null})).await;
-    gets(&canary, &[4]).await;
-    gets(&edge, &[6, 8]).await;
+    await_replicas(&canary, &[4]).await;
+    await_replicas(&edge, &[6, 8]).await;
     let rollout = await_phase(&fleet, "Progressing").await;
     let (target, stable) = (
         &rollout["status"]["targetVersion"],
@@ -267,7 +272,8 @@ async fn drop_a_feed(at_once: bool) {
     fleet.stop().await;
 }
 
-/// A canary and another cluster that both run the text `one` under a Rollout with a success time; their namespaces.
+/// Sets up a canary and another cluster that run the text `one` under a Rollout with a success time. Returns their
+/// namespaces.
 async fn soaking(fleet: &Fleet) -> [String; 2] {
     let (canary, edge) = (fleet.join("canary").await, fleet.join("edge").await);
     fleet.heartbeat(&canary, "canary").await;
@@ -277,10 +283,10 @@ async fn soaking(fleet: &Fleet) -> [String; 2] {
     fleet.subscribe(&[]).await;
     let bound = json!({"status": {"bindingClusters": [format!("{canary}/canary"), format!("{edge}/edge")]}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
         .await;
-    for home in [&canary, &edge] {
-        take_in(fleet, home, "one", "Success").await;
+    for namespace in [&canary, &edge] {
+        await_and_report(fleet, namespace, "one", "Success").await;
     }
     let rollout = json!({"metadata": {"name": "careful"}, "spec": {
         "subscription": "app", "successTime": "30s", "progressDeadline": "40s",
@@ -292,9 +298,9 @@ async fn soaking(fleet: &Fleet) -> [String; 2] {
 }
 
 async fn await_wave(fleet: &Fleet, condition: impl Fn(&Value) -> bool) {
-    let holds = |it: &Value| condition(&it["status"]["waves"][0]);
+    let matches = |it: &Value| condition(&it["status"]["waves"][0]);
     fleet
-        .await_object(&rollouts::ROLLOUTS, Some("default"), "careful", holds)
+        .await_object(&rollouts::ROLLOUTS, Some("default"), "careful", matches)
         .await;
 }
 
@@ -304,7 +310,7 @@ async fn a_canary_proves_with_a_heartbeat_that_it_outlived_the_success_time() {
         let mut fleet = Fleet::start().await;
         let [canary, edge] = soaking(&fleet).await;
         write(&fleet, "two").await;
-        take_in(&fleet, &canary, "two", "Success").await;
+        await_and_report(&fleet, &canary, "two", "Success").await;
         await_wave(&fleet, |it| it["availableSince"].is_string()).await;
         fleet.stop().await;
         fleet.env.advance(31);
@@ -321,10 +327,10 @@ async fn a_canary_proves_with_a_heartbeat_that_it_outlived_the_success_time() {
             fleet.stop().await;
             fleet.env.advance(40);
             fleet.run();
-            let back = await_phase(&fleet, "RollingBack").await;
-            assert_eq!(back["status"]["failures"][0]["cluster"], "canary");
+            let rolled_back = await_phase(&fleet, "RollingBack").await;
+            assert_eq!(rolled_back["status"]["failures"][0]["cluster"], "canary");
             fleet.heartbeat(&canary, "canary").await;
-            take_in(&fleet, &canary, "one", "Success").await;
+            await_and_report(&fleet, &canary, "one", "Success").await;
             await_phase(&fleet, "RolledBack").await;
             assert_eq!(
                 meta::generation(&fleet.await_one(&apps::DESCRIPTIONS, &edge).await),
@@ -342,7 +348,7 @@ async fn a_restart_releases_neither_half_a_change_set_nor_a_paused_version() {
     let set = json!({"metadata": {"annotations": {annotations::CHANGE_SET: "next/2"}}});
     let pause = |paused: bool| json!({"spec": {"paused": paused}});
     fleet
-        .change(&apps::SUBSCRIPTIONS, "default", "app", None, &set)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &set)
         .await;
     write(&fleet, "two").await;
     for phase in ["Complete", "Paused"] {
@@ -354,7 +360,7 @@ async fn a_restart_releases_neither_half_a_change_set_nor_a_paused_version() {
         assert_eq!(rollout["status"]["phase"], phase);
         assert_eq!(text(&fleet.await_one(&apps::DESCRIPTIONS, &canary).await), "one");
         fleet
-            .change(
+            .patch(
                 &rollouts::ROLLOUTS,
                 "default",
                 "careful",
@@ -363,7 +369,7 @@ async fn a_restart_releases_neither_half_a_change_set_nor_a_paused_version() {
             )
             .await;
         fleet
-            .change(
+            .patch(
                 &apps::MANIFESTS,
                 MANIFEST.0,
                 MANIFEST.1,
@@ -372,6 +378,6 @@ async fn a_restart_releases_neither_half_a_change_set_nor_a_paused_version() {
             )
             .await;
     }
-    take_in(&fleet, &canary, "two", "Success").await;
+    await_and_report(&fleet, &canary, "two", "Success").await;
     fleet.stop().await;
 }

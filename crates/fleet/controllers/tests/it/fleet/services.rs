@@ -1,4 +1,4 @@
-//! A Service of two clusters on the parent.
+//! Tests importing a Service from two clusters into the hub.
 
 use api::{clusters, kubernetes, labels, mcs};
 use kubeio::ListOptions;
@@ -10,7 +10,7 @@ use super::harness::Fleet;
 const DERIVED: &str = "derived-test-sgvukfmp95";
 const COPY: &str = "test-my-service-x7k";
 
-fn marks() -> Value {
+fn service_labels() -> Value {
     json!({labels::MULTI_CLUSTER_SERVICE_NAME: "my-service", labels::MULTI_CLUSTER_SERVICE_NAMESPACE: "test"})
 }
 
@@ -30,15 +30,15 @@ impl Fleet {
         fleet
     }
 
-    /// What an agent writes for an export.
-    async fn export(&self, home: &str, address: &str, port: &str) {
-        let mut of = marks();
-        of[labels::CREATED_BY] = json!(labels::CREATED_BY_AGENT);
-        of["kubernetes.io/service-name"] = json!(DERIVED);
-        let slice = json!({"metadata": {"name": COPY, "labels": of}, "addressType": "IPv4",
+    /// Writes an exported EndpointSlice, as an agent would.
+    async fn export(&self, namespace: &str, address: &str, port: &str) {
+        let mut slice_labels = service_labels();
+        slice_labels[labels::CREATED_BY] = json!(labels::CREATED_BY_AGENT);
+        slice_labels["kubernetes.io/service-name"] = json!(DERIVED);
+        let slice = json!({"metadata": {"name": COPY, "labels": slice_labels}, "addressType": "IPv4",
             "endpoints": [{"addresses": [address, "239.0.0.1"], "conditions": {"ready": true}, "nodeName": "n"}],
             "ports": [{"name": port, "port": 8080}]});
-        self.create(&kubernetes::ENDPOINT_SLICES, Some(home), &slice)
+        self.create(&kubernetes::ENDPOINT_SLICES, Some(namespace), &slice)
             .await;
     }
 
@@ -50,7 +50,7 @@ impl Fleet {
 
     /// Waits until exactly these addresses are there, each with its cluster.
     async fn await_endpoints(&self, expected: &[&str]) {
-        let seen = async || {
+        let check = async || {
             let options = ListOptions::labels(format!("kubernetes.io/service-name={DERIVED}"));
             let slices = self
                 .client
@@ -68,7 +68,7 @@ impl Fleet {
             all.sort();
             (all == expected).then_some(())
         };
-        self.wait(&format!("{expected:?}"), seen).await;
+        self.wait(&format!("{expected:?}"), check).await;
     }
 
     /// Waits until an import names these clusters.
@@ -85,7 +85,7 @@ async fn an_import_gathers_the_endpoints_of_the_clusters_that_export() {
     let mut fleet = Fleet::with_services().await;
     let (north, south) = (fleet.join("north").await, fleet.join("south").await);
     fleet.export(&north, "10.1.0.1", "http").await;
-    fleet.import("mine", marks()).await;
+    fleet.import("mine", service_labels()).await;
     fleet.await_endpoints(&[r#"north ["10.1.0.1"]"#]).await;
     fleet.export(&south, "10.2.0.1", "http").await;
     fleet
@@ -100,24 +100,24 @@ async fn an_import_gathers_the_endpoints_of_the_clusters_that_export() {
         (&service["spec"]["type"], &service["spec"]["selector"]),
         (&json!("ClusterIP"), &Value::Null)
     );
-    let told = fleet
+    let messages = fleet
         .await_events("ServiceImport", "mine", "AddressesLeftOut")
         .await;
-    assert!(told[0].contains("239.0.0.1"), "{told:?}");
+    assert!(messages[0].contains("239.0.0.1"), "{messages:?}");
 
     // An endpoint moves.
     let slices = &kubernetes::ENDPOINT_SLICES;
     let moved = json!({"endpoints": [{"addresses": ["10.1.0.2"]}]});
-    fleet.change(slices, &north, COPY, None, &moved).await;
+    fleet.patch(slices, &north, COPY, None, &moved).await;
     fleet
         .await_endpoints(&[r#"north ["10.1.0.2"]"#, r#"south ["10.2.0.1"]"#])
         .await;
-    // Somebody meddles.
+    // The derived Service is deleted by hand.
     fleet.delete(&kubernetes::SERVICES, Some("shop"), DERIVED).await;
     fleet
         .await_object(&kubernetes::SERVICES, Some("shop"), DERIVED, |_| true)
         .await;
-    // A cluster leaves, another takes its export back.
+    // One cluster is deleted, and the other withdraws its export.
     fleet
         .delete(&clusters::MANAGED_CLUSTERS, Some(&south), "south")
         .await;
@@ -129,18 +129,18 @@ async fn an_import_gathers_the_endpoints_of_the_clusters_that_export() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_derived_goes_with_the_import_even_if_nobody_looked() {
+async fn deletes_derived_objects_with_the_import_even_across_a_restart() {
     let mut fleet = Fleet::with_services().await;
     let north = fleet.join("north").await;
     fleet.export(&north, "10.1.0.1", "http").await;
-    for is_away in [false, true] {
-        fleet.import("mine", marks()).await;
+    for is_stopped in [false, true] {
+        fleet.import("mine", service_labels()).await;
         fleet.await_endpoints(&[r#"north ["10.1.0.1"]"#]).await;
-        if is_away {
+        if is_stopped {
             fleet.stop().await;
         }
         fleet.delete(&mcs::SERVICE_IMPORTS, Some("shop"), "mine").await;
-        if is_away {
+        if is_stopped {
             fleet.run();
         }
         fleet.await_endpoints(&[]).await;
@@ -153,11 +153,11 @@ async fn what_was_derived_goes_with_the_import_even_if_nobody_looked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_keeps_an_import_from_working_is_told() {
+async fn reports_why_an_import_is_blocked() {
     let mut fleet = Fleet::with_services().await;
     let theirs = json!({"metadata": {"name": DERIVED}, "spec": {"ports": [{"port": 1}]}});
     fleet.create(&kubernetes::SERVICES, Some("shop"), &theirs).await;
-    fleet.import("mine", marks()).await;
+    fleet.import("mine", service_labels()).await;
     fleet.import("bare", json!({})).await;
     fleet
         .await_events("ServiceImport", "mine", "DerivedNameTaken")
@@ -175,35 +175,35 @@ async fn what_keeps_an_import_from_working_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clusters_that_differ_are_told() {
+async fn reports_conflicting_exports() {
     let mut fleet = Fleet::with_services().await;
     let (north, south) = (fleet.join("north").await, fleet.join("south").await);
     fleet.export(&north, "10.1.0.1", "http").await;
     fleet.export(&south, "10.2.0.1", "web").await;
     let slices = &kubernetes::ENDPOINT_SLICES;
     let conflict = |it: &Value| meta::annotation(it, "services.clusternet.io/conflict").map(str::to_owned);
-    for home in [&north, &south] {
-        let told = fleet
-            .await_object(slices, Some(home), COPY, |it| conflict(it).is_some())
+    for namespace in [&north, &south] {
+        let slice = fleet
+            .await_object(slices, Some(namespace), COPY, |it| conflict(it).is_some())
             .await;
-        assert!(conflict(&told).unwrap().contains("\"web\" (TCP)"), "{told}");
+        assert!(conflict(&slice).unwrap().contains("\"web\" (TCP)"), "{slice}");
     }
     let agreed = json!({"ports": [{"name": "http", "port": 8080}]});
-    fleet.change(slices, &south, COPY, None, &agreed).await;
-    for home in [&north, &south] {
+    fleet.patch(slices, &south, COPY, None, &agreed).await;
+    for namespace in [&north, &south] {
         fleet
-            .await_object(slices, Some(home), COPY, |it| conflict(it).is_none())
+            .await_object(slices, Some(namespace), COPY, |it| conflict(it).is_none())
             .await;
     }
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_derived_goes_when_the_gate_is_closed() {
+async fn deletes_derived_objects_when_the_gate_is_disabled() {
     let mut fleet = Fleet::with_services().await;
     let north = fleet.join("north").await;
     fleet.export(&north, "10.1.0.1", "http").await;
-    fleet.import("mine", marks()).await;
+    fleet.import("mine", service_labels()).await;
     fleet.await_endpoints(&[r#"north ["10.1.0.1"]"#]).await;
     fleet.stop().await;
     fleet.config = controllers::Config::default()
@@ -229,8 +229,8 @@ async fn without_the_gate_nothing_is_imported() {
     let mut fleet = Fleet::start().await;
     let shop = json!({"metadata": {"name": "shop"}});
     fleet.create(&kubernetes::NAMESPACES, None, &shop).await;
-    fleet.import("mine", marks()).await;
-    // Somebody else's request is answered after it.
+    fleet.import("mine", service_labels()).await;
+    // A completed registration shows that the controllers have had time to act.
     fleet.join("north").await;
     let derived = fleet
         .client

@@ -1,6 +1,7 @@
-//! When the parent first saw each cluster's latest report.
+//! Tracks when the hub first saw each cluster's latest heartbeat.
 //!
-//! A report states a time by the child's clock, which may be wrong: it is only compared with the one before.
+//! A heartbeat's timestamp comes from the member's clock, which may be wrong, so it is only compared with the previous
+//! one.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,16 +10,16 @@ use std::time::Duration;
 use kubeio::ObjectKey;
 use tokio::time::Instant;
 
-/// The reports that were seen, and when. After a start everything counts as just seen.
+/// The latest heartbeat of each cluster and when it was first seen. After a restart, all count as just seen.
 #[derive(Debug, Default)]
-pub(crate) struct Heard(Mutex<BTreeMap<ObjectKey, (Option<String>, Instant)>>);
+pub(crate) struct Heartbeats(Mutex<BTreeMap<ObjectKey, (Option<String>, Instant)>>);
 
-impl Heard {
+impl Heartbeats {
     fn inner(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, (Option<String>, Instant)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For how long the report of a cluster has been there.
+    /// Returns how long ago a cluster's current heartbeat was first seen.
     pub(crate) fn age(&self, cluster: &ObjectKey, report: Option<&str>, now: Instant) -> Duration {
         let mut inner = self.inner();
         match inner.get(cluster) {
@@ -30,7 +31,7 @@ impl Heard {
         }
     }
 
-    /// The cluster is gone.
+    /// Forgets a deleted cluster.
     pub(crate) fn forget(&self, cluster: &ObjectKey) {
         self.inner().remove(cluster);
     }
@@ -42,7 +43,7 @@ mod tests {
 
     #[test]
     fn a_report_ages_until_there_is_another() {
-        let (heard, start) = (Heard::default(), Instant::now());
+        let (heartbeats, start) = (Heartbeats::default(), Instant::now());
         let key = ObjectKey {
             namespace: "home".into(),
             name: "edge-7".into(),
@@ -51,14 +52,14 @@ mod tests {
             (0, None, 0),
             (5, Some("12:00"), 0),
             (9, Some("12:00"), 4),
-            // Back in time is news too.
+            // An earlier timestamp is also a new heartbeat.
             (20, Some("11:00"), 0),
             (50, Some("11:00"), 30),
         ] {
-            let found = heard.age(&key, report, start + Duration::from_secs(at));
-            assert_eq!(found, Duration::from_secs(age), "at {at}");
+            let actual = heartbeats.age(&key, report, start + Duration::from_secs(at));
+            assert_eq!(actual, Duration::from_secs(age), "at {at}");
         }
-        heard.forget(&key);
-        assert_eq!(heard.age(&key, Some("11:00"), start), Duration::ZERO);
+        heartbeats.forget(&key);
+        assert_eq!(heartbeats.age(&key, Some("11:00"), start), Duration::ZERO);
     }
 }

@@ -1,4 +1,5 @@
-//! How a child is reached from the parent, with the credential that it has published. Pure, but for making the client.
+//! Chooses how the hub connects to a member with the credential that its agent published. Pure, except for building the
+//! client.
 
 use std::fmt;
 
@@ -7,32 +8,31 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use kubeio::{Client, Connection, Rate, Trust};
 use serde_json::Value;
 
-/// The user as whom requests come to the hub's proxy.
-const VISITOR: &str = "clusternet";
+/// The user that requests to the hub's proxy impersonate.
+const PROXY_USER: &str = "clusternet";
 const USER: HeaderName = HeaderName::from_static("impersonate-user");
-/// The child's token rides along as an extra of that user.
+/// The member's token is passed as an extra of that user.
 const TOKEN: HeaderName = HeaderName::from_static("impersonate-extra-clusternet-token");
 
-/// What of a ManagedCluster decides about the way.
+/// The fields of a ManagedCluster that determine how to connect to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Link {
-    /// The cluster's id.
+pub struct ConnectionSettings {
     pub cluster_id: String,
     /// Whether its agent keeps a tunnel.
     pub use_socket: bool,
-    /// How many requests its agent allows, if it says so.
+    /// The rate limit that its agent reports, if any.
     pub rate: Option<Rate>,
 }
 
-impl Link {
-    /// The link to a ManagedCluster, given the namespace that it is in.
+impl ConnectionSettings {
+    /// Reads the settings of a ManagedCluster, given its namespace.
     ///
     /// # Errors
-    /// It has not the id that its namespace was made for.
-    pub fn of(cluster: &Value, namespace: Option<&Value>) -> Result<Self, Lack> {
+    /// If its cluster ID is not the one that the namespace was created for.
+    pub fn from_cluster(cluster: &Value, namespace: Option<&Value>) -> Result<Self, RouteError> {
         Ok(Self {
             cluster_id: clusters::trusted_id(cluster, namespace)
-                .ok_or(Lack::Identity)?
+                .ok_or(RouteError::Identity)?
                 .to_owned(),
             use_socket: cluster["status"]["useSocket"] == true,
             rate: rate(&cluster["status"]),
@@ -43,7 +43,7 @@ impl Link {
 fn rate(status: &Value) -> Option<Rate> {
     let per_second = status["kubeQPS"].as_f64().filter(|rate| *rate > 0.0)?;
     let burst = status["kubeBurst"].as_u64().filter(|burst| *burst > 0);
-    // The cast saturates, which is what an absurd number deserves.
+    // The cast saturates for absurdly large values.
     let per_second = per_second.ceil() as u32;
     Some(Rate {
         per_second,
@@ -51,28 +51,21 @@ fn rate(status: &Value) -> Option<Rate> {
     })
 }
 
-/// A way into a child. Its token is not shown.
+/// A route to a member's API server. `Debug` omits the token.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Way {
-    /// Through the hub's proxy and the child's tunnel.
-    Tunnel {
-        /// The cluster's id.
-        cluster_id: String,
-        /// The child's token.
-        token: String,
-    },
-    /// Straight to its API server.
+pub enum Route {
+    /// Through the hub's proxy and the member's tunnel.
+    Tunnel { cluster_id: String, token: String },
+    /// Directly to the member's API server.
     Direct {
-        /// The server's URL.
         server: String,
-        /// Its certificate authority, PEM.
-        authority: Vec<u8>,
-        /// The child's token.
+        /// The server's CA bundle, in PEM.
+        ca: Vec<u8>,
         token: String,
     },
 }
 
-impl fmt::Debug for Way {
+impl fmt::Debug for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tunnel { cluster_id, .. } => write!(f, "Tunnel({cluster_id})"),
@@ -81,36 +74,36 @@ impl fmt::Debug for Way {
     }
 }
 
-/// What a way lacks.
+/// The reason why there is no route to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Lack {
-    /// An identity that can be trusted.
+pub enum RouteError {
+    /// The cluster ID cannot be trusted.
     #[error("its spec.clusterId does not match its namespace's label \"clusters.clusternet.io/cluster-id\"")]
     Identity,
-    /// The Secret.
+    /// The credential Secret is missing.
     #[error("its agent has not published a credential (Secret \"child-cluster-deployer\")")]
     Secret,
-    /// A token in it.
+    /// The Secret has no token.
     #[error("the Secret \"child-cluster-deployer\" has no token")]
     Token,
-    /// The address in it.
+    /// The Secret has no server URL.
     #[error(
         "the Secret \"child-cluster-deployer\" has no apiserver-advertise-url, and the agent has no tunnel"
     )]
     Address,
-    /// The authority in it: nobody is believed without.
+    /// The Secret has no CA bundle. The server is never trusted without one.
     #[error("the Secret \"child-cluster-deployer\" has no ca.crt, so its API server cannot be verified")]
     Authority,
 }
 
-impl Way {
-    /// The way that a link and the published Secret allow.
+impl Route {
+    /// Chooses the route from the settings and the published Secret.
     ///
     /// # Errors
-    /// What is missing.
-    pub fn of(link: &Link, published: Option<&Value>) -> Result<Self, Lack> {
-        let published = published.ok_or(Lack::Secret)?;
-        let token = secret::text(published, "token").ok_or(Lack::Token)?;
+    /// If the Secret or a required key is missing.
+    pub fn new(link: &ConnectionSettings, published: Option<&Value>) -> Result<Self, RouteError> {
+        let published = published.ok_or(RouteError::Secret)?;
+        let token = secret::text(published, "token").ok_or(RouteError::Token)?;
         if link.use_socket {
             return Ok(Self::Tunnel {
                 cluster_id: link.cluster_id.clone(),
@@ -118,17 +111,17 @@ impl Way {
             });
         }
         Ok(Self::Direct {
-            server: secret::text(published, names::ADVERTISE_URL_KEY).ok_or(Lack::Address)?,
-            authority: secret::bytes(published, "ca.crt").ok_or(Lack::Authority)?,
+            server: secret::text(published, names::ADVERTISE_URL_KEY).ok_or(RouteError::Address)?,
+            ca: secret::bytes(published, "ca.crt").ok_or(RouteError::Authority)?,
             token,
         })
     }
 
-    /// A client of the child.
+    /// Builds a client for the member.
     ///
     /// # Errors
-    /// [`kubeio::Error::Config`] for a token, address or authority that cannot be used.
-    pub fn client(&self, parent: &Client) -> Result<Client, kubeio::Error> {
+    /// [`kubeio::Error::Config`] for an invalid token, URL or CA bundle.
+    pub fn client(&self, hub: &Client) -> Result<Client, kubeio::Error> {
         match self {
             Self::Tunnel { cluster_id, token } => {
                 let path = format!(
@@ -139,16 +132,12 @@ impl Way {
                     HeaderValue::try_from(token).map_err(|error| kubeio::Error::Config(error.into()))?;
                 token.set_sensitive(true);
                 let headers =
-                    HeaderMap::from_iter([(USER, HeaderValue::from_static(VISITOR)), (TOKEN, token)]);
-                Ok(parent.through(&path, headers))
+                    HeaderMap::from_iter([(USER, HeaderValue::from_static(PROXY_USER)), (TOKEN, token)]);
+                Ok(hub.through(&path, headers))
             }
-            Self::Direct {
-                server,
-                authority,
-                token,
-            } => Client::from_token(&Connection {
+            Self::Direct { server, ca, token } => Client::from_token(&Connection {
                 server: server.clone(),
-                trust: Trust::Ca(authority.clone()),
+                trust: Trust::Ca(ca.clone()),
                 token: token.clone(),
             }),
         }
@@ -161,16 +150,19 @@ mod tests {
 
     use super::*;
 
-    fn link(mut cluster: Value) -> Link {
+    fn link(mut cluster: Value) -> ConnectionSettings {
         cluster["spec"]["clusterId"] = json!("id");
         let namespace = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "id"}}});
-        let of_another = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "other"}}});
-        assert_eq!(Link::of(&cluster, Some(&of_another)), Err(Lack::Identity));
-        Link::of(&cluster, Some(&namespace)).unwrap()
+        let foreign = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "other"}}});
+        assert_eq!(
+            ConnectionSettings::from_cluster(&cluster, Some(&foreign)),
+            Err(RouteError::Identity)
+        );
+        ConnectionSettings::from_cluster(&cluster, Some(&namespace)).unwrap()
     }
 
     #[test]
-    fn the_agent_says_how_many_requests_it_allows() {
+    fn reads_the_rate_limit_from_the_status() {
         for (status, expected) in [
             (json!({"kubeQPS": 50, "kubeBurst": 100}), Some((50, 100))),
             (json!({"kubeQPS": 0.5, "kubeBurst": 1}), Some((1, 1))),
@@ -190,14 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn the_tunnel_needs_a_token_and_the_direct_way_all_of_it() {
-        let whole = json!({"token": "dG9r", "ca.crt": "cGVt", "apiserver-advertise-url": "aHR0cHM6Ly9j"});
+    fn tunnel_needs_a_token_and_direct_needs_every_key() {
+        let complete = json!({"token": "dG9r", "ca.crt": "cGVt", "apiserver-advertise-url": "aHR0cHM6Ly9j"});
         let without = |key: &str| {
-            let mut data = whole.clone();
+            let mut data = complete.clone();
             data[key] = json!(null);
             Some(json!({"data": data}))
         };
-        let all = || Some(json!({"data": whole}));
+        let all = || Some(json!({"data": complete}));
         for (use_socket, published, expected) in [
             (true, all(), "Ok(Tunnel(id))"),
             (true, without("ca.crt"), "Ok(Tunnel(id))"),
@@ -210,8 +202,8 @@ mod tests {
             (false, None, "Err(Secret)"),
         ] {
             let link = link(json!({"status": {"useSocket": use_socket}}));
-            let way = Way::of(&link, published.as_ref());
-            assert_eq!(format!("{way:?}"), expected, "{use_socket} {published:?}");
+            let route = Route::new(&link, published.as_ref());
+            assert_eq!(format!("{route:?}"), expected, "{use_socket} {published:?}");
         }
     }
 }

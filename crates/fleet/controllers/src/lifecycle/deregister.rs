@@ -1,11 +1,12 @@
 //! Deregisters a deleted ManagedCluster.
 //!
-//! First the agent, if it still answers, deletes its objects; then its permissions are revoked, then its namespace is
+//! First the agent, if it still responds, deletes its objects. Then its permissions are revoked, then its namespace is
 //! deleted, and last the ManagedCluster itself. Its registration request stays, denied, so that the agent cannot
-//! register again until `tombolo join` deletes that.
+//! register again until `tombolo join` deletes the request.
 //!
-//! An expelled cluster is not waited for, since it may be compromised: its permissions go first, and then whatever it
-//! blocks with its own finalizers. So it is for one that keeps its objects, which is also [detached](detach).
+//! An expelled cluster is not waited for, since it may be compromised: its permissions are revoked first, and then
+//! whatever it blocks with its own finalizers is removed. The same applies to a cluster that keeps its objects, which
+//! is also [detached](detach).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,28 +16,28 @@ use distribution::{Action, Next, Plan, description};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use crate::registration::{plan::answer, rights};
+use crate::registration::{plan::status_patch, rbac};
 
-/// On every ManagedCluster: its departure is seen through.
+/// The finalizer that keeps a ManagedCluster until it is deregistered.
 pub const FINALIZER: &str = finalizers::DEREGISTRATION;
 
-/// Before the next look at what an expelled cluster leaves.
-const LOOK_PERIOD: Duration = Duration::from_millis(200);
+/// The polling interval for an expelled cluster's remaining objects.
+const POLL_PERIOD: Duration = Duration::from_millis(200);
 
-/// What one plan may look at.
+/// The input of [`plan`].
 #[derive(Debug, Clone)]
 pub struct View {
     /// The ManagedCluster that is deleted.
     pub cluster: Value,
     /// Whether no other ManagedCluster lives in its namespace.
-    pub alone: bool,
-    /// Its dedicated namespace.
+    pub is_only_cluster: bool,
+    /// Its cluster namespace.
     pub namespace: Option<Value>,
     /// The Bases in it.
     pub bases: Vec<Arc<Value>>,
     /// The Descriptions in it.
     pub descriptions: Vec<Arc<Value>>,
-    /// Of one that is expelled: every Subscription.
+    /// All Subscriptions, if the cluster is expelled.
     pub subscriptions: Vec<Arc<Value>>,
     /// Its ClusterRegistrationRequest.
     pub request: Option<Value>,
@@ -46,34 +47,38 @@ pub struct View {
     pub binding: Option<Value>,
     /// The Secret that it published.
     pub credential: Option<Value>,
-    /// Of one that is expelled: its accounts, its bindings in the namespace, and what it could join with again.
-    pub granted: Vec<(ApiResource, Value)>,
-    /// Of one that is expelled: what it may hold up in the namespace.
-    pub left: Vec<(ApiResource, Value)>,
+    /// If it is expelled: its ServiceAccounts, its RoleBindings and its bootstrap tokens.
+    pub access: Vec<(ApiResource, Value)>,
+    /// If it is expelled: the objects in the namespace whose deletion it could block.
+    pub remaining: Vec<(ApiResource, Value)>,
 }
 
-/// Whether a cluster that leaves is not waited for.
+/// Returns whether a cluster is deregistered without waiting for its agent.
 pub fn is_expelled(cluster: &Value) -> bool {
     meta::annotation(cluster, annotations::EXPEL) == Some("true")
 }
 
-/// Whether a cluster that leaves keeps what was delivered to it.
+/// Returns whether a deregistered cluster keeps the objects delivered to it.
 pub fn keeps_objects(cluster: &Value) -> bool {
     meta::annotation(cluster, annotations::KEEP) == Some("true")
 }
 
-/// What to do about a cluster that leaves.
+/// Plans the next steps of deregistering a cluster.
 pub fn plan(view: &View) -> Plan {
     let mut plan = Plan::default();
-    if is_expelled(&view.cluster) || (keeps_objects(&view.cluster) && view.alone) {
+    if is_expelled(&view.cluster) || (keeps_objects(&view.cluster) && view.is_only_cluster) {
         expel(view, &mut plan);
         if plan.writes() {
-            plan.next = Next::Again(LOOK_PERIOD);
+            plan.next = Next::Again(POLL_PERIOD);
             return plan;
         }
-    } else if !view.alone {
-        // Everything else in the namespace is the other cluster's.
-        plan.push(release(&clusters::MANAGED_CLUSTERS, &view.cluster, FINALIZER));
+    } else if !view.is_only_cluster {
+        // Everything else in the namespace belongs to the other cluster.
+        plan.push(remove_finalizer(
+            &clusters::MANAGED_CLUSTERS,
+            &view.cluster,
+            FINALIZER,
+        ));
         return plan;
     } else if !view.bases.is_empty() || !view.descriptions.is_empty() {
         // No scheduler unbinds a Base that is hand-made, orphaned, or of a frozen Subscription.
@@ -82,34 +87,42 @@ pub fn plan(view: &View) -> Plan {
         } else {
             (&apps::BASES, &view.bases)
         };
-        let living = objects.iter().filter(|it| !meta::is_deleting(it));
-        plan.actions.extend(living.map(|it| Action::delete(resource, it)));
+        let live = objects.iter().filter(|it| !meta::is_deleting(it));
+        plan.actions.extend(live.map(|it| Action::delete(resource, it)));
         let count = view.bases.len() + view.descriptions.len();
         plan.next = Next::Blocked(format!(
             "waiting for {count} Base(s) and Description(s) in its namespace to be deleted"
         ));
         return plan;
     }
-    disown([&view.request, &view.role, &view.binding], &mut plan);
+    revoke([&view.request, &view.role, &view.binding], &mut plan);
     if let Some(credential) = &view.credential
         && meta::has_finalizer(credential, finalizers::APP)
     {
-        plan.push(release(&kubernetes::SECRETS, credential, finalizers::APP));
+        plan.push(remove_finalizer(
+            &kubernetes::SECRETS,
+            credential,
+            finalizers::APP,
+        ));
     }
     if let Some(namespace) = &view.namespace
-        && view.alone
+        && view.is_only_cluster
         && meta::label(namespace, labels::CREATED_BY) == Some(labels::CREATED_BY_AGENT)
         && !meta::is_deleting(namespace)
     {
         plan.push(Action::delete(&kubernetes::NAMESPACES, namespace));
     }
-    plan.push(release(&clusters::MANAGED_CLUSTERS, &view.cluster, FINALIZER));
+    plan.push(remove_finalizer(
+        &clusters::MANAGED_CLUSTERS,
+        &view.cluster,
+        FINALIZER,
+    ));
     plan
 }
 
-/// Denies a cluster's request. Its ClusterRole and ClusterRoleBinding are cut down to letting a join token read that
-/// answer, and later notice that it is gone; without a request they are deleted.
-pub(super) fn disown(objects: [&Option<Value>; 3], plan: &mut Plan) {
+/// Denies a cluster's request. Its ClusterRole and ClusterRoleBinding are reduced to letting a join token read the
+/// denial, and later notice that the request is gone. Without a request they are deleted.
+pub(super) fn revoke(objects: [&Option<Value>; 3], plan: &mut Plan) {
     let [request, role, binding] = objects.map(|it| it.as_ref().filter(|it| !meta::is_deleting(it)));
     let (roles, bindings) = (&kubernetes::CLUSTER_ROLES, &kubernetes::CLUSTER_ROLE_BINDINGS);
     let Some(request) = request else {
@@ -120,32 +133,32 @@ pub(super) fn disown(objects: [&Option<Value>; 3], plan: &mut Plan) {
     };
     let text = |field: &str| request["spec"][field].as_str().unwrap_or_default();
     let name = text("clusterName");
-    for (resource, have, field, wanted) in [
+    for (resource, current, field, desired) in [
         (
             roles,
             role,
             "rules",
-            json!([rights::read_request(text("clusterId"))]),
+            json!([rbac::read_request(text("clusterId"))]),
         ),
-        (bindings, binding, "subjects", json!(rights::join_subjects(name))),
+        (bindings, binding, "subjects", json!(rbac::join_subjects(name))),
     ] {
-        if let Some(have) = have.filter(|have| have[field] != wanted) {
+        if let Some(current) = current.filter(|current| current[field] != desired) {
             // The annotation lets a new registration restore it.
             let patch =
-                json!({"metadata": {"annotations": {annotations::AUTO_UPDATE: "true"}}, field: wanted});
-            plan.push(Action::patch(resource, have, patch));
+                json!({"metadata": {"annotations": {annotations::AUTO_UPDATE: "true"}}, field: desired});
+            plan.push(Action::patch(resource, current, patch));
         }
     }
     if !clusters::is_removed(request) {
-        let why = format!(
+        let message = format!(
             "{}; to add it again, run `tombolo join --name {name}`",
             clusters::REMOVED_PREFIX
         );
         let status = json!({
-            "result": "Denied", "errorMessage": why,
+            "result": "Denied", "errorMessage": message,
             "token": null, "caCertificate": null, "dedicatedNamespace": null, "managedClusterName": null,
         });
-        plan.push(answer(request, status));
+        plan.push(status_patch(request, status));
     }
 }
 
@@ -154,7 +167,7 @@ pub(super) fn disown(objects: [&Option<Value>; 3], plan: &mut Plan) {
 /// anything deletes them: they then vanish without one. The scheduler unbinds the cluster only after that.
 fn detach(view: &View, plan: &mut Plan) {
     let is_detached = |object: &Value| meta::annotation(object, annotations::DETACHED) == Some("true");
-    for (resource, object) in &view.left {
+    for (resource, object) in &view.remaining {
         if [apps::DESCRIPTIONS, apps::HELM_RELEASES].contains(resource) && !is_detached(object) {
             let patch =
                 json!({"metadata": {"finalizers": [], "annotations": {annotations::DETACHED: "true"}}});
@@ -162,22 +175,23 @@ fn detach(view: &View, plan: &mut Plan) {
         }
     }
     if !plan.writes() && !is_detached(&view.cluster) {
-        let why = "the cluster is being removed and keeps its objects";
-        let marks = json!({annotations::DETACHED: "true", annotations::HOLD_ORPHANS: why});
-        let patch = json!({"metadata": {"annotations": marks}});
+        let message = "the cluster is being removed and keeps its objects";
+        let markers = json!({annotations::DETACHED: "true", annotations::HOLD_ORPHANS: message});
+        let patch = json!({"metadata": {"annotations": markers}});
         plan.push(Action::patch(&clusters::MANAGED_CLUSTERS, &view.cluster, patch));
     }
 }
 
-/// The next step of expelling, if one is left: the rights; then what it could hold up is deleted, and let go.
+/// Plans the next step of expelling a cluster, if any: revoke its access, delete the objects it could block, then
+/// remove their finalizers.
 fn expel(view: &View, plan: &mut Plan) {
-    disown([&view.request, &view.role, &view.binding], plan);
+    revoke([&view.request, &view.role, &view.binding], plan);
     let delete = |objects: &[(ApiResource, Value)], plan: &mut Plan| {
         for (resource, object) in objects.iter().filter(|(_, object)| !meta::is_deleting(object)) {
             plan.push(Action::delete(resource, object));
         }
     };
-    delete(&view.granted, plan);
+    delete(&view.access, plan);
     let keeps = keeps_objects(&view.cluster);
     if keeps && !plan.writes() {
         detach(view, plan);
@@ -185,13 +199,17 @@ fn expel(view: &View, plan: &mut Plan) {
     if plan.writes() {
         return;
     }
-    delete(&view.left, plan);
+    delete(&view.remaining, plan);
     let has_descriptions = view
-        .left
+        .remaining
         .iter()
         .any(|(resource, _)| *resource == apps::DESCRIPTIONS);
-    for (resource, object) in view.left.iter().filter(|(_, object)| meta::is_deleting(object)) {
-        // A Base keeps its Subscription there for the event.
+    for (resource, object) in view
+        .remaining
+        .iter()
+        .filter(|(_, object)| meta::is_deleting(object))
+    {
+        // The Base keeps its Subscription alive for the event.
         if *resource == apps::BASES && has_descriptions {
             continue;
         }
@@ -213,10 +231,10 @@ fn expel(view: &View, plan: &mut Plan) {
     }
 }
 
-/// The patch that removes one finalizer.
-pub(super) fn release(resource: &ApiResource, object: &Value, finalizer: &str) -> Action {
-    let left: Vec<&str> = meta::finalizers(object).filter(|it| *it != finalizer).collect();
-    let mut patch = json!({"metadata": {"finalizers": left}});
+/// Returns the patch that removes one finalizer.
+pub(super) fn remove_finalizer(resource: &ApiResource, object: &Value, finalizer: &str) -> Action {
+    let remaining: Vec<&str> = meta::finalizers(object).filter(|it| *it != finalizer).collect();
+    let mut patch = json!({"metadata": {"finalizers": remaining}});
     if !meta::resource_version(object).is_empty() {
         patch["metadata"]["resourceVersion"] = json!(meta::resource_version(object));
     }
@@ -237,7 +255,7 @@ mod tests {
         cluster["metadata"]["finalizers"] = json!([FINALIZER]);
         View {
             cluster,
-            alone: true,
+            is_only_cluster: true,
             namespace: Some(namespace),
             bases: Vec::new(),
             descriptions: Vec::new(),
@@ -246,8 +264,8 @@ mod tests {
             role: Some(object("role")),
             binding: Some(object("binding")),
             credential: Some(credential),
-            granted: Vec::new(),
-            left: Vec::new(),
+            access: Vec::new(),
+            remaining: Vec::new(),
         }
     }
 
@@ -258,11 +276,11 @@ mod tests {
         let description = object("description", &[finalizers::APP, "of.the.child/own"]);
         let mut expelled = View {
             descriptions: vec![Arc::new(description.clone())],
-            granted: vec![
+            access: vec![
                 (kubernetes::SERVICE_ACCOUNTS, object("account", &[])),
                 (kubernetes::ROLE_BINDINGS, object("home", &[])),
             ],
-            left: vec![
+            remaining: vec![
                 (apps::DESCRIPTIONS, description),
                 (kubernetes::SECRETS, object("secret", &[])),
             ],
@@ -283,13 +301,13 @@ mod tests {
             "nothing else while it could still write"
         );
         (expelled.binding, expelled.role, expelled.request) = (None, None, None);
-        expelled.granted.clear();
+        expelled.access.clear();
         assert_eq!(steps(&expelled), ["delete description", "delete secret"]);
-        assert_eq!(plan(&expelled).next, Next::Again(LOOK_PERIOD));
-        expelled.left.pop();
-        expelled.left[0].1["metadata"]["deletionTimestamp"] = json!("now");
+        assert_eq!(plan(&expelled).next, Next::Again(POLL_PERIOD));
+        expelled.remaining.pop();
+        expelled.remaining[0].1["metadata"]["deletionTimestamp"] = json!("now");
         assert_eq!(steps(&expelled), ["description []"]);
-        expelled.left.clear();
+        expelled.remaining.clear();
         assert_eq!(
             steps(&expelled),
             ["child-cluster-deployer []", "delete ns", "edge-7 []"]
@@ -310,14 +328,14 @@ mod tests {
                 Action::Create { .. } | Action::Event { .. } => "?".to_owned(),
             })
             .collect();
-        if let Next::Blocked(why) = plan.next {
-            steps.push(why);
+        if let Next::Blocked(message) = plan.next {
+            steps.push(message);
         }
         steps
     }
 
     #[test]
-    fn without_a_request_nothing_stays_behind() {
+    fn deletes_everything_without_a_request() {
         assert_eq!(
             steps(&view()),
             [
@@ -331,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_for_the_objects_in_the_child() {
+    fn waits_for_the_objects_in_the_member() {
         let waiting = View {
             bases: vec![Arc::new(json!({"metadata": {"name": "base"}}))],
             ..view()
@@ -346,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_where_it_was_interrupted_and_spares_what_is_not_its_own() {
+    fn resumes_after_an_interruption_and_spares_foreign_objects() {
         let mut late = View {
             binding: None,
             role: None,
@@ -355,12 +373,12 @@ mod tests {
             ..view()
         };
         assert_eq!(steps(&late), ["delete ns", "edge-7 []"]);
-        late.alone = false;
+        late.is_only_cluster = false;
         assert_eq!(steps(&late), ["edge-7 []"]);
         let foreign = json!({"metadata": {"name": "ns"}});
         assert_eq!(
             steps(&View {
-                alone: true,
+                is_only_cluster: true,
                 namespace: Some(foreign),
                 ..late
             }),

@@ -1,4 +1,4 @@
-//! What a child may do on the parent: its own namespace, its own request, its own tunnel, and no more.
+//! A member's RBAC permissions on the hub, limited to its own namespace, request and tunnel.
 
 use api::{annotations, labels, names};
 use machinery::meta;
@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-/// What a child may do outside its namespace: ask for itself, open its own tunnel, and get
-/// the payloads of its own Descriptions.
+/// Returns a member's cluster-wide rules: register itself, open its own tunnel and get the payloads of its own
+/// Descriptions.
 pub fn cluster_rules(cluster_id: &str) -> Value {
     json!([
         {"apiGroups": ["clusters.clusternet.io"], "resources": ["clusterregistrationrequests"], "verbs": ["create"]},
@@ -25,8 +25,8 @@ pub fn read_request(cluster_id: &str) -> Value {
         "resourceNames": [names::for_cluster(cluster_id)], "verbs": ["get"]})
 }
 
-/// What a child may do in its dedicated namespace: exactly what an agent, ours or Clusternet's, does there, and renew the
-/// token of its account.
+/// Returns a member's rules in its cluster namespace: exactly what Tombolo's or Clusternet's agent does there, plus
+/// renewing its ServiceAccount's token.
 pub fn namespace_rules(account: &str) -> Value {
     let all = ["create", "delete", "get", "list", "patch", "update", "watch"];
     let change = ["get", "list", "patch", "update", "watch"];
@@ -34,15 +34,15 @@ pub fn namespace_rules(account: &str) -> Value {
     json!([
         {"apiGroups": ["apps.clusternet.io"], "resources": ["descriptions", "helmreleases"], "verbs": change},
         {"apiGroups": ["apps.clusternet.io"], "resources": ["descriptions/status", "helmreleases/status"], "verbs": status},
-        // Clusternet's agents do nothing before they have seen them all, though there are none.
+        // Clusternet's agents wait for this informer to sync, although the namespace has no HelmCharts.
         {"apiGroups": ["apps.clusternet.io"], "resources": ["helmcharts"], "verbs": ["get", "list", "watch"]},
-        // Not to delete it: registered anew, it would be without the taints and labels that people gave it.
+        // No delete: by registering again, a cluster would shed the taints and labels that operators gave it.
         {"apiGroups": ["clusters.clusternet.io"], "resources": ["managedclusters"], "verbs": change},
         {"apiGroups": ["clusters.clusternet.io"], "resources": ["managedclusters/status"], "verbs": status},
         {"apiGroups": [""], "resources": ["secrets"], "verbs": all},
         {"apiGroups": ["", "events.k8s.io"], "resources": ["events"], "verbs": ["create", "patch", "update"]},
         {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": all},
-        // Clusternet's agents take an export back by its label.
+        // Clusternet's agents withdraw an export by label selector.
         {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["deletecollection"]},
         {"apiGroups": [""], "resources": ["serviceaccounts/token"], "resourceNames": [account], "verbs": ["create"]},
     ])
@@ -68,14 +68,14 @@ fn subject(account: &Value) -> Value {
     json!({"kind": "ServiceAccount", "name": meta::name(account), "namespace": meta::namespace(account)})
 }
 
-/// Whose a child's ClusterRole is: its account's, and whoever's who holds a token that was made for its name, for such
-/// read the account's credential in the answer to the request.
+/// Returns the subjects of a member's ClusterRole: its ServiceAccount, and the holders of a join token for its name,
+/// who read the account's credential from the request's status.
 pub fn cluster_subjects(account: &Value, cluster_name: &str) -> Value {
     let [group, join_account] = join_subjects(cluster_name);
     json!([subject(account), group, join_account])
 }
 
-/// Who holds a token of `tombolo join` for a cluster name.
+/// Returns the subjects that a `tombolo join` token for a cluster name authenticates as.
 pub fn join_subjects(cluster_name: &str) -> [Value; 2] {
     [
         json!({"apiGroup": RBAC, "kind": "Group", "name": names::join_group(cluster_name)}),
@@ -83,7 +83,6 @@ pub fn join_subjects(cluster_name: &str) -> [Value; 2] {
     ]
 }
 
-/// The ClusterRole of a child.
 pub fn cluster_role(cluster_id: &str) -> Value {
     json!({
         "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole",
@@ -91,7 +90,6 @@ pub fn cluster_role(cluster_id: &str) -> Value {
     })
 }
 
-/// The ClusterRoleBinding of a child.
 pub fn cluster_role_binding(cluster_id: &str, account: &Value, cluster_name: &str) -> Value {
     let name = names::for_cluster(cluster_id);
     json!({
@@ -102,7 +100,6 @@ pub fn cluster_role_binding(cluster_id: &str, account: &Value, cluster_name: &st
     })
 }
 
-/// The Role of a child in its namespace.
 pub fn role(cluster_id: &str, namespace: &str, account: &Value) -> Value {
     json!({
         "apiVersion": format!("{RBAC}/v1"), "kind": "Role",
@@ -111,8 +108,8 @@ pub fn role(cluster_id: &str, namespace: &str, account: &Value) -> Value {
     })
 }
 
-/// Whose token the holder of a Role may renew; empty if nobody's.
-pub fn renewing(role: &Value) -> &str {
+/// Returns the ServiceAccount whose token a Role allows renewing, or an empty string.
+pub fn renewable_account(role: &Value) -> &str {
     let rules = role["rules"].as_array().into_iter().flatten();
     let mut names = rules
         .filter(|rule| rule["resources"] == json!(["serviceaccounts/token"]))
@@ -120,7 +117,6 @@ pub fn renewing(role: &Value) -> &str {
     names.next().unwrap_or_default()
 }
 
-/// The RoleBinding of a child in its namespace.
 pub fn role_binding(cluster_id: &str, namespace: &str, account: &Value) -> Value {
     let name = names::MANAGED_CLUSTER_ROLE;
     json!({
@@ -130,12 +126,12 @@ pub fn role_binding(cluster_id: &str, namespace: &str, account: &Value) -> Value
     })
 }
 
-/// The patch that brings an existing object to the wanted content of `field`; `None` if it has it, or if somebody
-/// froze the object by taking the annotation off.
-pub fn correction(have: &Value, wanted: &Value, field: &str) -> Option<Value> {
-    let ours = meta::annotation(have, annotations::AUTO_UPDATE) == Some("true");
-    (ours && have[field] != wanted[field])
-        .then(|| json!({field: distribution::replacing(&have[field], &wanted[field])}))
+/// Returns the patch that sets `field` to its desired value. Returns `None` if it is up to date, or if the object was
+/// frozen by removing the auto-update annotation.
+pub fn update_patch(current: &Value, desired: &Value, field: &str) -> Option<Value> {
+    let ours = meta::annotation(current, annotations::AUTO_UPDATE) == Some("true");
+    (ours && current[field] != desired[field])
+        .then(|| json!({field: distribution::replacing(&current[field], &desired[field])}))
 }
 
 #[cfg(test)]
@@ -156,8 +152,8 @@ mod tests {
 
     #[test]
     fn grants_what_agents_do_in_their_namespace() {
-        // By hand from what Clusternet's agent asks for (seen against a real API server), and ours.
-        let asked = [
+        // The requests of Clusternet's agent, as observed against a real API server, and of ours.
+        let required = [
             (
                 "apps.clusternet.io",
                 "descriptions",
@@ -184,7 +180,7 @@ mod tests {
         ];
         let rules = namespace_rules("account");
         let has = |list: &Value, word: &str| list.as_array().unwrap().contains(&json!(word));
-        for (group, resource, verbs) in asked {
+        for (group, resource, verbs) in required {
             for verb in verbs.split(' ') {
                 let granted = rules.as_array().unwrap().iter().any(|rule| {
                     has(&rule["apiGroups"], group)
@@ -198,15 +194,15 @@ mod tests {
 
     #[test]
     fn leaves_frozen_objects_alone() {
-        let wanted = role("id", "ns", &json!({"metadata": {"name": "account"}}));
-        let mut have = wanted.clone();
-        assert_eq!(correction(&have, &wanted, "rules"), None);
-        have["rules"] = json!([]);
+        let desired = role("id", "ns", &json!({"metadata": {"name": "account"}}));
+        let mut current = desired.clone();
+        assert_eq!(update_patch(&current, &desired, "rules"), None);
+        current["rules"] = json!([]);
         assert_eq!(
-            correction(&have, &wanted, "rules"),
+            update_patch(&current, &desired, "rules"),
             Some(json!({"rules": namespace_rules("account")}))
         );
-        have["metadata"]["annotations"] = json!({});
-        assert_eq!(correction(&have, &wanted, "rules"), None);
+        current["metadata"]["annotations"] = json!({});
+        assert_eq!(update_patch(&current, &desired, "rules"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Why nothing is brought into a cluster whose agent leaves that to the parent: told on each of its Descriptions.
+//! Reports on each Description why the hub cannot deliver to a cluster whose agent does not apply.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,20 +16,20 @@ use serde_json::Value;
 
 use crate::shared::Shared;
 
-/// What is in the way, and whom it concerns.
-pub(super) struct Hitches {
+/// The delivery errors of clusters, and the queue that reports them.
+pub(super) struct DeliveryErrors {
     shared: Arc<Shared>,
-    /// What the way into a child lacks, by namespace.
-    lacks: Mutex<BTreeMap<String, String>>,
-    /// Descriptions that may have to be told of something.
+    /// The connection error of each member, by cluster namespace.
+    errors: Mutex<BTreeMap<String, String>>,
+    /// The Descriptions whose status may need an update.
     queue: Queue<ObjectKey>,
 }
 
-impl Hitches {
+impl DeliveryErrors {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
         Self {
             shared: Arc::clone(shared),
-            lacks: Mutex::default(),
+            errors: Mutex::default(),
             queue: shared.context.queue(
                 "push_status",
                 QueueOptions {
@@ -40,42 +40,43 @@ impl Hitches {
         }
     }
 
-    fn lacks(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.lacks.lock().expect("no holder panics")
+    fn errors(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.errors.lock().expect("no holder panics")
     }
 
-    /// Says what the way into the child of a namespace lacks now.
-    pub(super) fn set(&self, namespace: &str, lack: Option<String>) {
-        let mut lacks = self.lacks();
-        let is_new = lacks.get(namespace) != lack.as_ref();
-        match lack {
-            Some(lack) => lacks.insert(namespace.to_owned(), lack),
-            None => lacks.remove(namespace),
+    /// Sets or clears the connection error of the member with this cluster namespace.
+    pub(super) fn set(&self, namespace: &str, error: Option<String>) {
+        let mut errors = self.errors();
+        let is_new = errors.get(namespace) != error.as_ref();
+        match error {
+            Some(error) => errors.insert(namespace.to_owned(), error),
+            None => errors.remove(namespace),
         };
-        drop(lacks);
+        drop(errors);
         if is_new {
-            self.look_at_all(namespace);
+            self.enqueue_namespace(namespace);
         }
     }
 
-    /// A Description may have to be told of something.
-    pub(super) fn look_at(&self, description: ObjectKey) {
+    pub(super) fn enqueue(&self, description: ObjectKey) {
         self.queue.add(description);
     }
 
-    /// All Descriptions of a namespace may.
-    pub(super) fn look_at_all(&self, namespace: &str) {
+    /// Queues every Description in a namespace.
+    pub(super) fn enqueue_namespace(&self, namespace: &str) {
         for description in self.shared.cache(&apps::DESCRIPTIONS).list_namespace(namespace) {
             self.queue.add(ObjectKey::of(&description));
         }
     }
 
-    /// Tells until the token is cancelled.
+    /// Reports errors until `stop` is cancelled.
     pub(super) async fn serve(&self, stop: &CancellationToken) {
-        self.queue.serve(super::WORKERS, stop, |key| self.tell(key)).await;
+        self.queue
+            .serve(super::WORKERS, stop, |key| self.reconcile(key))
+            .await;
     }
 
-    async fn tell(&self, key: ObjectKey) -> Outcome {
+    async fn reconcile(&self, key: ObjectKey) -> Outcome {
         let Some(description) = self.shared.cache(&apps::DESCRIPTIONS).get_key(&key) else {
             return Outcome::Done;
         };
@@ -83,55 +84,56 @@ impl Hitches {
             .shared
             .cache(&clusters::MANAGED_CLUSTERS)
             .list_namespace(&key.namespace);
-        let applies = members.first().map(|cluster| sync::deployer_of(cluster));
-        let lack = self.lacks().get(&key.namespace).cloned();
-        let Some(why) = applies.and_then(|applies| hitch(applies, lack, meta::is_deleting(&description)))
+        let deployer = members.first().map(|cluster| sync::deployer_of(cluster));
+        let error = self.errors().get(&key.namespace).cloned();
+        let Some(message) =
+            deployer.and_then(|deployer| delivery_error(deployer, error, meta::is_deleting(&description)))
         else {
             return Outcome::Done;
         };
         match self
             .shared
-            .carry_out(plan(&description, why, self.shared.env.now()))
+            .execute(plan(&description, message, self.shared.env.now()))
             .await
         {
             Ok(()) => Outcome::Done,
             Err(error) => self
                 .shared
-                .failed(&description, reasons::UNSUCCESSFULLY_DEPLOYED, &error),
+                .report_failure(&description, reasons::UNSUCCESSFULLY_DEPLOYED, &error),
         }
     }
 }
 
-/// Why nothing becomes of a Description, if that is so.
-fn hitch(applies: sync::Deployer, lack: Option<String>, deleting: bool) -> Option<String> {
-    match applies {
+/// Returns why a Description cannot be delivered or removed, if that is the case.
+fn delivery_error(deployer: sync::Deployer, error: Option<String>, deleting: bool) -> Option<String> {
+    match deployer {
         sync::Deployer::Agent => None,
-        // It lets go itself of those that are deleted.
+        // The agent finalizes deleted Descriptions itself.
         sync::Deployer::Nobody(Impasse::Forbidden) if deleting => None,
         sync::Deployer::Nobody(impasse) => Some(impasse.to_string()),
-        sync::Deployer::Parent => lack.map(|lack| {
+        sync::Deployer::Parent => error.map(|error| {
             let rest = if deleting {
                 "; the applied objects remain in the cluster"
             } else {
                 ""
             };
             format!(
-                "the hub cannot push to the cluster: {lack}{rest}; until that is fixed, set spec.syncMode \
+                "the hub cannot push to the cluster: {error}{rest}; until that is fixed, set spec.syncMode \
                  to Pull to let the agent apply"
             )
         }),
     }
 }
 
-/// Says on a Description that it waits, and why; nothing if it says so already.
-fn plan(description: &Value, why: String, now: Timestamp) -> Plan {
+/// Plans reporting the error on a Description. The plan is empty if it is already reported.
+fn plan(description: &Value, message: String, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let deleting = meta::is_deleting(description);
     if deleting && !meta::has_finalizer(description, finalizers::APP) {
         return plan;
     }
-    let problems = [Problem::NoDeployer(why.clone())];
-    let (verdict, reason) = if deleting {
+    let problems = [Problem::NoDeployer(message.clone())];
+    let (progress, reason) = if deleting {
         (
             Progress::Removing(&problems),
             reasons::FAILED_DELETING_DESCRIPTION,
@@ -139,12 +141,12 @@ fn plan(description: &Value, why: String, now: Timestamp) -> Plan {
     } else {
         (Progress::Done(&problems), reasons::UNSUCCESSFULLY_DEPLOYED)
     };
-    let seen = description["status"]["manifestStatuses"].as_array().cloned();
-    let status = outcome::status(description, verdict, seen.unwrap_or_default(), now);
+    let manifests = description["status"]["manifestStatuses"].as_array().cloned();
+    let status = outcome::status(description, progress, manifests.unwrap_or_default(), now);
     let Some(mut patch) = outcome::status_patch(description, status) else {
         return plan;
     };
-    // What was seen in the child is for whoever looks there to say.
+    // Leave `manifestStatuses` to the deployer that observes the member.
     if let Some(status) = patch["status"].as_object_mut() {
         status.remove("manifestStatuses");
     }
@@ -154,7 +156,7 @@ fn plan(description: &Value, why: String, now: Timestamp) -> Plan {
         subresource: Some("status"),
         patch,
     });
-    plan.push(Action::warning(description, reason, why));
+    plan.push(Action::warning(description, reason, message));
     plan
 }
 
@@ -165,9 +167,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_why_nobody_applies() {
+    fn explains_why_no_deployer_applies() {
         use sync::Deployer::{Agent, Nobody, Parent};
-        for (applies, lack, deleting, expected) in [
+        for (deployer, error, deleting, expected) in [
             (Agent, Some("no token"), false, None),
             (Parent, None, false, None),
             (
@@ -181,21 +183,21 @@ mod tests {
             (Nobody(Impasse::Forbidden), None, true, None),
             (Nobody(Impasse::Unsaid), None, true, Some("has not yet reported")),
         ] {
-            let why = hitch(applies, lack.map(str::to_owned), deleting);
+            let message = delivery_error(deployer, error.map(str::to_owned), deleting);
             assert_eq!(
-                why.is_some(),
+                message.is_some(),
                 expected.is_some(),
-                "{applies:?} {lack:?} {deleting}"
+                "{deployer:?} {error:?} {deleting}"
             );
             assert!(
-                why.unwrap_or_default().contains(expected.unwrap_or_default()),
-                "{applies:?} {deleting}"
+                message.unwrap_or_default().contains(expected.unwrap_or_default()),
+                "{deployer:?} {deleting}"
             );
         }
     }
 
     #[test]
-    fn is_said_once_and_takes_nothing_off_the_record() {
+    fn reports_once_and_keeps_manifest_statuses() {
         let now = Timestamp::UNIX_EPOCH;
         let applied = json!({
             "metadata": {"name": "app", "namespace": "ns", "generation": 1, "finalizers": [finalizers::APP]},
@@ -212,10 +214,16 @@ mod tests {
                 description["metadata"]["deletionTimestamp"] = json!("x");
             }
             let first = plan(&description, "no token".to_owned(), now);
-            let [Action::Patch { patch, .. }, Action::Event { reason: told, .. }] = &first.actions[..] else {
+            let [
+                Action::Patch { patch, .. },
+                Action::Event {
+                    reason: event_reason, ..
+                },
+            ] = &first.actions[..]
+            else {
                 panic!("{first:?}")
             };
-            assert_eq!(told, reason);
+            assert_eq!(event_reason, reason);
             machinery::patch::merge_patch(&mut description, patch);
             let status = &description["status"];
             assert_eq!(

@@ -1,4 +1,4 @@
-//! Looking at one object: take a snapshot, plan, carry out.
+//! Reconciles one job: takes a snapshot, plans and executes the plan.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -22,13 +22,12 @@ use kubeio::{ObjectKey, Outcome};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 
-use super::settle::Found;
+use super::settle::BaseInputs;
 use super::{Deployer, Job};
-use crate::index::Tie;
+use crate::index::IndexKey;
 
 impl Deployer {
-    /// Looks at one object.
-    pub(super) async fn work(&self, job: Job) -> Outcome {
+    pub(super) async fn reconcile(&self, job: Job) -> Outcome {
         match job {
             Job::Subscription(key) => self.sync_subscription(&key).await,
             Job::Base(key) => self.sync_base(&key).await,
@@ -50,109 +49,119 @@ impl Deployer {
         let namespaces = self.shared.cache(&kubernetes::NAMESPACES);
         let uid = meta::uid(&object);
         if meta::is_deleting(&object) {
-            // Nobody is to take over any more what Descriptions were kept for.
-            for look in self.waits.take(uid) {
-                self.queue.add(look);
+            // Descriptions that were kept for a handover no longer have a successor to wait for.
+            for job in self.waits.take(uid) {
+                self.queue.add(job);
             }
         }
-        let look = Job::Subscription(key.clone());
+        let job = Job::Subscription(key.clone());
         if floor::Floor::of(&object).is_some() {
-            self.waits.begin(uid, &look);
+            self.waits.begin(uid, &job);
         }
         let (bases, templates) = {
             let mut indexes = self.indexes();
             (
-                indexes.bases.find(&Tie::Uid(uid.to_owned())),
+                indexes.bases.find(&IndexKey::Uid(uid.to_owned())),
                 indexes.templates_of(&Feed::all_from_spec(&object)),
             )
         };
-        let standing = self.standing(&object);
-        let stays = Cell::new(false);
+        let change_sets = self.change_set_state(&object);
+        let is_retained = Cell::new(false);
         let mut plan = subscription::plan(&subscription::View {
             subscription: &object,
-            standing: &standing,
+            standing: &change_sets,
             namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_leaving(name)),
             bases: &bases,
             template: &|feed| lookup(&templates, feed),
             stays: &|base| {
-                let why = self.stays(&object, &standing, base);
-                stays.set(stays.get() || why.is_some());
-                why
+                let reason = self.retain_reason(&object, &change_sets, base);
+                is_retained.set(is_retained.get() || reason.is_some());
+                reason
             },
             is_taken: &|namespace, name| {
-                let there = self.shared.cache(&apps::BASES).get(Some(namespace), name);
-                there.is_some_and(|base| meta::label(&base, labels::CONFIG_UID) != Some(uid))
+                let existing = self.shared.cache(&apps::BASES).get(Some(namespace), name);
+                existing.is_some_and(|base| meta::label(&base, labels::CONFIG_UID) != Some(uid))
             },
         });
         if !meta::is_deleting(&object) {
             plan.actions.extend(deferred::report(&object, &bases));
         }
-        if !stays.get() {
-            self.waits.end(uid, &look);
+        if !is_retained.get() {
+            self.waits.end(uid, &job);
         }
-        self.finish(&object, reasons::FAILED_SYNCED, plan).await
+        self.execute(&object, reasons::FAILED_SYNCED, plan).await
     }
 
-    /// The Descriptions of a Base: by its uid, which a child may have taken off, or put on in another namespace, and by
-    /// their names.
+    /// Returns the Descriptions of a Base. They are found by name as well as by UID label, because a member can remove
+    /// the label or add it in another namespace.
     pub(super) fn descriptions_of(&self, base: &Value) -> Vec<Arc<Value>> {
-        let home = meta::namespace(base);
+        let namespace = meta::namespace(base);
         let tallies = self
             .indexes()
             .descriptions
-            .find(&Tie::Uid(meta::uid(base).to_owned()));
+            .find(&IndexKey::Uid(meta::uid(base).to_owned()));
         let found = tallies.iter().map(|it| it.description());
-        let mut found: Vec<Arc<Value>> = found.filter(|it| meta::namespace(it) == home).cloned().collect();
+        let mut found: Vec<Arc<Value>> = found
+            .filter(|it| meta::namespace(it) == namespace)
+            .cloned()
+            .collect();
         let all = self.shared.cache(&apps::DESCRIPTIONS);
         for name in base::description_names(meta::name(base)) {
             let is_known = found.iter().any(|it| meta::name(it) == name);
-            found.extend(all.get(Some(home), &name).filter(|_| !is_known));
+            found.extend(all.get(Some(namespace), &name).filter(|_| !is_known));
         }
         found
     }
 
-    pub(super) fn clusters_of(&self, home: &str) -> Vec<Arc<Value>> {
+    pub(super) fn clusters_of(&self, namespace: &str) -> Vec<Arc<Value>> {
         self.shared
             .cache(&clusters::MANAGED_CLUSTERS)
-            .list_namespace(home)
+            .list_namespace(namespace)
     }
 
-    /// Whether the cluster of a namespace is being deleted. It may still be bound while no scheduler decides.
-    fn is_leaving(&self, home: &str) -> bool {
-        let clusters = self.clusters_of(home);
+    /// Returns whether the cluster of a namespace is being deleted. It may still be bound while no scheduler runs.
+    fn is_leaving(&self, namespace: &str) -> bool {
+        let clusters = self.clusters_of(namespace);
         !clusters.is_empty() && clusters.iter().all(|it| meta::is_deleting(it))
     }
 
-    /// The FeedInventory of a Subscription.
     pub(super) fn inventory_of(&self, subscription: &Value) -> Option<Arc<Value>> {
         let key = ObjectKey::of(subscription);
         self.shared.cache(&apps::FEED_INVENTORIES).get_key(&key)
     }
 
-    /// Why the Base of a cluster that is not bound any more is to stay. A cluster that leaves is not kept.
-    fn stays(&self, subscription: &Value, standing: &Standing, base: &Value) -> Option<String> {
-        let home = meta::namespace(base);
-        let namespace = self.shared.cache(&kubernetes::NAMESPACES).get(None, home);
-        let is_there = self.clusters_of(home).iter().any(|it| !meta::is_deleting(it))
+    /// Returns the reason to keep the Base of a cluster that is no longer bound, if any. The Base of a cluster that is
+    /// being deleted is never kept.
+    fn retain_reason(&self, subscription: &Value, change_sets: &Standing, base: &Value) -> Option<String> {
+        let cluster_namespace = meta::namespace(base);
+        let namespace = self
+            .shared
+            .cache(&kubernetes::NAMESPACES)
+            .get(None, cluster_namespace);
+        let exists = self
+            .clusters_of(cluster_namespace)
+            .iter()
+            .any(|it| !meta::is_deleting(it))
             && namespace.is_some_and(|it| !meta::is_deleting(&it));
-        if !is_there {
+        if !exists {
             return None;
         }
-        // Whoever is to take over has nothing yet: a scheduler that knows no change sets has decided already.
-        if let Some(incomplete) = standing.incomplete.first() {
+        // A scheduler that ignores change sets has already moved the Subscription, but the new cluster has nothing
+        // yet.
+        if let Some(incomplete) = change_sets.incomplete.first() {
             return Some(incomplete.to_string());
         }
         let inventory = self.inventory_of(subscription);
         let situation = Situation {
             subscription,
             inventory: inventory.as_deref(),
-            namespace: home,
+            namespace: cluster_namespace,
             own: &self.descriptions_of(base),
             all: &|| self.indexes().tallies(subscription),
-            clusters: &|home| self.clusters_of(home),
+            clusters: &|cluster_namespace| self.clusters_of(cluster_namespace),
         };
-        let told = self.told(base, Some(subscription));
-        let held = floor::stays(&situation, &told.templates(&[]), &self.own_kinds);
+        let source = self.base_source(base, Some(subscription));
+        let held = floor::stays(&situation, &source.templates(&[]), &self.own_kinds);
         held.first().map(ToString::to_string)
     }
 
@@ -168,12 +177,12 @@ impl Deployer {
             let mut indexes = self.indexes();
             (
                 indexes.templates_of(&Feed::all_from_spec(&object)),
-                owner.and_then(|uid| indexes.subscriptions.find(&Tie::Uid(uid.to_owned())).pop()),
+                owner.and_then(|uid| indexes.subscriptions.find(&IndexKey::Uid(uid.to_owned())).pop()),
             )
         };
         let inventory = subscription.as_deref().and_then(|it| self.inventory_of(it));
         if let Some(subscription) = subscription.as_deref().filter(|_| !meta::is_deleting(&object))
-            && let Some(outcome) = self.holds(&Found {
+            && let Some(outcome) = self.hold_outcome(&BaseInputs {
                 base: &object,
                 subscription,
                 inventory: inventory.as_deref(),
@@ -182,13 +191,13 @@ impl Deployer {
         {
             return outcome;
         }
-        // A Base that nobody subscribed to, such as a hand-made one, is whole.
+        // A Base without a Subscription, such as a hand-made one, is not divided.
         let division = match owner {
             Some(_) => division::of(subscription.as_deref(), inventory.as_deref(), &key.namespace),
             None => Division::Whole,
         };
-        let told = self.told(&object, subscription.as_deref());
-        let mut going = told.templates(&templates);
+        let source = self.base_source(&object, subscription.as_deref());
+        let mut rendered = source.templates(&templates);
         let (division, withheld) = match subscription.as_deref() {
             Some(subscription) => {
                 let situation = Situation {
@@ -197,16 +206,16 @@ impl Deployer {
                     namespace: &key.namespace,
                     own: &descriptions,
                     all: &|| self.indexes().tallies(subscription),
-                    clusters: &|home| self.clusters_of(home),
+                    clusters: &|namespace| self.clusters_of(namespace),
                 };
-                let division = undivided::complete(&situation, &going, &self.own_kinds, division);
-                self.restrain(&situation, &going, Job::Base(key.clone()), division)
+                let division = undivided::complete(&situation, &rendered, &self.own_kinds, division);
+                self.delay_moves(&situation, &rendered, Job::Base(key.clone()), division)
             }
             None => (division, Vec::new()),
         };
-        going.retain(|(feed, _)| !withheld.contains(feed));
+        rendered.retain(|(feed, _)| !withheld.contains(feed));
         let in_force = match subscription.as_deref() {
-            Some(subscription) => self.in_force(&object, subscription, &going, told.version()),
+            Some(subscription) => self.in_force(&object, subscription, &rendered, source.version()),
             None => InForce {
                 globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
                 localizations: self
@@ -222,7 +231,7 @@ impl Deployer {
         let mut plan = base::plan_without(
             &base::View {
                 base: &object,
-                content: told.content(),
+                content: source.content(),
                 template: &|feed| lookup(&templates, feed),
                 descriptions: &descriptions,
                 overrides: &Overrides {
@@ -234,7 +243,7 @@ impl Deployer {
                 packing: &Packing {
                     stored: payloads.has_synced().then_some(&is_stored),
                     seal: Some(&*self.sealer),
-                    refused: self.refused(),
+                    refused: self.rejected_size(),
                 },
             },
             &withheld,
@@ -244,7 +253,7 @@ impl Deployer {
             plan.actions.splice(..0, in_force.actions);
         }
         let outcome = self
-            .finish(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
+            .execute(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
             .await;
         if let Some(subscription) = subscription.filter(|_| !matches!(outcome, Outcome::Retry)) {
             if is_rendered {
@@ -254,30 +263,30 @@ impl Deployer {
             if Feed::all_from_spec(&subscription) == Feed::all_from_spec(&object)
                 && self.rendering.finish(key)
             {
-                self.gather(&subscription, Job::Status);
+                self.enqueue_batched(&subscription, Job::Status);
             }
         }
         outcome
     }
 
-    /// What a cluster gets now of its division, and which whole feeds it does not, while others do not run yet, or still
-    /// run, what moves.
-    fn restrain(
+    /// Delays moves while other clusters do not run the moving replicas yet, or still run them. Returns the cluster's
+    /// division for now, and the undivided feeds to withhold.
+    fn delay_moves(
         &self,
         situation: &Situation<'_>,
-        going: &[(&Feed, &Value)],
-        look: Job,
+        rendered: &[(&Feed, &Value)],
+        job: Job,
         division: Division,
     ) -> (Division, Vec<Feed>) {
         let subscription = situation.subscription;
-        self.waits.begin(meta::uid(subscription), &look);
-        let (division, delayed) = stateful::delay(situation, going, division);
+        self.waits.begin(meta::uid(subscription), &job);
+        let (division, delayed) = stateful::delay(situation, rendered, division);
         let (division, held) = floor::hold(situation, division);
         if delayed.is_empty() && held.is_empty() {
-            self.waits.end(meta::uid(subscription), &look);
+            self.waits.end(meta::uid(subscription), &job);
         }
-        let whole = delayed.iter().filter(|it| division.share(&it.feed).is_none());
-        let withheld = whole.map(|it| it.feed.clone()).collect();
+        let undivided = delayed.iter().filter(|it| division.share(&it.feed).is_none());
+        let withheld = undivided.map(|it| it.feed.clone()).collect();
         let delayed = delayed.iter().map(ToString::to_string);
         for note in delayed.chain(held.iter().map(ToString::to_string)) {
             self.shared
@@ -287,33 +296,38 @@ impl Deployer {
         (division, withheld)
     }
 
-    /// What may not run twice of a Description that goes, while its Subscription goes on.
-    fn left_of(&self, description: &Arc<Value>) -> Option<Feed> {
+    /// Returns a feed of a terminating Description that must not run twice, if its Subscription is not being deleted.
+    fn remaining_stateful_feed(&self, description: &Arc<Value>) -> Option<Feed> {
         let uid =
             meta::label(description, labels::SUBSCRIPTION_UID).filter(|_| meta::is_deleting(description))?;
-        let look = Job::Description(ObjectKey::of(description));
-        self.waits.begin(uid, &look);
-        let mut found = self.indexes().subscriptions.find(&Tie::Uid(uid.to_owned()));
+        let job = Job::Description(ObjectKey::of(description));
+        self.waits.begin(uid, &job);
+        let mut found = self.indexes().subscriptions.find(&IndexKey::Uid(uid.to_owned()));
         let subscription = found.pop().filter(|it| !meta::is_deleting(it));
-        let left = subscription.and_then(|it| stateful::left(self.inventory_of(&it).as_deref(), description));
-        if left.is_none() {
-            self.waits.end(uid, &look);
+        let remaining =
+            subscription.and_then(|it| stateful::left(self.inventory_of(&it).as_deref(), description));
+        if remaining.is_none() {
+            self.waits.end(uid, &job);
         }
-        left
+        remaining
     }
 
     async fn sync_description(&self, key: &ObjectKey) -> Outcome {
         let Some(object) = self.shared.cache(&apps::DESCRIPTIONS).get_key(key) else {
             return Outcome::Done;
         };
-        let uid = Tie::Uid(meta::uid(&object).to_owned());
+        let uid = IndexKey::Uid(meta::uid(&object).to_owned());
         let mut releases = self.indexes().releases.find(&uid);
-        // Others only claim to be its own.
+        // Releases in other namespaces only claim to belong to it.
         releases.retain(|it| meta::namespace(it) == key.namespace);
         let clusters = self.clusters_of(&key.namespace);
-        let left = self.left_of(&object);
-        let subscription = meta::label(&object, labels::SUBSCRIPTION_UID)
-            .and_then(|uid| self.indexes().subscriptions.find(&Tie::Uid(uid.to_owned())).pop());
+        let remaining = self.remaining_stateful_feed(&object);
+        let subscription = meta::label(&object, labels::SUBSCRIPTION_UID).and_then(|uid| {
+            self.indexes()
+                .subscriptions
+                .find(&IndexKey::Uid(uid.to_owned()))
+                .pop()
+        });
         let namespace = self
             .shared
             .cache(&kubernetes::NAMESPACES)
@@ -329,12 +343,12 @@ impl Deployer {
             unready_for: clusters
                 .first()
                 .map_or(Duration::ZERO, |it| unready_for(it, self.shared.env.now())),
-            left: left.as_ref(),
+            left: remaining.as_ref(),
         };
         if meta::is_deleting(&object) {
             let plan = description::plan(&view);
             return self
-                .finish(&object, reasons::FAILED_DELETING_DESCRIPTION, plan)
+                .execute(&object, reasons::FAILED_DELETING_DESCRIPTION, plan)
                 .await;
         }
         let plan = release::plan(&release::View {
@@ -345,24 +359,27 @@ impl Deployer {
                 all.get(Some(&*key.namespace), name)
             },
         });
-        self.finish(&object, reasons::HELM_RELEASE_FAILURE, plan).await
+        self.execute(&object, reasons::HELM_RELEASE_FAILURE, plan).await
     }
 
     async fn sync_payload(&self, digest: &Digest) -> Outcome {
-        let tie = Tie::Payload(digest.clone());
-        let (pieces, is_used) = {
+        let index_key = IndexKey::Payload(digest.clone());
+        let (chunks, is_used) = {
             let indexes = self.indexes();
-            (indexes.payloads.find(&tie), indexes.descriptions.has(&tie))
+            (
+                indexes.payloads.find(&index_key),
+                indexes.descriptions.has(&index_key),
+            )
         };
-        let Some(first) = pieces.first().cloned() else {
+        let Some(first) = chunks.first().cloned() else {
             return Outcome::Done;
         };
         let plan = payload::plan(&payload::View {
-            pieces: &pieces,
+            pieces: &chunks,
             is_used,
             now: self.shared.env.now(),
         });
-        self.finish(&first, reasons::FAILED_SYNCED, plan).await
+        self.execute(&first, reasons::FAILED_SYNCED, plan).await
     }
 
     async fn sync_status(&self, key: &ObjectKey) -> Outcome {
@@ -377,7 +394,7 @@ impl Deployer {
         let bases = self
             .indexes()
             .bases
-            .find(&Tie::Uid(meta::uid(&object).to_owned()));
+            .find(&IndexKey::Uid(meta::uid(&object).to_owned()));
         let plan = status::plan(&status::View {
             subscription: &object,
             descriptions: &tallies,
@@ -392,26 +409,27 @@ impl Deployer {
             generation: status::observed_generation(&object, self.inventory_of(&object).as_deref(), &tallies),
             now: self.shared.env.now(),
         });
-        self.finish(&object, reasons::FAILED_AGGREGATE_STATUS, plan).await
+        self.execute(&object, reasons::FAILED_AGGREGATE_STATUS, plan)
+            .await
     }
 
     async fn sync_inventory(&self, key: &ObjectKey) -> Outcome {
         let Some(object) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key) else {
             return Outcome::Done;
         };
-        // What is wanted of the scheduler waits with the rest.
-        if !self.feed_inventory || self.standing(&object).is_frozen() {
+        // The scheduler's input also waits for the change set.
+        if !self.feed_inventory || self.change_set_state(&object).is_frozen() {
             return Outcome::Done;
         }
         let templates = self.indexes().templates_of(&Feed::all_from_spec(&object));
-        let have = self.shared.cache(&apps::FEED_INVENTORIES).get_key(key);
+        let current = self.shared.cache(&apps::FEED_INVENTORIES).get_key(key);
         let plan = inventory::plan(&inventory::View {
             subscription: &object,
-            inventory: have.as_deref(),
+            inventory: current.as_deref(),
             template: &|feed| lookup(&templates, feed),
             own_kinds: &self.own_kinds,
         });
-        self.finish(&object, reasons::FEED_INVENTORY_NOT_SYNCED, plan)
+        self.execute(&object, reasons::FEED_INVENTORY_NOT_SYNCED, plan)
             .await
     }
 
@@ -421,9 +439,12 @@ impl Deployer {
         };
         let (subscriptions, bases) = match Feed::from_template(&object) {
             Some(feed) => {
-                let tie = super::indexes::feed_tie(&feed);
+                let index_key = super::indexes::feed_key(&feed);
                 let indexes = self.indexes();
-                (indexes.subscriptions.find(&tie), indexes.bases.find(&tie))
+                (
+                    indexes.subscriptions.find(&index_key),
+                    indexes.bases.find(&index_key),
+                )
             }
             None => Default::default(),
         };
@@ -433,7 +454,7 @@ impl Deployer {
             bases: &bases,
             in_use: self.in_use,
         });
-        self.finish(&object, reasons::FAILED_SYNCED, plan).await
+        self.execute(&object, reasons::FAILED_SYNCED, plan).await
     }
 
     async fn sync_policy(&self, key: &ObjectKey) -> Outcome {
@@ -451,33 +472,35 @@ impl Deployer {
             policy: &object,
             template: template.as_deref(),
         });
-        self.finish(&object, reasons::FAILED_SYNCED, plan).await
+        self.execute(&object, reasons::FAILED_SYNCED, plan).await
     }
 
-    /// The size of Descriptions from which on the parent is known to store none.
-    pub(super) fn refused(&self) -> Option<usize> {
-        Some(self.refused.load(Ordering::Relaxed)).filter(|size| *size < usize::MAX)
+    /// Returns the smallest Description size that the hub is known to reject.
+    pub(super) fn rejected_size(&self) -> Option<usize> {
+        Some(self.rejected_size.load(Ordering::Relaxed)).filter(|size| *size < usize::MAX)
     }
 
-    pub(super) async fn finish(&self, object: &Value, reason: &str, plan: distribution::Plan) -> Outcome {
+    pub(super) async fn execute(&self, object: &Value, reason: &str, plan: distribution::Plan) -> Outcome {
         let (next, size) = (plan.next.clone(), pack::doubtful(&plan));
         if let Err(failed) = self.shared.context.execute_actions(plan.actions).await {
-            let (trouble, error) = (
+            let (failure_reason, error) = (
                 distribution::action::failure_reason(&failed.action, object),
                 failed.error,
             );
-            // A server says by its code that it is too large, but etcd behind it only by a text.
+            // The API server reports an oversized object with 413, but etcd's limit only shows in the text of a 500.
             if let Some(size) = size.filter(|_| error.api().is_some_and(|it| matches!(it.code, 413 | 500))) {
-                self.refused.fetch_min(size, Ordering::Relaxed);
+                self.rejected_size.fetch_min(size, Ordering::Relaxed);
             }
-            return self.shared.failed(object, trouble.unwrap_or(reason), &error);
+            return self
+                .shared
+                .report_failure(object, failure_reason.unwrap_or(reason), &error);
         }
         match next {
             Next::Done => Outcome::Done,
             Next::Again(delay) => Outcome::After(delay),
-            Next::Blocked(why) => {
+            Next::Blocked(reason) => {
                 tracing::debug!(
-                    kind = %meta::kind(object), namespace = %meta::namespace(object), name = %meta::name(object), why,
+                    kind = %meta::kind(object), namespace = %meta::namespace(object), name = %meta::name(object), why = reason,
                     "blocked"
                 );
                 Outcome::Done
@@ -486,13 +509,13 @@ impl Deployer {
     }
 }
 
-/// The template of one of the feeds that were looked up.
+/// Returns a feed's template from a snapshot.
 pub(super) fn lookup(templates: &[(Feed, Option<Arc<Value>>)], feed: &Feed) -> Option<Arc<Value>> {
     let (_, template) = templates.iter().find(|(it, _)| it == feed)?;
     template.clone()
 }
 
-/// For how long a cluster has been saying that it is not ready.
+/// Returns how long a cluster's `Ready` condition has been `False`.
 fn unready_for(cluster: &Value, now: Timestamp) -> Duration {
     let conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions
@@ -501,7 +524,7 @@ fn unready_for(cluster: &Value, now: Timestamp) -> Duration {
     ready.map_or(Duration::ZERO, |it| age(&it["lastTransitionTime"], now))
 }
 
-/// How long ago a time was; zero if it is none, or in the future.
+/// Returns the time elapsed since a timestamp, or zero if it is invalid or in the future.
 fn age(time: &Value, now: Timestamp) -> Duration {
     let since = time.as_str().and_then(|it| it.parse::<Timestamp>().ok());
     let age = since.and_then(|since| Duration::try_from(now.duration_since(since)).ok());
