@@ -1,4 +1,4 @@
-//! Starts the console, beside `up` or by itself.
+//! Starts the console, alongside `up` or standalone.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,17 +30,17 @@ async fn bind(address: Option<SocketAddr>) -> anyhow::Result<TcpListener> {
 }
 
 /// Serves the console of an `up`, with its admin kubeconfig, for as long as the process lives.
-pub(crate) async fn beside_up(args: &UpArgs) -> anyhow::Result<Option<ConsoleAccess>> {
+pub(crate) async fn serve_for_up(args: &UpArgs) -> anyhow::Result<Option<ConsoleAccess>> {
     if args.without.contains(&RoleName::Console) {
         return Ok(None);
     }
-    let place = HubLocation {
+    let location = HubLocation {
         data_dir: Some(args.data_dir.clone()),
         ..HubLocation::default()
     };
     let listener = bind(args.console_listen).await?;
     let console = Console::new(
-        place,
+        location,
         placement_config(None)?,
         listener.local_addr()?,
         Env::system(),
@@ -52,15 +52,15 @@ pub(crate) async fn beside_up(args: &UpArgs) -> anyhow::Result<Option<ConsoleAcc
     }))
 }
 
-/// A login for the console of the `up` whose admin kubeconfig is meant, if that is running.
-async fn login_of_up(place: &HubLocation) -> Option<String> {
-    let [kubeconfig] = &place.files().ok()?[..] else {
+/// Requests a console login from a running `up`, if `location` selects its admin kubeconfig.
+async fn login_from_up(location: &HubLocation) -> Option<String> {
+    let [kubeconfig] = &location.files().ok()?[..] else {
         return None;
     };
     // Any other kubeconfig in that directory may be a user's with fewer permissions.
     if kubeconfig.file_name()? != "kubeconfig"
-        || place.choice.context.is_some()
-        || place.choice.user.is_some()
+        || location.choice.context.is_some()
+        || location.choice.user.is_some()
     {
         return None;
     }
@@ -68,17 +68,17 @@ async fn login_of_up(place: &HubLocation) -> Option<String> {
 }
 
 pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let place = HubLocation::from(&args.hub);
+    let location = HubLocation::from(&args.hub);
     if args.listen.is_none()
         && args.scheduler_config.is_none()
-        && let Some(url) = login_of_up(&place).await
+        && let Some(url) = login_from_up(&location).await
     {
         return Ok(writeln!(out, "{url}").map_err(commands::Error::from)?);
     }
     let placement = placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?;
     let listener = bind(args.listen).await?;
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
-    let console = Console::new(place, placement, address, Env::system());
+    let console = Console::new(location, placement, address, Env::system());
     let (server, shutdown) = (console.check().await?, on_signal()?);
     let url = console.login_url();
     let printed = writeln!(

@@ -1,4 +1,4 @@
-//! `simulate-edgex`: an EdgeX in memory, to try `iot` without one.
+//! The `simulate-edgex` command: an in-memory EdgeX, to try `iot` without a real one.
 
 use std::io::Write;
 use std::net::SocketAddr;

@@ -1,9 +1,9 @@
-//! The command line: parses, starts what it names, maps the outcome to an exit code. No logic.
+//! The entry point: parses the command line, runs the command, and maps its result to an exit code.
 
 mod cli;
 mod console;
 mod edgex;
-mod out;
+mod output;
 mod pools;
 mod products;
 mod recovery;
@@ -20,10 +20,10 @@ use tombolo_node::process::{complain, prepare};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let (words, passed_over) = cli::read(std::env::args_os().collect());
-    let matches = cli::command().get_matches_from(words);
+    let (args, ignored_flags) = cli::preprocess_args(std::env::args_os().collect());
+    let matches = cli::command().get_matches_from(args);
     let cli = cli::Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    if let Err(error) = prepare(cli.logging(), &passed_over) {
+    if let Err(error) = prepare(cli.logging(), &ignored_flags) {
         return complain(&error, 2);
     }
     match run::run(cli.command) {

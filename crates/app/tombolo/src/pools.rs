@@ -1,4 +1,4 @@
-//! `pools`: the node pool controllers and their webhooks against a cluster.
+//! The `pools` command: runs the node pool controllers and their webhooks against a cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: PoolsArgs, shutdown: CancellationToken) -> Result<
     )
     .await?;
     let registered = watch::Sender::new(false);
-    // Dropping it ends them.
+    // Dropping the set stops the status servers.
     let mut status = JoinSet::new();
     for (flag, address, metrics) in [
         ("--health-probe-addr", args.health_probe_addr, None),

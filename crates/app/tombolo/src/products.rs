@@ -1,4 +1,4 @@
-//! Commands that serve search, or any product.
+//! The commands that serve search or span products: `find`, `kubeconfig`, `install` and `crds`.
 
 use std::io::Write;
 
@@ -8,18 +8,18 @@ use crate::cli::{Component, ComponentArgs, FindArgs, InstallArgs, KubeconfigArgs
 use crate::run::{Failure, hub};
 
 pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let mut words: Vec<String> = args
+    let mut terms: Vec<String> = args
         .terms
         .iter()
         .map(|term| term.trim_start().to_owned())
         .collect();
     if let Some(name) = &args.namespace {
         // The flag applies to every alternative.
-        if words.iter().any(|word| word.contains("OR")) {
-            words.insert(0, "(".to_owned());
-            words.push(")".to_owned());
+        if terms.iter().any(|term| term.contains("OR")) {
+            terms.insert(0, "(".to_owned());
+            terms.push(")".to_owned());
         }
-        words.push(format!("ns:{name}"));
+        terms.push(format!("ns:{name}"));
     }
     let mode = match args.count_by {
         Some(fields) => commands::FindMode::Count(fields),
@@ -35,8 +35,8 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
         None if args.watch => commands::FindMode::Watch,
         None => commands::FindMode::List,
     };
-    let asked = commands::FindOptions {
-        terms: words,
+    let options = commands::FindOptions {
+        terms,
         mode,
         output: args.output,
         no_headers: args.no_headers,
@@ -44,13 +44,13 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
         reverse: args.reverse,
         limit: args.limit.map(Into::into),
     };
-    let searched = commands::find(&hub(&args.hub).await?, &asked, &Env::system(), out).await?;
+    let coverage = commands::find(&hub(&args.hub).await?, &options, &Env::system(), out).await?;
     out.flush().map_err(commands::Error::from)?;
-    if let Some(commands::Coverage { complete, in_scope }) = searched {
-        let _unheard = writeln!(std::io::stderr(), "searched {complete} of {in_scope} clusters");
+    if let Some(commands::Coverage { complete, in_scope }) = coverage {
+        let _ignored = writeln!(std::io::stderr(), "searched {complete} of {in_scope} clusters");
     }
-    match searched {
-        Some(searched) if args.strict && searched.missing() > 0 => Err(Failure { error: None, code: 3 }),
+    match coverage {
+        Some(coverage) if args.strict && coverage.missing() > 0 => Err(Failure { error: None, code: 3 }),
         None if args.strict => Err(anyhow::anyhow!(
             "--strict: the server does not report which clusters it searched; upgrade it"
         )
@@ -61,8 +61,8 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
 
 pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     if let Some(node) = &args.node {
-        let place = commands::HubLocation::from(&args.hub);
-        return Ok(commands::node_kubeconfig(&place, node, &Env::system(), out).await?);
+        let location = commands::HubLocation::from(&args.hub);
+        return Ok(commands::node_kubeconfig(&location, node, &Env::system(), out).await?);
     }
     let hub = hub(&args.hub).await?;
     let to = args.to.or(args.to_all.then(commands::ClusterSelector::all));
@@ -78,7 +78,7 @@ pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send
 
 pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let has = |component| args.products.components.contains(&component);
-    if has(Component::Fleet) && args.cluster.is_named() {
+    if has(Component::Fleet) && args.cluster.is_explicit() {
         commands::check_version(&hub(&args.cluster).await?).await?;
     }
     let search = has(Component::Search).then(|| search_api::install::Options {

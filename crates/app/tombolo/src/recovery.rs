@@ -1,4 +1,4 @@
-//! `backup` and `restore`: what was typed, and what is said about it.
+//! The `backup` and `restore` commands: maps their flags, and prints their progress and summary.
 
 use std::io::{IsTerminal as _, Write};
 use std::time::{Duration, Instant};
@@ -10,36 +10,36 @@ use serde_json::json;
 use crate::cli::{BackupArgs, RestoreArgs, SummaryFormat};
 use crate::run::{Failure, hub};
 
-/// Between two lines of progress.
+/// The interval between two progress updates.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let encryption = args.encryption.encryption_provider_config.as_deref();
-    let at_rest = args
+    let offline = args
         .hub
         .data_dir()
         .map(|root| BackupSource::offline(root, encryption));
-    let origin = match at_rest.transpose()?.flatten() {
-        Some(origin) => origin,
+    let source = match offline.transpose()?.flatten() {
+        Some(source) => source,
         None => BackupSource::Running(hub(&args.hub).await?.client),
     };
-    let earlier = if args.force {
+    let existing = if args.force {
         ExistingFile::Replace
     } else {
         ExistingFile::Keep
     };
-    let mut said = Instant::now();
-    let is_watched = std::io::stderr().is_terminal();
+    let mut last_report = Instant::now();
+    let is_terminal = std::io::stderr().is_terminal();
     let mut progress = |bytes: u64| {
-        if is_watched && said.elapsed() >= PROGRESS_PERIOD {
-            said = Instant::now();
-            // Where standard error is gone there is nobody to tell.
-            let _unheard = write!(std::io::stderr(), "\r{} MiB", bytes >> 20);
+        if is_terminal && last_report.elapsed() >= PROGRESS_PERIOD {
+            last_report = Instant::now();
+            // A closed standard error cannot be reported anywhere.
+            let _ignored = write!(std::io::stderr(), "\r{} MiB", bytes >> 20);
         }
     };
-    let contents = assembly::backup(origin, &args.file, earlier, &mut progress).await?;
-    if is_watched {
-        let _unheard = write!(std::io::stderr(), "\r");
+    let contents = assembly::backup(source, &args.file, existing, &mut progress).await?;
+    if is_terminal {
+        let _ignored = write!(std::io::stderr(), "\r");
     }
     let Contents { copied, bytes } = contents;
     let (revision, objects, file) = (copied.revision.0, copied.objects, args.file.display());
@@ -64,19 +64,19 @@ pub(crate) async fn restore(args: RestoreArgs, out: &mut (dyn Write + Send)) -> 
     let Restored { contents, clusters } =
         assembly::restore(&args.file, &args.data_dir, encryption, &Env::system()).await?;
     let Contents { copied, bytes } = contents;
-    let (revision, objects, folder) = (copied.revision.0, copied.objects, args.data_dir.display());
+    let (revision, objects, data_dir) = (copied.revision.0, copied.objects, args.data_dir.display());
     match args.summary.output {
         SummaryFormat::Json => writeln!(
             out,
             "{}",
-            json!({"dataDir": folder.to_string(), "revision": revision, "objects": objects, "bytes": bytes,
+            json!({"dataDir": data_dir.to_string(), "revision": revision, "objects": objects, "bytes": bytes,
                    "clusters": clusters})
         ),
         SummaryFormat::Text => writeln!(
             out,
-            "{folder}: {objects} objects of revision {revision}.\n{clusters} clusters keep objects that are not in \
+            "{data_dir}: {objects} objects of revision {revision}.\n{clusters} clusters keep objects that are not in \
              the backup. Review them, then allow their deletion:\n  kubectl annotate \
-             managedclusters.clusters.clusternet.io -A --all {}-\nNext: tombolo up --data-dir {folder} --listen \
+             managedclusters.clusters.clusternet.io -A --all {}-\nNext: tombolo up --data-dir {data_dir} --listen \
              ADDRESS:PORT, at the address that the clusters connect to.",
             api::annotations::HOLD_ORPHANS
         ),

@@ -1,4 +1,4 @@
-//! One role against a cluster: from flags to its checked configuration.
+//! Runs one role against a cluster, after converting its flags to a validated configuration.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
@@ -14,7 +14,7 @@ use tombolo_node::status::{Status, listen};
 use crate::cli::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 use crate::run::Failure;
 
-/// Where hubs listen for others.
+/// The default port on which hub replicas listen for each other.
 const PEER_PORT: u16 = 8_123;
 
 async fn from_kubeconfig(path: &Path) -> anyhow::Result<Client> {
@@ -23,7 +23,7 @@ async fn from_kubeconfig(path: &Path) -> anyhow::Result<Client> {
         .with_context(|| path.display().to_string())
 }
 
-/// The Lease that a role works under, if it does.
+/// Returns a role's leader election configuration, if it uses one.
 pub(crate) fn election(role: &RoleArgs, name: &str, env: &Env) -> anyhow::Result<Option<ElectorConfig>> {
     role.leader_elect
         .then(|| lease(&role.lease, name, identity(env)))
@@ -55,7 +55,7 @@ pub(crate) async fn hub(args: HubRoleArgs, shutdown: CancellationToken) -> Resul
         .map_err(anyhow::Error::from)?)
 }
 
-/// The address from which this host reaches a server; nothing is sent to find it.
+/// Returns the local address from which this host reaches a server, without sending anything.
 fn own_address(server: &str) -> anyhow::Result<String> {
     let find = || {
         let authority = server
@@ -91,31 +91,31 @@ pub(crate) async fn scheduler(args: SchedulerArgs, shutdown: CancellationToken) 
     let env = Env::system();
     let config = scheduler_config(&args, &env).map_err(Failure::usage)?;
     let client = client(&args.role.cluster).await?;
-    let counted = config.metrics.clone();
+    let metrics = config.metrics.clone();
     let status = Status {
         name: names::SCHEDULER,
         usual_port: 10_659,
         client: client.clone(),
-        metrics: Box::new(move || counted.render()),
+        metrics: Box::new(move || metrics.render()),
     };
-    let work = ::scheduler::run(config, client, env, shutdown.clone());
-    Ok(status.beside(&args.status, work, shutdown).await?)
+    let running = ::scheduler::run(config, client, env, shutdown.clone());
+    Ok(status.beside(&args.status, running, shutdown).await?)
 }
 
-/// A scheduler's configuration file, checked; without one what schedulers do without one.
+/// Reads and validates a scheduler configuration file, or returns the default configuration.
 pub(crate) fn placement_config(file: Option<&Path>) -> anyhow::Result<::scheduler::PlacementConfig> {
     let Some(path) = file else {
         return Ok(::scheduler::PlacementConfig::default());
     };
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
     let file = codec::yaml::parse_one(&text).with_context(|| path.display().to_string())?;
-    ::scheduler::PlacementConfig::parse(&file).map_err(|faults| {
-        let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
-        anyhow!("{}: {}", path.display(), faults.join("; "))
+    ::scheduler::PlacementConfig::parse(&file).map_err(|errors| {
+        let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        anyhow!("{}: {}", path.display(), errors.join("; "))
     })
 }
 
-/// What the flags say, checked.
+/// Converts the flags to a validated configuration.
 fn scheduler_config(args: &SchedulerArgs, env: &Env) -> anyhow::Result<::scheduler::Config> {
     Ok(::scheduler::Config {
         placement: placement_config(args.config.as_deref())?,
@@ -134,26 +134,26 @@ pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationTok
         Some(path) => Some(from_kubeconfig(path).await?),
         None => None,
     };
-    let (counted, queues) = (config.metrics.clone(), config.queue_metrics.clone());
+    let (metrics, queues) = (config.metrics.clone(), config.queue_metrics.clone());
     let status = Status {
         name: names::CONTROLLERS,
         usual_port: 10_660,
         client: client.clone(),
-        metrics: Box::new(move || counted.render() + &queues.render()),
+        metrics: Box::new(move || metrics.render() + &queues.render()),
     };
     let clients = ::controllers::Clients {
         hub: client,
         cluster_api,
     };
-    let work = ::controllers::run(config, clients, env, shutdown.clone());
-    Ok(status.beside(&args.status, work, shutdown).await?)
+    let running = ::controllers::run(config, clients, env, shutdown.clone());
+    Ok(status.beside(&args.status, running, shutdown).await?)
 }
 
-/// What the flags say, checked.
+/// Converts the flags to a validated configuration.
 fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::controllers::Config> {
-    let words = args.controllers.iter().map(String::as_str);
+    let names = args.controllers.iter().map(String::as_str);
     let mut config = ::controllers::Config::default()
-        .with_controllers(words)?
+        .with_controllers(names)?
         .with_gates(&args.feature_gates)?;
     config.workers = usize::from(args.threadiness);
     config.reserved_namespace.clone_from(&args.reserved_namespace);
@@ -175,7 +175,7 @@ pub(crate) async fn search(
     Ok(assembly::serve_search(config, &args.data_dir, client, listener, env, shutdown).await?)
 }
 
-/// The Leases have Clusterpedia's names, so that its managers and ours never work side by side.
+/// The Leases have Clusterpedia's names, so that its managers and ours never run concurrently.
 fn search_config(args: &crate::cli::SearchRoleArgs, env: &Env) -> anyhow::Result<assembly::SearchConfig> {
     let mut config = args.search.config()?;
     config.search.namespace.clone_from(&args.namespace);
@@ -213,9 +213,9 @@ mod tests {
     use super::*;
     use crate::cli::{Cli, Command, RoleCommand};
 
-    /// What is wrong with an agent's command line; nothing if it is fine.
-    fn problem(words: &str) -> String {
-        let parsed = Cli::try_parse_from(["tombolo", "agent"].into_iter().chain(words.split_whitespace()));
+    /// Returns the error for an agent's command line; empty if it is valid.
+    fn agent_error(flags: &str) -> String {
+        let parsed = Cli::try_parse_from(["tombolo", "agent"].into_iter().chain(flags.split_whitespace()));
         let cli = match parsed {
             Ok(cli) => cli,
             Err(error) => return error.to_string(),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agents_flags_that_do_not_fit_are_named() {
+    fn errors_name_the_invalid_agent_flags() {
         let good = "--cluster-reg-parent-url https://parent --cluster-reg-token abcdef.0123456789abcdef";
         for (more, flags) in [
             ("", &[][..]),
@@ -246,26 +246,26 @@ mod tests {
             ("--tunnel-targets web.shop:80,db:5432 --tunnel-targets *", &[]),
             ("--tunnel-targets web.shop", &["--tunnel-targets"]),
         ] {
-            let problem = problem(&format!("{good} {more}"));
-            assert_eq!(problem.is_empty(), flags.is_empty(), "{more}: {problem}");
+            let error = agent_error(&format!("{good} {more}"));
+            assert_eq!(error.is_empty(), flags.is_empty(), "{more}: {error}");
             for flag in flags {
-                assert!(problem.contains(flag), "{more}: {problem}");
+                assert!(error.contains(flag), "{more}: {error}");
             }
         }
-        for (lacking, flag) in [
+        for (incomplete, flag) in [
             ("--cluster-reg-parent-url https://parent", "--cluster-reg-token"),
             ("--cluster-reg-token a.b.c", "--cluster-reg-parent-url"),
         ] {
-            let problem = problem(lacking);
-            assert!(problem.contains(flag), "{lacking}: {problem}");
+            let error = agent_error(incomplete);
+            assert!(error.contains(flag), "{incomplete}: {error}");
         }
     }
 
     #[test]
-    fn clusternets_flags_mean_the_same_here() {
+    fn clusternets_flags_keep_their_meaning() {
         let parse = |line: &str| {
             let mut cli = Cli::parse_from(["tombolo"].into_iter().chain(line.split_whitespace()));
-            // Whatever the environment says.
+            // Ignore the log filter from the environment.
             cli.global.log = None;
             cli
         };
@@ -281,14 +281,14 @@ mod tests {
             panic!("a scheduler was asked for");
         };
         let lease = scheduler_config(&args, &Env::system()).unwrap().election.unwrap();
-        let seen = (
+        let actual = (
             &*lease.namespace,
             &*lease.name,
             lease.lease_duration.as_secs(),
             lease.renew_deadline.as_secs(),
             lease.retry_period.as_secs(),
         );
-        assert_eq!(seen, expected);
+        assert_eq!(actual, expected);
 
         let line = format!(
             "agent {timing} --cluster-reg-parent-url https://p --cluster-reg-token a.b.c --kube-api-qps=5 \
@@ -301,14 +301,14 @@ mod tests {
             panic!("an agent was asked for");
         };
         let config = agent_config(&args, &Env::system()).unwrap();
-        let seen = (
+        let actual = (
             &*config.namespace,
             &*config.lease_name,
             config.lease_duration.as_secs(),
             config.renew_deadline.as_secs(),
             config.retry_period.as_secs(),
         );
-        assert_eq!(seen, expected);
+        assert_eq!(actual, expected);
         assert_eq!((config.kube_qps, config.kube_burst), (5.0, 7));
         assert!(!config.use_metrics_server);
         assert_eq!(config.promotion.prefixes, ["a/", "b/"]);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_the_address_that_leads_to_the_parent() {
+    fn finds_the_local_address_with_a_route_to_the_hub() {
         for (server, expected) in [
             ("https://127.0.0.1:6443", Some("127.0.0.1")),
             ("https://127.0.0.1", Some("127.0.0.1")),

@@ -1,4 +1,4 @@
-//! From what was typed to what the crates below take.
+//! Maps the parsed command line to calls of the library crates.
 
 use std::io::Write;
 use std::time::Duration;
@@ -17,22 +17,22 @@ use tombolo_node::conversion;
 use tombolo_node::process::{self, on_signal};
 
 use crate::cli::{
-    Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs, JoinArgs,
-    LeaveArgs, MemberArgs, PersonCommand, PlanArgs, RoleCommand, RoleName, RolloutAction, RolloutArgs,
-    SimArgs, UpArgs, WordsArgs,
+    ClientCommand, Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs,
+    JoinArgs, LeaveArgs, MemberArgs, MetadataArgs, PlanArgs, RoleCommand, RoleName, RolloutAction,
+    RolloutArgs, SimArgs, UpArgs,
 };
-use crate::out::{OnLoss, Out};
+use crate::output::{CommandOutput, OnWriteError};
 use crate::{products, recovery, roles, status};
 
-/// What failed, and the exit code that says so.
+/// An error with its exit code.
 pub(crate) struct Failure {
-    /// `None` if everything is said already.
+    /// `None` if there is nothing more to print.
     pub(crate) error: Option<anyhow::Error>,
     pub(crate) code: u8,
 }
 
 impl Failure {
-    /// What was typed makes no sense.
+    /// Creates the failure for an invalid command line.
     pub(crate) fn usage(error: anyhow::Error) -> Self {
         Self {
             error: Some(error),
@@ -40,8 +40,8 @@ impl Failure {
         }
     }
 
-    /// What goes wrong with a command whose exit code 1 says that there are differences.
-    pub(crate) fn untold(self) -> Self {
+    /// Sets exit code 2, for commands whose code 1 reports a finding such as differences.
+    pub(crate) fn with_code_2(self) -> Self {
         Self { code: 2, ..self }
     }
 }
@@ -89,13 +89,13 @@ impl From<assembly::Error> for Failure {
 
 pub(crate) fn run(command: Command) -> Result<(), Failure> {
     if let Command::Sim(args) = command {
-        // It brings its own runtimes, whose time is not ours.
+        // The simulation starts its own runtimes, with virtual time.
         return sim(&args);
     }
     let workers = std::thread::available_parallelism().map_or(2, |count| count.get().max(2));
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(workers).enable_all();
-    // A worker that begins with a long answer hands over the watch on sockets and timers first.
+    // A worker hands off the I/O and timer driver before it starts a long-running task.
     #[cfg(tokio_unstable)]
     builder.enable_eager_driver_handoff();
     let runtime = builder.build().map_err(anyhow::Error::from)?;
@@ -105,20 +105,20 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
 async fn dispatch(command: Command) -> Result<(), Failure> {
     match command {
         Command::Up(args) => {
-            // Its work is not its output.
-            let mut out = Out::new(std::io::stdout(), OnLoss::GoOn);
-            let console = crate::console::beside_up(&args).await?;
+            // The hub keeps running if its output is closed.
+            let mut out = CommandOutput::new(std::io::stdout(), OnWriteError::Continue);
+            let console = crate::console::serve_for_up(&args).await?;
             let config = UpConfig {
                 console,
                 ..up_config(*args).map_err(Failure::usage)?
             };
-            let ended = assembly::up(config, Env::system(), on_signal()?, &mut out).await;
-            out.end(ended.map_err(Failure::from))
+            let result = assembly::up(config, Env::system(), on_signal()?, &mut out).await;
+            out.finish(result.map_err(Failure::from))
         }
         Command::Console(args) => {
-            let mut out = Out::new(std::io::stdout(), OnLoss::Fail);
+            let mut out = CommandOutput::new(std::io::stdout(), OnWriteError::Fail);
             let outcome = crate::console::run(args, &mut out).await;
-            out.end(outcome)
+            out.finish(outcome)
         }
         Command::Sim(_) => unreachable!("it was run before there was a runtime"),
         Command::UpgradeStaticPod(args) => {
@@ -127,9 +127,9 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         }
         Command::SimulateEdgex(args) => Ok(crate::edgex::run(args, on_signal()?).await?),
         Command::Person(command) => {
-            let mut out = Out::new(std::io::stdout(), on_loss(&command));
-            let outcome = person(command, &mut out).await;
-            out.end(outcome)
+            let mut out = CommandOutput::new(std::io::stdout(), on_write_error(&command));
+            let outcome = run_client_command(command, &mut out).await;
+            out.finish(outcome)
         }
         Command::Role(command) => {
             let shutdown = on_signal()?;
@@ -148,45 +148,47 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
     }
 }
 
-/// What a command does when nobody takes its output any more.
-fn on_loss(command: &PersonCommand) -> OnLoss {
+/// Returns what a command does when its output can no longer be written.
+fn on_write_error(command: &ClientCommand) -> OnWriteError {
     match command {
-        PersonCommand::Get(_)
-        | PersonCommand::ApiResources(_)
-        | PersonCommand::Version(_)
-        | PersonCommand::Completion(_)
-        | PersonCommand::Explain(_)
-        | PersonCommand::Kubeconfig(_)
-        | PersonCommand::Install(_)
-        | PersonCommand::Find(_)
-        | PersonCommand::Crds(_) => OnLoss::Stop,
-        PersonCommand::Rollout(args) if args.action == RolloutAction::Status => OnLoss::Stop,
-        PersonCommand::Clusters(args) if args.command.is_none() => OnLoss::Stop,
-        PersonCommand::Status(args) if args.watch => OnLoss::Stop,
-        PersonCommand::Join(args) if args.print_rights => OnLoss::Stop,
-        PersonCommand::Join(args) if args.node.host.edge => OnLoss::GoOn,
-        PersonCommand::Join(_) => OnLoss::Fail,
-        PersonCommand::Diff(_) | PersonCommand::Plan(_) | PersonCommand::Status(_) => OnLoss::GoOnTelling,
-        PersonCommand::Apply(_)
-        | PersonCommand::Create(_)
-        | PersonCommand::Edit(_)
-        | PersonCommand::Delete(_)
-        | PersonCommand::Scale(_)
-        | PersonCommand::Label(_)
-        | PersonCommand::Annotate(_)
-        | PersonCommand::Exec(_)
-        | PersonCommand::Logs(_)
-        | PersonCommand::PortForward(_)
-        | PersonCommand::Rollout(_)
-        | PersonCommand::Clusters(_)
-        | PersonCommand::Leave(_)
-        | PersonCommand::Import(_)
-        | PersonCommand::Backup(_)
-        | PersonCommand::Restore(_) => OnLoss::GoOn,
+        ClientCommand::Get(_)
+        | ClientCommand::ApiResources(_)
+        | ClientCommand::Version(_)
+        | ClientCommand::Completion(_)
+        | ClientCommand::Explain(_)
+        | ClientCommand::Kubeconfig(_)
+        | ClientCommand::Install(_)
+        | ClientCommand::Find(_)
+        | ClientCommand::Crds(_) => OnWriteError::Stop,
+        ClientCommand::Rollout(args) if args.action == RolloutAction::Status => OnWriteError::Stop,
+        ClientCommand::Clusters(args) if args.command.is_none() => OnWriteError::Stop,
+        ClientCommand::Status(args) if args.watch => OnWriteError::Stop,
+        ClientCommand::Join(args) if args.print_rights => OnWriteError::Stop,
+        ClientCommand::Join(args) if args.node.host.edge => OnWriteError::Continue,
+        ClientCommand::Join(_) => OnWriteError::Fail,
+        ClientCommand::Diff(_) | ClientCommand::Plan(_) | ClientCommand::Status(_) => {
+            OnWriteError::ContinueReservingCode1
+        }
+        ClientCommand::Apply(_)
+        | ClientCommand::Create(_)
+        | ClientCommand::Edit(_)
+        | ClientCommand::Delete(_)
+        | ClientCommand::Scale(_)
+        | ClientCommand::Label(_)
+        | ClientCommand::Annotate(_)
+        | ClientCommand::Exec(_)
+        | ClientCommand::Logs(_)
+        | ClientCommand::PortForward(_)
+        | ClientCommand::Rollout(_)
+        | ClientCommand::Clusters(_)
+        | ClientCommand::Leave(_)
+        | ClientCommand::Import(_)
+        | ClientCommand::Backup(_)
+        | ClientCommand::Restore(_) => OnWriteError::Continue,
     }
 }
 
-/// A hub for a command that is not about namespaces.
+/// Connects to the hub for a command that has no namespace flags.
 pub(crate) async fn hub(args: &HubArgs) -> Result<Hub, Failure> {
     hub_in(args, Namespaces::FromContext).await
 }
@@ -198,78 +200,81 @@ pub(crate) async fn hub_in(args: &HubArgs, namespaces: impl Into<Namespaces>) ->
 }
 
 fn warn(text: &str) {
-    // Where standard error is gone there is nobody to tell.
-    let _unheard = writeln!(std::io::stderr(), "Warning: {text}");
+    // A closed standard error cannot be reported anywhere.
+    let _ignored = writeln!(std::io::stderr(), "Warning: {text}");
 }
 
-async fn person(command: PersonCommand, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     match command {
-        PersonCommand::Apply(args) => {
+        ClientCommand::Apply(args) => {
             let (hub, sources) = files(&args.files).await?;
             commands::apply(&hub, &sources, &args.options(&sources), out).await?;
         }
-        PersonCommand::Create(args) => create(args, out).await?,
-        PersonCommand::Edit(args) => {
+        ClientCommand::Create(args) => create(args, out).await?,
+        ClientCommand::Edit(args) => {
             let selection = Selection::parse(&args.targets, SelectBy::ObjectRef, "edit")?;
             let hub = hub_in(&args.hub, &args.namespace).await?;
             let hub = hub.with_validation((&args.validate).into());
             commands::edit(&hub, &selection, args.editor(), out).await?;
         }
-        PersonCommand::Diff(args) => {
-            let (hub, sources) = files(&args).await.map_err(Failure::untold)?;
-            diff(commands::diff(&hub, &sources, out).await)?;
+        ClientCommand::Diff(args) => {
+            let (hub, sources) = files(&args).await.map_err(Failure::with_code_2)?;
+            diff_exit_code(commands::diff(&hub, &sources, out).await)?;
         }
-        PersonCommand::Get(args) => {
+        ClientCommand::Get(args) => {
             let targets = Target::parse(&args.targets)?;
             let hub = hub_in(&args.hub, &args.namespaces).await?;
-            let listing = GetOptions {
+            let options = GetOptions {
                 selector: args.selector,
                 format: args.output.output,
                 watch: args.watch,
                 show_labels: args.show_labels,
             };
-            commands::get(&hub, &targets, &listing, out).await?;
+            commands::get(&hub, &targets, &options, out).await?;
         }
-        PersonCommand::Delete(args) => delete(args, out).await?,
-        PersonCommand::Scale(args) => {
+        ClientCommand::Delete(args) => delete(args, out).await?,
+        ClientCommand::Scale(args) => {
             let selection = Selection::parse(&args.targets, SelectBy::from(&args.which), "scale")?;
             let hub = hub_in(&args.hub, &args.which.namespaces).await?;
             commands::scale(&hub, &selection, args.replicas, args.print.output.as_ref(), out).await?;
         }
-        PersonCommand::Label(args) => {
-            let (it, output) = (change(&args, "label").await?, args.print.output.as_ref());
-            commands::label(&it.hub, &it.selection, &it.words, it.existing, output, out).await?;
+        ClientCommand::Label(args) => {
+            let (it, output) = (metadata_edit(&args, "label").await?, args.print.output.as_ref());
+            commands::label(&it.hub, &it.selection, &it.changes, it.existing, output, out).await?;
         }
-        PersonCommand::Annotate(args) => {
-            let (it, output) = (change(&args, "annotate").await?, args.print.output.as_ref());
-            commands::annotate(&it.hub, &it.selection, &it.words, it.existing, output, out).await?;
+        ClientCommand::Annotate(args) => {
+            let (it, output) = (
+                metadata_edit(&args, "annotate").await?,
+                args.print.output.as_ref(),
+            );
+            commands::annotate(&it.hub, &it.selection, &it.changes, it.existing, output, out).await?;
         }
-        PersonCommand::ApiResources(args) => commands::api_resources(&hub(&args).await?, out).await?,
-        PersonCommand::Status(args) => status::status(args, out).await?,
-        PersonCommand::Clusters(args) => status::clusters(args, out).await?,
-        PersonCommand::Completion(args) => out
+        ClientCommand::ApiResources(args) => commands::api_resources(&hub(&args).await?, out).await?,
+        ClientCommand::Status(args) => status::status(args, out).await?,
+        ClientCommand::Clusters(args) => status::clusters(args, out).await?,
+        ClientCommand::Completion(args) => out
             .write_all(&args.shell.script())
             .map_err(commands::Error::from)?,
-        PersonCommand::Explain(args) => explain(args, out).await?,
-        PersonCommand::Plan(args) => plan(args, out).await?,
-        PersonCommand::Rollout(args) => rollout(args, out).await?,
-        PersonCommand::Kubeconfig(args) => products::kubeconfig(args, out).await?,
-        PersonCommand::Find(args) => products::find(args, out).await?,
-        PersonCommand::Exec(args) => in_member("exec", args).await?,
-        PersonCommand::Logs(args) => in_member("logs", args).await?,
-        PersonCommand::PortForward(args) => in_member("port-forward", args).await?,
-        PersonCommand::Version(args) => {
+        ClientCommand::Explain(args) => explain(args, out).await?,
+        ClientCommand::Plan(args) => plan(args, out).await?,
+        ClientCommand::Rollout(args) => rollout(args, out).await?,
+        ClientCommand::Kubeconfig(args) => products::kubeconfig(args, out).await?,
+        ClientCommand::Find(args) => products::find(args, out).await?,
+        ClientCommand::Exec(args) => run_in_member("exec", args).await?,
+        ClientCommand::Logs(args) => run_in_member("logs", args).await?,
+        ClientCommand::PortForward(args) => run_in_member("port-forward", args).await?,
+        ClientCommand::Version(args) => {
             commands::version(&hub(&args).await?, env!("CARGO_PKG_VERSION"), out).await?;
         }
-        PersonCommand::Join(args) if args.node.host.edge => conversion::join(&args.node, out).await?,
-        PersonCommand::Leave(args) if args.node.edge => conversion::leave(&args.node, out).await?,
-        PersonCommand::Join(args) => join(args, out).await?,
-        PersonCommand::Leave(args) => leave(args, out).await?,
-        PersonCommand::Backup(args) => recovery::backup(args, out).await?,
-        PersonCommand::Restore(args) => recovery::restore(args, out).await?,
-        PersonCommand::Import(args) => import_test(&args, out)?,
-        PersonCommand::Install(args) => products::install(args, out).await?,
-        PersonCommand::Crds(args) => products::crds(&args, out)?,
+        ClientCommand::Join(args) if args.node.host.edge => conversion::join(&args.node, out).await?,
+        ClientCommand::Leave(args) if args.node.edge => conversion::leave(&args.node, out).await?,
+        ClientCommand::Join(args) => join(args, out).await?,
+        ClientCommand::Leave(args) => leave(args, out).await?,
+        ClientCommand::Backup(args) => recovery::backup(args, out).await?,
+        ClientCommand::Restore(args) => recovery::restore(args, out).await?,
+        ClientCommand::Import(args) => import_test(&args, out)?,
+        ClientCommand::Install(args) => products::install(args, out).await?,
+        ClientCommand::Crds(args) => products::crds(&args, out)?,
     }
     Ok(())
 }
@@ -309,7 +314,7 @@ async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Fa
     };
     let hub = hub_in(&args.hub, &args.which.namespaces).await?;
     let hub = hub.with_selector(args.which.selector.as_deref())?;
-    let deletion = DeleteFlags {
+    let flags = DeleteFlags {
         names_only: args.output.is_some(),
         ignore_not_found: args.ignore_not_found,
         dry_run: args.dry_run.into(),
@@ -318,7 +323,7 @@ async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Fa
         confirm: args.yes.confirm(&sources),
         subscription: args.subscription,
     };
-    Ok(commands::delete(&hub, &sources, &selection, &deletion, out).await?)
+    Ok(commands::delete(&hub, &sources, &selection, &flags, out).await?)
 }
 
 async fn explain(args: ExplainArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -345,18 +350,18 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         warn("--output has no effect: only `rollout status` and `rollout history` take it");
     }
     let hub = hub_in(&args.hub, &args.namespace).await?;
-    let order = match args.action {
+    let operation = match args.action {
         RolloutAction::Status => {
             let follow = if watch { Follow::UntilDone } else { Follow::Once };
             let status = commands::rollout_status(&hub, &args.name, follow, &args.output.output, out);
             let limit = args.timeout.unwrap_or(Duration::MAX);
-            let late = |_| {
+            let timed_out = |_| {
                 anyhow::anyhow!(
                     "rollout {:?} has not finished after {limit:?} (--timeout)",
                     args.name
                 )
             };
-            return Ok(tokio::time::timeout(limit, status).await.map_err(late)??);
+            return Ok(tokio::time::timeout(limit, status).await.map_err(timed_out)??);
         }
         RolloutAction::Pause => RolloutOperation::Pause,
         RolloutAction::Resume => RolloutOperation::Resume,
@@ -367,34 +372,34 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         }
         RolloutAction::Retry => RolloutOperation::Retry,
     };
-    Ok(commands::rollout_action(&hub, &args.name, order, args.yes.confirm(&[]), out).await?)
+    Ok(commands::rollout_action(&hub, &args.name, operation, args.yes.confirm(&[]), out).await?)
 }
 
 async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let child = HubLocation {
+    let member = HubLocation {
         kubeconfig: args.child_kubeconfig,
         ..HubLocation::default()
     };
-    let child = Hub::connect(&child, Namespaces::FromContext)
+    let member = Hub::connect(&member, Namespaces::FromContext)
         .await?
         .with_warnings(warn)
         .client;
-    let brought = if args.keep_objects {
+    let delivered = if args.keep_objects {
         DeliveredObjects::Keep
     } else {
         DeliveredObjects::Remove
     };
     let (hub, confirm) = (hub(&args.hub).await?, args.yes.confirm(&[]));
-    Ok(commands::leave(&hub, &child, brought, args.helm_binary, confirm, out).await?)
+    Ok(commands::leave(&hub, &member, delivered, args.helm_binary, confirm, out).await?)
 }
 
-/// Hands over to kubectl, whose exit code is ours.
-async fn in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
-    let words = KubectlArgs::parse(verb, args.words)?;
-    // Ctrl-C ends kubectl, and then us: what was made for it is cleared up.
-    let _survives = on_signal()?;
+/// Runs kubectl, and exits with its code.
+async fn run_in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
+    let kubectl_args = KubectlArgs::parse(verb, args.words)?;
+    // Survive Ctrl-C, which ends kubectl, so that its temporary kubeconfig is deleted.
+    let _signal_guard = on_signal()?;
     let hub = hub(&args.hub).await?;
-    match commands::run_in_member(&hub, &args.cluster, &args.kubectl.kubectl, verb, &words).await? {
+    match commands::run_in_member(&hub, &args.cluster, &args.kubectl.kubectl, verb, &kubectl_args).await? {
         0 => Ok(()),
         code => Err(Failure { error: None, code }),
     }
@@ -417,14 +422,14 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
     };
     let hub = hub_in(&args.hub, &args.namespace)
         .await
-        .map_err(Failure::untold)?
+        .map_err(Failure::with_code_2)?
         .with_validation((&args.validate).into());
     let sources = args.tree.sources(&args.filename);
-    diff(commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await)
+    diff_exit_code(commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await)
 }
 
-/// As kubectl's: exit code 1 says that there are differences, above 1 that it failed.
-fn diff(outcome: Result<(), commands::Error>) -> Result<(), Failure> {
+/// Maps a result to the exit codes of `kubectl diff`: 1 for differences, and above 1 for a failure.
+fn diff_exit_code(outcome: Result<(), commands::Error>) -> Result<(), Failure> {
     outcome.map_err(|error| {
         if matches!(error, commands::Error::Differs) {
             Failure { error: None, code: 1 }
@@ -438,15 +443,14 @@ fn diff(outcome: Result<(), commands::Error>) -> Result<(), Failure> {
 }
 
 fn sim(args: &SimArgs) -> Result<(), Failure> {
-    // Its exit code is its verdict.
-    let mut out = Out::new(std::io::stdout(), OnLoss::GoOn);
+    // The exit code is the result, so a closed output does not stop the run.
+    let mut out = CommandOutput::new(std::io::stdout(), OnWriteError::Continue);
     let outcome = simulate(args, &mut out);
-    out.end(outcome)
+    out.finish(outcome)
 }
 
-/// The most clusters of a simulation.
-const MOST_SIMULATED: usize = 5_000;
-/// Up to so many a run is over before anybody wonders.
+const MAX_SIMULATED_CLUSTERS: usize = 5_000;
+/// Runs with up to this many clusters finish too quickly to need progress messages.
 const SMALL_FLEET: usize = 30;
 
 fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
@@ -454,9 +458,9 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
         error: Some(failure.into()),
         code: 1,
     };
-    if args.clusters == 0 || args.clusters > MOST_SIMULATED {
+    if args.clusters == 0 || args.clusters > MAX_SIMULATED_CLUSTERS {
         return Err(Failure::usage(anyhow::anyhow!(
-            "--clusters {}: must be between 1 and {MOST_SIMULATED}",
+            "--clusters {}: must be between 1 and {MAX_SIMULATED_CLUSTERS}",
             args.clusters
         )));
     }
@@ -468,7 +472,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
         clusters: args.clusters,
         duration: args
             .lasts
-            .map(|lasts| Duration::try_from(lasts).unwrap_or_default()),
+            .map(|duration| Duration::try_from(duration).unwrap_or_default()),
         seed,
     };
     if let Some(limitation) = assembly::sim::LIMITATION {
@@ -477,9 +481,9 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     let Some(span) = args.fresh_seeds_for else {
         let config = config(args.seed.unwrap_or(1));
         let outcome = if large || args.lasts.is_some() {
-            // Nobody minds if these are not read.
-            let tell = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
-            assembly::sim::run_with_progress(&config, tell)
+            // Progress messages are best effort.
+            let progress = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
+            assembly::sim::run_with_progress(&config, progress)
         } else {
             assembly::sim::run(&config)
         };
@@ -496,7 +500,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
         return Ok(writeln!(out, "{report}").map_err(anyhow::Error::from)?);
     };
     let env = Env::system();
-    // Short enough to be typed.
+    // Keep the seed short enough to type.
     let first = args.seed.unwrap_or_else(|| env.random_u64() % 1_000_000_000);
     let end = env.now() + span;
     let runs = assembly::sim::run_seeds(config(first), || env.now() < end, out).map_err(failed)?;
@@ -552,24 +556,25 @@ async fn files(args: &FileArgs) -> Result<(Hub, Vec<Source>), Failure> {
     ))
 }
 
-/// What `label` and `annotate` take.
-struct Change {
+/// The parsed arguments of `label` and `annotate`.
+struct MetadataEdit {
     hub: Hub,
     selection: Selection,
-    words: MetadataChanges,
+    changes: MetadataChanges,
     existing: ExistingValues,
 }
 
-/// The first words name the objects, those with `=` or a final `-` what to do with them.
-async fn change(args: &WordsArgs, doing: &str) -> Result<Change, Failure> {
-    let is_change = |word: &String| word.contains('=') || word.ends_with('-');
-    let (changes, names): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_change);
-    let selection = Selection::parse(&names, SelectBy::from(&args.which), doing)?;
-    let words = MetadataChanges::parse(&changes)?;
-    Ok(Change {
+/// Parses the arguments of `label` or `annotate`. Those with `=` or a final `-` are changes, and the others name
+/// objects.
+async fn metadata_edit(args: &MetadataArgs, verb: &str) -> Result<MetadataEdit, Failure> {
+    let is_change = |arg: &String| arg.contains('=') || arg.ends_with('-');
+    let (pairs, names): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_change);
+    let selection = Selection::parse(&names, SelectBy::from(&args.which), verb)?;
+    let changes = MetadataChanges::parse(&pairs)?;
+    Ok(MetadataEdit {
         hub: hub_in(&args.hub, &args.which.namespaces).await?,
         selection,
-        words,
+        changes,
         existing: if args.overwrite {
             ExistingValues::Replace
         } else {
@@ -580,28 +585,28 @@ async fn change(args: &WordsArgs, doing: &str) -> Result<Change, Failure> {
 
 async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let mut allow = GroupResources::defaults();
-    for word in &args.allow {
-        let (group, resource) = word.split_once('/').unwrap_or(("", word));
+    for arg in &args.allow {
+        let (group, resource) = arg.split_once('/').unwrap_or(("", arg));
         allow.push(GroupResources {
             group: group.to_owned(),
             resources: vec![resource.to_owned()],
         });
     }
-    let rights = MemberOptions {
+    let permissions = MemberOptions {
         allow,
         allow_all: args.allow_all,
     };
-    let (false, Some(name), Some(parent_url)) = (args.print_rights, args.name, args.parent_url) else {
-        return Ok(commands::print_rbac(&rights, out)?);
+    let (false, Some(name), Some(hub_url)) = (args.print_rights, args.name, args.parent_url) else {
+        return Ok(commands::print_rbac(&permissions, out)?);
     };
     let hub = hub(&args.hub).await?;
     let options = JoinOptions {
         name,
-        hub_url: parent_url,
+        hub_url,
         image: args.image,
         labels: args.label,
         token_lifetime: SignedDuration::from_hours(24),
-        permissions: rights,
+        permissions,
         skip_checks: args.skip_checks,
     };
     Ok(commands::join(&hub, &Env::system(), &options, out).await?)

@@ -1,4 +1,4 @@
-//! `status` and `clusters`: from their arguments to what `commands` takes.
+//! Maps the arguments of `status` and `clusters` to the options of `commands`.
 
 use std::io::Write;
 
@@ -18,7 +18,9 @@ pub(crate) async fn status(args: StatusArgs, out: &mut (dyn Write + Send)) -> Re
         (None, Some(_)) => Namespaces::FromContext,
         (None, None) => Namespaces::All,
     };
-    let hub = hub_in(&args.hub, namespaces).await.map_err(Failure::untold)?;
+    let hub = hub_in(&args.hub, namespaces)
+        .await
+        .map_err(Failure::with_code_2)?;
     let options = StatusOptions {
         subscription: args.subscription,
         cluster: args.cluster,
@@ -28,7 +30,7 @@ pub(crate) async fn status(args: StatusArgs, out: &mut (dyn Write + Send)) -> Re
     match commands::status(&hub, &options, &Env::system(), out).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(Failure { error: None, code: 1 }),
-        Err(error) => Err(Failure::from(error).untold()),
+        Err(error) => Err(Failure::from(error).with_code_2()),
     }
 }
 
@@ -36,12 +38,12 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
     let hub = hub(&args.hub);
     let outcome = match args.command {
         None => {
-            let listing = ClusterListOptions {
+            let options = ClusterListOptions {
                 selector: args.selector.unwrap_or_default(),
                 show_labels: args.show_labels,
                 format: args.output.output,
             };
-            commands::clusters(&hub.await?, &listing, Env::system().now(), out).await
+            commands::clusters(&hub.await?, &options, Env::system().now(), out).await
         }
         Some(ClustersCommand::Label {
             words,
@@ -78,12 +80,12 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             keep_objects,
             yes,
         }) => {
-            let brought = if keep_objects {
+            let delivered = if keep_objects {
                 DeliveredObjects::Keep
             } else {
                 DeliveredObjects::Remove
             };
-            commands::remove_cluster(&hub.await?, &name, brought, yes.confirm(&[]), out).await
+            commands::remove_cluster(&hub.await?, &name, delivered, yes.confirm(&[]), out).await
         }
         Some(ClustersCommand::Cordon { names }) => {
             commands::cordon(&hub.await?, &names, Scheduling::Cordoned, out).await

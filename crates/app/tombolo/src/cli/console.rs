@@ -20,7 +20,7 @@ pub(crate) struct ConsoleArgs {
     pub(crate) scheduler_config: Option<PathBuf>,
 }
 
-/// The console speaks plain HTTP, so it must not be reachable from a network.
+/// Parses a loopback address. The console speaks plain HTTP, so it must not be reachable from a network.
 pub(super) fn loopback(text: &str) -> Result<SocketAddr, String> {
     let literal = text.replacen("localhost:", "127.0.0.1:", 1);
     let address: SocketAddr = literal

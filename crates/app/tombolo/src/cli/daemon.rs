@@ -1,15 +1,15 @@
-//! Reads a command line that may be one of a daemon that a role replaces.
+//! Preprocesses a command line, which may be that of a daemon that a role replaces.
 
 use std::ffi::OsString;
 
 use tombolo_node::compat::{self, Passed};
 
-/// What is left for our own flags, and what was passed over.
-pub(crate) fn read(words: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
-    let (mut words, passed) = compat::read(words);
-    super::leading::move_behind_command(&mut words);
-    super::search::protect_terms(&mut words);
-    (words, passed)
+/// Returns the arguments for clap, and the compatibility flags that were ignored.
+pub(crate) fn preprocess_args(args: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
+    let (mut args, ignored) = compat::read(args);
+    super::leading::move_after_command(&mut args);
+    super::search::protect_terms(&mut args);
+    (args, ignored)
 }
 
 #[cfg(test)]
@@ -21,7 +21,7 @@ mod tests {
     use crate::cli::Cli;
 
     #[test]
-    fn no_flag_is_both_idle_and_ours() {
+    fn no_flag_is_both_ignored_and_supported() {
         use clap::CommandFactory as _;
         let cli = Cli::command();
         for (role, _) in ROLES {
@@ -32,9 +32,9 @@ mod tests {
         }
     }
 
-    /// What Clusternet's programs take (their `--help`, version 0.18), with a value each.
+    /// The flags are those in the `--help` of Clusternet 0.18's programs, each with a value.
     #[test]
-    fn every_flag_of_clusternets_daemons_is_taken() {
+    fn accepts_every_flag_of_clusternets_daemons() {
         let common = "--bind-address=127.0.0.1 --secure-port=8443 --cert-dir=/c --disable-http2-serving \
             --http2-max-streams-per-connection=9 --permit-address-sharing --permit-port-sharing --tls-cert-file=/c \
             --tls-cipher-suites=a,b --tls-min-version=VersionTLS12 --tls-private-key-file=/k --tls-sni-cert-key=a,b \
@@ -69,7 +69,7 @@ mod tests {
             --anonymous-auth-supported=true --cluster-api-kubeconfig=/k \
             --feature-gates=SocketConnection=true,Deployer=true,FeedInUseProtection=true,FeedInventory=true,ClusterInit=false";
         let scheduler = "--config=/c --feature-gates=FailOver=true,FeasibleClustersToleration=true";
-        for (program, own) in [
+        for (program, specific) in [
             ("clusternet-hub", hub),
             ("clusternet-scheduler", &format!("{metrics} {scheduler}")),
             (
@@ -78,20 +78,20 @@ mod tests {
             ),
             ("clusternet-agent", &format!("{metrics} {registration}")),
         ] {
-            let line = format!("{program} {common} {own}");
+            let line = format!("{program} {common} {specific}");
             for form in [
                 line.clone(),
                 line.replace("--kubeconfig=", "--kubeconfig ")
                     .replace("--v=", "-v "),
             ] {
-                let words = form.split_whitespace().map(OsString::from).collect();
-                let (words, passed) = read(words);
-                if let Err(error) = Cli::try_parse_from(words) {
+                let args = form.split_whitespace().map(OsString::from).collect();
+                let (args, ignored) = preprocess_args(args);
+                if let Err(error) = Cli::try_parse_from(args) {
                     panic!("{program}: {error}");
                 }
                 assert!(
-                    passed.iter().any(|it| it.flag == "cert-dir"),
-                    "{program}: {passed:?}"
+                    ignored.iter().any(|it| it.flag == "cert-dir"),
+                    "{program}: {ignored:?}"
                 );
             }
         }

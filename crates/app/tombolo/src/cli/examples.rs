@@ -1,6 +1,6 @@
 //! The examples at the end of each command's help.
 
-/// By command. A line is a comment, or a shell command that runs `tombolo`.
+/// The examples by command. A line is a comment, or a shell command that runs `tombolo`.
 #[rustfmt::skip]
 const EXAMPLES: &[(&str, &str)] = &[
     ("up", "# Try it: a hub, three simulated member clusters and a sample application
@@ -150,9 +150,9 @@ mod tests {
     use clap::{Parser as _, Subcommand as _};
 
     use super::*;
-    use crate::cli::{Cli, PersonCommand};
+    use crate::cli::{Cli, ClientCommand};
 
-    /// The arguments of `tombolo` in a line, as a shell splits them.
+    /// Splits the arguments of `tombolo` in a line, as a shell would.
     fn arguments(line: &str) -> Vec<std::ffi::OsString> {
         let line = &line[line.find("tombolo ").expect("it runs tombolo")..];
         let line = line.split(['|', '>', ')']).next().unwrap();
@@ -171,8 +171,8 @@ mod tests {
         for (name, lines) in EXAMPLES {
             assert!(lines.contains(&format!("tombolo {name}")), "{name}");
             for line in lines.lines().filter(|line| !line.starts_with('#')) {
-                let (words, _) = crate::cli::read(arguments(line));
-                if let Err(error) = Cli::try_parse_from(words) {
+                let (args, _) = crate::cli::preprocess_args(arguments(line));
+                if let Err(error) = Cli::try_parse_from(args) {
                     panic!("{line}\n{error}");
                 }
             }
@@ -184,7 +184,7 @@ mod tests {
         let mut root = crate::cli::command();
         let everyday = root
             .get_subcommands_mut()
-            .filter(|it| PersonCommand::has_subcommand(it.get_name()));
+            .filter(|it| ClientCommand::has_subcommand(it.get_name()));
         for command in everyday {
             let help = command.render_help().to_string();
             assert!(help.contains("\nExamples:\n  "), "{help}");

@@ -1,4 +1,4 @@
-//! Commands against a hub.
+//! The flags of the commands that talk to a hub.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use kubeio::Choice;
 use super::SummaryArgs;
 use super::write::{PrintArgs, RecursiveArgs, ValidateArgs};
 
-/// Where the hub is.
+/// The flags that select the hub.
 #[derive(Debug, Args)]
 pub(crate) struct HubArgs {
     /// The hub's kubeconfig, one file [default: that of --data-dir, the files of $KUBECONFIG as one,
@@ -33,14 +33,14 @@ pub(crate) struct HubArgs {
 }
 
 impl HubArgs {
-    /// The data folder of the hub that is meant. `--kubeconfig` wins over it, and an empty variable is unset.
+    /// Returns the hub's data directory. `--kubeconfig` takes precedence, and an empty variable counts as unset.
     pub(crate) fn data_dir(&self) -> Option<&Path> {
-        let folder = self.data_dir.as_deref();
-        folder.filter(|folder| self.kubeconfig.is_none() && !folder.as_os_str().is_empty())
+        let dir = self.data_dir.as_deref();
+        dir.filter(|dir| self.kubeconfig.is_none() && !dir.as_os_str().is_empty())
     }
 
-    /// Whether a flag names the cluster.
-    pub(crate) fn is_named(&self) -> bool {
+    /// Whether `--kubeconfig` or `--context` selects the cluster.
+    pub(crate) fn is_explicit(&self) -> bool {
         self.kubeconfig.is_some() || self.context.is_some()
     }
 }
@@ -94,9 +94,9 @@ impl From<&NamespacesArgs> for Namespaces {
     }
 }
 
-/// Which objects of types are meant.
+/// The flags that select objects of the given types.
 #[derive(Debug, Args)]
-pub(crate) struct WhichArgs {
+pub(crate) struct SelectionArgs {
     /// Only objects that match this label selector, such as `app=web,tier!=db`.
     #[arg(short = 'l', long, conflicts_with = "all")]
     pub(crate) selector: Option<String>,
@@ -107,8 +107,8 @@ pub(crate) struct WhichArgs {
     pub(crate) namespaces: NamespacesArgs,
 }
 
-impl From<&WhichArgs> for SelectBy {
-    fn from(args: &WhichArgs) -> Self {
+impl From<&SelectionArgs> for SelectBy {
+    fn from(args: &SelectionArgs) -> Self {
         match &args.selector {
             Some(selector) => Self::Labelled(selector.clone()),
             None if args.all => Self::All,
@@ -144,7 +144,7 @@ pub(crate) struct FileArgs {
     pub(crate) hub: HubArgs,
 }
 
-/// Where kubectl is.
+/// The kubectl executable.
 #[derive(Debug, Args)]
 pub(crate) struct KubectlArgs {
     /// kubectl, as it is to be started.
@@ -235,13 +235,13 @@ pub(crate) struct ScaleArgs {
     #[command(flatten)]
     pub(crate) print: PrintArgs,
     #[command(flatten)]
-    pub(crate) which: WhichArgs,
+    pub(crate) which: SelectionArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct WordsArgs {
+pub(crate) struct MetadataArgs {
     /// TYPE/NAME or TYPE NAME (with --selector or --all, TYPE or TYPE,TYPE), then KEY=VALUE and KEY- arguments.
     #[arg(required = true, value_name = "TYPE/NAME KEY=VALUE")]
     pub(crate) words: Vec<String>,
@@ -251,7 +251,7 @@ pub(crate) struct WordsArgs {
     #[command(flatten)]
     pub(crate) print: PrintArgs,
     #[command(flatten)]
-    pub(crate) which: WhichArgs,
+    pub(crate) which: SelectionArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
@@ -271,7 +271,7 @@ pub(crate) struct ExplainArgs {
     pub(crate) hub: HubArgs,
 }
 
-/// What is asked of a Rollout.
+/// The action of the `rollout` command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RolloutAction {
     /// Show a Rollout's progress by wave; exit code 1 if it failed.

@@ -1,4 +1,4 @@
-//! `tombolo import`: import policies, without a cluster.
+//! The flags of `import`, which tests import policies without a cluster.
 
 use clap::{Args, ValueEnum};
 

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-/// Flags of the commands that may precede them. Each takes a value.
+/// The flags that may precede their command. Each takes a value.
 const FLAGS: [&str; 6] = [
     "-n",
     "--namespace",
@@ -12,19 +12,19 @@ const FLAGS: [&str; 6] = [
     "--data-dir",
 ];
 
-/// Commands that hand their trailing words, the namespace among them, to kubectl.
+/// The commands that pass their trailing arguments, including the namespace, to kubectl.
 const RUN_KUBECTL: [&str; 3] = ["exec", "logs", "port-forward"];
 
-/// Moves those flags behind the command.
-pub(super) fn move_behind_command(words: &mut Vec<OsString>) {
+/// Moves the leading flags after the command.
+pub(super) fn move_after_command(args: &mut Vec<OsString>) {
     let (mut kept, mut namespace, mut others) = (Vec::new(), Vec::new(), Vec::new());
-    let mut rest = words.iter().skip(1);
+    let mut rest = args.iter().skip(1);
     let command = loop {
-        let Some((word, text)) = rest.next().and_then(|word| Some((word, word.to_str()?))) else {
+        let Some((arg, text)) = rest.next().and_then(|arg| Some((arg, arg.to_str()?))) else {
             return;
         };
         if !text.starts_with('-') {
-            break word;
+            break arg;
         }
         let name = text.split('=').next().unwrap_or_default();
         let moved = match name {
@@ -32,20 +32,20 @@ pub(super) fn move_behind_command(words: &mut Vec<OsString>) {
             _ if FLAGS.contains(&name) => &mut others,
             _ => &mut kept,
         };
-        moved.push(word);
+        moved.push(arg);
         if FLAGS.contains(&text) || text == "--log" {
             moved.extend(rest.next());
         }
     };
     let mut rest: Vec<&OsString> = rest.collect();
-    let at = if RUN_KUBECTL.iter().any(|name| command == name) {
-        rest.iter().position(|word| *word == "--").unwrap_or(rest.len())
+    let index = if RUN_KUBECTL.iter().any(|name| command == name) {
+        rest.iter().position(|arg| *arg == "--").unwrap_or(rest.len())
     } else {
         0
     };
-    rest.splice(at..at, namespace);
-    let all = [vec![&words[0]], kept, vec![command], others, rest];
-    *words = all.into_iter().flatten().cloned().collect();
+    rest.splice(index..index, namespace);
+    let all = [vec![&args[0]], kept, vec![command], others, rest];
+    *args = all.into_iter().flatten().cloned().collect();
 }
 
 #[cfg(test)]
@@ -53,8 +53,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn global_flags_move_behind_the_command() {
-        for (typed, meant) in [
+    fn global_flags_move_after_the_command() {
+        for (typed, expected) in [
             ("-n shop get deploy", "get -n shop deploy"),
             ("-nshop --context=a get deploy", "get --context=a -nshop deploy"),
             (
@@ -76,9 +76,9 @@ mod tests {
             let line = |text: &str| -> Vec<OsString> {
                 format!("tombolo {text}").split(' ').map(Into::into).collect()
             };
-            let mut words = line(typed);
-            move_behind_command(&mut words);
-            assert_eq!(words, line(meant));
+            let mut args = line(typed);
+            move_after_command(&mut args);
+            assert_eq!(args, line(expected));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Commands that need no hub.
+//! The flags of the commands that need no hub.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 use jiff::SignedDuration;
 
-use super::plane::PlaneArgs;
+use super::plane::ControlPlaneArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
@@ -52,16 +52,16 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
-    pub(crate) plane: PlaneArgs,
+    pub(crate) plane: ControlPlaneArgs,
     #[command(flatten, next_help_heading = "Helm")]
     pub(crate) helm: tombolo_node::helm::HelmArgs,
     #[command(flatten, next_help_heading = "Search")]
     pub(crate) search: super::search::SearchArgs,
 }
 
-/// What a hub lets its children do.
+/// What a hub allows its members to do.
 #[derive(Debug, Args)]
-pub(crate) struct ChildrenArgs {
+pub(crate) struct MemberPolicyArgs {
     /// A prefix of the ManagedCluster labels that a member cluster may change; match its agent's
     /// --labels-aggregate-prefix. May be repeated.
     #[arg(long, value_name = "PREFIX", default_value = api::labels::NODE_PREFIX)]
@@ -87,7 +87,7 @@ pub(crate) struct RestoreArgs {
     pub(crate) summary: SummaryArgs,
 }
 
-/// For whoever opens a hub's store.
+/// The encryption flags of the commands that open a hub's store.
 #[derive(Debug, Args)]
 pub(crate) struct EncryptionArgs {
     /// A Kubernetes EncryptionConfiguration (providers aesgcm and identity) for encryption at rest. It must be outside
@@ -96,7 +96,7 @@ pub(crate) struct EncryptionArgs {
     pub(crate) encryption_provider_config: Option<PathBuf>,
 }
 
-/// How it is said what was done.
+/// How the summary of a command is printed.
 #[derive(Debug, Args)]
 pub(crate) struct SummaryArgs {
     /// Output format.
@@ -104,7 +104,7 @@ pub(crate) struct SummaryArgs {
     pub(crate) output: SummaryFormat,
 }
 
-/// For whom.
+/// The format of a summary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SummaryFormat {
     /// Plain text.
@@ -129,7 +129,7 @@ pub(crate) enum RoleName {
 }
 
 impl RoleName {
-    /// The role in the assembly; the console runs beside that.
+    /// Returns the role in `assembly`, or `None` for the console, which runs outside it.
     pub(crate) fn role(self) -> Option<assembly::Role> {
         match self {
             Self::Scheduler => Some(assembly::Role::Scheduler),
@@ -198,7 +198,7 @@ pub(crate) struct InstallArgs {
     #[arg(long)]
     pub(crate) compat_anonymous_proxy: bool,
     #[command(flatten)]
-    pub(crate) children: ChildrenArgs,
+    pub(crate) children: MemberPolicyArgs,
     #[command(
         flatten,
         next_help_heading = "Check the Kubernetes version first (with --kubeconfig or --context)"

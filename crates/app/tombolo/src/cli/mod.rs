@@ -1,4 +1,4 @@
-//! The command line: what can be typed. No logic; `main` maps it to what the crates below take.
+//! Defines the command line. It has no logic; `run` maps it to the options of the library crates.
 
 mod console;
 mod daemon;
@@ -27,10 +27,10 @@ use tombolo_node::iot::IotArgs;
 use tombolo_node::raven::RavenArgs;
 
 pub(crate) use self::console::ConsoleArgs;
-pub(crate) use daemon::read;
+pub(crate) use daemon::preprocess_args;
 pub(crate) use fleet::{
     BackupArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs, LeaveArgs,
-    MemberArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs, WordsArgs,
+    MemberArgs, MetadataArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs,
 };
 pub(crate) use import::{ImportAction, ImportArgs};
 pub(crate) use local::{InstallArgs, RestoreArgs, RoleName, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
@@ -54,13 +54,13 @@ pub(crate) struct Cli {
     pub(crate) global: GlobalArgs,
 }
 
-/// The command line with its examples.
+/// Returns the command definition with its examples.
 pub(crate) fn command() -> clap::Command {
     examples::add(Cli::command())
 }
 
 impl Cli {
-    /// Which log lines are written, and in which form.
+    /// Returns the log filter and format.
     pub(crate) fn logging(&self) -> (&str, LogFormat) {
         let role = match &self.command {
             Command::Role(RoleCommand::Hub(args)) => Some(&args.log),
@@ -110,16 +110,16 @@ pub(crate) enum Command {
     /// Serve a simulated EdgeX from memory, to try `tombolo iot` without one.
     SimulateEdgex(crate::edgex::SimulateEdgexArgs),
     #[command(flatten)]
-    Person(PersonCommand),
+    Person(ClientCommand),
     #[command(flatten)]
     Role(RoleCommand),
     /// Replace a static pod's manifest, and restore it unless the upgrade is confirmed. Run by YurtStaticSet workers.
     UpgradeStaticPod(StaticPodArgs),
 }
 
-/// What a person does with a hub.
+/// The commands that a user runs against a hub.
 #[derive(Debug, Subcommand)]
-pub(crate) enum PersonCommand {
+pub(crate) enum ClientCommand {
     /// Create or update templates on the hub from files; with --subscription, deliver them.
     Apply(ApplyArgs),
     /// Create templates; fail for those that already exist.
@@ -137,9 +137,9 @@ pub(crate) enum PersonCommand {
     /// Set the number of replicas of a template.
     Scale(ScaleArgs),
     /// Set (KEY=VALUE) or remove (KEY-) labels of templates.
-    Label(WordsArgs),
+    Label(MetadataArgs),
     /// Set (KEY=VALUE) or remove (KEY-) annotations of templates.
-    Annotate(WordsArgs),
+    Annotate(MetadataArgs),
     /// List the resource types that can be templates.
     ApiResources(HubArgs),
     /// Print the version of this program and of the hub.
@@ -193,8 +193,8 @@ pub(crate) enum PersonCommand {
     Completion(CompletionArgs),
 }
 
-/// One role, against a cluster. The command line of Clusternet's daemon of that role is taken too; of its flags that do
-/// nothing here the log says why.
+/// Runs one role against a cluster. Each also accepts the command line of Clusternet's daemon for that role, and logs
+/// why it ignores the flags that have no effect.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
     /// Run the hub's API server extension in a Kubernetes cluster: templates, cluster proxy and tunnels.

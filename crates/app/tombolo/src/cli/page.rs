@@ -1,4 +1,4 @@
-//! The command line's page, `docs/cli.md`, written from what `--help` says.
+//! Generates the command-line reference, `docs/cli.md`, from `--help`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,9 +6,9 @@ use std::path::Path;
 use clap::{CommandFactory as _, Parser as _};
 use tombolo_node::compat::{IDLE, Idle};
 
-use super::{Cli, Command, PersonCommand};
+use super::{Cli, ClientCommand, Command};
 
-/// A section for each command below `parent`, at any depth.
+/// Appends a section for each command below `parent`, at any depth.
 fn sections(text: &mut String, path: &str, parent: &clap::Command) {
     for command in parent.get_subcommands().filter(|it| it.get_name() != "help") {
         let path = format!("{path} {}", command.get_name());
@@ -64,7 +64,7 @@ fn page_is_current() {
 }
 
 #[test]
-fn the_command_line_is_sound() {
+fn the_command_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
@@ -104,14 +104,14 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
 }
 
 #[test]
-fn flags_may_stand_among_the_words_of_label() {
+fn flags_may_appear_among_the_arguments_of_label() {
     for line in [
         "deployment web a=b c- --overwrite -n shop",
         "--overwrite deployment web -n shop a=b c-",
         "deployment -n shop web --overwrite a=b c-",
     ] {
-        let words = ["tombolo", "label"].into_iter().chain(line.split(' '));
-        let Command::Person(PersonCommand::Label(args)) = Cli::parse_from(words).command else {
+        let argv = ["tombolo", "label"].into_iter().chain(line.split(' '));
+        let Command::Person(ClientCommand::Label(args)) = Cli::parse_from(argv).command else {
             panic!("{line}: it is another command");
         };
         assert_eq!(args.words, ["deployment", "web", "a=b", "c-"], "{line}");
@@ -120,7 +120,7 @@ fn flags_may_stand_among_the_words_of_label() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_while_it_is_read() {
+fn rejects_invalid_command_lines_while_parsing() {
     for line in [
         "get deploy -o nonsense",
         "delete deploy --all -l a=b",
@@ -131,7 +131,7 @@ fn what_makes_no_sense_is_refused_while_it_is_read() {
         "label",
         "plan",
     ] {
-        let words = std::iter::once("tombolo").chain(line.split(' '));
-        assert!(Cli::try_parse_from(words).is_err(), "{line}");
+        let argv = std::iter::once("tombolo").chain(line.split(' '));
+        assert!(Cli::try_parse_from(argv).is_err(), "{line}");
     }
 }

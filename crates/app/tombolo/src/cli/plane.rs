@@ -1,17 +1,17 @@
-//! The flags of `up` about its control plane. What kube-apiserver has too is named as it is there.
+//! The control plane flags of `up`. Those that kube-apiserver also has use its names.
 
 use std::net::IpAddr;
 
 use assembly::Settings;
 use clap::Args;
 
-use super::local::{ChildrenArgs, EncryptionArgs};
+use super::local::{EncryptionArgs, MemberPolicyArgs};
 use super::security::{AuditArgs, OidcArgs};
 
 #[derive(Debug, Args)]
-pub(crate) struct PlaneArgs {
+pub(crate) struct ControlPlaneArgs {
     #[command(flatten)]
-    children: ChildrenArgs,
+    children: MemberPolicyArgs,
     #[command(flatten)]
     encryption: EncryptionArgs,
     /// An additional host name or IP address for the serving certificate. May be repeated.
@@ -23,8 +23,8 @@ pub(crate) struct PlaneArgs {
     audit: AuditArgs,
 }
 
-impl From<PlaneArgs> for Settings {
-    fn from(args: PlaneArgs) -> Self {
+impl From<ControlPlaneArgs> for Settings {
+    fn from(args: ControlPlaneArgs) -> Self {
         Self {
             encryption_config: args.encryption.encryption_provider_config,
             member_label_prefixes: args.children.child_label_prefix,
@@ -35,7 +35,7 @@ impl From<PlaneArgs> for Settings {
     }
 }
 
-/// An address or a host name, as a certificate spells it.
+/// Normalizes an IP address or a host name for use in a certificate.
 fn subject_name(text: &str) -> Result<String, &'static str> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(address.to_string());

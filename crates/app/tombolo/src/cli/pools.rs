@@ -204,18 +204,18 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::{Cli, Command, RoleCommand, read};
+    use crate::cli::{Cli, Command, RoleCommand, preprocess_args};
 
     fn parse(line: &str) -> Result<PoolsArgs, clap::Error> {
-        let (words, _) = read(line.split_whitespace().map(Into::into).collect());
-        let Command::Role(RoleCommand::Pools(args)) = Cli::try_parse_from(words)?.command else {
+        let (argv, _) = preprocess_args(line.split_whitespace().map(Into::into).collect());
+        let Command::Role(RoleCommand::Pools(args)) = Cli::try_parse_from(argv)?.command else {
             panic!("another command");
         };
         Ok(*args)
     }
 
     #[test]
-    fn takes_the_command_line_of_yurt_manager() {
+    fn accepts_the_command_line_of_yurt_manager() {
         let args = parse(
             "/usr/local/bin/yurt-manager --metrics-addr=:10271 --health-probe-addr=127.0.0.1:1 --webhook-port=10273 \
              --logtostderr=true --v=4 --working-namespace=edge --leader-elect-resource-name=cloud-yurt-manager \
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_cannot_work() {
+    fn rejects_invalid_flags() {
         for flag in [
             "--max-nodes-per-bucket=0",
             "--webhook-port=0",

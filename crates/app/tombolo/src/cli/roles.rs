@@ -1,4 +1,4 @@
-//! Roles, with the flags of Clusternet's programs.
+//! The flags of the roles, which are those of Clusternet's programs.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use tombolo_node::flags::{ClusterArgs, LeaseArgs, LogArgs, StatusArgs};
 
-/// What scheduler and controllers take.
+/// The flags that the roles with leader election share.
 #[derive(Debug, Args)]
 pub(crate) struct RoleArgs {
     #[command(flatten)]

@@ -67,7 +67,7 @@ pub(crate) struct FindArgs {
     pub(crate) hub: HubArgs,
 }
 
-/// What `up` and `search` both take.
+/// The flags that `up` and `search` share.
 #[derive(Debug, Args)]
 pub(crate) struct SearchArgs {
     /// The search database configuration, in Clusterpedia's format [default: SQLite in the data directory].
@@ -213,24 +213,25 @@ pub(crate) struct ComponentArgs {
     pub(crate) components: Vec<Component>,
 }
 
-/// Keeps the negated terms of `find`, such as `-status.phase:Running`, from being read as flags: a space goes before each.
-pub(super) fn protect_terms(words: &mut [std::ffi::OsString]) {
-    let mut rest = words.iter_mut().skip(1);
-    while let Some(word) = rest.next() {
-        match word.to_str() {
+/// Prefixes each negated term of `find`, such as `-status.phase:Running`, with a space, so that it is not parsed as a
+/// flag.
+pub(super) fn protect_terms(argv: &mut [std::ffi::OsString]) {
+    let mut rest = argv.iter_mut().skip(1);
+    while let Some(arg) = rest.next() {
+        match arg.to_str() {
             Some("find") => break,
             Some("--log") => drop(rest.next()),
             Some(flag) if flag.starts_with("--") => {}
             Some(_) | None => return,
         }
     }
-    for word in rest {
-        let term = word.to_str().and_then(|word| word.strip_prefix('-'));
+    for arg in rest {
+        let term = arg.to_str().and_then(|arg| arg.strip_prefix('-'));
         let is_key = |key: &str| !key.starts_with('-') && !key.split('[').next().unwrap_or(key).contains('=');
         if term.is_some_and(|term| {
             term.starts_with('(') || term.split_once(':').is_some_and(|(key, _)| is_key(key))
         }) {
-            *word = format!(" {}", word.display()).into();
+            *arg = format!(" {}", arg.display()).into();
         }
     }
 }
@@ -239,7 +240,7 @@ pub(super) fn protect_terms(words: &mut [std::ffi::OsString]) {
 mod tests {
     use clap::Parser as _;
 
-    use crate::cli::{Cli, Command, PersonCommand, read};
+    use crate::cli::{Cli, ClientCommand, Command, preprocess_args};
 
     #[test]
     fn a_storage_configuration_is_read_as_windows_saves_it() {
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_find_that_cannot_be_combined_are_refused() {
+    fn rejects_conflicting_flags_of_find() {
         let parse = |flags: &str| Cli::try_parse_from(format!("tombolo find web {flags}").split(' '));
         assert!(
             parse("--count-by=image --sort-by=image --reverse --limit=1 --no-headers --strict -ocsv").is_ok()
@@ -295,8 +296,8 @@ mod tests {
     #[test]
     fn negated_terms_and_flags_mix_in_any_order() {
         let line = "tombolo --log info find -ns:a -w kind:pod -status.phase:Running -( -a[b=c].d:e ) -ocustom-columns=N:.metadata.name";
-        let (words, _) = read(line.split(' ').map(Into::into).collect());
-        let Command::Person(PersonCommand::Find(args)) = Cli::parse_from(words).command else {
+        let (argv, _) = preprocess_args(line.split(' ').map(Into::into).collect());
+        let Command::Person(ClientCommand::Find(args)) = Cli::parse_from(argv).command else {
             panic!("another command");
         };
         assert!(args.watch);

@@ -1,4 +1,4 @@
-//! The flags of `up` about an OpenID Connect provider and the audit log, named as kube-apiserver's are.
+//! The OpenID Connect and audit log flags of `up`, named as in kube-apiserver.
 
 use std::path::PathBuf;
 

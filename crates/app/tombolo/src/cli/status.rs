@@ -1,4 +1,4 @@
-//! `status`, `clusters` and `completion`.
+//! The flags of `status`, `clusters` and `completion`.
 
 use clap::{Args, Subcommand, ValueEnum};
 use commands::Format;
@@ -30,7 +30,7 @@ pub(crate) struct StatusArgs {
 }
 
 #[derive(Debug, Args)]
-// The flags that name the hub may stand before or after the subcommand.
+// The flags that select the hub may come before or after the subcommand.
 #[command(mut_args(|arg| {
     let is_own = ["selector", "show_labels", "output"].contains(&arg.get_id().as_str());
     arg.global(!is_own)
@@ -107,7 +107,7 @@ pub(crate) enum Shell {
 }
 
 impl Shell {
-    /// The completion script.
+    /// Returns the completion script.
     pub(crate) fn script(self) -> Vec<u8> {
         let shell = match self {
             Self::Bash => clap_complete::Shell::Bash,

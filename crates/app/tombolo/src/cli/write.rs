@@ -1,4 +1,4 @@
-//! `apply`, `create` and `delete`, and the flags of commands that write objects.
+//! The flags of `apply`, `create`, `delete` and the other commands that write objects.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use commands::{
 use jiff::SignedDuration;
 use kubeio::FieldValidation;
 
-use super::fleet::{FileArgs, HubArgs, KubectlArgs, NamespaceArgs, WhichArgs};
+use super::fleet::{FileArgs, HubArgs, KubectlArgs, NamespaceArgs, SelectionArgs};
 
 /// `--dry-run`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub(crate) enum TrialArg {
+pub(crate) enum DryRunArg {
     /// Make the change.
     None,
     /// Only print what would be changed.
@@ -23,12 +23,12 @@ pub(crate) enum TrialArg {
     Server,
 }
 
-impl From<TrialArg> for DryRunMode {
-    fn from(trial: TrialArg) -> Self {
-        match trial {
-            TrialArg::None => Self::No,
-            TrialArg::Client => Self::Client,
-            TrialArg::Server => Self::Server,
+impl From<DryRunArg> for DryRunMode {
+    fn from(dry_run: DryRunArg) -> Self {
+        match dry_run {
+            DryRunArg::None => Self::No,
+            DryRunArg::Client => Self::Client,
+            DryRunArg::Server => Self::Server,
         }
     }
 }
@@ -67,7 +67,7 @@ impl From<&ValidateArgs> for FieldValidation {
 pub(crate) struct WriteArgs {
     /// Preview the change without storing anything [default: none].
     #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, default_missing_value = "client")]
-    dry_run: Option<TrialArg>,
+    dry_run: Option<DryRunArg>,
     #[command(flatten)]
     print: PrintArgs,
 }
@@ -87,7 +87,7 @@ pub(crate) struct RecursiveArgs {
 }
 
 impl RecursiveArgs {
-    /// What the values of `-f` stand for.
+    /// Converts the values of `-f` to sources.
     pub(crate) fn sources(&self, names: &[String]) -> Vec<Source> {
         let source = |name: &String| match Source::from(name.as_str()) {
             Source::Path(path) if self.recursive => Source::Tree(path),
@@ -115,7 +115,7 @@ pub(crate) struct YesArgs {
 }
 
 impl YesArgs {
-    /// Whether a command that reads these files asks.
+    /// Returns whether a command that reads these sources should prompt.
     pub(crate) fn confirm(&self, sources: &[Source]) -> Confirm {
         if self.yes {
             Confirm::Skip
@@ -204,7 +204,7 @@ impl ApplyArgs {
         })
     }
 
-    /// Who keeps track of what was applied.
+    /// Returns how the applied fields are tracked.
     fn tracking(&self) -> commands::Tracking {
         if !self.server_side {
             return commands::Tracking::Annotation;
@@ -247,7 +247,7 @@ pub(crate) struct CreateArgs {
     pub(crate) words: Vec<String>,
 }
 
-/// Our own flags, where they stand among kubectl's words.
+/// Tombolo's own flags, when they appear among kubectl's arguments.
 #[derive(Debug, Parser)]
 #[command(name = "tombolo create", no_binary_name = true, args_override_self = true)]
 struct TrailingFlags {
@@ -257,8 +257,8 @@ struct TrailingFlags {
     write: WriteArgs,
 }
 
-/// Flags of kubectl that concern its request, which it never sends: it only generates the object.
-const WITHOUT_EFFECT: [&str; 6] = [
+/// Flags that concern kubectl's request. They have no effect, since kubectl only generates the object.
+const IGNORED_FLAGS: [&str; 6] = [
     "--as",
     "--as-group",
     "--as-uid",
@@ -268,19 +268,19 @@ const WITHOUT_EFFECT: [&str; 6] = [
 ];
 
 impl CreateArgs {
-    /// Takes `--dry-run`, `--output` and `--validate` out of kubectl's words, where people write them; returns the flags
-    /// among the rest that have no effect.
+    /// Extracts `--dry-run`, `--output` and `--validate` from kubectl's arguments, where users tend to put them.
+    /// Returns the remaining flags that have no effect.
     pub(crate) fn take_trailing_flags(&mut self) -> Result<Vec<&'static str>, clap::Error> {
         let (mut own, mut ignored) = (Vec::new(), Vec::new());
-        let mut words = std::mem::take(&mut self.words).into_iter().peekable();
-        while let Some(word) = words.next_if(|word| word != "--") {
-            let value = match word.as_str() {
-                "-o" | "--output" => words.next(),
-                "--dry-run" => words.next_if(|next| TrialArg::from_str(next, false).is_ok()),
+        let mut args = std::mem::take(&mut self.words).into_iter().peekable();
+        while let Some(arg) = args.next_if(|arg| arg != "--") {
+            let value = match arg.as_str() {
+                "-o" | "--output" => args.next(),
+                "--dry-run" => args.next_if(|next| DryRunArg::from_str(next, false).is_ok()),
                 _ => None,
             };
             // kubectl reads `_` in a flag's name as `-`.
-            let (name, rest) = word.split_at(word.find('=').unwrap_or(word.len()));
+            let (name, rest) = arg.split_at(arg.find('=').unwrap_or(arg.len()));
             let name = if name.starts_with("--") {
                 name.replace('_', "-")
             } else {
@@ -290,11 +290,11 @@ impl CreateArgs {
                 own.push(name + rest);
                 own.extend(value);
             } else {
-                ignored.extend(WITHOUT_EFFECT.into_iter().find(|flag| *flag == name));
-                self.words.push(word);
+                ignored.extend(IGNORED_FLAGS.into_iter().find(|flag| *flag == name));
+                self.words.push(arg);
             }
         }
-        self.words.extend(words);
+        self.words.extend(args);
         let TrailingFlags { validate, write } = TrailingFlags::try_parse_from(own)?;
         self.validate.validate = validate.validate.or(self.validate.validate);
         self.write.dry_run = write.dry_run.or(self.write.dry_run);
@@ -314,7 +314,7 @@ pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) tree: RecursiveArgs,
     #[command(flatten)]
-    pub(crate) which: WhichArgs,
+    pub(crate) which: SelectionArgs,
     /// Delete this Subscription first and wait until it is gone; undoes `apply --subscription`. Objects that were dropped
     /// from the files go too. Those that another Subscription uses are kept.
     #[arg(
@@ -343,12 +343,12 @@ pub(crate) struct DeleteArgs {
     pub(crate) output: Option<String>,
     /// Preview the deletion without deleting anything.
     #[arg(long, value_enum, default_value = "none", value_name = "HOW")]
-    pub(crate) dry_run: TrialArg,
+    pub(crate) dry_run: DryRunArg,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
 
-/// Zero means no limit, as with kubectl.
+/// Parses a timeout. Zero means no limit, as with kubectl.
 pub(super) fn timeout(text: &str) -> Result<Duration, jiff::Error> {
     let limit: SignedDuration = if text == "0" {
         SignedDuration::ZERO
@@ -365,11 +365,11 @@ pub(super) fn timeout(text: &str) -> Result<Duration, jiff::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{Cli, Command, PersonCommand};
+    use crate::cli::{Cli, ClientCommand, Command};
 
     #[test]
-    fn create_finds_its_flags_among_kubectls_words() {
-        for (line, trial, output, rest) in [
+    fn create_finds_its_flags_among_kubectls_arguments() {
+        for (line, dry_run, output, rest) in [
             (
                 "cm x --dry-run=client -o yaml",
                 DryRunMode::Client,
@@ -408,16 +408,13 @@ mod tests {
             ),
         ] {
             let cli = Cli::parse_from(["tombolo", "create"].into_iter().chain(line.split(' ')));
-            let Command::Person(PersonCommand::Create(mut args)) = cli.command else {
+            let Command::Person(ClientCommand::Create(mut args)) = cli.command else {
                 panic!("{line}");
             };
             args.take_trailing_flags().expect(line);
             assert_eq!(
                 WriteOptions::from(&args.write),
-                WriteOptions {
-                    dry_run: trial,
-                    output
-                },
+                WriteOptions { dry_run, output },
                 "{line}"
             );
             assert_eq!(args.words.join(" "), rest);
