@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use agent::{Child, ParentConnector};
+use agent::{HubConnector, MemberCluster};
 use anyhow::Context as _;
 use api::kubernetes::{CONFIG_MAPS, NAMESPACES};
 use apiserver::ApiServer;
-use assembly::HttpsParent;
+use assembly::HttpsHub;
 use clock::Env;
 use clock::disk::SimDisk;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -73,9 +73,9 @@ pub(crate) fn now() -> Duration {
 /// Runs until the process is killed.
 pub(crate) async fn run(count: usize, url: &str, token: &str, authority: &Path) -> anyhow::Result<()> {
     let authority = std::fs::read_to_string(authority)?;
-    let parent = HttpsParent {
+    let parent = HttpsHub {
         url: url.to_owned(),
-        authority_pem: Some(authority),
+        ca_pem: Some(authority),
     };
     let stop = CancellationToken::new();
     stream::iter(0..count)
@@ -86,12 +86,7 @@ pub(crate) async fn run(count: usize, url: &str, token: &str, authority: &Path) 
     std::future::pending().await
 }
 
-async fn start(
-    index: usize,
-    token: &str,
-    parent: HttpsParent,
-    stop: CancellationToken,
-) -> anyhow::Result<()> {
+async fn start(index: usize, token: &str, parent: HttpsHub, stop: CancellationToken) -> anyhow::Result<()> {
     let env = Env::system();
     let disk = Arc::new(SimDisk::new(index as u64));
     // Thousands of these disks lie in one memory.
@@ -112,7 +107,7 @@ async fn start(
     let name = cluster_name(index);
     let mut config = agent::Config::new(parent.url.clone(), token.to_owned(), format!("{name}_bench"));
     config.cluster_name = Some(name);
-    config.child_url = "https://127.0.0.1:1".to_owned();
+    config.member_url = "https://127.0.0.1:1".to_owned();
     // Its election is between it and its own cluster: the hub hears nothing of it, and lends it no processor in earnest.
     for time in [
         &mut config.lease_duration,
@@ -121,11 +116,11 @@ async fn start(
     ] {
         *time *= 100;
     }
-    let child = Child {
+    let child = MemberCluster {
         client,
         dialer: Arc::new(TcpDialer),
     };
-    let parent: Arc<dyn ParentConnector> = Arc::new(parent);
+    let parent: Arc<dyn HubConnector> = Arc::new(parent);
     tokio::spawn(agent::run(config, child, parent, env, stop));
     Ok(())
 }

@@ -21,7 +21,7 @@ mod signer;
 pub mod sim;
 mod up;
 
-pub use agent::HttpsParent;
+pub use agent::HttpsHub;
 pub use apiserver::audit::{Policy as AuditPolicy, Rotation};
 pub use apiserver::authn::{OidcConfig, SigningAlgorithm};
 pub use audit::AuditSettings;

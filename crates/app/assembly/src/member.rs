@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::{Child, ParentConnector};
+use agent::{HubConnector, MemberCluster};
 use api::install::{MemberOptions, member};
 use api::names;
 use clock::Env;
@@ -15,7 +15,7 @@ use runtime::Supervisor;
 use tunnel::TcpDialer;
 
 use crate::hub_roles::prepare;
-use crate::{ControlPlane, Error, HttpsParent, Settings};
+use crate::{ControlPlane, Error, HttpsHub, Settings};
 
 /// How often a member's agent reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ pub struct MemberConfig {
 pub async fn start_member(
     config: MemberConfig,
     data_dir: &Path,
-    hub: HttpsParent,
+    hub: HttpsHub,
     env: &Env,
     planes: &mut Supervisor,
     roles: &mut Supervisor,
@@ -97,9 +97,9 @@ pub async fn start_member(
     agent_config.use_metrics_server = true;
     agent_config.report_interval = REPORT_INTERVAL;
     agent_config.collect_interval = REPORT_INTERVAL / 2;
-    agent_config.child_url.clone_from(&plane.url);
-    agent_config.child_ca = plane.ca_pem.clone().into_bytes();
-    let member = Child {
+    agent_config.member_url.clone_from(&plane.url);
+    agent_config.member_ca = plane.ca_pem.clone().into_bytes();
+    let member = MemberCluster {
         client: plane.account(names::AGENT).with_server(&plane.url),
         dialer: Arc::new(TcpDialer),
     };
@@ -108,7 +108,7 @@ pub async fn start_member(
         .server
         .metrics()
         .hook(move |text| text.push_str(&agent_metrics.render()));
-    let connector: Arc<dyn ParentConnector> = Arc::new(hub);
+    let connector: Arc<dyn HubConnector> = Arc::new(hub);
     let agent = agent::run(
         agent_config,
         member,

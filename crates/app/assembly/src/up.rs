@@ -22,7 +22,7 @@ use crate::demo_edge::{self, EdgeDemo};
 use crate::hub_roles::Role;
 use crate::member::{MemberConfig, start_member};
 use crate::search::{self, SearchConfig};
-use crate::{ControlPlane, DataDir, Error, HttpsParent, Settings, backup, data_dir, hub_roles, plane, pools};
+use crate::{ControlPlane, DataDir, Error, HttpsHub, Settings, backup, data_dir, hub_roles, plane, pools};
 
 /// How long the roles may take to stop and release their Leases.
 const ROLES_DEADLINE: Duration = Duration::from_secs(4);
@@ -291,9 +291,9 @@ async fn start_members(
             token: token.clone(),
             encryption_config: config.settings.encryption_config.clone(),
         };
-        let connector = HttpsParent {
+        let connector = HttpsHub {
             url: hub_plane.url.clone(),
-            authority_pem: Some(hub_plane.ca_pem.clone()),
+            ca_pem: Some(hub_plane.ca_pem.clone()),
         };
         let plane = start_member(
             member,

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use agent::Leaving;
+use agent::LeaveOptions;
 use api::clusters::MANAGED_CLUSTERS;
 use api::install::{BOOTSTRAP_SECRET, MemberOptions, member as child_objects};
 use api::kubernetes as k8s;
@@ -44,13 +44,13 @@ pub async fn leave(
     confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let options = Leaving {
+    let options = LeaveOptions {
         remove_objects: delivered == DeliveredObjects::Remove,
         helm: helm::Helm::new(helm::Options {
             binary: helm_binary,
             ..helm::Options::default()
         }),
-        ..Leaving::default()
+        ..LeaveOptions::default()
     };
     if options.remove_objects && confirm == Confirm::Ask {
         let heading =
@@ -79,7 +79,7 @@ pub async fn leave(
         writeln!(out, "{kept} kept, no longer managed")?;
     }
     remaining.extend(outcome.remaining);
-    if outcome.remains_in_parent {
+    if outcome.remains_on_hub {
         return Err(Error::Missing(format!(
             "the cluster is still registered with the hub and keeps its id; run this command again; left behind: {}",
             remaining.join("; ")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ::agent::{Child, HttpsParent};
+use ::agent::{HttpsHub, MemberCluster};
 use anyhow::{Context as _, bail};
 use api::clusters::SyncMode;
 use api::names;
@@ -182,10 +182,10 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
         client = file.install(&client).await?;
         authority_pem = authority_pem.or(file.ca);
     }
-    client.server().clone_into(&mut config.child_url);
-    let parent = HttpsParent {
-        url: config.parent_url.clone(),
-        authority_pem,
+    client.server().clone_into(&mut config.member_url);
+    let parent = HttpsHub {
+        url: config.hub_url.clone(),
+        ca_pem: authority_pem,
     };
     let counted = config.metrics.clone();
     let status = Status {
@@ -194,7 +194,7 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
         client: client.clone(),
         metrics: Box::new(move || counted.render()),
     };
-    let child = Child {
+    let child = MemberCluster {
         client,
         dialer: Arc::new(tunnel::TcpDialer),
     };

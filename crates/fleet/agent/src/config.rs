@@ -1,4 +1,4 @@
-//! What an agent is told.
+//! The agent's configuration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,73 +14,71 @@ use crate::metrics::Metrics;
 /// The longest cluster name.
 const NAME_LIMIT: usize = 60;
 
-/// What an agent is told. [`Config::new`] gives the defaults; [`Config::check`] finds every fault.
+/// The agent's configuration. [`Config::new`] sets the defaults, and [`Config::check`] reports every problem.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// URL of the parent's API server. Required.
-    pub parent_url: String,
+    /// The URL of the hub's API server. Required.
+    pub hub_url: String,
     /// Bootstrap token (`abcdef.0123456789abcdef`) or service account token. Required.
     pub registration_token: String,
-    /// The cluster's name; found or made if `None`. At most 60 characters.
+    /// The cluster's name. If `None`, it is taken from an earlier request or generated. At most 60 characters.
     pub cluster_name: Option<String>,
-    /// Prefix of a name that is made. Default `clusternet-cluster`, at most 54 characters.
+    /// The prefix of a generated name. Default `clusternet-cluster`, at most 54 characters.
     pub cluster_name_prefix: String,
-    /// The dedicated namespace asked for; the parent chooses if `None`. At most 63 characters.
+    /// The requested cluster namespace. If `None`, the hub chooses one. At most 63 characters.
     pub cluster_namespace: Option<String>,
     /// Default `StandardCluster`.
     pub cluster_type: String,
-    /// Asked for at registration; later the ManagedCluster's own field counts. Default Pull.
+    /// The sync mode requested at registration. Afterwards the ManagedCluster's field takes precedence. Default Pull.
     pub sync_mode: SyncMode,
     /// Labels for the ManagedCluster.
     pub cluster_labels: BTreeMap<String, String>,
-    /// The agent's namespace in the child. Default `clusternet-system`.
+    /// The agent's namespace in the member. Default `clusternet-system`.
     pub namespace: String,
-    /// The Lease in it under which the agent works, whose UID is the cluster's id. Default `clusternet-agent`.
+    /// The leader election Lease in that namespace. Its UID is the cluster ID. Default `clusternet-agent`.
     pub lease_name: String,
-    /// Who this replica is: `HOST_UUID`. Required, unique.
+    /// This replica's leader election identity, `HOST_UUID`. Required and unique.
     pub identity: String,
-    /// Version of the agent, reported.
+    /// The agent version to report.
     pub version: String,
-    /// How long the tokens last that the agent asks the parent for, and renews at half of that time, in the place of the
-    /// one that it registered for, which never ends; `None`: keeps that. Default 30 days, at least 10 min.
+    /// The lifetime of the tokens that the agent requests to replace its long-lived registration credential. They are
+    /// renewed at half their lifetime. `None` keeps the long-lived token. Default 30 days, at least 10 min.
     pub token_lifetime: Option<Duration>,
-    /// Between two reports. Default 3 min, at least 1 s.
+    /// The interval between status reports. Default 3 min, at least 1 s.
     pub report_interval: Duration,
-    /// Between two looks at the child. Default 20 s, at least 1 s.
+    /// The interval between samples of the member's state. Default 20 s, at least 1 s.
     pub collect_interval: Duration,
     /// Take pod counts and usage from the metrics API. Default off: pods are counted by a watch, usage is left out.
     pub use_metrics_server: bool,
     /// Which node labels become labels of the ManagedCluster.
     pub promotion: LabelPromotion,
-    /// The predictor.
     pub predictor: PredictorConfig,
-    /// Requests a second the parent may send, reported. Default 50.
+    /// The QPS limit for the hub's requests, as reported in the status. Default 50.
     pub kube_qps: f64,
-    /// Requests at once the parent may send, reported. Default 100.
+    /// The burst limit for the hub's requests, as reported in the status. Default 100.
     pub kube_burst: i32,
-    /// What is switched on.
     pub gates: Gates,
-    /// URL of the child's API server as the hub is to dial it through the tunnel, and the parent to push to.
-    pub child_url: String,
-    /// CA (PEM) of the child's API server; from ConfigMap `kube-root-ca.crt` if empty.
-    pub child_ca: Vec<u8>,
-    /// Further `host:port` targets that the hub may dial, `*` for all; the child's API server always is one.
+    /// The URL of the member's API server, which the hub dials through the tunnel or pushes to.
+    pub member_url: String,
+    /// The CA (PEM) of the member's API server. If empty, it is read from the ConfigMap `kube-root-ca.crt`.
+    pub member_ca: Vec<u8>,
+    /// Additional `host:port` targets that the hub may dial, or `*` for all. The member's API server is always allowed.
     pub tunnel_targets: Vec<String>,
-    /// The services' addresses if they cannot be found in the child, such as `10.96.0.0/12`.
+    /// The Service CIDR to report if it cannot be discovered, such as `10.96.0.0/12`.
     pub service_cidr: Option<String>,
-    /// The pods' addresses if they cannot be found in the child, such as `10.244.0.0/16`.
+    /// The pod CIDR to report if it cannot be discovered, such as `10.244.0.0/16`.
     pub cluster_cidr: Option<String>,
-    /// How many Descriptions are worked on at once. Default 2.
+    /// The number of Descriptions reconciled concurrently. Default 2.
     pub workers: usize,
-    /// The Helm program. Default none.
+    /// The Helm binary. Default none.
     pub helm: helm::Helm,
-    /// Leader election: how long a record is respected. Default 15 s.
+    /// The leader election lease duration. Default 15 s.
     pub lease_duration: Duration,
-    /// Leader election: how long renewing is tried. Default 10 s.
+    /// How long the leader keeps trying to renew its lease. Default 10 s.
     pub renew_deadline: Duration,
-    /// Leader election: between two tries. Default 2 s.
+    /// The interval between leader election attempts. Default 2 s.
     pub retry_period: Duration,
-    /// What is counted; whoever keeps a clone can show it.
+    /// Keep a clone to serve the metrics.
     pub metrics: Metrics,
 }
 
@@ -93,14 +91,14 @@ pub struct LabelPromotion {
     pub threshold: f64,
 }
 
-/// Where the predictor is.
+/// The location of the replica predictor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PredictorConfig {
-    /// Base URL of one that is asked instead of the built-in one. Default none.
+    /// The base URL of an external predictor that replaces the built-in one. Default none.
     pub address: String,
-    /// The scheduler may ask that one without the tunnel. Default no.
+    /// Whether the scheduler may call the external predictor without the tunnel. Default false.
     pub direct_access: bool,
-    /// By which port of `localhost` the built-in one is known in the tunnel. Default 8080.
+    /// The `localhost` port under which the tunnel exposes the built-in predictor. Default 8080.
     pub port: u16,
 }
 
@@ -114,18 +112,18 @@ impl Default for PredictorConfig {
     }
 }
 
-/// What is switched on.
+/// The agent's feature gates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gates {
     /// Keep a tunnel to the hub. Default on.
     pub socket_connection: bool,
-    /// The parent may push. Default off.
+    /// Allow the hub to push. Default off.
     pub app_pusher: bool,
     /// Undo drift and report the objects' status. Default on.
     pub recovery: bool,
-    /// A predictor answers. Default on.
+    /// Offer a predictor. Default on.
     pub predictor: bool,
-    /// Serve ServiceExports. Default off: what was exported is taken back.
+    /// Reconcile ServiceExports. Default off, which withdraws existing exports.
     pub multi_cluster_service: bool,
 }
 
@@ -142,10 +140,10 @@ impl Default for Gates {
 }
 
 impl Gates {
-    /// Reads `--feature-gates` ([`api::gates`]).
+    /// Parses `--feature-gates` ([`api::gates`]).
     ///
     /// # Errors
-    /// The first pair that makes no sense.
+    /// For the first invalid pair.
     pub fn parse(text: &str) -> Result<Self, GateError> {
         let own = [
             "AppPusher",
@@ -166,7 +164,7 @@ impl Gates {
         })
     }
 
-    /// What is done about ServiceExports.
+    /// Returns whether ServiceExports are served.
     pub(crate) fn exports(self) -> Service {
         if self.multi_cluster_service {
             Service::On
@@ -186,14 +184,14 @@ impl Default for LabelPromotion {
 }
 
 impl Config {
-    /// The defaults around what is required.
+    /// Creates a configuration from the required values and the defaults.
     pub fn new(
-        parent_url: impl Into<String>,
+        hub_url: impl Into<String>,
         registration_token: impl Into<String>,
         identity: impl Into<String>,
     ) -> Self {
         Self {
-            parent_url: parent_url.into(),
+            hub_url: hub_url.into(),
             registration_token: registration_token.into(),
             cluster_name: None,
             cluster_name_prefix: "clusternet-cluster".to_owned(),
@@ -218,8 +216,8 @@ impl Config {
             kube_qps: 50.0,
             kube_burst: 100,
             gates: Gates::default(),
-            child_url: String::new(),
-            child_ca: Vec::new(),
+            member_url: String::new(),
+            member_ca: Vec::new(),
             tunnel_targets: Vec::new(),
             service_cidr: None,
             cluster_cidr: None,
@@ -232,43 +230,43 @@ impl Config {
         }
     }
 
-    /// Checks everything.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// All faults at once.
+    /// Lists every problem.
     pub fn check(&self) -> Result<(), ConfigError> {
         let mut problems = Vec::new();
-        let mut demand = |holds: bool, problem: String| {
-            if !holds {
+        let mut require = |is_valid: bool, problem: String| {
+            if !is_valid {
                 problems.push(problem);
             }
         };
-        demand(
-            self.parent_url.starts_with("https://") || self.parent_url.starts_with("http://"),
+        require(
+            self.hub_url.starts_with("https://") || self.hub_url.starts_with("http://"),
             format!(
                 "--cluster-reg-parent-url: {:?} is not an http or https URL",
-                self.parent_url
+                self.hub_url
             ),
         );
-        demand(
+        require(
             is_token(&self.registration_token),
             "--cluster-reg-token: neither a bootstrap token nor a service account token".to_owned(),
         );
         let limit = Duration::from_mins(10);
-        demand(
+        require(
             self.token_lifetime.is_none_or(|lifetime| lifetime >= limit),
             "--cluster-token-lifetime: must be at least 10m, the minimum in Kubernetes, or 0s to keep the \
              long-lived token"
                 .to_owned(),
         );
         if let Some(name) = &self.cluster_name {
-            demand(
+            require(
                 name.len() <= NAME_LIMIT && names::is_dns1123_label(name).is_ok(),
                 format!("--cluster-reg-name: {name:?} is not a DNS label of at most {NAME_LIMIT} characters"),
             );
         }
         let prefix_limit = NAME_LIMIT - api::names::SUFFIX_LENGTH - 1;
-        demand(
+        require(
             self.cluster_name_prefix.len() <= prefix_limit
                 && names::is_dns1123_label(&self.cluster_name_prefix).is_ok(),
             format!(
@@ -277,12 +275,12 @@ impl Config {
             ),
         );
         if let Some(namespace) = &self.cluster_namespace {
-            demand(
+            require(
                 names::is_dns1123_label(namespace).is_ok(),
                 format!("--cluster-reg-namespace: {namespace:?} is not a DNS label of at most 63 characters"),
             );
         }
-        demand(
+        require(
             self.sync_mode != SyncMode::Push || self.gates.app_pusher,
             "--cluster-sync-mode: Push needs the feature gate AppPusher".to_owned(),
         );
@@ -290,17 +288,17 @@ impl Config {
             ("--cluster-status-update-frequency", self.report_interval),
             ("--cluster-status-collect-frequency", self.collect_interval),
         ] {
-            demand(
+            require(
                 interval >= Duration::from_secs(1),
                 format!("{flag}: {interval:?} is less than 1s"),
             );
         }
         let predictor = &self.predictor.address;
-        demand(
+        require(
             predictor.is_empty() || predictor.starts_with("http://") || predictor.starts_with("https://"),
             format!("--predictor-addr: {predictor:?} is not an http or https URL"),
         );
-        demand(
+        require(
             !self.predictor.direct_access || self.built_in_predictor().is_none(),
             "--predictor-direct-access: needs --predictor-addr, because the built-in predictor is only \
              reachable through the tunnel"
@@ -308,26 +306,26 @@ impl Config {
         );
         for target in &self.tunnel_targets {
             let parts = target.rsplit_once(':');
-            let fits = parts.is_some_and(|(host, port)| {
+            let is_host_port = parts.is_some_and(|(host, port)| {
                 !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok()
             });
-            demand(
-                target == "*" || fits,
+            require(
+                target == "*" || is_host_port,
                 format!("--tunnel-targets: {target:?} is neither HOST:PORT nor *"),
             );
         }
-        demand(
+        require(
             (0.0..=1.0).contains(&self.promotion.threshold),
             format!(
                 "--labels-aggregate-threshold: {} is not between 0 and 1",
                 self.promotion.threshold
             ),
         );
-        demand(
+        require(
             !self.identity.is_empty(),
             "the leader election identity is empty".to_owned(),
         );
-        demand(
+        require(
             self.renew_deadline < self.lease_duration && self.retry_period < self.renew_deadline,
             "--leader-elect-*: retry period < renew deadline < lease duration must hold".to_owned(),
         );
@@ -338,7 +336,7 @@ impl Config {
         }
     }
 
-    /// Where the predictor answers, as the parent is told: empty without one.
+    /// Returns the predictor address to report to the hub, which is empty if the predictor is disabled.
     pub(crate) fn predictor_address(&self) -> String {
         if !self.gates.predictor {
             return String::new();
@@ -349,7 +347,7 @@ impl Config {
         }
     }
 
-    /// The `host:port` that stands for the built-in predictor, if that is the one.
+    /// Returns the virtual `host:port` of the built-in predictor, if it is in use.
     pub(crate) fn built_in_predictor(&self) -> Option<String> {
         let is_built_in = self.gates.predictor && self.predictor.address.is_empty();
         is_built_in.then(|| format!("localhost:{}", self.predictor.port))
@@ -357,7 +355,7 @@ impl Config {
 
     /// The `host:port`s that the hub may dial.
     pub(crate) fn dial_targets(&self) -> Vec<String> {
-        host_port(&self.child_url)
+        host_port(&self.member_url)
             .into_iter()
             .chain(host_port(&self.predictor_address()))
             .chain(self.tunnel_targets.iter().cloned())
@@ -405,8 +403,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_tokens_from_other_texts() {
-        for (token, good) in [
+    fn recognizes_tokens() {
+        for (token, is_valid) in [
             ("abcdef.0123456789abcdef", true),
             ("abcde.0123456789abcdef", false),
             ("abcdef.0123456789abcde", false),
@@ -418,14 +416,14 @@ mod tests {
             ("a..c", false),
             ("", false),
         ] {
-            assert_eq!(is_token(token), good, "{token:?}");
+            assert_eq!(is_token(token), is_valid, "{token:?}");
         }
     }
 
     #[test]
-    fn the_hub_may_dial_the_api_server_the_predictor_and_what_was_named() {
+    fn allows_dialing_the_api_server_predictor_and_extra_targets() {
         let mut config = Config::new("https://parent:6443", "abcdef.0123456789abcdef", "host_1");
-        config.child_url = "https://10.96.0.1".to_owned();
+        config.member_url = "https://10.96.0.1".to_owned();
         config.gates.predictor = false;
         assert_eq!(config.dial_targets(), ["10.96.0.1:443"]);
         config.gates.predictor = true;
@@ -440,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn all_faults_are_told_at_once() {
+    fn reports_all_problems_together() {
         let good = Config::new("https://parent:6443", "abcdef.0123456789abcdef", "host_1");
         assert_eq!(good.check(), Ok(()));
         let mut bad = Config::new("parent", "x", "");
@@ -506,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn the_child_may_be_dialed() {
+    fn extracts_host_and_port() {
         for (url, target) in [
             ("https://10.0.0.1", Some("10.0.0.1:443")),
             ("https://10.0.0.1:6443/prefix", Some("10.0.0.1:6443")),

@@ -1,4 +1,4 @@
-//! Publishes, in the dedicated namespace, how the parent reaches into the child.
+//! Publishes the credential with which the hub accesses the member, as a Secret in the cluster namespace.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,91 +15,91 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::error::chain;
 
-/// How long a token is asked for.
+/// The requested token lifetime.
 const TOKEN_SECONDS: i64 = 24 * 3_600;
-/// Between two looks at the credential in the child.
-const LOOK_PERIOD: Duration = Duration::from_mins(1);
-/// Between two looks at what is published.
-const PUBLISHED_PERIOD: Duration = Duration::from_mins(10);
+/// The interval between checks of the credential in the member.
+const POLL_PERIOD: Duration = Duration::from_mins(1);
+/// The interval between checks of the published Secret.
+const RESYNC_PERIOD: Duration = Duration::from_mins(10);
 
-/// Publishes for one session.
+/// Publishes the credential for one session.
 pub(crate) struct Publisher {
     pub(crate) config: Arc<Config>,
     pub(crate) env: Env,
-    pub(crate) child: Client,
-    pub(crate) parent: Client,
+    pub(crate) member: Client,
+    pub(crate) hub: Client,
     pub(crate) namespace: String,
     pub(crate) cluster_id: String,
 }
 
-/// A credential in the child.
+/// A credential for the member's API server.
 #[derive(Clone, PartialEq, Eq)]
 struct Token {
     token: String,
     ca: Vec<u8>,
     account_uid: String,
-    /// When no other is needed; `None`: it lasts as long as its Secret. If the clock is set back to before it was made,
-    /// it is not valid yet.
+    /// The period in which the token needs no renewal, or `None` if it lasts as long as its Secret. It has a start
+    /// because the token is not valid yet if the clock is set back to before it was issued.
     fresh: Option<Range<Timestamp>>,
 }
 
 impl Token {
-    /// Whether it need not be asked for again.
+    /// Returns whether the token can be reused.
     fn is_fresh(&self, account_uid: &str, now: Timestamp) -> bool {
         self.account_uid == account_uid && self.fresh.as_ref().is_some_and(|fresh| fresh.contains(&now))
     }
 }
 
 impl Publisher {
-    /// Publishes for ever; dropping the future ends it.
+    /// Runs until the future is dropped.
     pub(crate) async fn run(self) {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
-        let mut held: Option<Token> = None;
+        let mut cached: Option<Token> = None;
         let mut published: Option<(Instant, Token)> = None;
         loop {
             let result = async {
-                let token = self.current(held.as_ref()).await?;
+                let token = self.current(cached.as_ref()).await?;
                 let is_published = published
                     .as_ref()
-                    .is_some_and(|(at, last)| *last == token && at.elapsed() < PUBLISHED_PERIOD);
+                    .is_some_and(|(at, last)| *last == token && at.elapsed() < RESYNC_PERIOD);
                 if !is_published {
                     self.publish(&token).await?;
                     published = Some((Instant::now(), token.clone()));
                 }
                 Ok::<_, kubeio::Error>(token)
             };
-            let pause = match result.await {
+            let delay = match result.await {
                 Ok(token) => {
-                    held = Some(token);
+                    cached = Some(token);
                     backoff.reset();
-                    LOOK_PERIOD
+                    POLL_PERIOD
                 }
                 Err(error) => {
                     tracing::warn!(error = %chain(&error), "cannot publish the member cluster's credential to the hub");
                     backoff.next_delay(self.env.random_u64())
                 }
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 
-    /// A token of the deployer's service account: that of its Secret if there is one, else a short-lived one, kept
-    /// until it has to be renewed.
-    async fn current(&self, held: Option<&Token>) -> Result<Token, kubeio::Error> {
+    /// Returns a token of the deployer's ServiceAccount: the one in its Secret if that exists, or else a short-lived
+    /// one that is cached until renewal.
+    async fn current(&self, cached: Option<&Token>) -> Result<Token, kubeio::Error> {
         let account_uid = meta::uid(&self.account().await?).to_owned();
-        if let Some(lasting) = self.lasting(&account_uid).await? {
-            return Ok(lasting);
+        if let Some(long_lived) = self.long_lived(&account_uid).await? {
+            return Ok(long_lived);
         }
-        match held.filter(|held| held.is_fresh(&account_uid, self.env.now())) {
-            Some(held) => Ok(held.clone()),
+        match cached.filter(|cached| cached.is_fresh(&account_uid, self.env.now())) {
+            Some(cached) => Ok(cached.clone()),
             None => self.request(account_uid).await,
         }
     }
 
-    async fn lasting(&self, account_uid: &str) -> Result<Option<Token>, kubeio::Error> {
+    async fn long_lived(&self, account_uid: &str) -> Result<Option<Token>, kubeio::Error> {
         let namespace = Some(self.config.namespace.as_str());
         let found = self
-            .child
+            .member
             .get_opt(&kubernetes::SECRETS, namespace, names::APP_DEPLOYER)
             .await?;
         Ok(found.and_then(|found| {
@@ -119,9 +119,9 @@ impl Publisher {
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"audiences": [], "expirationSeconds": TOKEN_SECONDS},
         });
-        let asked = self.env.now();
-        let answer = self
-            .child
+        let issued = self.env.now();
+        let response = self
+            .member
             .create_subresource(
                 &kubernetes::SERVICE_ACCOUNTS,
                 Some(&self.config.namespace),
@@ -130,19 +130,19 @@ impl Publisher {
                 &request,
             )
             .await?;
-        let status = &answer["status"];
+        let status = &response["status"];
         Ok(Token {
             token: status["token"].as_str().unwrap_or_default().to_owned(),
             ca: self.ca().await?,
             account_uid,
-            fresh: Some(asked..renewal(asked, status["expirationTimestamp"].as_str())),
+            fresh: Some(issued..renewal_time(issued, status["expirationTimestamp"].as_str())),
         })
     }
 
     async fn account(&self) -> Result<Value, kubeio::Error> {
         let namespace = Some(self.config.namespace.as_str());
         let found = self
-            .child
+            .member
             .get_opt(&kubernetes::SERVICE_ACCOUNTS, namespace, names::APP_DEPLOYER)
             .await?;
         if let Some(account) = found {
@@ -156,17 +156,17 @@ impl Publisher {
                 "labels": {labels::CREATED_BY: labels::CREATED_BY_AGENT},
             },
         });
-        self.child
+        self.member
             .create(&kubernetes::SERVICE_ACCOUNTS, namespace, &account)
             .await
     }
 
     async fn ca(&self) -> Result<Vec<u8>, kubeio::Error> {
-        if !self.config.child_ca.is_empty() {
-            return Ok(self.config.child_ca.clone());
+        if !self.config.member_ca.is_empty() {
+            return Ok(self.config.member_ca.clone());
         }
         let map = self
-            .child
+            .member
             .get_opt(
                 &kubernetes::CONFIG_MAPS,
                 Some(&self.config.namespace),
@@ -174,7 +174,7 @@ impl Publisher {
             )
             .await?;
         let pem = map.as_ref().and_then(|map| map["data"]["ca.crt"].as_str());
-        // A young namespace gets its copy a moment later. A credential without it could not be used.
+        // A new namespace gets this ConfigMap a moment later. The credential is unusable without the CA.
         let missing = || kubeio::Error::Answer {
             request: format!("GET ConfigMap {}/kube-root-ca.crt", self.config.namespace),
             problem: "the member cluster's CA is not published in it yet".to_owned(),
@@ -189,16 +189,14 @@ impl Publisher {
     async fn publish(&self, token: &Token) -> Result<(), kubeio::Error> {
         let namespace = Some(self.namespace.as_str());
         let name = names::CHILD_DEPLOYER_SECRET;
-        let wanted = published_secret(&self.config, &self.cluster_id, &self.namespace, token);
-        let Some(current) = self.parent.get_opt(&kubernetes::SECRETS, namespace, name).await? else {
-            self.parent
-                .create(&kubernetes::SECRETS, namespace, &wanted)
-                .await?;
+        let desired = published_secret(&self.config, &self.cluster_id, &self.namespace, token);
+        let Some(current) = self.hub.get_opt(&kubernetes::SECRETS, namespace, name).await? else {
+            self.hub.create(&kubernetes::SECRETS, namespace, &desired).await?;
             return Ok(());
         };
-        match update(&current, wanted) {
+        match update(&current, desired) {
             Some(changed) => self
-                .parent
+                .hub
                 .replace(&kubernetes::SECRETS, namespace, name, &changed)
                 .await
                 .map(drop),
@@ -232,31 +230,31 @@ fn published_secret(config: &Config, cluster_id: &str, namespace: &str, token: &
             "token": secret::encode(token),
             "service-account.name": secret::encode(names::APP_DEPLOYER),
             "service-account.uid": secret::encode(account_uid),
-            names::ADVERTISE_URL_KEY: secret::encode(&config.child_url),
+            names::ADVERTISE_URL_KEY: secret::encode(&config.member_url),
         },
     })
 }
 
-/// The Secret as it is to be, or `None`: it is so already, somebody froze it, or it is going.
-fn update(current: &Value, wanted: Value) -> Option<Value> {
+/// Returns the updated Secret, or `None` if it is up to date, frozen or being deleted.
+fn update(current: &Value, desired: Value) -> Option<Value> {
     let frozen = meta::annotation(current, annotations::AUTO_UPDATE) != Some("true");
-    if frozen || meta::is_deleting(current) || current["data"] == wanted["data"] {
+    if frozen || meta::is_deleting(current) || current["data"] == desired["data"] {
         return None;
     }
     let mut changed = current.clone();
-    changed["data"] = wanted["data"].clone();
+    changed["data"] = desired["data"].clone();
     Some(changed)
 }
 
-/// When four fifths of a token's life are over.
-fn renewal(asked: Timestamp, expires: Option<&str>) -> Timestamp {
+/// Returns the time at which four fifths of a token's lifetime have passed.
+fn renewal_time(issued: Timestamp, expires: Option<&str>) -> Timestamp {
     let expires = expires.and_then(|text| text.parse::<Timestamp>().ok());
     let seconds = expires.map_or(TOKEN_SECONDS, |expires| {
-        (expires.as_second() - asked.as_second()).max(0)
+        (expires.as_second() - issued.as_second()).max(0)
     });
-    asked
+    issued
         .checked_add(jiff::SignedDuration::from_secs(seconds / 5 * 4))
-        .unwrap_or(asked)
+        .unwrap_or(issued)
 }
 
 #[cfg(test)]
@@ -275,7 +273,7 @@ mod tests {
     #[test]
     fn the_secret_has_all_keys_and_is_left_alone_when_frozen() {
         let mut config = Config::new("https://p", "abcdef.0123456789abcdef", "host_1");
-        config.child_url = "https://10.0.0.1:6443".to_owned();
+        config.member_url = "https://10.0.0.1:6443".to_owned();
         let first = published_secret(&config, "id-1", "clusternet-x", &token("a"));
         let keys: Vec<&String> = first["data"].as_object().unwrap().keys().collect();
         assert_eq!(
@@ -298,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_held_while_its_account_lives_and_its_time_has_not_come() {
+    fn reuses_a_token_until_renewal_or_an_account_change() {
         let at = |text: &str| -> Timestamp { text.parse().unwrap() };
         for (renew_at, account, now, expected) in [
             (Some("2026-01-01T12:00:00Z"), "u", "2026-01-01T11:59:59Z", true),
@@ -326,11 +324,11 @@ mod tests {
 
     #[test]
     fn tokens_are_renewed_before_they_expire() {
-        let asked: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
+        let issued: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         assert_eq!(
-            renewal(asked, Some("2026-01-01T01:00:00Z")).to_string(),
+            renewal_time(issued, Some("2026-01-01T01:00:00Z")).to_string(),
             "2026-01-01T00:48:00Z"
         );
-        assert_eq!(renewal(asked, None).to_string(), "2026-01-01T19:12:00Z");
+        assert_eq!(renewal_time(issued, None).to_string(), "2026-01-01T19:12:00Z");
     }
 }

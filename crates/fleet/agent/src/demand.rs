@@ -1,4 +1,4 @@
-//! Asks the hub what its Subscriptions want in this cluster.
+//! Queries the hub for what its Subscriptions need in this cluster.
 
 use api::proxies;
 use deployer::demand::{Demand, Source};
@@ -8,24 +8,24 @@ use runtime::Chain;
 
 use crate::payloads;
 
-/// The hub, as one cluster asks it.
+/// A client of the hub's `sockets/{id}/demand` endpoint.
 #[derive(Debug)]
-pub(crate) struct Hub {
-    pub(crate) parent: Client,
+pub(crate) struct HubDemand {
+    pub(crate) client: Client,
     pub(crate) cluster_id: String,
 }
 
-impl Source for Hub {
+impl Source for HubDemand {
     fn demand<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Result<Option<Demand>, String>> {
         Box::pin(async move {
-            let path = format!("{}/sockets/{}/demand", payloads::root(), self.cluster_id);
-            match self.parent.get_path(&path).await {
-                Ok(answer) => serde_json::from_value(answer)
+            let path = format!("{}/sockets/{}/demand", payloads::api_root(), self.cluster_id);
+            match self.client.get_path(&path).await {
+                Ok(response) => serde_json::from_value(response)
                     .map(Some)
                     .map_err(|error| error.to_string()),
                 // The controllers of Clusternet and of earlier releases do not grant it, and their hubs do not serve it.
                 Err(error) if error.is_forbidden() || error.is_not_found() => Ok(None),
-                Err(error) => match payloads::features(&self.parent).await {
+                Err(error) => match payloads::features(&self.client).await {
                     Some(features) if !features.contains(&proxies::DEMAND_FEATURE) => Ok(None),
                     Some(_) | None => Err(Chain(&error).to_string()),
                 },

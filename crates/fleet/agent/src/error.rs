@@ -1,27 +1,25 @@
-//! Why an agent ends.
+//! The agent's errors.
 
 use std::fmt;
 
-/// Why an agent cannot go on.
+/// An error that keeps the agent from proceeding.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The configuration has faults.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// A request failed.
     #[error("cannot {doing}")]
     Request {
-        /// What was being done.
+        /// The operation that failed.
         doing: String,
-        /// Why not.
         source: kubeio::Error,
     },
-    /// The parent does not know the token that the agent registers with; only a person can give it another.
+    /// The hub rejected the registration token. Only an operator can provide a new one.
     #[error(
         "the hub rejected --cluster-reg-token: run `tombolo join` for a new token, apply its output in this \
          cluster, and restart the agent"
     )]
-    TokenRefused(#[source] kubeio::Error),
+    TokenRejected(#[source] kubeio::Error),
     /// The cluster's id is registered under another name.
     #[error(
         "the cluster id is already used by cluster {name:?}; {remedy}; if it is that cluster, set \
@@ -30,7 +28,7 @@ pub enum Error {
     IdTaken {
         /// The name of the cluster that has the id.
         name: String,
-        /// What a cloned cluster does about it.
+        /// How to give a cloned cluster its own ID.
         remedy: String,
     },
     /// The tunnel cannot be set up.
@@ -39,17 +37,20 @@ pub enum Error {
 }
 
 impl Error {
-    /// Says what was being done when a request failed.
-    pub(crate) fn doing(doing: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
-        let doing = doing.into();
-        move |source| Self::Request { doing, source }
+    /// Returns a function that wraps a request error with the operation that failed.
+    pub(crate) fn context(context: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
+        let context = context.into();
+        move |source| Self::Request {
+            doing: context,
+            source,
+        }
     }
 }
 
 /// Everything that is wrong with a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
-    /// One sentence for each fault, beginning with the flag.
+    /// One message per problem, starting with the flag.
     pub problems: Vec<String>,
 }
 
@@ -61,7 +62,7 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// An error with its causes.
+/// Formats an error with its causes.
 pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     runtime::Chain(error).to_string()
 }

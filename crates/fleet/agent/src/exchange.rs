@@ -1,5 +1,5 @@
-//! Makes of the credential that the parent has handed out, which never ends, one that ends soon and is renewed in time:
-//! an old copy of it, in a backup or on a disk, opens nothing.
+//! Exchanges the long-lived token from registration for an expiring one and renews that in time, so that an old copy in
+//! a backup or on a disk is useless.
 
 use std::time::Duration;
 
@@ -10,29 +10,29 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::error::chain;
-use crate::parent::{Credential, ParentConnector};
+use crate::hub::{Credential, HubConnector};
 use crate::registration::Membership;
 
-/// How much shorter than asked for a token may last; parents round.
+/// The tolerance for token lifetimes, which API servers round.
 const SLACK: SignedDuration = SignedDuration::from_mins(1);
 /// The shortest capped token that can be renewed in time. kube-apiserver allows no lower cap.
-const LOWEST_CAP: Duration = Duration::from_hours(1);
-/// Before the announcement is tried again.
+const MIN_CAPPED_LIFETIME: Duration = Duration::from_hours(1);
+/// The delay before retrying to report the expiry.
 const RETRY: Duration = Duration::from_mins(1);
 
-/// What a service account's token says about itself. Not verified: it is the agent's own.
+/// The claims of a ServiceAccount token. They are not verified, because the token is the agent's own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Claims {
     namespace: String,
     account: String,
-    begins: Timestamp,
-    /// When it ends; `None`: with its Secret.
-    pub(crate) ends: Option<Timestamp>,
+    issued_at: Timestamp,
+    /// `None` if the token lasts as long as its Secret.
+    pub(crate) expires_at: Option<Timestamp>,
 }
 
 impl Claims {
-    /// Of a token; `None` if it is not a service account's.
-    pub(crate) fn of(token: &str) -> Option<Self> {
+    /// Returns `None` unless the token is a ServiceAccount token.
+    pub(crate) fn parse(token: &str) -> Option<Self> {
         let payload = token.split('.').nth(1)?;
         let mut standard: String = payload
             .chars()
@@ -54,42 +54,47 @@ impl Claims {
         Some(Self {
             namespace: namespace.to_owned(),
             account: account.to_owned(),
-            begins: time("iat").unwrap_or_default(),
-            ends: time("exp"),
+            issued_at: time("iat").unwrap_or_default(),
+            expires_at: time("exp"),
         })
     }
 
-    /// Whether it is time for another one: half of its life is over, or it would last longer than is wanted now.
+    /// Returns whether the token should be replaced: half its lifetime has passed, or it lasts longer than `lifetime`.
     pub(crate) fn is_due(&self, lifetime: Duration, now: Timestamp) -> bool {
-        let Some(ends) = self.ends else { return true };
-        let life = ends.duration_since(self.begins);
-        let wanted = SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::MAX);
-        let limit = wanted.checked_add(SLACK).unwrap_or(wanted);
-        life > limit || now.duration_since(self.begins) >= life / 2
+        let Some(expires_at) = self.expires_at else {
+            return true;
+        };
+        let duration = expires_at.duration_since(self.issued_at);
+        let desired = SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::MAX);
+        let limit = desired.checked_add(SLACK).unwrap_or(desired);
+        duration > limit || now.duration_since(self.issued_at) >= duration / 2
     }
 
-    /// Whether it lasts that long.
+    /// Returns whether the token's total lifetime is at least `lifetime`.
     fn lasts(&self, lifetime: Duration) -> bool {
-        let wanted = SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::MAX);
-        self.ends
-            .is_some_and(|ends| ends.duration_since(self.begins) >= wanted - SLACK)
+        let desired = SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::MAX);
+        self.expires_at
+            .is_some_and(|expires_at| expires_at.duration_since(self.issued_at) >= desired - SLACK)
     }
 }
 
-/// A membership with a new token in the place of one that is due; `None` if the parent gives none, or if it is not due.
+/// Returns the membership with a new token, or `None` if the token is not due or the hub issues none.
 pub(crate) async fn exchange(
-    parent: &Client,
+    hub: &Client,
     membership: &Membership,
     lifetime: Option<Duration>,
     now: Timestamp,
 ) -> Option<Membership> {
     let lifetime = lifetime?;
-    let held = Claims::of(&membership.credential.token)?;
-    if !held.is_due(lifetime, now) {
+    let current = Claims::parse(&membership.credential.token)?;
+    if !current.is_due(lifetime, now) {
         return None;
     }
-    match request(parent, &held, lifetime).await {
-        Ok(token) if Claims::of(&token).is_some_and(|claims| claims.lasts(lifetime.min(LOWEST_CAP))) => {
+    match request(hub, &current, lifetime).await {
+        Ok(token)
+            if Claims::parse(&token)
+                .is_some_and(|claims| claims.lasts(lifetime.min(MIN_CAPPED_LIFETIME))) =>
+        {
             Some(Membership {
                 credential: Credential {
                     token,
@@ -113,70 +118,73 @@ pub(crate) async fn exchange(
     }
 }
 
-async fn request(parent: &Client, held: &Claims, lifetime: Duration) -> Result<String, kubeio::Error> {
+async fn request(hub: &Client, current: &Claims, lifetime: Duration) -> Result<String, kubeio::Error> {
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "spec": {"audiences": [], "expirationSeconds": lifetime.as_secs()},
     });
-    let answer = parent
+    let response = hub
         .create_subresource(
             &kubernetes::SERVICE_ACCOUNTS,
-            Some(&held.namespace),
-            &held.account,
+            Some(&current.namespace),
+            &current.account,
             "token",
             &request,
         )
         .await?;
-    Ok(answer["status"]["token"].as_str().unwrap_or_default().to_owned())
+    Ok(response["status"]["token"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned())
 }
 
-/// The membership with the parent's present authority, if that is another than the held one and fits the parent.
-pub(crate) async fn with_authority(
-    connector: &dyn ParentConnector,
-    held: &Membership,
+/// Returns the membership with the hub's current CA, if that has changed and verifies the hub.
+pub(crate) async fn with_rotated_ca(
+    connector: &dyn HubConnector,
+    current: &Membership,
     request: &Value,
 ) -> Result<Option<Membership>, kubeio::Error> {
     let offered = secret::decode(&request["status"]["caCertificate"]).filter(|pem| !pem.is_empty());
-    if offered.is_none() || offered == held.credential.ca {
+    if offered.is_none() || offered == current.credential.ca {
         return Ok(None);
     }
     let membership = Membership {
         credential: Credential {
-            token: held.credential.token.clone(),
+            token: current.credential.token.clone(),
             ca: offered,
         },
-        ..held.clone()
+        ..current.clone()
     };
-    let with_it = connector.connect(&membership.credential)?;
-    let found = with_it
+    let client = connector.connect(&membership.credential)?;
+    let found = client
         .get(&clusters::REGISTRATION_REQUESTS, None, meta::name(request))
         .await;
     found.map(|_| Some(membership))
 }
 
-/// Says on the ManagedCluster until when the agent needs nothing else, or that it has nothing of its own, for ever: the
-/// parent may put away the credential that never ends as long as that is so.
-pub(crate) async fn announce(
-    parent: &Client,
+/// Keeps the token's expiry annotation on the ManagedCluster up to date, and removes it if the token does not expire.
+/// Until that time the hub may revoke the long-lived token. Never returns.
+pub(crate) async fn report_expiry(
+    hub: &Client,
     managed: &Cache,
     lifetime: Option<Duration>,
-    held: &Membership,
+    current: &Membership,
 ) {
-    let ends = lifetime.and_then(|_| Claims::of(&held.credential.token)?.ends);
+    let expires_at = lifetime.and_then(|_| Claims::parse(&current.credential.token)?.expires_at);
     managed.ready().await;
     let mut changes = managed.subscribe();
     loop {
         let patch = managed
             .list()
             .first()
-            .and_then(|cluster| Some((cluster.clone(), announcement(cluster, ends)?)));
+            .and_then(|cluster| Some((cluster.clone(), expiry_patch(cluster, expires_at)?)));
         if let Some((cluster, patch)) = patch {
             let (namespace, name) = (Some(meta::namespace(&cluster)), meta::name(&cluster));
             let resource = &clusters::MANAGED_CLUSTERS;
-            let said = parent
+            let patched = hub
                 .patch(resource, namespace, name, None, Patch::Merge, &patch)
                 .await;
-            match said {
+            match patched {
                 Ok(cluster) => managed.put(cluster),
                 Err(error) => {
                     tracing::debug!(error = %chain(&error), "it is not said when the credential ends");
@@ -189,12 +197,12 @@ pub(crate) async fn announce(
     }
 }
 
-/// What has to change on a ManagedCluster so that it says when the credential ends; `None` if it does.
-fn announcement(cluster: &Value, ends: Option<Timestamp>) -> Option<Value> {
-    let wanted = ends.map(|ends| ends.to_string());
-    let said = meta::annotation(cluster, annotations::CREDENTIAL_EXPIRY);
-    (said != wanted.as_deref())
-        .then(|| json!({"metadata": {"annotations": {annotations::CREDENTIAL_EXPIRY: wanted}}}))
+/// Returns the patch that updates a ManagedCluster's expiry annotation, or `None` if it is up to date.
+fn expiry_patch(cluster: &Value, expires_at: Option<Timestamp>) -> Option<Value> {
+    let desired = expires_at.map(|expires_at| expires_at.to_string());
+    let current = meta::annotation(cluster, annotations::CREDENTIAL_EXPIRY);
+    (current != desired.as_deref())
+        .then(|| json!({"metadata": {"annotations": {annotations::CREDENTIAL_EXPIRY: desired}}}))
 }
 
 #[cfg(test)]
@@ -208,9 +216,9 @@ mod tests {
     }
 
     #[test]
-    fn a_token_says_whose_it_is_and_when_it_ends() {
+    fn parses_the_subject_and_expiry() {
         let subject = "system:serviceaccount:clusternet-x:clusternet-y";
-        let claims = Claims::of(&token(
+        let claims = Claims::parse(&token(
             &json!({"sub": subject, "iat": 100, "exp": 200, "a": "???>>>"}),
         ))
         .unwrap();
@@ -218,8 +226,13 @@ mod tests {
             (claims.namespace.as_str(), claims.account.as_str()),
             ("clusternet-x", "clusternet-y")
         );
-        assert_eq!(claims.ends.map(Timestamp::as_second), Some(200));
-        assert_eq!(Claims::of(&token(&json!({"sub": subject}))).unwrap().ends, None);
+        assert_eq!(claims.expires_at.map(Timestamp::as_second), Some(200));
+        assert_eq!(
+            Claims::parse(&token(&json!({"sub": subject})))
+                .unwrap()
+                .expires_at,
+            None
+        );
         for other in [
             "token-1".to_owned(),
             "abcdef.0123456789abcdef".to_owned(),
@@ -229,14 +242,14 @@ mod tests {
             token(&json!({"sub": "system:serviceaccount:x"})),
             token(&json!([])),
         ] {
-            assert_eq!(Claims::of(&other), None, "{other}");
+            assert_eq!(Claims::parse(&other), None, "{other}");
         }
     }
 
     #[test]
     fn a_token_is_renewed_at_half_of_its_life() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        for (begins, ends, lifetime, now, expected) in [
+        for (issued_at, expires_at, lifetime, now, expected) in [
             (0, None, 3_600, 0, true),
             (0, Some(3_600), 3_600, 0, false),
             (0, Some(3_600), 3_600, 1_799, false),
@@ -244,7 +257,7 @@ mod tests {
             (0, Some(3_600), 3_600, 9_999, true),
             // The clock was set back.
             (5_000, Some(8_600), 3_600, 0, false),
-            // It was asked for with another flag.
+            // The token was requested with a different flag value.
             (0, Some(36_000), 3_600, 1, true),
             (0, Some(3_600), 36_000, 1, false),
             (0, Some(3_607), 3_600, 1, false),
@@ -252,24 +265,24 @@ mod tests {
             let claims = Claims {
                 namespace: String::new(),
                 account: String::new(),
-                begins: at(begins),
-                ends: ends.map(at),
+                issued_at: at(issued_at),
+                expires_at: expires_at.map(at),
             };
             let due = claims.is_due(Duration::from_secs(lifetime), at(now));
-            assert_eq!(due, expected, "{begins} {ends:?} {lifetime} {now}");
+            assert_eq!(due, expected, "{issued_at} {expires_at:?} {lifetime} {now}");
         }
     }
 
     #[test]
-    fn says_when_it_ends_once() {
-        let ends = Some(Timestamp::from_second(1_800_000_000).unwrap());
+    fn reports_the_expiry_once() {
+        let expires_at = Some(Timestamp::from_second(1_800_000_000).unwrap());
         let mut cluster = json!({"metadata": {"name": "edge-7"}});
-        assert_eq!(announcement(&cluster, None), None);
-        let patch = announcement(&cluster, ends).unwrap();
+        assert_eq!(expiry_patch(&cluster, None), None);
+        let patch = expiry_patch(&cluster, expires_at).unwrap();
         machinery::patch::merge_patch(&mut cluster, &patch);
-        assert_eq!(announcement(&cluster, ends), None);
-        let patch = announcement(&cluster, None).unwrap();
+        assert_eq!(expiry_patch(&cluster, expires_at), None);
+        let patch = expiry_patch(&cluster, None).unwrap();
         machinery::patch::merge_patch(&mut cluster, &patch);
-        assert_eq!(announcement(&cluster, None), None);
+        assert_eq!(expiry_patch(&cluster, None), None);
     }
 }

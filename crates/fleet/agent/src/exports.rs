@@ -1,6 +1,6 @@
-//! Carries out what [`distribution::services::export`] decides about the child's ServiceExports.
+//! Executes the plans of [`distribution::services::export`] for the member's ServiceExports.
 //!
-//! Services and EndpointSlices of the child are watched only while there is an export.
+//! The member's Services and EndpointSlices are watched only while an export exists.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -20,58 +20,57 @@ use serde_json::{Value, json};
 
 use crate::error::chain;
 
-/// How many exports are worked on at once.
+/// The number of exports reconciled concurrently.
 const WORKERS: usize = 2;
-/// How long an export waits for the first look at the child.
-const FIRST_LOOK: Duration = Duration::from_secs(10);
-/// And then again after this.
-const NEXT_LOOK: Duration = Duration::from_mins(1);
+/// How long an export waits for the member's caches to sync.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// The requeue delay after that wait times out.
+const SYNC_RETRY: Duration = Duration::from_mins(1);
 
-/// The exports of one session.
+/// The ServiceExport controller of one session.
 pub(crate) struct Exports {
     env: Env,
-    child: Client,
-    parent: Client,
-    /// The dedicated namespace on the parent.
+    member: Client,
+    hub: Client,
+    /// The cluster namespace on the hub.
     namespace: String,
 }
 
-/// What is watched all the time, and of the child what is watched while there is an export.
-struct Watched {
+/// The controller's caches. `member` is set only while an export exists.
+struct Informers {
     exports: Cache,
     copies: Cache,
-    child: Mutex<Option<Originals>>,
+    member: Mutex<Option<MemberCaches>>,
 }
 
-/// Of the child.
 #[derive(Clone)]
-struct Originals {
+struct MemberCaches {
     services: Cache,
     slices: Cache,
 }
 
 impl Exports {
-    /// Those of a child with this dedicated namespace.
-    pub(crate) fn new(env: &Env, child: &Client, parent: &Client, namespace: &str) -> Self {
+    /// Creates the controller for a member with this cluster namespace.
+    pub(crate) fn new(env: &Env, member: &Client, hub: &Client, namespace: &str) -> Self {
         Self {
             env: env.clone(),
-            child: child.clone(),
-            parent: parent.clone(),
+            member: member.clone(),
+            hub: hub.clone(),
             namespace: namespace.to_owned(),
         }
     }
 
-    /// Serves exports until the token is cancelled, or takes back what was exported, and waits for that.
-    pub(crate) async fn run(self, service: Service, over: &CancellationToken) {
+    /// Serves exports, or withdraws them if `service` is off. Returns when `stop` is cancelled.
+    pub(crate) async fn run(self, service: Service, stop: &CancellationToken) {
         match service {
-            Service::On => self.serve(over).await,
-            Service::Off => self.take_back().await,
+            Service::On => self.serve(stop).await,
+            Service::Off => self.withdraw().await,
         }
-        over.cancelled().await;
+        stop.cancelled().await;
     }
 
-    async fn serve(&self, over: &CancellationToken) {
-        let version = self.child.await_version(Duration::from_mins(1), &self.env).await;
+    async fn serve(&self, stop: &CancellationToken) {
+        let version = self.member.await_version(Duration::from_mins(1), &self.env).await;
         if !services::is_served_by(&version) {
             tracing::warn!(
                 version,
@@ -83,14 +82,14 @@ impl Exports {
             project: trimmed,
             ..CacheOptions::namespace(&self.namespace)
         };
-        let watched = Watched {
+        let informers = Informers {
             exports: self.watch(&mcs::SERVICE_EXPORTS, trimmed),
-            copies: Cache::start(self.parent.clone(), kubernetes::ENDPOINT_SLICES, copies),
-            child: Mutex::new(None),
+            copies: Cache::start(self.hub.clone(), kubernetes::ENDPOINT_SLICES, copies),
+            member: Mutex::new(None),
         };
-        // A copy whose export is not known yet must not go.
-        let ready = async || tokio::join!(watched.exports.ready(), watched.copies.ready());
-        if tokio::time::timeout(FIRST_LOOK, ready()).await.is_err() {
+        // Wait for both caches, so that a copy is not deleted before its export is known.
+        let ready = async || tokio::join!(informers.exports.ready(), informers.copies.ready());
+        if tokio::time::timeout(SYNC_TIMEOUT, ready()).await.is_err() {
             tracing::warn!(
                 "cannot watch ServiceExports yet: the CRD serviceexports.multicluster.x-k8s.io or the RBAC \
                  permission may be missing in this cluster"
@@ -103,8 +102,8 @@ impl Exports {
         });
         tokio::select! {
             biased;
-            () = self.route(&watched, &queue) => {}
-            () = queue.serve(WORKERS, over, |id| self.work(&watched, id)) => {}
+            () = self.handle_changes(&informers, &queue) => {}
+            () = queue.serve(WORKERS, stop, |id| self.reconcile(&informers, id)) => {}
         }
     }
 
@@ -113,24 +112,24 @@ impl Exports {
             project,
             ..CacheOptions::default()
         };
-        Cache::start(self.child.clone(), resource.clone(), options)
+        Cache::start(self.member.clone(), resource.clone(), options)
     }
 
-    /// Reads changes for ever.
-    async fn route(&self, watched: &Watched, queue: &Queue<ServiceId>) {
-        let (mut exports, mut copies) = (watched.exports.subscribe(), watched.copies.subscribe());
-        let mut originals: Option<[Changes; 2]> = None;
+    /// Handles cache changes forever.
+    async fn handle_changes(&self, informers: &Informers, queue: &Queue<ServiceId>) {
+        let (mut exports, mut copies) = (informers.exports.subscribe(), informers.copies.subscribe());
+        let mut sources: Option<[Changes; 2]> = None;
         loop {
             let ids = tokio::select! {
                 biased;
                 change = exports.next() => {
-                    self.look(watched, &mut originals);
+                    self.update_watches(informers, &mut sources);
                     vec![ServiceId::new(change.key.namespace, change.key.name)]
                 }
                 change = copies.next() => states(&change).filter_map(ServiceId::of_labels).collect(),
-                change = next(&mut originals) => {
+                change = next(&mut sources) => {
                     let ids = exported_by(&change);
-                    let is_exported = |id: &ServiceId| watched.exports.get_key(&key(id)).is_some();
+                    let is_exported = |id: &ServiceId| informers.exports.get_key(&key(id)).is_some();
                     ids.into_iter().filter(is_exported).collect()
                 }
             };
@@ -140,43 +139,43 @@ impl Exports {
         }
     }
 
-    /// Watches the child if there is an export, and else not.
-    fn look(&self, watched: &Watched, changes: &mut Option<[Changes; 2]>) {
-        let mut child = watched.child.lock().expect("no holder panics");
-        let any = !watched.exports.list().is_empty();
-        if any && child.is_none() {
-            let originals = Originals {
+    /// Starts the member's watches if an export exists, and stops them otherwise.
+    fn update_watches(&self, informers: &Informers, changes: &mut Option<[Changes; 2]>) {
+        let mut member = informers.member.lock().expect("no holder panics");
+        let any = !informers.exports.list().is_empty();
+        if any && member.is_none() {
+            let sources = MemberCaches {
                 services: self.watch(&kubernetes::SERVICES, service_view),
                 slices: self.watch(&kubernetes::ENDPOINT_SLICES, slice_view),
             };
-            *changes = Some([originals.services.subscribe(), originals.slices.subscribe()]);
-            *child = Some(originals);
+            *changes = Some([sources.services.subscribe(), sources.slices.subscribe()]);
+            *member = Some(sources);
         } else if !any {
-            *child = None;
+            *member = None;
             *changes = None;
         }
     }
 
-    async fn work(&self, watched: &Watched, id: ServiceId) -> Outcome {
-        let export = watched.exports.get_key(&key(&id));
-        let originals = watched.child.lock().expect("no holder panics").clone();
+    async fn reconcile(&self, informers: &Informers, id: ServiceId) -> Outcome {
+        let export = informers.exports.get_key(&key(&id));
+        let sources = informers.member.lock().expect("no holder panics").clone();
         let (mut exported, mut slices) = (None, Vec::new());
         if export.as_ref().is_some_and(|export| !meta::is_deleting(export)) {
-            // The change that brought the export comes before the look at the child.
-            let Some(originals) = originals else {
+            // The export may be queued before the member's watches have been started.
+            let Some(sources) = sources else {
                 return Outcome::After(Duration::from_millis(100));
             };
-            let ready = async { tokio::join!(originals.services.ready(), originals.slices.ready()) };
-            if tokio::time::timeout(FIRST_LOOK, ready).await.is_err() {
+            let ready = async { tokio::join!(sources.services.ready(), sources.slices.ready()) };
+            if tokio::time::timeout(SYNC_TIMEOUT, ready).await.is_err() {
                 tracing::warn!(
                     namespace = id.namespace,
                     name = id.name,
                     "cannot watch Services or EndpointSlices; the export is waiting"
                 );
-                return Outcome::After(NEXT_LOOK);
+                return Outcome::After(SYNC_RETRY);
             }
-            exported = originals.services.get_key(&key(&id));
-            slices = originals.slices.list_namespace(&id.namespace);
+            exported = sources.services.get_key(&key(&id));
+            slices = sources.slices.list_namespace(&id.namespace);
         }
         let plan = export::plan(&View {
             id: &id,
@@ -185,20 +184,20 @@ impl Exports {
             exported: exported.as_deref(),
             slices: &slices,
             home: &self.namespace,
-            copies: &watched.copies.list(),
+            copies: &informers.copies.list(),
             now: self.env.now(),
         });
-        let learn = |resource: &ApiResource, answer: Value| {
+        let update_cache = |resource: &ApiResource, response: Value| {
             let cache = if *resource == mcs::SERVICE_EXPORTS {
-                &watched.exports
+                &informers.exports
             } else {
-                &watched.copies
+                &informers.copies
             };
-            if !is_gone(&answer) {
-                cache.put(answer);
+            if !is_gone(&response) {
+                cache.put(response);
             }
         };
-        match self.carry_out(plan, learn).await {
+        match self.execute(plan, update_cache).await {
             Ok(()) => Outcome::Done,
             Err(error) => {
                 let (namespace, name) = (&id.namespace, &id.name);
@@ -212,21 +211,27 @@ impl Exports {
         }
     }
 
-    /// Does what a plan says, in its order, up to the first failure.
-    async fn carry_out(&self, plan: Plan, learn: impl Fn(&ApiResource, Value)) -> Result<(), kubeio::Error> {
-        let place = |resource: &ApiResource| {
+    /// Executes a plan's actions in order, stopping at the first failure.
+    async fn execute(
+        &self,
+        plan: Plan,
+        update_cache: impl Fn(&ApiResource, Value),
+    ) -> Result<(), kubeio::Error> {
+        let client_for = |resource: &ApiResource| {
             if *resource == mcs::SERVICE_EXPORTS {
-                &self.child
+                &self.member
             } else {
-                &self.parent
+                &self.hub
             }
         };
         for action in plan.actions {
             match action {
                 Action::Create { resource, object } => {
                     let namespace = Some(meta::namespace(&object));
-                    let answer = place(&resource).create(&resource, namespace, &object).await?;
-                    learn(&resource, answer);
+                    let response = client_for(&resource)
+                        .create(&resource, namespace, &object)
+                        .await?;
+                    update_cache(&resource, response);
                 }
                 Action::Patch {
                     resource,
@@ -237,7 +242,7 @@ impl Exports {
                     if !target.uid.is_empty() {
                         meta::ensure_metadata(&mut patch).insert("uid".to_owned(), json!(target.uid));
                     }
-                    let answer = place(&resource)
+                    let response = client_for(&resource)
                         .patch(
                             &resource,
                             Some(&target.namespace),
@@ -247,14 +252,14 @@ impl Exports {
                             &patch,
                         )
                         .await?;
-                    learn(&resource, answer);
+                    update_cache(&resource, response);
                 }
                 Action::Delete { resource, target } => {
                     let options = DeleteOptions {
                         uid: Some(target.uid).filter(|uid| !uid.is_empty()),
                         ..DeleteOptions::background()
                     };
-                    let deleted = place(&resource)
+                    let deleted = client_for(&resource)
                         .delete(&resource, Some(&target.namespace), &target.name, &options)
                         .await;
                     match deleted {
@@ -263,26 +268,26 @@ impl Exports {
                     }
                 }
                 Action::Apply { .. } => unreachable!("the plans of exports create and patch"),
-                // Exports are told by their conditions.
+                // Exports report through their conditions.
                 Action::Event { .. } => {}
             }
         }
         Ok(())
     }
 
-    /// Takes back what an agent with the gate left: copies on the parent, finalizers on exports.
-    async fn take_back(&self) {
-        let longest = Duration::from_mins(5);
-        kubeio::until_answered("taking exports back", longest, &self.env, || async {
-            Ok(self.take_back_once().await?.then_some(()))
+    /// Removes what an agent with the gate enabled left behind: copies on the hub and finalizers on exports.
+    async fn withdraw(&self) {
+        let max_backoff = Duration::from_mins(5);
+        kubeio::until_answered("taking exports back", max_backoff, &self.env, || async {
+            Ok(self.withdraw_once().await?.then_some(()))
         })
         .await;
     }
 
-    /// Whether nothing was left.
-    async fn take_back_once(&self) -> Result<bool, kubeio::Error> {
-        let exports = list(&self.child, &mcs::SERVICE_EXPORTS, None).await?;
-        let copies = list(&self.parent, &kubernetes::ENDPOINT_SLICES, Some(&self.namespace)).await?;
+    /// Returns whether nothing was left to remove.
+    async fn withdraw_once(&self) -> Result<bool, kubeio::Error> {
+        let exports = list(&self.member, &mcs::SERVICE_EXPORTS, None).await?;
+        let copies = list(&self.hub, &kubernetes::ENDPOINT_SLICES, Some(&self.namespace)).await?;
         let mut ids: BTreeSet<ServiceId> = copies
             .iter()
             .filter(|it| meta::label(it, labels::CREATED_BY) == Some(labels::CREATED_BY_AGENT))
@@ -308,13 +313,13 @@ impl Exports {
                 now: self.env.now(),
             });
             done &= !plan.writes();
-            self.carry_out(plan, |_, _| {}).await?;
+            self.execute(plan, |_, _| {}).await?;
         }
         Ok(done)
     }
 }
 
-/// What there is of a kind; nothing if the server does not have it or does not show it.
+/// Lists a kind. The result is empty if the kind is not served or the request is forbidden.
 async fn list(
     client: &Client,
     resource: &ApiResource,
@@ -338,7 +343,7 @@ fn states(change: &Change) -> impl Iterator<Item = &Value> {
     change.old.iter().chain(&change.new).map(|it| &**it)
 }
 
-/// The next change of a Service or an EndpointSlice of the child; never one while nobody looks.
+/// Returns the next change to a Service or EndpointSlice in the member. Never returns while they are not watched.
 async fn next(changes: &mut Option<[Changes; 2]>) -> Change {
     match changes {
         None => std::future::pending().await,
@@ -349,7 +354,7 @@ async fn next(changes: &mut Option<[Changes; 2]>) -> Change {
     }
 }
 
-/// The Services that a changed object of the child is, or was, of.
+/// Returns the Services that a changed object belongs or belonged to.
 fn exported_by(change: &Change) -> Vec<ServiceId> {
     let namespace = &change.key.namespace;
     let of_slice = states(change).filter_map(|it| meta::label(it, services::SERVICE_NAME));
@@ -364,7 +369,7 @@ fn is_gone(object: &Value) -> bool {
     meta::is_deleting(object) && meta::finalizers(object).next().is_none()
 }
 
-/// Of a Service of the child what the plan reads.
+/// Projects a Service to the fields that the plan reads.
 fn service_view(service: Value) -> Value {
     let metadata = &service["metadata"];
     json!({
@@ -373,7 +378,7 @@ fn service_view(service: Value) -> Value {
     })
 }
 
-/// Of an EndpointSlice of the child what the plan reads; when it last changed makes no difference.
+/// Projects an EndpointSlice to the fields that the plan reads, which exclude its last change time.
 fn slice_view(mut slice: Value) -> Value {
     let metadata = &slice["metadata"];
     let label = &metadata["labels"][services::SERVICE_NAME];
@@ -388,7 +393,7 @@ fn slice_view(mut slice: Value) -> Value {
     })
 }
 
-/// Leaves out what nothing here reads.
+/// Drops `managedFields`.
 fn trimmed(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
     object
@@ -400,9 +405,9 @@ mod tests {
 
     use super::*;
 
-    /// The plan makes the same of what is kept as of the whole.
+    /// The plan is the same for projected and complete objects.
     #[test]
-    fn what_is_kept_of_the_child_is_what_the_plan_reads() {
+    fn projections_keep_what_the_plan_reads() {
         let id = ServiceId::new("test", "my-service");
         let export =
             json!({"metadata": {"namespace": "test", "name": "my-service", "finalizers": [finalizers::APP]}});
@@ -448,10 +453,10 @@ mod tests {
             ("ClusterIP", json!({"endpoints": null, "ports": null})),
         ] {
             let (service, slice) = (service(kind), slice(change.clone()));
-            let whole = plan(&service, slice.clone());
+            let expected = plan(&service, slice.clone());
             assert_eq!(
                 plan(&service_view(service), slice_view(slice)),
-                whole,
+                expected,
                 "{kind} {change}"
             );
         }

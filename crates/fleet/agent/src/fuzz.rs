@@ -4,14 +4,14 @@ use serde_json::{Value, json};
 
 use crate::{registration, report};
 
-/// A parent's answer to a request.
+/// Parses a registration request as the hub might return it.
 pub fn fuzz_answer(bytes: &[u8]) {
     if let Ok(request) = serde_json::from_slice::<Value>(bytes) {
-        registration::answer(&request);
+        registration::decision(&request);
     }
 }
 
-/// Pods of a child's control plane, each argument on a line.
+/// Parses the arguments of control plane pods, one per line.
 pub fn fuzz_arguments(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let words: Vec<&str> = text.lines().collect();

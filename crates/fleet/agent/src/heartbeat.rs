@@ -1,4 +1,4 @@
-//! Looks at the child and reports to the parent.
+//! Samples the member's state and reports it to the hub.
 
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -15,60 +15,60 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::error::chain;
+use crate::informers::Informers;
 use crate::payloads;
 use crate::report::{self, Cidrs, Health, Snapshot, Usage};
 use crate::sealing_key;
-use crate::sight::Sight;
 
-/// How long the first look waits for the watches of the child.
-const FIRST_LOOK: Duration = Duration::from_secs(5);
-/// How often a report is tried when others write the object meanwhile.
+/// How long the first sample waits for the member's caches to sync.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of attempts to write a report when updates conflict.
 const CONFLICT_TRIES: u32 = 5;
-/// Refusals in a row that end the session.
-const REFUSALS: u32 = 3;
+/// The number of consecutive 401 responses that ends the session.
+const MAX_UNAUTHORIZED: u32 = 3;
 
-/// Why the parent has no use for reports any more.
+/// The reason why the hub no longer accepts reports.
 #[derive(Debug)]
-pub(crate) enum Lost {
-    /// The parent does not know the credential any more.
+pub(crate) enum Deregistered {
+    /// The hub rejects the credential.
     Unauthorized,
-    /// The parent has no ManagedCluster for this child any more.
+    /// The hub has no ManagedCluster for this member.
     Gone,
 }
 
-/// Looks and reports for one session.
+/// The status reporter of one session.
 pub(crate) struct Heartbeat {
     pub(crate) config: Arc<Config>,
     pub(crate) env: Env,
-    pub(crate) child: Client,
-    pub(crate) sight: Arc<Sight>,
-    pub(crate) parent: Client,
+    pub(crate) member: Client,
+    pub(crate) informers: Arc<Informers>,
+    pub(crate) hub: Client,
     pub(crate) namespace: String,
     pub(crate) cluster_id: String,
     /// The ManagedCluster, in a cache of its namespace.
     pub(crate) clusters: Cache,
-    /// The keys of the cluster, the first of which the parent is told.
+    /// The cluster's keys. The first is reported to the hub.
     pub(crate) ring: Arc<KeyRing>,
-    /// Says that the parent refuses labels.
-    pub(crate) refused_labels: Once,
+    /// Logs only once that the hub rejects the promoted labels.
+    pub(crate) label_warning: Once,
 }
 
 impl Heartbeat {
-    /// Reports for ever; dropping the future ends it.
-    pub(crate) async fn run(self) -> Lost {
+    /// Reports until the cluster is deregistered or the future is dropped.
+    pub(crate) async fn run(self) -> Deregistered {
         let wait = async {
-            self.sight.nodes().ready().await;
+            self.informers.nodes().ready().await;
             if let Some(pods) = self.pods() {
                 pods.ready().await;
             }
         };
-        if tokio::time::timeout(FIRST_LOOK, wait).await.is_err() {
+        if tokio::time::timeout(SYNC_TIMEOUT, wait).await.is_err() {
             tracing::warn!("cannot watch nodes or pods; the cluster status will omit them");
         }
         let mut cidrs = Cidrs::default();
         let mut features = Vec::new();
         let mut last: Option<(Instant, Value)> = None;
-        let mut refusals = 0;
+        let mut unauthorized = 0;
         let mut backoff = Backoff::new(Duration::from_secs(1), self.config.collect_interval);
         loop {
             let due = last
@@ -77,50 +77,54 @@ impl Heartbeat {
             if due && (cidrs.cluster.is_none() || cidrs.service.is_none()) {
                 cidrs = self.find_cidrs().await;
             }
-            if due && let Some(now) = payloads::features(&self.parent).await {
-                features = now;
+            if due && let Some(served) = payloads::features(&self.hub).await {
+                features = served;
             }
             if due {
-                sealing_key::refresh(&self.child, &self.config.namespace, &self.ring, &self.env).await;
+                sealing_key::refresh(&self.member, &self.config.namespace, &self.ring, &self.env).await;
             }
-            let look = self.look().await;
+            let sample = self.sample().await;
             let changed = last
                 .as_ref()
-                .is_none_or(|(_, key)| *key != look.key(&self.config));
-            let mut pause = self.config.collect_interval;
+                .is_none_or(|(_, key)| *key != sample.fingerprint(&self.config));
+            let mut delay = self.config.collect_interval;
             if due || changed {
-                match self.report(&look, &cidrs, &features).await {
+                match self.report(&sample, &cidrs, &features).await {
                     Ok(true) => {
-                        refusals = 0;
+                        unauthorized = 0;
                         backoff.reset();
-                        last = Some((Instant::now(), look.key(&self.config)));
+                        last = Some((Instant::now(), sample.fingerprint(&self.config)));
                     }
-                    Ok(false) => return Lost::Gone,
+                    Ok(false) => return Deregistered::Gone,
                     Err(error) => {
                         tracing::warn!(error = %chain(&error), "cannot report the cluster status to the hub");
-                        refusals = if error.is_unauthorized() { refusals + 1 } else { 0 };
-                        if refusals >= REFUSALS {
-                            return Lost::Unauthorized;
+                        unauthorized = if error.is_unauthorized() {
+                            unauthorized + 1
+                        } else {
+                            0
+                        };
+                        if unauthorized >= MAX_UNAUTHORIZED {
+                            return Deregistered::Unauthorized;
                         }
-                        pause = backoff.next_delay(self.env.random_u64());
+                        delay = backoff.next_delay(self.env.random_u64());
                     }
                 }
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 
     /// The pods, if they are counted by a watch.
     fn pods(&self) -> Option<&Cache> {
-        (!self.config.use_metrics_server).then(|| self.sight.pods())
+        (!self.config.use_metrics_server).then(|| self.informers.pods())
     }
 
-    async fn look(&self) -> Look {
+    async fn sample(&self) -> Sample {
         let (healthz, livez, readyz, version) = tokio::join!(
-            self.answers_well("/healthz"),
-            self.answers_well("/livez"),
-            self.answers_well("/readyz"),
-            self.child.get_path("/version"),
+            self.probe("/healthz"),
+            self.probe("/livez"),
+            self.probe("/readyz"),
+            self.member.get_path("/version"),
         );
         let usage = match self.pods() {
             Some(pods) if pods.is_ready() => {
@@ -135,42 +139,42 @@ impl Heartbeat {
                 }
             }
             Some(_) => Usage::default(),
-            None => self.measured().await,
+            None => self.metrics_usage().await,
         };
-        Look {
+        Sample {
             health: Health {
                 healthz,
                 livez,
                 readyz,
             },
             version: version.unwrap_or_default(),
-            nodes: self.sight.nodes().list(),
+            nodes: self.informers.nodes().list(),
             usage,
         }
     }
 
-    async fn answers_well(&self, path: &str) -> bool {
+    async fn probe(&self, path: &str) -> bool {
         let Ok(request) = Request::get(path).body(Vec::new()) else {
             return false;
         };
-        self.child
+        self.member
             .request(request)
             .await
             .is_ok_and(|response| response.status() == http::StatusCode::OK)
     }
 
-    /// What the metrics API says.
-    async fn measured(&self) -> Usage {
+    /// Returns the usage according to the metrics API.
+    async fn metrics_usage(&self) -> Usage {
         let everything = ListOptions::default();
         let pods = self
-            .child
+            .member
             .list_all(&kubernetes::POD_METRICS, None, &everything)
             .await;
         let nodes = self
-            .child
+            .member
             .list_all(&kubernetes::NODE_METRICS, None, &everything)
             .await;
-        let total = self.child.list_all(&kubernetes::PODS, None, &everything).await;
+        let total = self.member.list_all(&kubernetes::PODS, None, &everything).await;
         let has_containers = |pod: &&Value| pod["containers"].as_array().is_some_and(|list| !list.is_empty());
         let sum = |field: &str| {
             let mut sum = Quantity::zero();
@@ -196,7 +200,7 @@ impl Heartbeat {
             "k8s-app=kube-proxy",
         ] {
             let listed = self
-                .child
+                .member
                 .list(
                     &kubernetes::PODS,
                     Some("kube-system"),
@@ -209,13 +213,13 @@ impl Heartbeat {
     }
 
     /// Writes one report; `false` if there is no ManagedCluster to write to.
-    async fn report(&self, look: &Look, cidrs: &Cidrs, features: &[&str]) -> Result<bool, kubeio::Error> {
+    async fn report(&self, sample: &Sample, cidrs: &Cidrs, features: &[&str]) -> Result<bool, kubeio::Error> {
         let mut cluster = self.clusters.list().first().map(|cluster| (**cluster).clone());
         for _ in 0..CONFLICT_TRIES {
             let Some(current) = cluster else {
                 let selector = format!("{}={}", labels::CLUSTER_ID, self.cluster_id);
                 let listed = self
-                    .parent
+                    .hub
                     .list(
                         &clusters::MANAGED_CLUSTERS,
                         Some(&self.namespace),
@@ -228,20 +232,20 @@ impl Heartbeat {
                 }
                 continue;
             };
-            match self.write(look, cidrs, features, &current).await {
+            match self.write(sample, cidrs, features, &current).await {
                 Ok(()) => return Ok(true),
-                // Somebody else wrote, or it was made anew: look at what there is now.
+                // The object was modified or recreated, so read it again.
                 Err(error) if error.is_conflict() || error.is_not_found() => cluster = None,
                 Err(error) => return Err(error),
             }
         }
-        // It is written too often; the next report will do.
+        // Too many conflicts. Leave it to the next report.
         Ok(true)
     }
 
     async fn write(
         &self,
-        look: &Look,
+        sample: &Sample,
         cidrs: &Cidrs,
         features: &[&str],
         cluster: &Value,
@@ -249,11 +253,11 @@ impl Heartbeat {
         let key = ObjectKey::of(cluster);
         let snapshot = Snapshot {
             now: self.env.now(),
-            version: &look.version,
-            nodes: &look.nodes,
-            health: look.health,
+            version: &sample.version,
+            nodes: &sample.nodes,
+            health: sample.health,
             cidrs,
-            usage: &look.usage,
+            usage: &sample.usage,
             features,
             encryption_key: self.ring.public().map(|key| key.to_string()),
             conditions: cluster["status"]["conditions"]
@@ -267,10 +271,10 @@ impl Heartbeat {
         });
         self.patch(&key, Some("status"), &patch).await?;
         let promotion = &self.config.promotion;
-        let promoted = report::promote(&look.nodes, &promotion.prefixes, promotion.threshold);
+        let promoted = report::promote(&sample.nodes, &promotion.prefixes, promotion.threshold);
         if let Some(patch) = report::label_changes(cluster, &promoted, &promotion.prefixes) {
             match self.patch(&key, None, &patch).await {
-                Err(error) if error.is_forbidden() => self.refused_labels.call_once(|| {
+                Err(error) if error.is_forbidden() => self.label_warning.call_once(|| {
                     tracing::warn!(
                         prefixes = ?promotion.prefixes, error = %chain(&error),
                         "the hub rejected the aggregated node labels: pass the prefixes of \
@@ -290,8 +294,8 @@ impl Heartbeat {
         subresource: Option<&str>,
         patch: &Value,
     ) -> Result<(), kubeio::Error> {
-        let answer = self
-            .parent
+        let response = self
+            .hub
             .patch(
                 &clusters::MANAGED_CLUSTERS,
                 key.namespace(),
@@ -301,22 +305,22 @@ impl Heartbeat {
                 patch,
             )
             .await?;
-        self.clusters.put(answer);
+        self.clusters.put(response);
         Ok(())
     }
 }
 
-/// What one look saw.
-struct Look {
+/// One sample of the member's state.
+struct Sample {
     health: Health,
     version: Value,
     nodes: Vec<Arc<Value>>,
     usage: Usage,
 }
 
-impl Look {
-    /// What makes a report due before its time when it changes.
-    fn key(&self, config: &Config) -> Value {
+impl Sample {
+    /// Returns the values whose change triggers an early report.
+    fn fingerprint(&self, config: &Config) -> Value {
         let promotion = &config.promotion;
         json!([
             [self.health.healthz, self.health.livez, self.health.readyz],

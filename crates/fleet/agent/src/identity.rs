@@ -1,4 +1,4 @@
-//! Who this cluster is.
+//! The cluster's ID and name.
 
 use api::{annotations, labels};
 use clock::Env;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::config::Config;
 
-/// What a cloned cluster does to get an id of its own.
+/// Returns the instructions for giving a cloned cluster its own ID.
 pub fn clone_remedy(config: &Config) -> String {
     format!(
         "if this cluster is a clone, give it its own id: run `kubectl -n {} delete lease {}` in it and restart the agent",
@@ -52,7 +52,10 @@ mod tests {
         let request = json!({"metadata": {"labels": {"clusters.clusternet.io/cluster-name": "before"}}});
         assert_eq!(cluster_name(Some("abc"), Some(&request), "foo", &env), "abc");
         assert_eq!(cluster_name(None, Some(&request), "foo", &env), "before");
-        let made = cluster_name(None, None, "foo", &env);
-        assert!(made.starts_with("foo-") && made.len() == 9, "{made}");
+        let generated = cluster_name(None, None, "foo", &env);
+        assert!(
+            generated.starts_with("foo-") && generated.len() == 9,
+            "{generated}"
+        );
     }
 }

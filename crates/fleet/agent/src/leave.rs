@@ -1,4 +1,4 @@
-//! Takes a cluster out of the fleet, leaving nothing behind, or what the fleet brought as the cluster's own.
+//! Removes a cluster from the fleet. Its delivered objects are either deleted or left in place, unmanaged.
 
 mod objects;
 
@@ -11,18 +11,18 @@ use serde_json::{Value, json};
 use crate::error::Error;
 use crate::identity;
 
-/// What leaving needs to know.
+/// The options of [`leave`].
 #[derive(Debug, Clone)]
-pub struct Leaving {
-    /// The agent's namespace in the child.
+pub struct LeaveOptions {
+    /// The agent's namespace in the member.
     pub namespace: String,
-    /// Also remove what Descriptions brought into the child. Else it stays, and says no longer where it comes from.
+    /// Whether to delete the objects that Descriptions applied. If not, they stay and lose their ownership markers.
     pub remove_objects: bool,
     /// Uninstalls releases.
     pub helm: Helm,
 }
 
-impl Default for Leaving {
+impl Default for LeaveOptions {
     fn default() -> Self {
         Self {
             namespace: names::SYSTEM_NAMESPACE.to_owned(),
@@ -32,92 +32,99 @@ impl Default for Leaving {
     }
 }
 
-/// What leaving did.
+/// The result of [`leave`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Left {
+pub struct LeaveReport {
     /// What was removed, in order.
     pub removed: Vec<String>,
-    /// What was brought into the child and stays, as its own.
+    /// The delivered objects that stay in the member, unmanaged.
     pub kept: Vec<String>,
-    /// What was not, and why.
+    /// What could not be removed, with the cause.
     pub remaining: Vec<String>,
-    /// Whether some of that is in the parent. The child then keeps its id, by which another try finds it.
-    pub remains_in_parent: bool,
+    /// Whether something remains on the hub. The member then keeps its ID, so that a retry can find it.
+    pub remains_on_hub: bool,
 }
 
-impl Left {
-    fn note(&mut self, what: String, result: Result<(), kubeio::Error>) {
+impl LeaveReport {
+    fn record(&mut self, object: String, result: Result<(), kubeio::Error>) {
         match result {
-            Ok(()) => self.removed.push(what),
+            Ok(()) => self.removed.push(object),
             Err(error) if error.is_not_found() => {}
             Err(error) => self
                 .remaining
-                .push(format!("{what}: {}", crate::error::chain(&error))),
+                .push(format!("{object}: {}", crate::error::chain(&error))),
         }
     }
 }
 
-/// Takes a cluster out; safe to repeat. The agent should have been stopped. First the parent's side (with a client that
-/// may do so; without one only the child's), then what was brought into the child, last the agent's own traces.
+/// Removes a cluster from the fleet. Idempotent. The agent should be stopped first.
+///
+/// It cleans up the hub (only if `hub` is given), then the objects delivered to the member, and last the agent's own
+/// state.
 ///
 /// # Errors
-/// [`Error::Request`] if the child cannot be asked who it is; what cannot be removed is told in [`Left`].
-pub async fn leave(child: &Client, parent: Option<&Client>, leaving: &Leaving) -> Result<Left, Error> {
-    let mut left = Left::default();
-    let namespace = Some(leaving.namespace.as_str());
-    let lease = child
+/// [`Error::Request`] if the member's identity cannot be read. Anything that cannot be removed is listed in the
+/// [`LeaveReport`].
+pub async fn leave(
+    member: &Client,
+    hub: Option<&Client>,
+    options: &LeaveOptions,
+) -> Result<LeaveReport, Error> {
+    let mut report = LeaveReport::default();
+    let namespace = Some(options.namespace.as_str());
+    let lease = member
         .get_opt(&kubernetes::LEASES, namespace, names::AGENT)
         .await
-        .map_err(Error::doing("read the agent's Lease"))?;
-    let secret = child
+        .map_err(Error::context("read the agent's Lease"))?;
+    let secret = member
         .get_opt(&kubernetes::SECRETS, namespace, names::PARENT_CLUSTER_SECRET)
         .await
-        .map_err(Error::doing("read the stored credential"))?;
+        .map_err(Error::context("read the stored credential"))?;
     let from_secret = secret
         .as_ref()
         .and_then(|secret| meta::label(secret, labels::CLUSTER_ID));
     let cluster_id = from_secret
         .or(lease.as_ref().map(identity::cluster_id))
         .map(str::to_owned);
-    let hub = parent.zip(cluster_id.as_deref());
-    // Nothing is changed unless all can be done.
-    if !objects::prepare(child, hub, leaving, &mut left).await {
-        left.remains_in_parent = true;
-        return Ok(left);
+    let hub_and_id = hub.zip(cluster_id.as_deref());
+    // Check the preconditions before anything is deleted.
+    if !objects::prepare(member, hub_and_id, options, &mut report).await {
+        report.remains_on_hub = true;
+        return Ok(report);
     }
-    // Nor shall the parent reach in any more.
+    // Revoke the hub's access to the member.
     for (resource, name) in [
         (&kubernetes::SECRETS, names::APP_DEPLOYER),
         (&kubernetes::SERVICE_ACCOUNTS, names::APP_DEPLOYER),
     ] {
-        delete(child, resource, namespace, name, &mut left).await;
+        delete(member, resource, namespace, name, &mut report).await;
     }
-    // An agent that has not ended yet deletes what still has its marks as soon as the Descriptions go.
-    if !leaving.remove_objects && !objects::dispose(child, leaving, &mut left).await {
-        left.remains_in_parent = true;
-        return Ok(left);
+    // An agent that is still running would delete marked objects as soon as their Descriptions are deleted.
+    if !options.remove_objects && !objects::dispose(member, options, &mut report).await {
+        report.remains_on_hub = true;
+        return Ok(report);
     }
-    if let Some((parent, cluster_id)) = hub {
-        let before = left.remaining.len();
-        leave_parent(parent, cluster_id, leaving, &mut left).await;
-        left.remains_in_parent = left.remaining.len() > before;
+    if let Some((hub, cluster_id)) = hub_and_id {
+        let before = report.remaining.len();
+        clean_up_hub(hub, cluster_id, options, &mut report).await;
+        report.remains_on_hub = report.remaining.len() > before;
     }
-    release_exports(child, &mut left).await;
-    // What is kept is released a second time: such an agent may have adopted it again.
-    objects::dispose(child, leaving, &mut left).await;
-    left.remaining.sort();
-    left.remaining.dedup();
-    if left.remains_in_parent {
-        return Ok(left);
+    release_exports(member, &mut report).await;
+    // Kept objects are released a second time, because such an agent may have adopted them again.
+    objects::dispose(member, options, &mut report).await;
+    report.remaining.sort();
+    report.remaining.dedup();
+    if report.remains_on_hub {
+        return Ok(report);
     }
     for (resource, name) in [
         (&kubernetes::SECRETS, names::PARENT_CLUSTER_SECRET),
         (&kubernetes::SECRETS, names::AGENT_KEY_SECRET),
         (&kubernetes::LEASES, names::AGENT),
     ] {
-        delete(child, resource, namespace, name, &mut left).await;
+        delete(member, resource, namespace, name, &mut report).await;
     }
-    Ok(left)
+    Ok(report)
 }
 
 async fn delete(
@@ -125,31 +132,31 @@ async fn delete(
     resource: &ApiResource,
     namespace: Option<&str>,
     name: &str,
-    left: &mut Left,
+    report: &mut LeaveReport,
 ) {
     let result = client
         .delete(resource, namespace, name, &DeleteOptions::background())
         .await;
-    left.note(format!("{} {name}", resource.kind), result);
+    report.record(format!("{} {name}", resource.kind), result);
 }
 
-/// The parent's side: Descriptions and HelmReleases lose the finalizer that this child would have served.
-async fn leave_parent(parent: &Client, cluster_id: &str, leaving: &Leaving, left: &mut Left) {
+/// Deletes the cluster's objects on the hub, and removes the finalizers that its agent would have handled.
+async fn clean_up_hub(hub: &Client, cluster_id: &str, options: &LeaveOptions, report: &mut LeaveReport) {
     let selector = ListOptions::labels(format!("{}={cluster_id}", labels::CLUSTER_ID));
-    let listed = parent.list_all(&kubernetes::NAMESPACES, None, &selector).await;
+    let listed = hub.list_all(&kubernetes::NAMESPACES, None, &selector).await;
     let namespaces = match listed {
         Ok(listed) => listed.items,
         Err(error) => {
-            left.note("the dedicated namespace".to_owned(), Err(error));
+            report.record("the dedicated namespace".to_owned(), Err(error));
             Vec::new()
         }
     };
     for namespace in &namespaces {
-        let dedicated = meta::name(namespace);
-        if !leaving.remove_objects
-            && let Err(error) = keep_off(parent, cluster_id, dedicated).await
+        let cluster_namespace = meta::name(namespace);
+        if !options.remove_objects
+            && let Err(error) = prevent_deletion(hub, cluster_id, cluster_namespace).await
         {
-            left.note("ManagedCluster".to_owned(), Err(error));
+            report.record("ManagedCluster".to_owned(), Err(error));
             continue;
         }
         for resource in [
@@ -159,13 +166,16 @@ async fn leave_parent(parent: &Client, cluster_id: &str, leaving: &Leaving, left
             api::apps::DESCRIPTIONS,
             kubernetes::SECRETS,
         ] {
-            let listed = parent
-                .list_all(&resource, Some(dedicated), &ListOptions::default())
+            let listed = hub
+                .list_all(&resource, Some(cluster_namespace), &ListOptions::default())
                 .await;
             let listed = match listed {
                 Ok(listed) => listed.items,
                 Err(error) => {
-                    left.note(format!("every {} in {dedicated}", resource.kind), Err(error));
+                    report.record(
+                        format!("every {} in {cluster_namespace}", resource.kind),
+                        Err(error),
+                    );
                     continue;
                 }
             };
@@ -173,18 +183,25 @@ async fn leave_parent(parent: &Client, cluster_id: &str, leaving: &Leaving, left
                 if resource == kubernetes::SECRETS && meta::name(&object) != names::CHILD_DEPLOYER_SECRET {
                     continue;
                 }
-                delete(parent, &resource, Some(dedicated), meta::name(&object), left).await;
-                let released = release(parent, &resource, &object).await;
+                delete(
+                    hub,
+                    &resource,
+                    Some(cluster_namespace),
+                    meta::name(&object),
+                    report,
+                )
+                .await;
+                let released = remove_finalizer(hub, &resource, &object).await;
                 if let Err(error) = released
                     && !error.is_not_found()
                 {
-                    left.note(format!("{} {}", resource.kind, meta::name(&object)), Err(error));
+                    report.record(format!("{} {}", resource.kind, meta::name(&object)), Err(error));
                 }
             }
         }
-        // Only a namespace made for this cluster; one that somebody chose has other things too.
+        // Delete only a namespace created for this cluster. One that a user chose holds other things too.
         if meta::label(namespace, labels::CREATED_BY) == Some(labels::CREATED_BY_AGENT) {
-            delete(parent, &kubernetes::NAMESPACES, None, dedicated, left).await;
+            delete(hub, &kubernetes::NAMESPACES, None, cluster_namespace, report).await;
         }
     }
     let name = names::for_cluster(cluster_id);
@@ -193,27 +210,30 @@ async fn leave_parent(parent: &Client, cluster_id: &str, leaving: &Leaving, left
         kubernetes::CLUSTER_ROLES,
         clusters::REGISTRATION_REQUESTS,
     ] {
-        delete(parent, &resource, None, &name, left).await;
+        delete(hub, &resource, None, &name, report).await;
     }
 }
 
 /// Keeps the hub and a running agent from deleting what the member is to keep. An agent that does not know the annotation
 /// loses its RBAC permissions on the hub instead, without which it starts no uninstall.
-async fn keep_off(parent: &Client, cluster_id: &str, dedicated: &str) -> Result<(), kubeio::Error> {
+async fn prevent_deletion(
+    hub: &Client,
+    cluster_id: &str,
+    cluster_namespace: &str,
+) -> Result<(), kubeio::Error> {
     let (managed, everything) = (&clusters::MANAGED_CLUSTERS, ListOptions::default());
-    let why = "the cluster is leaving and keeps its objects";
+    let reason = "the cluster is leaving and keeps its objects";
     let patch = json!({
-        "metadata": {"annotations": {annotations::HOLD_ORPHANS: why, annotations::KEEP: "true"}},
+        "metadata": {"annotations": {annotations::HOLD_ORPHANS: reason, annotations::KEEP: "true"}},
         "spec": {"syncMode": clusters::SyncMode::Pull.as_str()},
     });
-    for cluster in parent
-        .list_all(managed, Some(dedicated), &everything)
+    for cluster in hub
+        .list_all(managed, Some(cluster_namespace), &everything)
         .await?
         .items
     {
-        let (namespace, name) = (Some(dedicated), meta::name(&cluster));
-        parent
-            .patch(managed, namespace, name, None, Patch::Merge, &patch)
+        let (namespace, name) = (Some(cluster_namespace), meta::name(&cluster));
+        hub.patch(managed, namespace, name, None, Patch::Merge, &patch)
             .await?;
     }
     let request = names::for_cluster(cluster_id);
@@ -222,11 +242,11 @@ async fn keep_off(parent: &Client, cluster_id: &str, dedicated: &str) -> Result<
         (&clusters::REGISTRATION_REQUESTS, None, request.as_str()),
         (
             &kubernetes::ROLE_BINDINGS,
-            Some(dedicated),
+            Some(cluster_namespace),
             names::MANAGED_CLUSTER_ROLE,
         ),
     ] {
-        match parent
+        match hub
             .delete(resource, namespace, name, &DeleteOptions::background())
             .await
         {
@@ -237,8 +257,8 @@ async fn keep_off(parent: &Client, cluster_id: &str, dedicated: &str) -> Result<
     Ok(())
 }
 
-/// Takes our finalizer off an object whose child is leaving.
-async fn release(parent: &Client, resource: &ApiResource, object: &Value) -> Result<(), kubeio::Error> {
+/// Removes our finalizer from an object.
+async fn remove_finalizer(hub: &Client, resource: &ApiResource, object: &Value) -> Result<(), kubeio::Error> {
     if !meta::has_finalizer(object, finalizers::APP) {
         return Ok(());
     }
@@ -247,33 +267,32 @@ async fn release(parent: &Client, resource: &ApiResource, object: &Value) -> Res
         .collect();
     let namespace = Some(meta::namespace(object));
     let patch = json!({"metadata": {"finalizers": rest}});
-    parent
-        .patch(
-            resource,
-            namespace,
-            meta::name(object),
-            None,
-            Patch::Merge,
-            &patch,
-        )
-        .await
-        .map(drop)
+    hub.patch(
+        resource,
+        namespace,
+        meta::name(object),
+        None,
+        Patch::Merge,
+        &patch,
+    )
+    .await
+    .map(drop)
 }
 
-/// Takes our finalizer off the ServiceExports, which nobody serves any more.
-async fn release_exports(child: &Client, left: &mut Left) {
+/// Removes our finalizer from the ServiceExports, which no agent will reconcile any more.
+async fn release_exports(member: &Client, report: &mut LeaveReport) {
     let exports = &mcs::SERVICE_EXPORTS;
-    match child.list_all(exports, None, &ListOptions::default()).await {
+    match member.list_all(exports, None, &ListOptions::default()).await {
         Ok(listed) => {
             for export in listed.items {
-                let released = release(child, exports, &export).await;
+                let released = remove_finalizer(member, exports, &export).await;
                 if let Err(error) = released
                     && !error.is_not_found()
                 {
-                    left.note(format!("ServiceExport {}", meta::name(&export)), Err(error));
+                    report.record(format!("ServiceExport {}", meta::name(&export)), Err(error));
                 }
             }
         }
-        Err(error) => left.note("the ServiceExports".to_owned(), Err(error)),
+        Err(error) => report.record("the ServiceExports".to_owned(), Err(error)),
     }
 }

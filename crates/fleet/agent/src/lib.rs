@@ -1,9 +1,9 @@
-//! The agent in a child: registers with the parent, reports, keeps the tunnel open, and (by the crate `deployer`)
-//! applies what its Descriptions ask for.
+//! The agent that runs in a member cluster. It registers with the hub, reports status, keeps the tunnel open and
+//! applies its Descriptions with the `deployer` crate.
 //!
-//! Decisions are pure functions over snapshots ([`identity`], [`registration`], [`report`], …);
-//! the shells around them hold the clients. It is given clients and connectors and builds none from files, so the
-//! same code runs in a simulation. Deliberately absent: placing, overrides, the parent's side of registration.
+//! Decisions are pure functions over snapshots ([`identity`], [`registration`], [`report`], …), and the loops around
+//! them hold the clients. The caller passes in all clients and connectors, so the same code runs in a simulation.
+//! Scheduling, overrides and the hub's side of registration are elsewhere.
 
 mod config;
 mod credentials;
@@ -13,11 +13,12 @@ mod exchange;
 mod exports;
 pub mod fuzz;
 mod heartbeat;
-mod https_parent;
+mod https_hub;
+mod hub;
 pub mod identity;
+mod informers;
 mod leave;
 mod metrics;
-mod parent;
 mod payloads;
 mod predictor;
 pub mod registration;
@@ -26,13 +27,12 @@ pub mod report;
 mod run;
 mod sealing_key;
 mod session;
-mod sight;
 mod tunnel;
 
 pub use config::{Config, Gates, LabelPromotion, PredictorConfig};
 pub use error::{ConfigError, Error};
-pub use https_parent::HttpsParent;
-pub use leave::{Leaving, Left, leave};
+pub use https_hub::HttpsHub;
+pub use hub::{Credential, HubConnector};
+pub use leave::{LeaveOptions, LeaveReport, leave};
 pub use metrics::Metrics;
-pub use parent::{Credential, ParentConnector};
-pub use run::{Child, run};
+pub use run::{MemberCluster, run};

@@ -1,4 +1,4 @@
-//! What an agent counts: what its deployer does, and, under the peers' names, what its predictor is asked.
+//! The agent's Prometheus metrics: the deployer's, and the predictor's under Clusternet's names.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,22 +11,20 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// There is one way to predict.
+/// The only prediction profile.
 const PROFILE: &str = "default";
 
-/// What came of a question.
+/// The result of a prediction request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Said {
-    /// A number.
-    Room,
-    /// Why there is none.
+pub(crate) enum PredictResult {
+    Success,
     Error,
 }
 
-impl EncodeLabelValue for Said {
+impl EncodeLabelValue for PredictResult {
     fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), fmt::Error> {
         let text = match self {
-            Self::Room => "success",
+            Self::Success => "success",
             Self::Error => "error",
         };
         EncodeLabelValue::encode(&text, encoder)
@@ -34,8 +32,8 @@ impl EncodeLabelValue for Said {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Attempts {
-    result: Said,
+struct AttemptLabels {
+    result: PredictResult,
     profile: &'static str,
 }
 
@@ -43,9 +41,9 @@ struct Attempts {
 #[derive(Debug, Clone)]
 pub struct Metrics {
     registry: Arc<Registry>,
-    attempts: Family<Attempts, Counter>,
-    whole: Family<Attempts, Histogram>,
-    algorithm: Histogram,
+    attempts: Family<AttemptLabels, Counter>,
+    request_duration: Family<AttemptLabels, Histogram>,
+    algorithm_duration: Histogram,
     pub(crate) deployer: deployer::Metrics,
 }
 
@@ -53,8 +51,8 @@ impl Default for Metrics {
     fn default() -> Self {
         let duration = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
         let attempts = Family::default();
-        let whole = Family::new_with_constructor(duration as fn() -> Histogram);
-        let algorithm = duration();
+        let request_duration = Family::new_with_constructor(duration as fn() -> Histogram);
+        let algorithm_duration = duration();
         let mut registry = Registry::with_prefix("clusternet_predictor");
         registry.register(
             "predictor_attempts",
@@ -64,42 +62,44 @@ impl Default for Metrics {
         registry.register(
             "e2e_predictor_duration_seconds",
             "Latency of prediction requests",
-            whole.clone(),
+            request_duration.clone(),
         );
         registry.register(
             "predictor_algorithm_duration_seconds",
             "Latency of summing the free capacity of all nodes",
-            algorithm.clone(),
+            algorithm_duration.clone(),
         );
         Self {
             registry: Arc::new(registry),
             attempts,
-            whole,
-            algorithm,
+            request_duration,
+            algorithm_duration,
             deployer: deployer::Metrics::default(),
         }
     }
 }
 
 impl Metrics {
-    /// The lines that Prometheus scrapes, among those of others.
+    /// Renders the metrics in the Prometheus text format, to be joined with those of other components.
     pub fn render(&self) -> String {
         let mut text = self.deployer.render();
         encode_registry(&mut text, &self.registry).expect("a string takes every write");
         text
     }
 
-    pub(crate) fn answered(&self, result: Said, took: Duration) {
-        let labels = Attempts {
+    pub(crate) fn observe_request(&self, result: PredictResult, elapsed: Duration) {
+        let labels = AttemptLabels {
             result,
             profile: PROFILE,
         };
         self.attempts.get_or_create(&labels).inc();
-        self.whole.get_or_create(&labels).observe(took.as_secs_f64());
+        self.request_duration
+            .get_or_create(&labels)
+            .observe(elapsed.as_secs_f64());
     }
 
-    pub(crate) fn added_up(&self, took: Duration) {
-        self.algorithm.observe(took.as_secs_f64());
+    pub(crate) fn observe_algorithm(&self, elapsed: Duration) {
+        self.algorithm_duration.observe(elapsed.as_secs_f64());
     }
 }
 
@@ -108,11 +108,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renders_the_peers_names_beside_the_deployers() {
+    fn renders_predictor_and_deployer_metrics() {
         let metrics = Metrics::default();
-        metrics.answered(Said::Room, Duration::from_millis(3));
-        metrics.answered(Said::Error, Duration::from_millis(3));
-        metrics.added_up(Duration::from_millis(1));
+        metrics.observe_request(PredictResult::Success, Duration::from_millis(3));
+        metrics.observe_request(PredictResult::Error, Duration::from_millis(3));
+        metrics.observe_algorithm(Duration::from_millis(1));
         let text = metrics.clone().render();
         for line in [
             "clusternet_predictor_predictor_attempts_total{result=\"success\",profile=\"default\"} 1\n",

@@ -1,4 +1,4 @@
-//! Gets from the hub what Descriptions only refer to.
+//! Fetches the payloads that Descriptions refer to from the hub.
 
 use std::sync::Arc;
 
@@ -14,22 +14,22 @@ use runtime::Chain;
 use sealing::KeyRing;
 use serde_json::Value;
 
-/// What a cluster's Descriptions refer to, and what is sealed in them.
-pub(crate) fn contents(parent: &Client, cluster_id: &str, ring: Arc<KeyRing>) -> Contents {
-    let hub = Hub {
-        parent: parent.clone(),
+/// Returns the resolver for a cluster's referenced and sealed entries.
+pub(crate) fn contents(client: &Client, cluster_id: &str, ring: Arc<KeyRing>) -> Contents {
+    let source = HubPayloads {
+        client: client.clone(),
         cluster_id: cluster_id.to_owned(),
     };
-    Contents::new(Arc::new(hub), ring)
+    Contents::new(Arc::new(source), ring)
 }
 
-/// The hub of a parent, as one cluster asks it.
-struct Hub {
-    parent: Client,
+/// A client of the hub's `sockets/{id}/payloads` endpoint.
+struct HubPayloads {
+    client: Client,
     cluster_id: String,
 }
 
-impl Source for Hub {
+impl Source for HubPayloads {
     fn fetch<'a>(
         &'a self,
         description: &'a ObjectKey,
@@ -38,7 +38,7 @@ impl Source for Hub {
         Box::pin(async move {
             let path = format!(
                 "{}/sockets/{}/payloads/{}?description={}",
-                root(),
+                api_root(),
                 self.cluster_id,
                 reference.digest,
                 description.name
@@ -48,7 +48,7 @@ impl Source for Hub {
                 .map_err(|error| error.to_string())?;
             let limit = usize::try_from(MAX_PAYLOAD_BYTES).unwrap_or(usize::MAX);
             let response = self
-                .parent
+                .client
                 .request_at_most(request, limit)
                 .await
                 .map_err(|error| Chain(&error).to_string())?;
@@ -61,11 +61,11 @@ impl Source for Hub {
     }
 }
 
-/// What this agent can be given because its parent's hub serves it; `None` if the parent does not say now.
-pub(crate) async fn features(parent: &Client) -> Option<Vec<&'static str>> {
-    match parent.get_path(&root()).await {
+/// Returns the features that the hub serves and this agent supports, or `None` if discovery fails.
+pub(crate) async fn features(client: &Client) -> Option<Vec<&'static str>> {
+    match client.get_path(&api_root()).await {
         Ok(resources) => Some(served(&resources)),
-        // There is no hub.
+        // No hub server serves this API group.
         Err(error) if error.is_not_found() => Some(Vec::new()),
         Err(_) => None,
     }
@@ -84,7 +84,7 @@ fn served(resources: &Value) -> Vec<&'static str> {
         .collect()
 }
 
-pub(crate) fn root() -> String {
+pub(crate) fn api_root() -> String {
     format!("/apis/{}/{}", proxies::GROUP, proxies::VERSION)
 }
 
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_what_the_hub_serves() {
+    fn derives_features_from_discovery() {
         for (resources, expected) in [
             (json!([{"name": "sockets"}, {"name": "sockets/payloads"}]), 1),
             (json!([{"name": "sockets"}]), 0),

@@ -1,8 +1,8 @@
-//! The built-in predictor: says through the tunnel how many more replicas of something the child has room for.
+//! The built-in predictor, which reports through the tunnel how many more replicas of a workload fit into the member.
 //!
-//! To the hub it is a server at `localhost:PORT` of the child, as the peers' is, and speaks their protocol. There is no
-//! such port: only what comes through the tunnel reaches it. How room is counted is `placement`'s, what there is to
-//! count [`Sight`]'s; here is only HTTP.
+//! To the hub it is a server at the member's `localhost:PORT` that speaks Clusternet's predictor protocol. No port is
+//! opened: only the tunnel reaches it. This module handles HTTP. `placement` computes the capacity from the caches in
+//! [`Informers`].
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,33 +21,37 @@ use placement::predict;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::metrics::{Metrics, Said};
-use crate::sight::Sight;
+use crate::informers::Informers;
+use crate::metrics::{Metrics, PredictResult};
 
-/// How much of a connection waits in memory.
-const PIPE: usize = 16 << 10;
-/// The longest question that is read.
-const QUESTION_LIMIT: usize = 64 << 10;
-/// How long a question waits for the first lists of nodes and pods.
-const FIRST_LOOK: Duration = Duration::from_secs(10);
+/// The buffer size of an in-memory connection.
+const PIPE_BUFFER: usize = 16 << 10;
+const MAX_REQUEST_BYTES: usize = 64 << 10;
+/// How long a request waits for the node and pod caches to sync.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The predictor, and a dialer that reaches it beside all else.
+/// A dialer that serves the predictor's address itself and delegates all others.
 #[derive(Clone)]
 pub(crate) struct Predictor {
-    sight: Arc<Sight>,
-    /// `host:port` that stands for it.
+    informers: Arc<Informers>,
+    /// The predictor's virtual `host:port`.
     address: String,
-    others: Arc<dyn Dialer>,
+    fallback: Arc<dyn Dialer>,
     metrics: Metrics,
 }
 
 impl Predictor {
-    /// A predictor of a child at `address`; what else is dialed goes to `others`.
-    pub(crate) fn new(sight: Arc<Sight>, address: String, others: Arc<dyn Dialer>, metrics: Metrics) -> Self {
+    /// Creates a predictor at `address`. Other addresses are dialed with `fallback`.
+    pub(crate) fn new(
+        informers: Arc<Informers>,
+        address: String,
+        fallback: Arc<dyn Dialer>,
+        metrics: Metrics,
+    ) -> Self {
         Self {
-            sight,
+            informers,
             address,
-            others,
+            fallback,
             metrics,
         }
     }
@@ -56,31 +60,31 @@ impl Predictor {
 impl Dialer for Predictor {
     fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
         if proto != "tcp" || !address.eq_ignore_ascii_case(&self.address) {
-            return self.others.dial(proto, address);
+            return self.fallback.dial(proto, address);
         }
-        let (sight, metrics) = (Arc::clone(&self.sight), self.metrics.clone());
+        let (informers, metrics) = (Arc::clone(&self.informers), self.metrics.clone());
         Box::pin(async move {
-            let (near, far) = tokio::io::duplex(PIPE);
+            let (client_io, server_io) = tokio::io::duplex(PIPE_BUFFER);
             // It ends when the tunnel's side of the pipe is dropped.
-            tokio::spawn(serve(sight, metrics, TokioIo::new(far)));
-            Ok(Box::new(near) as BoxIo)
+            tokio::spawn(serve(informers, metrics, TokioIo::new(server_io)));
+            Ok(Box::new(client_io) as BoxIo)
         })
     }
 }
 
-async fn serve(sight: Arc<Sight>, metrics: Metrics, io: TokioIo<tokio::io::DuplexStream>) {
+async fn serve(informers: Arc<Informers>, metrics: Metrics, io: TokioIo<tokio::io::DuplexStream>) {
     let service = service_fn(|request: Request<Incoming>| {
-        let (sight, metrics) = (Arc::clone(&sight), metrics.clone());
+        let (informers, metrics) = (Arc::clone(&informers), metrics.clone());
         async move {
-            let (began, is_question) = (Instant::now(), request.uri().path() == predict::PATH);
-            let response = answer(&sight, &metrics, request).await;
-            if is_question {
-                let said = if response.status() == StatusCode::OK {
-                    Said::Room
+            let (started, is_prediction) = (Instant::now(), request.uri().path() == predict::PATH);
+            let response = handle(&informers, &metrics, request).await;
+            if is_prediction {
+                let result = if response.status() == StatusCode::OK {
+                    PredictResult::Success
                 } else {
-                    Said::Error
+                    PredictResult::Error
                 };
-                metrics.answered(said, began.elapsed());
+                metrics.observe_request(result, started.elapsed());
             }
             Ok::<_, Infallible>(response)
         }
@@ -93,7 +97,11 @@ async fn serve(sight: Arc<Sight>, metrics: Metrics, io: TokioIo<tokio::io::Duple
     }
 }
 
-async fn answer(sight: &Sight, metrics: &Metrics, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn handle(
+    informers: &Informers,
+    metrics: &Metrics,
+    request: Request<Incoming>,
+) -> Response<Full<Bytes>> {
     match (request.method(), request.uri().path()) {
         (&Method::POST, predict::PATH) => {}
         (_, predict::PATH) => return text(StatusCode::METHOD_NOT_ALLOWED, "only POST is allowed"),
@@ -105,35 +113,38 @@ async fn answer(sight: &Sight, metrics: &Metrics, request: Request<Incoming>) ->
         }
         _ => return text(StatusCode::NOT_FOUND, "not found"),
     }
-    let Ok(body) = Limited::new(request.into_body(), QUESTION_LIMIT).collect().await else {
-        let problem = format!("the request is larger than {QUESTION_LIMIT} bytes");
+    let Ok(body) = Limited::new(request.into_body(), MAX_REQUEST_BYTES)
+        .collect()
+        .await
+    else {
+        let problem = format!("the request is larger than {MAX_REQUEST_BYTES} bytes");
         return text(StatusCode::PAYLOAD_TOO_LARGE, problem);
     };
-    let requirements = match read(&body.to_bytes()) {
+    let requirements = match parse(&body.to_bytes()) {
         Ok(requirements) => requirements,
         Err(problem) => return text(StatusCode::BAD_REQUEST, problem),
     };
-    let (nodes, pods) = (sight.nodes(), sight.pods());
-    let first_look = async { tokio::join!(nodes.ready(), pods.ready()) };
-    if tokio::time::timeout(FIRST_LOOK, first_look).await.is_err() {
+    let (nodes, pods) = (informers.nodes(), informers.pods());
+    let synced = async { tokio::join!(nodes.ready(), pods.ready()) };
+    if tokio::time::timeout(SYNC_TIMEOUT, synced).await.is_err() {
         return text(
             StatusCode::SERVICE_UNAVAILABLE,
             "cannot watch the cluster's nodes or pods",
         );
     }
     let (nodes, pods) = (nodes.list(), pods.list());
-    let began = Instant::now();
-    let room = requirements.room(nodes.iter().map(Arc::as_ref), pods.iter().map(Arc::as_ref));
-    metrics.added_up(began.elapsed());
-    let mut answer = text(StatusCode::OK, predict::answer_body(room).to_string());
-    answer.headers_mut().insert(
+    let started = Instant::now();
+    let replicas = requirements.room(nodes.iter().map(Arc::as_ref), pods.iter().map(Arc::as_ref));
+    metrics.observe_algorithm(started.elapsed());
+    let mut handle = text(StatusCode::OK, predict::answer_body(replicas).to_string());
+    handle.headers_mut().insert(
         header::CONTENT_TYPE,
         header::HeaderValue::from_static("application/json"),
     );
-    answer
+    handle
 }
 
-fn read(body: &[u8]) -> Result<Requirements, String> {
+fn parse(body: &[u8]) -> Result<Requirements, String> {
     let value: Value =
         serde_json::from_slice(body).map_err(|error| format!("the request is not valid JSON: {error}"))?;
     Requirements::from_value(&value).map_err(|error| error.to_string())
@@ -155,21 +166,21 @@ mod tests {
     use api::kubernetes;
     use kubeio::Client;
 
-    struct Nowhere;
+    struct DenyAll;
 
-    impl Dialer for Nowhere {
+    impl Dialer for DenyAll {
         fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
             let address = address.to_owned();
             Box::pin(async move { Err(DialRefusal::NotAllowed { address }) })
         }
     }
 
-    /// A child with nodes of 8 and 15 processors, and one pod on the first that uses 2.
-    async fn child() -> Client {
+    /// Starts a member with nodes of 8 and 15 CPUs, and a pod on the first that requests 2.
+    async fn member() -> Client {
         let plane = Plane::start(&testplane::paused_env()).await;
         let nodes = &kubernetes::NODES;
-        for (name, processors) in [("n", "8"), ("m", "15")] {
-            let amounts = json!({"cpu": processors, "memory": "16Gi", "pods": "110"});
+        for (name, cpus) in [("n", "8"), ("m", "15")] {
+            let amounts = json!({"cpu": cpus, "memory": "16Gi", "pods": "110"});
             plane
                 .create(nodes, None, &json!({"metadata": {"name": name}}))
                 .await;
@@ -183,34 +194,34 @@ mod tests {
         plane.client
     }
 
-    async fn ask(predictor: &Predictor, head: &str, body: &str) -> (String, String) {
+    async fn send(predictor: &Predictor, head: &str, body: &str) -> (String, String) {
         let mut io = predictor.dial("tcp", "LOCALHOST:8080").await.unwrap();
         let request = format!(
             "{head} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         );
         io.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        io.read_to_string(&mut answer).await.unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut response = String::new();
+        io.read_to_string(&mut response).await.unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head[9..12].to_owned(), body.to_owned())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_through_the_dialer_alone() {
-        let sight = Arc::new(Sight::new(child().await, true));
+    async fn serves_predictions_through_the_dialer() {
+        let informers = Arc::new(Informers::new(member().await, true));
         let metrics = Metrics::default();
         let address = "localhost:8080".to_owned();
-        let predictor = Predictor::new(sight, address, Arc::new(Nowhere), metrics.clone());
-        let question = json!({"nodeSelector": {}, "tolerations": [], "affinity": {},
+        let predictor = Predictor::new(informers, address, Arc::new(DenyAll), metrics.clone());
+        let request = json!({"nodeSelector": {}, "tolerations": [], "affinity": {},
             "resources": {"requests": {"cpu": "1500m"}}});
-        let said = ask(&predictor, "POST /replicas/predict", &question.to_string()).await;
+        let response = send(&predictor, "POST /replicas/predict", &request.to_string()).await;
         assert_eq!(
-            said,
+            response,
             ("200".to_owned(), r#"{"replicas":{"default":14}}"#.to_owned()),
             "C4: 4 and 10"
         );
-        let long = "x".repeat(QUESTION_LIMIT + 1);
+        let long = "x".repeat(MAX_REQUEST_BYTES + 1);
         for (head, body, status) in [
             ("POST /replicas/predict", "{", "400"),
             (
@@ -223,14 +234,14 @@ mod tests {
             ("GET /replicas/unscheduled?x=y", "", "501"),
             ("GET /", "", "404"),
         ] {
-            assert_eq!(ask(&predictor, head, body).await.0, status, "{head}");
+            assert_eq!(send(&predictor, head, body).await.0, status, "{head}");
         }
-        let counted = metrics.render();
+        let rendered = metrics.render();
         for (result, count) in [("success", 1), ("error", 4)] {
             let line = format!(
                 "clusternet_predictor_predictor_attempts_total{{result=\"{result}\",profile=\"default\"}} {count}\n"
             );
-            assert!(counted.contains(&line), "{line} is not in {counted}");
+            assert!(rendered.contains(&line), "{line} is not in {rendered}");
         }
         assert!(matches!(
             predictor.dial("tcp", "localhost:8081").await,

@@ -1,37 +1,35 @@
-//! The request of a child, the parent's answer, and the Secret that keeps it. Pure.
+//! Builds the registration request, parses the hub's decision and encodes the Secret that stores it. Pure.
 
 use api::{clusters, labels, names, secret};
 use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::config::Config;
-use crate::parent::Credential;
+use crate::hub::Credential;
 
-/// What the parent's answer says.
+/// The hub's decision on a registration request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
-    /// Nobody has answered, or the answer lacks something still.
-    Waiting,
-    /// Approved, and the parent has withdrawn the credential from the answer: an agent with this id is reporting.
+pub enum Decision {
+    /// There is no decision yet, or it is incomplete.
+    Pending,
+    /// The request is approved, but the hub has withdrawn the credential because an agent with this ID is reporting.
     InUse,
-    /// Taken in.
     Approved(Membership),
-    /// Not taken in, for this reason; the parent may change its mind.
-    Refused(String),
+    /// Not approved, for this reason. The hub may still approve it later.
+    Rejected(String),
 }
 
-/// What a child that was taken in has.
+/// What an approved member gets from the hub.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Membership {
-    /// Its namespace on the parent.
+    /// The cluster namespace.
     pub namespace: String,
-    /// Its ManagedCluster; empty if the answer is older than that field.
+    /// The name of the ManagedCluster. Empty if the status predates that field.
     pub cluster: String,
-    /// Its credential on the parent.
     pub credential: Credential,
 }
 
-/// The request.
+/// Builds the ClusterRegistrationRequest.
 pub fn request(config: &Config, cluster_id: &str, cluster_name: &str) -> Value {
     let mut request = json!({
         "apiVersion": clusters::REGISTRATION_REQUESTS.api_version(),
@@ -60,30 +58,32 @@ pub fn request(config: &Config, cluster_id: &str, cluster_name: &str) -> Value {
     request
 }
 
-/// Reads the parent's answer out of the request.
-pub fn answer(request: &Value) -> Answer {
+/// Parses the hub's decision from a request's status.
+pub fn decision(request: &Value) -> Decision {
     let status = &request["status"];
     let text = |field: &str| status[field].as_str().unwrap_or_default();
     match text("result") {
         "" => match text("errorMessage") {
-            "" => Answer::Waiting,
-            message => Answer::Refused(message.to_owned()),
+            "" => Decision::Pending,
+            message => Decision::Rejected(message.to_owned()),
         },
-        "Approved" if status["token"].is_null() && !text("dedicatedNamespace").is_empty() => Answer::InUse,
+        "Approved" if status["token"].is_null() && !text("dedicatedNamespace").is_empty() => Decision::InUse,
         "Approved" => {
             let (Some(token), Some(ca)) = (
                 secret::decode(&status["token"]),
                 secret::decode(&status["caCertificate"]),
             ) else {
-                return Answer::Waiting;
+                return Decision::Pending;
             };
             let Ok(token) = String::from_utf8(token) else {
-                return Answer::Refused("the token in the registration status is not valid UTF-8".to_owned());
+                return Decision::Rejected(
+                    "the token in the registration status is not valid UTF-8".to_owned(),
+                );
             };
             if text("dedicatedNamespace").is_empty() || token.is_empty() {
-                return Answer::Waiting;
+                return Decision::Pending;
             }
-            Answer::Approved(Membership {
+            Decision::Approved(Membership {
                 namespace: text("dedicatedNamespace").to_owned(),
                 cluster: text("managedClusterName").to_owned(),
                 credential: Credential {
@@ -92,7 +92,7 @@ pub fn answer(request: &Value) -> Answer {
                 },
             })
         }
-        other => Answer::Refused(match text("errorMessage") {
+        other => Decision::Rejected(match text("errorMessage") {
             "" => other.to_owned(),
             message => format!("{other}: {message}"),
         }),
@@ -110,8 +110,8 @@ pub fn approved_under_other_name<'a>(config: &Config, request: &'a Value) -> Opt
     (request["status"]["result"] == "Approved" && !is_own).then_some(approved)
 }
 
-/// The Secret in the child that keeps a membership.
-pub fn parent_secret(
+/// Builds the Secret that stores a membership in the member.
+pub fn credential_secret(
     config: &Config,
     cluster_id: &str,
     cluster_name: &str,
@@ -137,22 +137,22 @@ pub fn parent_secret(
             "ca.crt": secret::encode(credential.ca.as_deref().unwrap_or_default()),
             "token": secret::encode(&credential.token),
             "namespace": secret::encode(namespace),
-            names::ADVERTISE_URL_KEY: secret::encode(&config.parent_url),
+            names::ADVERTISE_URL_KEY: secret::encode(&config.hub_url),
         },
     })
 }
 
-/// Reads a kept membership; `None` if it is not of this parent or lacks something.
-pub fn kept(config: &Config, cluster_id: &str, kept: &Value) -> Option<Membership> {
-    let (url, membership) = kept_with_url(cluster_id, kept)?;
-    (url == config.parent_url).then_some(membership)
+/// Parses a stored membership. Returns `None` if it is incomplete or for another hub.
+pub fn load(config: &Config, cluster_id: &str, load: &Value) -> Option<Membership> {
+    let (url, membership) = load_with_url(cluster_id, load)?;
+    (url == config.hub_url).then_some(membership)
 }
 
-/// Reads a kept membership, and the URL of the hub that it was last used with.
-pub fn kept_with_url(cluster_id: &str, kept: &Value) -> Option<(String, Membership)> {
-    let text = |field: &str| secret::text(kept, field);
-    // Another id means that the Lease was made anew: a new cluster.
-    let same_cluster = meta::label(kept, labels::CLUSTER_ID).is_none_or(|id| id == cluster_id);
+/// Parses a stored membership and the hub URL that it was last used with.
+pub fn load_with_url(cluster_id: &str, stored: &Value) -> Option<(String, Membership)> {
+    let text = |field: &str| secret::text(stored, field);
+    // A different ID means that the Lease was recreated, which makes this a new cluster.
+    let same_cluster = meta::label(stored, labels::CLUSTER_ID).is_none_or(|id| id == cluster_id);
     if !same_cluster {
         return None;
     }
@@ -161,7 +161,7 @@ pub fn kept_with_url(cluster_id: &str, kept: &Value) -> Option<(String, Membersh
         cluster: String::new(),
         credential: Credential {
             token: text("token")?,
-            ca: secret::bytes(kept, "ca.crt"),
+            ca: secret::bytes(stored, "ca.crt"),
         },
     };
     Some((text(names::ADVERTISE_URL_KEY)?, membership))
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_has_the_shape_of_the_wire() {
+    fn builds_the_request_in_clusternets_format() {
         let request = request(&config(), "id-1", "edge-7");
         assert_eq!(request["metadata"]["name"], "clusternet-id-1");
         assert_eq!(
@@ -197,41 +197,47 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_only_with_its_credential() {
-        assert_eq!(answer(&json!({})), Answer::Waiting);
-        let Answer::Approved(membership) = answer(&approved()) else {
+    fn approval_requires_a_credential() {
+        assert_eq!(decision(&json!({})), Decision::Pending);
+        let Decision::Approved(membership) = decision(&approved()) else {
             panic!("approved")
         };
         assert_eq!(membership.credential.token, "t");
         let mut withdrawn = approved();
         withdrawn["status"]["token"] = Value::Null;
-        assert_eq!(answer(&withdrawn), Answer::InUse);
+        assert_eq!(decision(&withdrawn), Decision::InUse);
         for field in ["caCertificate", "dedicatedNamespace"] {
             let mut early = approved();
             early["status"].as_object_mut().unwrap().remove(field);
-            assert_eq!(answer(&early), Answer::Waiting, "without {field}");
+            assert_eq!(decision(&early), Decision::Pending, "without {field}");
         }
         let open = json!({"status": {"errorMessage": "the name is taken"}});
-        assert_eq!(answer(&open), Answer::Refused("the name is taken".to_owned()));
+        assert_eq!(
+            decision(&open),
+            Decision::Rejected("the name is taken".to_owned())
+        );
         let denied = json!({"status": {"result": "Denied", "errorMessage": "wrong name"}});
-        assert_eq!(answer(&denied), Answer::Refused("Denied: wrong name".to_owned()));
+        assert_eq!(
+            decision(&denied),
+            Decision::Rejected("Denied: wrong name".to_owned())
+        );
     }
 
     #[test]
-    fn a_membership_is_kept_for_its_parent_and_cluster_only() {
-        let Answer::Approved(membership) = answer(&approved()) else {
+    fn loads_a_membership_only_for_the_same_hub_and_cluster() {
+        let Decision::Approved(membership) = decision(&approved()) else {
             panic!("approved")
         };
-        let secret = parent_secret(&config(), "id-1", "edge-7", &membership);
+        let secret = credential_secret(&config(), "id-1", "edge-7", &membership);
         let mut expected = membership.clone();
         expected.cluster.clear();
-        assert_eq!(kept(&config(), "id-1", &secret), Some(expected));
-        assert_eq!(kept(&config(), "id-2", &secret), None);
+        assert_eq!(load(&config(), "id-1", &secret), Some(expected));
+        assert_eq!(load(&config(), "id-2", &secret), None);
         let mut elsewhere = config();
-        elsewhere.parent_url = "https://other".to_owned();
-        assert_eq!(kept(&elsewhere, "id-1", &secret), None);
+        elsewhere.hub_url = "https://other".to_owned();
+        assert_eq!(load(&elsewhere, "id-1", &secret), None);
         let mut empty = secret;
         empty["data"]["token"] = json!("");
-        assert_eq!(kept(&config(), "id-1", &empty), None);
+        assert_eq!(load(&config(), "id-1", &empty), None);
     }
 }

@@ -1,8 +1,8 @@
-//! Renews what the agent holds: a token that ends, before it does; one that does not, when the parent's answer to the
-//! request has another; and the parent's authority.
+//! Renews the agent's credential: an expiring token before it expires, a long-lived token when the request's status has
+//! a different one, and the hub's CA.
 //!
-//! Looking is in time for another authority. Another token without end ends the one before at once, for Kubernetes
-//! compares such a token with the Secret that holds it: then the agent cannot look any more, is refused, and registers
+//! Polling is fast enough for a CA rotation. A new long-lived token, however, invalidates the old one immediately,
+//! because Kubernetes compares such a token with its Secret. The agent's requests are then rejected, and it registers
 //! again.
 
 use std::time::Duration;
@@ -13,56 +13,56 @@ use kubeio::Client;
 
 use crate::error::chain;
 use crate::exchange::{self, Claims};
-use crate::parent::ParentConnector;
-use crate::registration::{self, Answer, Membership};
+use crate::hub::HubConnector;
+use crate::registration::{self, Decision, Membership};
 
-/// Between two looks at the answer; up to half as much more at random.
-const LOOK_PERIOD: Duration = Duration::from_mins(5);
+/// The interval between reads of the registration request, plus up to 50% jitter.
+const POLL_PERIOD: Duration = Duration::from_mins(5);
 
-/// Waits until there is another credential that the parent takes: its own doing, or a token in the place of one that is
+/// Waits for a new credential that the hub accepts: one that the hub published, or a replacement for a token that is
 /// due.
-pub(crate) async fn renewed(
-    parent: &Client,
-    connector: &dyn ParentConnector,
+pub(crate) async fn await_renewal(
+    hub: &Client,
+    connector: &dyn HubConnector,
     cluster_id: &str,
-    held: &Membership,
+    current: &Membership,
     lifetime: Option<Duration>,
     env: &Env,
 ) -> Membership {
     loop {
-        match look(parent, connector, cluster_id, held).await {
+        match check(hub, connector, cluster_id, current).await {
             Ok(Some(membership)) => return membership,
             Ok(None) => {}
             Err(error) => {
                 tracing::debug!(cluster = %cluster_id, error = %chain(&error), "no look for a new credential");
             }
         }
-        let share = u32::try_from(env.random_u64() % 500).expect("below 500");
-        tokio::time::sleep(LOOK_PERIOD + LOOK_PERIOD * share / 1_000).await;
-        if let Some(membership) = exchange::exchange(parent, held, lifetime, env.now()).await {
+        let jitter = u32::try_from(env.random_u64() % 500).expect("below 500");
+        tokio::time::sleep(POLL_PERIOD + POLL_PERIOD * jitter / 1_000).await;
+        if let Some(membership) = exchange::exchange(hub, current, lifetime, env.now()).await {
             return membership;
         }
     }
 }
 
-async fn look(
-    parent: &Client,
-    connector: &dyn ParentConnector,
+async fn check(
+    hub: &Client,
+    connector: &dyn HubConnector,
     cluster_id: &str,
-    held: &Membership,
+    current: &Membership,
 ) -> Result<Option<Membership>, kubeio::Error> {
     let (requests, name) = (&clusters::REGISTRATION_REQUESTS, names::for_cluster(cluster_id));
-    let request = parent.get(requests, None, &name).await?;
-    if Claims::of(&held.credential.token).is_some_and(|claims| claims.ends.is_some()) {
-        return exchange::with_authority(connector, held, &request).await;
+    let request = hub.get(requests, None, &name).await?;
+    if Claims::parse(&current.credential.token).is_some_and(|claims| claims.expires_at.is_some()) {
+        return exchange::with_rotated_ca(connector, current, &request).await;
     }
-    let Answer::Approved(offered) = registration::answer(&request) else {
+    let Decision::Approved(offered) = registration::decision(&request) else {
         return Ok(None);
     };
-    if offered.credential == held.credential {
+    if offered.credential == current.credential {
         return Ok(None);
     }
-    // The answer may be the older of the two: whoever replaced the held one by hand did not change the answer.
-    let with_it = connector.connect(&offered.credential)?;
-    with_it.get(requests, None, &name).await.map(|_| Some(offered))
+    // Verify the offered credential first. It may be the older one if the stored credential was replaced by hand.
+    let client = connector.connect(&offered.credential)?;
+    client.get(requests, None, &name).await.map(|_| Some(offered))
 }

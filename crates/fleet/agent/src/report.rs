@@ -1,4 +1,4 @@
-//! What an agent says about its cluster: pure functions from snapshots to the status.
+//! Pure functions that compute a ManagedCluster's status from snapshots of the member.
 
 mod cidr;
 mod labels;

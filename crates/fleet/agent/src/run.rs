@@ -1,4 +1,4 @@
-//! The agent's life: lead, register, work, and again.
+//! The agent's main loop: win leader election, register, run a session and repeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,49 +14,48 @@ use serde_json::{Value, json};
 use crate::config::Config;
 use crate::error::{Error, chain};
 use crate::exchange::exchange;
+use crate::hub::{Credential, HubConnector};
 use crate::identity;
-use crate::parent::{Credential, ParentConnector};
-use crate::registration::{self, Answer, Membership};
-use crate::session::{End, Session};
+use crate::registration::{self, Decision, Membership};
+use crate::session::{Session, SessionEnd};
 
-/// The first waits for the parent's answer, then the period.
-const POLLS: [Duration; 4] = [
+/// The first delays between polls for the hub's decision. `POLL_PERIOD` applies afterwards.
+const INITIAL_POLLS: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_millis(250),
     Duration::from_millis(500),
     Duration::from_secs(1),
 ];
 const POLL_PERIOD: Duration = names::RETRY_PERIOD;
-/// Why a cluster keeps what its parent does not know.
+/// The reason for holding the objects that the hub does not know after a new registration.
 const WAS_MEMBER: &str = "the cluster was a member before, and registered again";
 
-/// The child, as the agent reaches it.
+/// The agent's access to its member cluster.
 #[derive(Clone)]
-pub struct Child {
-    /// A client of its API server.
+pub struct MemberCluster {
     pub client: Client,
-    /// Dials what the hub asks for; only the configuration's targets get this far.
+    /// Dials the connections that the hub requests. Only allowed targets reach it.
     pub dialer: Arc<dyn Dialer>,
 }
 
-/// Runs an agent until `shutdown`. Several may run for one child; the one that holds the Lease works.
+/// Runs an agent until `shutdown`. Several may run for one member, and the one that holds the Lease is active.
 ///
 /// # Errors
-/// [`Error::Config`] at once; everything else is tried again for ever.
+/// [`Error::Config`] is returned immediately. All other errors are retried forever.
 pub fn run(
     config: Config,
-    child: Child,
-    parent: Arc<dyn ParentConnector>,
+    member: MemberCluster,
+    connector: Arc<dyn HubConnector>,
     env: Env,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         config.check()?;
-        let child = Child {
-            client: child.client.with_user_agent(names::AGENT),
-            ..child
+        let member = MemberCluster {
+            client: member.client.with_user_agent(names::AGENT),
+            ..member
         };
-        ensure_namespace(&child.client, &config.namespace).await;
+        ensure_namespace(&member.client, &config.namespace).await;
         let mut election = ElectorConfig::new(
             config.namespace.clone(),
             config.lease_name.clone(),
@@ -65,14 +64,14 @@ pub fn run(
         election.lease_duration = config.lease_duration;
         election.renew_deadline = config.renew_deadline;
         election.retry_period = config.retry_period;
-        let elector = Elector::new(child.client.clone(), env.clone(), election);
+        let elector = Elector::new(member.client.clone(), env.clone(), election);
         let agent = Arc::new(Agent {
             config: Arc::new(config),
-            child,
-            parent,
+            member,
+            connector,
             env,
         });
-        // Boxed: the compiler cannot show otherwise that the whole is Send.
+        // Boxed because the compiler cannot otherwise prove that the future is `Send`.
         let lead = |leadership| -> BoxFuture<'static, ()> {
             let agent = agent.clone();
             Box::pin(async move { agent.lead(leadership).await })
@@ -82,13 +81,13 @@ pub fn run(
     })
 }
 
-/// Makes the agent's namespace if it may; if not, the Lease's error tells.
-async fn ensure_namespace(child: &Client, namespace: &str) {
+/// Creates the agent's namespace if permitted. Otherwise creating the Lease reports the problem.
+async fn ensure_namespace(member: &Client, namespace: &str) {
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
-    match child.get_opt(&kubernetes::NAMESPACES, None, namespace).await {
+    match member.get_opt(&kubernetes::NAMESPACES, None, namespace).await {
         Ok(Some(_)) => {}
         Ok(None) | Err(_) => {
-            if let Err(error) = child.create(&kubernetes::NAMESPACES, None, &object).await
+            if let Err(error) = member.create(&kubernetes::NAMESPACES, None, &object).await
                 && !error.is_already_exists()
             {
                 tracing::warn!(namespace, error = %chain(&error), "cannot create the agent's namespace");
@@ -99,21 +98,22 @@ async fn ensure_namespace(child: &Client, namespace: &str) {
 
 struct Agent {
     config: Arc<Config>,
-    child: Child,
-    parent: Arc<dyn ParentConnector>,
+    member: MemberCluster,
+    connector: Arc<dyn HubConnector>,
     env: Env,
 }
 
 impl Agent {
-    /// Works while leading. Boxed, because the compiler cannot tell that a future behind a closure's borrow is `Send`.
+    /// Runs while this replica leads. Boxed because the compiler cannot prove that a future borrowed through a closure
+    /// is `Send`.
     fn lead(&self, leadership: Leadership) -> BoxFuture<'_, ()> {
-        Box::pin(self.work(leadership))
+        Box::pin(self.run_as_leader(leadership))
     }
 
-    async fn work(&self, leadership: Leadership) {
+    async fn run_as_leader(&self, leadership: Leadership) {
         let cluster_id = identity::cluster_id(&leadership.lease).to_owned();
         tracing::info!(cluster = %cluster_id, "agent became leader");
-        let mut trust_kept = true;
+        let mut use_stored = true;
         let mut renewed = None;
         while !leadership.lost.is_cancelled() {
             let membership = match renewed.take() {
@@ -121,54 +121,53 @@ impl Agent {
                 None => tokio::select! {
                     biased;
                     () = leadership.lost.cancelled() => return,
-                    membership = self.join(&cluster_id, trust_kept) => membership,
+                    membership = self.join(&cluster_id, use_stored) => membership,
                 },
             };
-            let membership = self.shorten(&cluster_id, membership).await;
+            let membership = self.exchange_token(&cluster_id, membership).await;
             let session = Session {
                 config: self.config.clone(),
                 env: self.env.clone(),
-                child: self.child.client.clone(),
-                dialer: self.child.dialer.clone(),
-                connector: self.parent.clone(),
+                member: self.member.client.clone(),
+                dialer: self.member.dialer.clone(),
+                connector: self.connector.clone(),
                 cluster_id: cluster_id.clone(),
                 membership,
             };
             match session.run(&leadership.lost).await {
-                Ok(End::Stopped) => return,
-                Ok(End::Renewed(membership)) => {
+                Ok(SessionEnd::Stopped) => return,
+                Ok(SessionEnd::Renewed(membership)) => {
                     tracing::info!(cluster = %cluster_id, "the hub issued a new credential");
-                    if let Err(error) = self.keep(&cluster_id, &membership.cluster, &membership).await {
-                        // It works without; the next start begins with the old one and learns this one again.
+                    if let Err(error) = self.store(&cluster_id, &membership.cluster, &membership).await {
+                        // This is not fatal: the next start uses the old credential and picks up this one again.
                         tracing::warn!(cluster = %cluster_id, error = %chain(&error), "cannot store the new credential");
                     }
                     renewed = Some(membership);
                     continue;
                 }
-                Ok(End::Lost(why)) => {
+                Ok(SessionEnd::Deregistered(why)) => {
                     tracing::warn!(cluster = %cluster_id, ?why, "the hub no longer knows this cluster; registering again");
-                    trust_kept = false;
+                    use_stored = false;
                 }
                 Err(error) => {
                     tracing::error!(cluster = %cluster_id, error = %chain(&error), "cannot start the session");
-                    trust_kept = false;
+                    use_stored = false;
                 }
             }
-            self.pause(&leadership.lost, POLL_PERIOD).await;
+            self.sleep(&leadership.lost, POLL_PERIOD).await;
         }
     }
 
-    /// With a token that ends in the place of one that does not, or that is due, if the parent gives one and the child
-    /// keeps it.
-    async fn shorten(&self, cluster_id: &str, membership: Membership) -> Membership {
-        let Ok(parent) = self.parent.connect(&membership.credential) else {
+    /// Replaces a long-lived or due token with a new expiring one, if the hub issues it and it can be stored.
+    async fn exchange_token(&self, cluster_id: &str, membership: Membership) -> Membership {
+        let Ok(hub) = self.connector.connect(&membership.credential) else {
             return membership;
         };
-        let parent = parent.with_user_agent(names::AGENT);
+        let hub = hub.with_user_agent(names::AGENT);
         let lifetime = self.config.token_lifetime;
-        match exchange(&parent, &membership, lifetime, self.env.now()).await {
-            Some(shortened) => match self.keep(cluster_id, &shortened.cluster, &shortened).await {
-                Ok(()) => shortened,
+        match exchange(&hub, &membership, lifetime, self.env.now()).await {
+            Some(exchanged) => match self.store(cluster_id, &exchanged.cluster, &exchanged).await {
+                Ok(()) => exchanged,
                 Err(error) => {
                     tracing::warn!(cluster = %cluster_id, error = %chain(&error), "cannot store the new token, still using the old one");
                     membership
@@ -178,7 +177,7 @@ impl Agent {
         }
     }
 
-    async fn pause(&self, lost: &CancellationToken, period: Duration) {
+    async fn sleep(&self, lost: &CancellationToken, period: Duration) {
         tokio::select! {
             biased;
             () = lost.cancelled() => {}
@@ -186,17 +185,17 @@ impl Agent {
         }
     }
 
-    /// Up to 0.4 times more.
+    /// Adds up to 40% jitter.
     fn jittered(&self, period: Duration) -> Duration {
-        let share = u32::try_from(self.env.random_u64() % 400).expect("below 400");
-        period + period * share / 1_000
+        let jitter = u32::try_from(self.env.random_u64() % 400).expect("below 400");
+        period + period * jitter / 1_000
     }
 
-    /// Becomes a member: by what is kept if that is still good, else by asking.
-    async fn join(&self, cluster_id: &str, trust_kept: bool) -> Membership {
-        let mut trust_kept = trust_kept;
+    /// Returns the stored membership if it is still valid, or else registers.
+    async fn join(&self, cluster_id: &str, use_stored: bool) -> Membership {
+        let mut use_stored = use_stored;
         loop {
-            let result = if trust_kept {
+            let result = if use_stored {
                 self.resume(cluster_id).await
             } else {
                 Ok(None)
@@ -212,22 +211,23 @@ impl Agent {
                     tracing::warn!(cluster = %cluster_id, error = %chain(&error), "registration failed")
                 }
             }
-            // A parent that was away may be back and know us.
-            trust_kept = true;
+            // A hub that was unreachable may be back and accept the stored credential.
+            use_stored = true;
             tokio::time::sleep(self.jittered(POLL_PERIOD)).await;
         }
     }
 
-    /// The membership that is kept in the child, if the parent still takes its credential.
+    /// Returns the stored membership, if the hub still accepts its credential.
     async fn resume(&self, cluster_id: &str) -> Result<Option<Membership>, Error> {
-        let kept = self.kept().await?;
-        let Some((url, membership)) = kept.and_then(|it| registration::kept_with_url(cluster_id, &it)) else {
+        let stored = self.stored_secret().await?;
+        let Some((url, membership)) = stored.and_then(|it| registration::load_with_url(cluster_id, &it))
+        else {
             return Ok(None);
         };
-        if url != self.config.parent_url {
+        if url != self.config.hub_url {
             return self.resume_at_new_url(cluster_id, &url, membership).await;
         }
-        let Ok(client) = self.parent.connect(&membership.credential) else {
+        let Ok(client) = self.connector.connect(&membership.credential) else {
             return Ok(None);
         };
         let request = client
@@ -239,7 +239,7 @@ impl Agent {
             .await;
         match request {
             Ok(Some(request)) => {
-                // A changed flag looks the same as a clone that has the credential too, so it goes on.
+                // A changed flag looks the same as a clone with a copy of the credential, so only warn.
                 if let Err(error) = self.check_name(&request) {
                     tracing::warn!(cluster = %cluster_id, %error, "resuming under the registered name");
                 }
@@ -250,25 +250,25 @@ impl Agent {
                 tracing::info!(cluster = %cluster_id, "the stored credential is no longer valid");
                 Ok(None)
             }
-            Err(source) => Err(Error::doing("reach the hub")(source)),
+            Err(source) => Err(Error::context("reach the hub")(source)),
         }
     }
 
-    /// The membership, if the new URL leads to the same hub. No other server gets to see its token.
+    /// Returns the membership if the new URL leads to the same hub. Its token is sent to no other server.
     async fn resume_at_new_url(
         &self,
         cluster_id: &str,
         old_url: &str,
         membership: Membership,
     ) -> Result<Option<Membership>, Error> {
-        let url = &self.config.parent_url;
+        let url = &self.config.hub_url;
         let name = names::for_cluster(cluster_id);
-        let cause = match self.parent.connect_pinned(&membership.credential) {
+        let cause = match self.connector.connect_pinned(&membership.credential) {
             None => "the hub's CA is not known".to_owned(),
             Some(client) => match client.get(&clusters::REGISTRATION_REQUESTS, None, &name).await {
                 Ok(request) => {
                     let name = request["spec"]["clusterName"].as_str().unwrap_or_default();
-                    self.keep(cluster_id, name, &membership).await?;
+                    self.store(cluster_id, name, &membership).await?;
                     tracing::info!(cluster = %cluster_id, old_url, url, "reconnected to the hub at its new URL");
                     return Ok(Some(membership));
                 }
@@ -293,49 +293,53 @@ impl Agent {
         }
     }
 
-    /// The Secret that keeps a membership in the child.
-    async fn kept(&self) -> Result<Option<Value>, Error> {
+    /// Reads the Secret that stores the membership.
+    async fn stored_secret(&self) -> Result<Option<Value>, Error> {
         let (secrets, namespace) = (&kubernetes::SECRETS, Some(self.config.namespace.as_str()));
-        let kept = self
-            .child
+        let stored_secret = self
+            .member
             .client
             .get_opt(secrets, namespace, names::PARENT_CLUSTER_SECRET)
             .await;
-        kept.map_err(Error::doing("read the stored credential"))
+        stored_secret.map_err(Error::context("read the stored credential"))
     }
 
-    /// Comes to the parent with the bootstrap token; a client for that, and the request if there is one.
-    async fn knock(&self, ca: Option<Vec<u8>>, request: &str) -> Result<(Client, Option<Value>), Error> {
+    /// Connects with the bootstrap token. Returns the client and the existing request, if any.
+    async fn connect_bootstrap(
+        &self,
+        ca: Option<Vec<u8>>,
+        request: &str,
+    ) -> Result<(Client, Option<Value>), Error> {
         let token = self.config.registration_token.clone();
         let client = self
-            .parent
+            .connector
             .connect(&Credential { token, ca })
-            .map_err(Error::doing("connect to the hub"))?
+            .map_err(Error::context("connect to the hub"))?
             .with_user_agent(names::AGENT);
         let requests = &clusters::REGISTRATION_REQUESTS;
         let earlier = match client.get_opt(requests, None, request).await {
-            Err(error) if error.is_unauthorized() => return Err(Error::TokenRefused(error)),
-            // A token that was made for one cluster reads nothing but the answer.
+            Err(error) if error.is_unauthorized() => return Err(Error::TokenRejected(error)),
+            // A token issued for one cluster may not read its request before that is decided.
             Err(error) if error.is_forbidden() => None,
-            other => other.map_err(Error::doing("read the registration request"))?,
+            other => other.map_err(Error::context("read the registration request"))?,
         };
         Ok((client, earlier))
     }
 
-    /// Asks to be taken in and waits for the answer.
+    /// Requests registration and waits for approval.
     async fn register(&self, cluster_id: &str) -> Result<Membership, Error> {
         let config = &self.config;
         let requests = &clusters::REGISTRATION_REQUESTS;
         let name = names::for_cluster(cluster_id);
-        let kept = self.kept().await?;
-        let told = kept
+        let stored = self.stored_secret().await?;
+        let stored_ca = stored
             .as_ref()
-            .and_then(|secret| registration::kept(config, cluster_id, secret))
+            .and_then(|secret| registration::load(config, cluster_id, secret))
             .and_then(|membership| membership.credential.ca);
-        let (client, earlier) = match self.knock(told.clone(), &name).await {
-            // The parent may have become another since, whom only the operator knows.
-            Err(_) if told.is_some() => self.knock(None, &name).await?,
-            answer => answer?,
+        let (client, earlier) = match self.connect_bootstrap(stored_ca.clone(), &name).await {
+            // The hub may have been replaced, and only the operator's configuration has its CA.
+            Err(_) if stored_ca.is_some() => self.connect_bootstrap(None, &name).await?,
+            result => result?,
         };
         let cluster_name = identity::cluster_name(
             config.cluster_name.as_deref(),
@@ -348,7 +352,7 @@ impl Agent {
             Some(request) => request,
             None => {
                 let mut request = registration::request(config, cluster_id, &cluster_name);
-                if kept.is_some() {
+                if stored.is_some() {
                     meta::set_annotation(&mut request, annotations::HOLD_ORPHANS, WAS_MEMBER);
                 }
                 match client.create(requests, None, &request).await {
@@ -356,43 +360,43 @@ impl Agent {
                         existed = true;
                         request
                     }
-                    other => other.map_err(Error::doing("create the registration request"))?,
+                    other => other.map_err(Error::context("create the registration request"))?,
                 }
             }
         };
-        let mut polls = POLLS.into_iter();
+        let mut polls = INITIAL_POLLS.into_iter();
         loop {
-            if kept.is_none() {
+            if stored.is_none() {
                 self.check_name(&request)?;
             }
-            match registration::answer(&request) {
-                Answer::Approved(membership) => {
+            match registration::decision(&request) {
+                Decision::Approved(membership) => {
                     let name = match membership.cluster.as_str() {
                         "" => &cluster_name,
                         granted => granted,
                     };
-                    self.keep(cluster_id, name, &membership).await?;
+                    self.store(cluster_id, name, &membership).await?;
                     tracing::info!(
                         target: "joined::agent", cluster = %cluster_id, name, namespace = %membership.namespace,
                         "joined the hub"
                     );
                     return Ok(membership);
                 }
-                Answer::Refused(why) => {
+                Decision::Rejected(why) => {
                     tracing::warn!(cluster = %cluster_id, why, "registration refused; waiting")
                 }
-                Answer::InUse => tracing::warn!(
+                Decision::InUse => tracing::warn!(
                     cluster = %cluster_id, name = %request["spec"]["clusterName"].as_str().unwrap_or_default(),
                     remedy = %identity::clone_remedy(config),
                     "the cluster id is already used by a cluster that is reporting to the hub; if that is this \
                      cluster, it gets a new credential once it is marked not ready; waiting"
                 ),
-                Answer::Waiting => tracing::debug!(cluster = %cluster_id, "registration not answered yet"),
+                Decision::Pending => tracing::debug!(cluster = %cluster_id, "registration not answered yet"),
             }
-            let pause = polls.next().unwrap_or_else(|| self.jittered(POLL_PERIOD));
-            tokio::time::sleep(pause).await;
+            let delay = polls.next().unwrap_or_else(|| self.jittered(POLL_PERIOD));
+            tokio::time::sleep(delay).await;
             match client.get(requests, None, &name).await {
-                Ok(answered) => request = answered,
+                Ok(latest) => request = latest,
                 Err(error) if error.is_forbidden() && existed => tracing::warn!(
                     cluster = %cluster_id, name = %cluster_name, remedy = %identity::clone_remedy(config),
                     "the cluster id is already used by a registration request that this token may not read: another \
@@ -407,17 +411,22 @@ impl Agent {
                         );
                     }
                 }
-                Err(source) => return Err(Error::doing("read the registration request")(source)),
+                Err(source) => return Err(Error::context("read the registration request")(source)),
             }
         }
     }
 
-    /// Keeps a membership in the child.
-    async fn keep(&self, cluster_id: &str, cluster_name: &str, membership: &Membership) -> Result<(), Error> {
+    /// Stores a membership in the member.
+    async fn store(
+        &self,
+        cluster_id: &str,
+        cluster_name: &str,
+        membership: &Membership,
+    ) -> Result<(), Error> {
         let secrets = &kubernetes::SECRETS;
         let namespace = Some(self.config.namespace.as_str());
-        let secret = registration::parent_secret(&self.config, cluster_id, cluster_name, membership);
-        let client = &self.child.client;
+        let secret = registration::credential_secret(&self.config, cluster_id, cluster_name, membership);
+        let client = &self.member.client;
         match client.create(secrets, namespace, &secret).await {
             Err(error) if error.is_already_exists() => client
                 .replace(secrets, namespace, names::PARENT_CLUSTER_SECRET, &secret)
@@ -425,6 +434,6 @@ impl Agent {
                 .map(drop),
             other => other.map(drop),
         }
-        .map_err(Error::doing("store the credential"))
+        .map_err(Error::context("store the credential"))
     }
 }

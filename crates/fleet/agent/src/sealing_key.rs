@@ -1,5 +1,5 @@
-//! The key that Secrets on their way to this cluster are encrypted to: kept in a Secret beside the agent, made when it is
-//! not there. Who deletes that Secret gets another key, which the parent hears of with the next report.
+//! The key that Secrets delivered to this cluster are encrypted to. It is stored in a Secret in the agent's namespace
+//! and created on demand. Deleting that Secret rotates the key, and the next report publishes the new one.
 
 use std::sync::Arc;
 
@@ -10,36 +10,36 @@ use runtime::Chain;
 use sealing::{KeyPair, KeyRing};
 use serde_json::{Value, json};
 
-/// The keys of a cluster, with the one that is kept.
-pub(crate) async fn ring(child: &Client, namespace: &str, env: &Env) -> Arc<KeyRing> {
+/// Returns a key ring that holds the stored key.
+pub(crate) async fn ring(member: &Client, namespace: &str, env: &Env) -> Arc<KeyRing> {
     let ring = Arc::new(KeyRing::default());
-    refresh(child, namespace, &ring, env).await;
+    refresh(member, namespace, &ring, env).await;
     ring
 }
 
-/// Takes up the key that is kept, or makes one. What cannot be had now changes nothing: the next report tries again.
-pub(crate) async fn refresh(child: &Client, namespace: &str, ring: &KeyRing, env: &Env) {
-    match obtain(child, namespace, env).await {
+/// Loads the stored key into `ring`, creating it if needed. A failure changes nothing, and the next report retries.
+pub(crate) async fn refresh(member: &Client, namespace: &str, ring: &KeyRing, env: &Env) {
+    match load_or_create(member, namespace, env).await {
         Ok(pair) => ring.put(pair),
-        Err(why) => tracing::warn!(
+        Err(error) => tracing::warn!(
             namespace,
             name = names::AGENT_KEY_SECRET,
-            error = why,
+            error = error,
             "cannot get the cluster's encryption key; Secrets arrive encrypted to the previous key, or unencrypted"
         ),
     }
 }
 
-async fn obtain(child: &Client, namespace: &str, env: &Env) -> Result<KeyPair, String> {
+async fn load_or_create(member: &Client, namespace: &str, env: &Env) -> Result<KeyPair, String> {
     let (secrets, name) = (&kubernetes::SECRETS, names::AGENT_KEY_SECRET);
-    let told = |error: kubeio::Error| Chain(&error).to_string();
-    let there = child.get_opt(secrets, Some(namespace), name).await;
-    let object = match there.map_err(told)? {
-        Some(there) => there,
+    let describe = |error: kubeio::Error| Chain(&error).to_string();
+    let existing = member.get_opt(secrets, Some(namespace), name).await;
+    let object = match existing.map_err(describe)? {
+        Some(existing) => existing,
         None => {
-            let wanted = new_secret(namespace, env).map_err(|error| error.to_string())?;
-            let made = child.create_or_get(secrets, Some(namespace), &wanted).await;
-            made.map_err(told)?
+            let new = new_secret(namespace, env).map_err(|error| error.to_string())?;
+            let created = member.create_or_get(secrets, Some(namespace), &new).await;
+            created.map_err(describe)?
         }
     };
     pair(&object)
@@ -70,10 +70,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_the_key_again_and_anything_else_is_told() {
-        let mut kept = new_secret("ns", &Env::system()).unwrap();
-        assert!(pair(&kept).is_ok());
-        kept["data"]["privateKey"] = json!("AAAA");
-        assert!(pair(&kept).unwrap_err().contains("delete the Secret"));
+    fn loads_a_stored_key_and_rejects_an_invalid_one() {
+        let mut stored = new_secret("ns", &Env::system()).unwrap();
+        assert!(pair(&stored).is_ok());
+        stored["data"]["privateKey"] = json!("AAAA");
+        assert!(pair(&stored).unwrap_err().contains("delete the Secret"));
     }
 }

@@ -1,4 +1,4 @@
-//! What an agent does while the parent knows it: report, publish, deploy, keep the tunnel.
+//! One session with the hub: reports status, publishes the credential, deploys and keeps the tunnel open.
 
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -17,96 +17,96 @@ use crate::credentials::Publisher;
 use crate::error::{Error, chain};
 use crate::exchange;
 use crate::exports::Exports;
-use crate::heartbeat::{Heartbeat, Lost};
-use crate::parent::ParentConnector;
+use crate::heartbeat::{Deregistered, Heartbeat};
+use crate::hub::HubConnector;
+use crate::informers::Informers;
 use crate::predictor::Predictor;
 use crate::registration::Membership;
-use crate::run::Child;
-use crate::sight::Sight;
+use crate::run::MemberCluster;
 use crate::{demand, payloads, renewal, sealing_key, tunnel};
 
-/// How long what is under way may take once the session is over.
-const FINISH: Duration = Duration::from_secs(4);
+/// How long reconciles in progress may take after the session ends.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why a session ended.
 #[derive(Debug)]
-pub(crate) enum End {
-    /// It was asked to.
+pub(crate) enum SessionEnd {
+    /// Shutdown was requested.
     Stopped,
-    /// The parent does not know the child any more.
-    Lost(Lost),
-    /// The parent has handed out another credential.
+    /// The hub no longer knows the member.
+    Deregistered(Deregistered),
+    /// The hub issued a new credential.
     Renewed(Membership),
 }
 
-/// One session.
 pub(crate) struct Session {
     pub(crate) config: Arc<Config>,
     pub(crate) env: Env,
-    pub(crate) child: Client,
+    pub(crate) member: Client,
     pub(crate) dialer: Arc<dyn Dialer>,
-    pub(crate) connector: Arc<dyn ParentConnector>,
+    pub(crate) connector: Arc<dyn HubConnector>,
     pub(crate) cluster_id: String,
     pub(crate) membership: Membership,
 }
 
 impl Session {
-    /// Works until `shutdown`, or until the session is of no use any more.
+    /// Runs until `shutdown`, or until the cluster is deregistered or its credential changes.
     #[expect(clippy::too_many_lines, reason = "a list of the session's parts")]
-    pub(crate) async fn run(self, shutdown: &CancellationToken) -> Result<End, Error> {
+    pub(crate) async fn run(self, shutdown: &CancellationToken) -> Result<SessionEnd, Error> {
         let Self {
             config,
             env,
-            child,
+            member,
             dialer,
             connector,
             cluster_id,
             membership,
         } = self;
-        let parent = connector
+        let hub = connector
             .connect(&membership.credential)
-            .map_err(Error::doing("connect to the hub"))?
+            .map_err(Error::context("connect to the hub"))?
             .with_user_agent(names::AGENT);
-        let managed = itself(&parent, &membership.namespace, &cluster_id);
+        let managed = watch_own_cluster(&hub, &membership.namespace, &cluster_id);
         let built_in = config.built_in_predictor();
-        let sight = Arc::new(Sight::new(child.clone(), built_in.is_some()));
-        let ring = sealing_key::ring(&child, &config.namespace, &env).await;
+        let informers = Arc::new(Informers::new(member.clone(), built_in.is_some()));
+        let ring = sealing_key::ring(&member, &config.namespace, &env).await;
         let heartbeat = Heartbeat {
             config: config.clone(),
             env: env.clone(),
-            child: child.clone(),
-            sight: sight.clone(),
-            parent: parent.clone(),
+            member: member.clone(),
+            informers: informers.clone(),
+            hub: hub.clone(),
             namespace: membership.namespace.clone(),
             cluster_id: cluster_id.clone(),
             clusters: managed.clone(),
             ring: ring.clone(),
-            refused_labels: Once::new(),
+            label_warning: Once::new(),
         };
         let publisher = Publisher {
             config: config.clone(),
             env: env.clone(),
-            child: child.clone(),
-            parent: parent.clone(),
+            member: member.clone(),
+            hub: hub.clone(),
             namespace: membership.namespace.clone(),
             cluster_id: cluster_id.clone(),
         };
-        let exports = Exports::new(&env, &child, &parent, &membership.namespace);
-        let ((duty, duties), (chart_duty, chart_duties)) = (watch::channel(None), watch::channel(None));
+        let exports = Exports::new(&env, &member, &hub, &membership.namespace);
+        let ((mode_tx, mode_rx), (chart_mode_tx, chart_mode_rx)) =
+            (watch::channel(None), watch::channel(None));
         // Cancelled when the session ends for whatever reason.
-        let over = shutdown.child_token();
-        let _end = over.clone().drop_guard();
+        let session_stop = shutdown.child_token();
+        let _end = session_stop.clone().drop_guard();
         let deployer = Arc::new(Deployer::new(DeployerConfig {
-            hub: parent.clone(),
-            member: child.clone(),
+            hub: hub.clone(),
+            member: member.clone(),
             namespace: membership.namespace.clone(),
-            contents: payloads::contents(&parent, &cluster_id, ring),
-            demand: Arc::new(demand::Hub {
-                parent: parent.clone(),
+            contents: payloads::contents(&hub, &cluster_id, ring),
+            demand: Arc::new(demand::HubDemand {
+                client: hub.clone(),
                 cluster_id: cluster_id.clone(),
             }),
-            uninstall: config.helm.uninstaller(&child, &env, &over),
-            mode: duties,
+            uninstall: config.helm.uninstaller(&member, &env, &session_stop),
+            mode: mode_rx,
             recovery: config.gates.recovery,
             workers: config.workers,
             component: names::AGENT,
@@ -115,8 +115,8 @@ impl Session {
         }));
         let releases = helm::Releases {
             helm: config.helm.clone(),
-            parent: parent.clone(),
-            child: child.clone(),
+            parent: hub.clone(),
+            child: member.clone(),
             namespace: membership.namespace.clone(),
             descriptions: deployer.descriptions(),
             deployer: Arc::clone(&deployer),
@@ -125,71 +125,78 @@ impl Session {
             env: env.clone(),
         };
         let lifetime = config.token_lifetime;
-        let renewed = renewal::renewed(&parent, &*connector, &cluster_id, &membership, lifetime, &env);
+        let renewed = renewal::await_renewal(&hub, &*connector, &cluster_id, &membership, lifetime, &env);
         let dialer: Arc<dyn Dialer> = match built_in {
-            Some(address) => Arc::new(Predictor::new(sight, address, dialer, config.metrics.clone())),
+            Some(address) => Arc::new(Predictor::new(informers, address, dialer, config.metrics.clone())),
             None => dialer,
         };
         let tunnel = async {
             if !config.gates.socket_connection {
-                return over.cancelled().await;
+                return session_stop.cancelled().await;
             }
-            let (credential, client) = (&membership.credential, child.clone());
-            let (child, env, stop) = (Child { client, dialer }, env.clone(), over.clone());
-            let kept = tunnel::keep(&config, &cluster_id, &*connector, credential, child, env, stop);
-            if let Err(error) = kept.await {
+            let (credential, client) = (&membership.credential, member.clone());
+            let (member, env, stop) = (
+                MemberCluster { client, dialer },
+                env.clone(),
+                session_stop.clone(),
+            );
+            let running = tunnel::run(&config, &cluster_id, &*connector, credential, member, env, stop);
+            if let Err(error) = running.await {
                 tracing::error!(error = %chain(&error), "no tunnel to the hub");
-                over.cancelled().await;
+                session_stop.cancelled().await;
             }
         };
         let mut deploying = std::pin::pin!(futures::future::join(
-            deployer.run(over.clone()),
-            releases.run(chart_duties, over.clone())
+            deployer.run(session_stop.clone()),
+            releases.run(chart_mode_rx, session_stop.clone())
         ));
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {
-                // What is under way is finished, unless that takes longer than another may wait for the lead.
-                if tokio::time::timeout(FINISH, deploying).await.is_err() {
+                // Finish the reconciles in progress, but do not keep the next leader waiting for long.
+                if tokio::time::timeout(SHUTDOWN_TIMEOUT, deploying).await.is_err() {
                     tracing::warn!("stopped while applying a Description; the next leader resumes it");
                 }
-                Ok(End::Stopped)
+                Ok(SessionEnd::Stopped)
             }
-            lost = heartbeat.run() => Ok(End::Lost(lost)),
-            membership = renewed => Ok(End::Renewed(membership)),
-            _ = &mut deploying => Ok(End::Stopped),
-            () = publisher.run() => Ok(End::Stopped),
-            () = tunnel => Ok(End::Stopped),
-            () = exports.run(config.gates.exports(), &over) => Ok(End::Stopped),
-            () = exchange::announce(&parent, &managed, lifetime, &membership) => Ok(End::Stopped),
-            () = follow_mode(&config, &managed, &duty, &chart_duty) => Ok(End::Stopped),
+            reason = heartbeat.run() => Ok(SessionEnd::Deregistered(reason)),
+            membership = renewed => Ok(SessionEnd::Renewed(membership)),
+            _ = &mut deploying => Ok(SessionEnd::Stopped),
+            () = publisher.run() => Ok(SessionEnd::Stopped),
+            () = tunnel => Ok(SessionEnd::Stopped),
+            () = exports.run(config.gates.exports(), &session_stop) => Ok(SessionEnd::Stopped),
+            () = exchange::report_expiry(&hub, &managed, lifetime, &membership) => Ok(SessionEnd::Stopped),
+            () = follow_mode(&config, &managed, &mode_tx, &chart_mode_tx) => Ok(SessionEnd::Stopped),
         }
     }
 }
 
-/// The ManagedCluster of a cluster.
-fn itself(parent: &Client, namespace: &str, cluster_id: &str) -> Cache {
+/// Starts a cache of this cluster's ManagedCluster.
+fn watch_own_cluster(hub: &Client, namespace: &str, cluster_id: &str) -> Cache {
     let options = CacheOptions {
         namespace: Some(namespace.to_owned()),
         label_selector: format!("{}={cluster_id}", labels::CLUSTER_ID),
         ..CacheOptions::default()
     };
-    Cache::start(parent.clone(), clusters::MANAGED_CLUSTERS, options)
+    Cache::start(hub.clone(), clusters::MANAGED_CLUSTERS, options)
 }
 
-/// Tells what to do about Descriptions, as long as the ManagedCluster may change its mode: for ever.
+/// Updates the deployers' modes whenever the ManagedCluster changes. Never returns.
 async fn follow_mode(
     config: &Config,
     managed: &Cache,
-    duty: &watch::Sender<Option<Mode>>,
-    chart_duty: &watch::Sender<Option<helm::Duty>>,
+    mode_tx: &watch::Sender<Option<Mode>>,
+    chart_mode_tx: &watch::Sender<Option<helm::Duty>>,
 ) {
     managed.ready().await;
     let mut changes = managed.subscribe();
     loop {
-        let now = Some(duty_of(config, managed.list().first().map(|cluster| &**cluster)));
-        duty.send_if_modified(|told| std::mem::replace(told, now) != now);
-        chart_duty.send_replace(match now {
+        let mode = Some(deployer_mode(
+            config,
+            managed.list().first().map(|cluster| &**cluster),
+        ));
+        mode_tx.send_if_modified(|current| std::mem::replace(current, mode) != mode);
+        chart_mode_tx.send_replace(match mode {
             Some(Mode::Deploy) => Some(helm::Duty::Deploy),
             Some(Mode::Release) => Some(helm::Duty::Uninstall),
             Some(Mode::Observe | Mode::Prune) | None => None,
@@ -198,9 +205,8 @@ async fn follow_mode(
     }
 }
 
-/// What the agent has to do about Descriptions. The mode that it was started with counts until there is a
-/// ManagedCluster with another.
-fn duty_of(config: &Config, cluster: Option<&Value>) -> Mode {
+/// Returns the deployer's mode. The ManagedCluster's sync mode takes precedence over the configured one.
+fn deployer_mode(config: &Config, cluster: Option<&Value>) -> Mode {
     let mode = cluster.and_then(sync::mode).unwrap_or(config.sync_mode);
     match sync::deployer(mode, Some(config.gates.app_pusher)) {
         sync::Deployer::Agent => Mode::Deploy,
@@ -232,7 +238,7 @@ mod tests {
             (config.sync_mode, config.gates.app_pusher) = (flag, pusher);
             let cluster = cluster.map(|mode| json!({"spec": {"syncMode": mode}}));
             assert_eq!(
-                duty_of(&config, cluster.as_ref()),
+                deployer_mode(&config, cluster.as_ref()),
                 expected,
                 "{flag:?} {cluster:?} {pusher}"
             );

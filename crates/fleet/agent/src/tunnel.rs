@@ -1,4 +1,4 @@
-//! Keeps the tunnel to the hub open, and says what may be dialed through it.
+//! Keeps the tunnel to the hub open and restricts what may be dialed through it.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
 use crate::error::{Error, chain};
-use crate::parent::{Credential, ParentConnector};
-use crate::run::Child;
+use crate::hub::{Credential, HubConnector};
+use crate::run::MemberCluster;
 
 /// A dialer that can be shared.
 struct Shared(Arc<dyn Dialer>);
@@ -27,36 +27,40 @@ impl Dialer for Shared {
 }
 
 /// The names under which pods find the API server of their own cluster.
-const OWN_NAMES: [&str; 3] = [
+const API_SERVER_NAMES: [&str; 3] = [
     "kubernetes.default:443",
     "kubernetes.default.svc:443",
     "kubernetes.default.svc.cluster.local:443",
 ];
 
-/// Dials what the configuration names, and the child's API server under all its addresses: kubeconfigs for
-/// `…/proxy/https/HOST:PORT` name it as whoever wrote them knows it.
+/// Dials the configured targets, and the member's API server under any of its addresses. A kubeconfig for
+/// `…/proxy/https/HOST:PORT` may use whichever address its author knows.
 #[derive(Clone)]
 struct Targets {
-    named: Arc<AllowList<Shared>>,
+    allow_list: Arc<AllowList<Shared>>,
     dialer: Arc<dyn Dialer>,
-    child: Client,
+    member: Client,
 }
 
 impl Targets {
-    fn new(config: &Config, child: Client, dialer: Arc<dyn Dialer>) -> Self {
+    fn new(config: &Config, member: Client, dialer: Arc<dyn Dialer>) -> Self {
         let targets = config.dial_targets().into_iter();
-        let targets = targets.chain(OWN_NAMES.map(str::to_owned));
+        let targets = targets.chain(API_SERVER_NAMES.map(str::to_owned));
         Self {
-            named: Arc::new(AllowList::new(targets, Shared(dialer.clone()))),
+            allow_list: Arc::new(AllowList::new(targets, Shared(dialer.clone()))),
             dialer,
-            child,
+            member,
         }
     }
 
-    /// Whether the child says that its API server is there: as a Service, or behind it.
-    async fn is_own(&self, address: &str) -> bool {
+    /// Returns whether an address belongs to the `kubernetes` Service or its endpoints.
+    async fn is_api_server(&self, address: &str) -> bool {
         for resource in [kubernetes::SERVICES, kubernetes::ENDPOINT_SLICES] {
-            match self.child.get_opt(&resource, Some("default"), "kubernetes").await {
+            match self
+                .member
+                .get_opt(&resource, Some("default"), "kubernetes")
+                .await
+            {
                 Ok(found) if found.iter().flat_map(addresses).any(|own| own == address) => return true,
                 Ok(_) => {}
                 Err(error) => {
@@ -70,15 +74,15 @@ impl Targets {
 
 impl Dialer for Targets {
     fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
-        if self.named.allows(address) {
-            return self.named.dial(proto, address);
+        if self.allow_list.allows(address) {
+            return self.allow_list.dial(proto, address);
         }
         let (targets, proto, address) = (self.clone(), proto.to_owned(), address.to_owned());
         Box::pin(async move {
-            if targets.is_own(&address).await {
+            if targets.is_api_server(&address).await {
                 targets.dialer.dial(&proto, &address).await
             } else {
-                targets.named.dial(&proto, &address).await
+                targets.allow_list.dial(&proto, &address).await
             }
         })
     }
@@ -107,25 +111,25 @@ fn addresses(object: &Value) -> Vec<String> {
 }
 
 /// Keeps the tunnel open until `shutdown`.
-pub(crate) async fn keep(
+pub(crate) async fn run(
     config: &Config,
     cluster_id: &str,
-    connector: &dyn ParentConnector,
+    connector: &dyn HubConnector,
     credential: &Credential,
-    child: Child,
+    member: MemberCluster,
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let sockets = connector.tunnel(credential).map_err(Error::Tunnel)?;
     let client = ClientConfig {
         headers: bearer(&credential.token),
-        ..ClientConfig::new(url(&config.parent_url, cluster_id), cluster_id)
+        ..ClientConfig::new(url(&config.hub_url, cluster_id), cluster_id)
     };
-    let dialer = Arc::new(Targets::new(config, child.client, child.dialer));
-    // A task of its own: else each of its messages wakes all that the agent does, and waits for it.
+    let dialer = Arc::new(Targets::new(config, member.client, member.dialer));
+    // Use a separate task. Otherwise every tunnel message would poll all of the session's futures and wait for them.
     let task = AbortOnDropHandle::new(tokio::spawn(run_client(client, sockets, dialer, env, shutdown)));
-    let ended = task.await.map_err(|error| Error::Tunnel(error.into()))?;
-    ended.map_err(|error| Error::Tunnel(error.into()))
+    let result = task.await.map_err(|error| Error::Tunnel(error.into()))?;
+    result.map_err(|error| Error::Tunnel(error.into()))
 }
 
 fn bearer(token: &str) -> ::tunnel::client::HeaderProvider {
@@ -144,11 +148,11 @@ fn bearer(token: &str) -> ::tunnel::client::HeaderProvider {
     })
 }
 
-/// Where the hub takes this cluster's tunnel.
-fn url(parent: &str, cluster_id: &str) -> String {
+/// Returns the hub's tunnel endpoint for a cluster.
+fn url(hub_url: &str, cluster_id: &str) -> String {
     format!(
         "{}/apis/{}/{}/sockets/{cluster_id}",
-        parent.trim_end_matches('/'),
+        hub_url.trim_end_matches('/'),
         api::proxies::GROUP,
         api::proxies::VERSION
     )
@@ -160,10 +164,10 @@ mod tests {
 
     use super::*;
 
-    /// Says that it was asked.
-    struct Reached;
+    /// Returns a distinctive error to show that it was called.
+    struct RecordingDialer;
 
-    impl Dialer for Reached {
+    impl Dialer for RecordingDialer {
         fn dial(&self, proto: &str, _: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
             let proto = format!("{proto}, reached");
             Box::pin(async move { Err(DialRefusal::Protocol { proto }) })
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_hub_dials_the_own_api_server_under_all_its_names_and_what_the_flag_names() {
+    async fn allows_the_api_server_and_configured_targets_only() {
         let plane = testplane::Plane::start(&testplane::paused_env()).await;
         let service = json!({"metadata": {"name": "kubernetes"}, "spec": {"clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"],
             "ports": [{"name": "https", "port": 443, "targetPort": 6443}]}});
@@ -189,10 +193,10 @@ mod tests {
                 .unwrap();
         }
         let mut config = Config::new("https://parent:6443", "abcdef.0123456789abcdef", "host_1");
-        config.child_url = "https://api.edge.example:6443".to_owned();
+        config.member_url = "https://api.edge.example:6443".to_owned();
         config.gates.predictor = false;
         let reaches = async |config: &Config, address: &str| {
-            let targets = Targets::new(config, plane.client.clone(), Arc::new(Reached));
+            let targets = Targets::new(config, plane.client.clone(), Arc::new(RecordingDialer));
             match targets.dial("tcp", address).await {
                 Err(DialRefusal::Protocol { .. }) => true,
                 Err(DialRefusal::NotAllowed { .. }) => false,
@@ -228,8 +232,8 @@ mod tests {
     #[test]
     fn exactly_one_slash_between_the_parts() {
         let expected = "https://p:6443/x/apis/proxies.clusternet.io/v1alpha1/sockets/id-1";
-        for parent in ["https://p:6443/x", "https://p:6443/x/", "https://p:6443/x//"] {
-            assert_eq!(super::url(parent, "id-1"), expected);
+        for hub_url in ["https://p:6443/x", "https://p:6443/x/", "https://p:6443/x//"] {
+            assert_eq!(super::url(hub_url, "id-1"), expected);
         }
     }
 }

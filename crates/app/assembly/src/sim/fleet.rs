@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::{Child, Credential, ParentConnector};
+use agent::{Credential, HubConnector, MemberCluster};
 use api::clusters::SyncMode;
 use api::names;
 use clock::{Env, SplitMix};
@@ -285,7 +285,7 @@ fn agent_role(
 ) -> Arc<Role> {
     let kill_switch = Arc::new(KillSwitch::default());
     let link = Link::new(seed, &format!("{} agent", cluster.name()), LOCAL_LATENCY);
-    let member = Child {
+    let member = MemberCluster {
         client: cluster.client(account(names::AGENT), &link, &kill_switch),
         dialer: Arc::new(Dialer(SocketConnector {
             endpoint: cluster.endpoint.clone(),
@@ -322,8 +322,8 @@ fn agent_role(
         config.retry_period = timing.lease * 2 / 15;
         config.collect_interval = Duration::from_secs(5);
         // Without TLS, which is neither simulated nor deterministic.
-        config.child_url = format!("http://{name}.sim:6443");
-        config.child_ca = CA_PEM.as_bytes().to_vec();
+        config.member_url = format!("http://{name}.sim:6443");
+        config.member_ca = CA_PEM.as_bytes().to_vec();
         boxed(agent::run(
             config,
             member.clone(),
@@ -354,7 +354,7 @@ struct Connector {
     kill_switch: Arc<KillSwitch>,
 }
 
-impl ParentConnector for Connector {
+impl HubConnector for Connector {
     fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
         Ok(Client::from_service(Transport {
             endpoint: self.endpoint.clone(),

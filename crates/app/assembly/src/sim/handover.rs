@@ -452,10 +452,10 @@ impl Handover<'_> {
         let member = &fleet.members[index];
         let name = member.cluster.name().to_owned();
         let (cluster_namespace, _) = self.run.registered(&name)?;
-        let leaving = agent::Leaving {
+        let leaving = agent::LeaveOptions {
             remove_objects: self.run.random.coin(),
             helm: helm::helm(),
-            ..agent::Leaving::default()
+            ..agent::LeaveOptions::default()
         };
         let keeps = !leaving.remove_objects;
         let cluster = Key::new(

@@ -421,7 +421,7 @@ impl Run<'_> {
         });
         let (member_client, admin) = (member.cluster.administrator(), self.admin.clone());
         self.retry("a cluster leaves the fleet", || async {
-            let leaving = agent::Leaving::default();
+            let leaving = agent::LeaveOptions::default();
             match agent::leave(&member_client, Some(&admin), &leaving).await {
                 Ok(left) if left.remaining.is_empty() => Ok(()),
                 Ok(left) => Err(left.remaining.join("; ")),

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use agent::Leaving;
+use agent::LeaveOptions;
 use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
 use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
 use api::kubernetes::{CLUSTER_ROLES, DEPLOYMENTS, PODS, SECRETS};
 use api::names::{BOOTSTRAP_GROUP, PARENT_CLUSTER_SECRET, SYSTEM_NAMESPACE};
 use assembly::{
-    BackupSource, ControlPlane, ExistingFile, HttpsParent, MemberConfig, UpConfig, start_member, up,
+    BackupSource, ControlPlane, ExistingFile, HttpsHub, MemberConfig, UpConfig, start_member, up,
 };
 use clock::Env;
 use kubeio::{Choice, Client, DeleteOptions, Kubeconfig, ListOptions, Patch};
@@ -49,7 +49,7 @@ struct Hub {
     stop: CancellationToken,
     running: JoinHandle<Result<(), assembly::Error>>,
     client: Client,
-    connector: HttpsParent,
+    connector: HttpsHub,
 }
 
 impl Hub {
@@ -86,9 +86,9 @@ impl Hub {
             stop,
             running,
             client: target.client,
-            connector: HttpsParent {
+            connector: HttpsHub {
                 url: target.server,
-                authority_pem: target.authority.map(|pem| String::from_utf8(pem).unwrap()),
+                ca_pem: target.authority.map(|pem| String::from_utf8(pem).unwrap()),
             },
         }
     }
@@ -213,11 +213,11 @@ struct Member {
 }
 
 impl Member {
-    async fn start(dir: &Path, connector: &HttpsParent, token: String) -> Self {
+    async fn start(dir: &Path, connector: &HttpsHub, token: String) -> Self {
         Self::named("edge-7", dir, connector, token).await
     }
 
-    async fn named(name: &str, dir: &Path, connector: &HttpsParent, token: String) -> Self {
+    async fn named(name: &str, dir: &Path, connector: &HttpsHub, token: String) -> Self {
         let config = MemberConfig {
             allow_all: false,
             helm: helm::Helm::default(),
@@ -306,9 +306,9 @@ async fn a_cluster_moves_to_another_hub_and_keeps_its_pods() {
     assert_eq!(before.len(), 2);
     member
         .stop(async |member_client: Client| {
-            let keeping = Leaving {
+            let keeping = LeaveOptions {
                 remove_objects: false,
-                ..Leaving::default()
+                ..LeaveOptions::default()
             };
             let left = agent::leave(&member_client, Some(&old.client), &keeping)
                 .await
@@ -365,7 +365,7 @@ async fn a_cluster_follows_a_hub_to_another_ca() {
             let requests = hub.client.list_all(&REGISTRATION_REQUESTS, None, &options).await;
             let encoded = &requests.unwrap().items[0]["status"]["caCertificate"];
             let bundle = String::from_utf8(api::secret::decode(encoded).unwrap()).unwrap();
-            bundle.matches("BEGIN").count() == trusted && hub.connector.authority_pem == Some(bundle)
+            bundle.matches("BEGIN").count() == trusted && hub.connector.ca_pem == Some(bundle)
         })
         .await;
         assert!(
@@ -384,7 +384,7 @@ async fn a_cluster_follows_a_hub_to_another_ca() {
         })
         .await;
     }
-    assert_ne!(hub.connector.authority_pem, first.authority_pem);
+    assert_ne!(hub.connector.ca_pem, first.ca_pem);
     member.stop(async |_| {}).await;
     hub.stop().await;
 }

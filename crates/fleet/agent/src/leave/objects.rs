@@ -1,4 +1,4 @@
-//! The delivered objects and Helm releases of a cluster that leaves.
+//! Removes or releases the delivered objects and Helm releases of a cluster that leaves the fleet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,23 +15,23 @@ use kubeio::{CancellationToken, Client, ListOptions};
 use machinery::meta;
 use tokio::time::Instant;
 
-use super::{Leaving, Left};
+use super::{LeaveOptions, LeaveReport};
 
 /// How long the deletion of applied objects is waited for, and how often it is checked.
 const REMOVAL_TIMEOUT: Duration = Duration::from_mins(2);
 const REMOVAL_PERIOD: Duration = Duration::from_millis(500);
 
-/// Makes the releases findable without the hub; answers whether they can be dealt with.
+/// Marks the Helm releases so that they can be found without the hub. Returns whether leaving can proceed.
 pub(super) async fn prepare(
-    child: &Client,
-    hub: Option<(&Client, &str)>,
-    leaving: &Leaving,
-    left: &mut Left,
+    member: &Client,
+    hub_and_id: Option<(&Client, &str)>,
+    options: &LeaveOptions,
+    report: &mut LeaveReport,
 ) -> bool {
-    if let Some((parent, cluster_id)) = hub
-        && let Err(error) = mark_releases(child, parent, cluster_id).await
+    if let Some((hub, cluster_id)) = hub_and_id
+        && let Err(error) = mark_releases(member, hub, cluster_id).await
     {
-        left.note("the Helm releases".to_owned(), Err(error));
+        report.record("the Helm releases".to_owned(), Err(error));
     }
     let ours = ListOptions::labels(format!(
         "{},{}={}",
@@ -39,24 +39,25 @@ pub(super) async fn prepare(
         api::annotations::ORIGIN,
         marks::CREATED
     ));
-    if leaving.remove_objects
-        && child
+    if options.remove_objects
+        && member
             .list_all(&SECRETS, None, &ours)
             .await
             .is_ok_and(|it| !it.items.is_empty())
-        && let Err(error) = leaving.helm.check().await
+        && let Err(error) = options.helm.check().await
     {
-        left.remaining
+        report
+            .remaining
             .push(format!("the Helm releases cannot be uninstalled: {error}"));
     }
-    left.remaining.is_empty()
+    report.remaining.is_empty()
 }
 
 /// Marks the release of each HelmRelease. Earlier agents did not, and a stopped one has not seen the latest edits.
-async fn mark_releases(child: &Client, parent: &Client, cluster_id: &str) -> Result<(), kubeio::Error> {
+async fn mark_releases(member: &Client, hub: &Client, cluster_id: &str) -> Result<(), kubeio::Error> {
     let selector = ListOptions::labels(format!("{}={cluster_id}", labels::CLUSTER_ID));
-    for namespace in parent.list_all(&NAMESPACES, None, &selector).await?.items {
-        let all = parent
+    for namespace in hub.list_all(&NAMESPACES, None, &selector).await?.items {
+        let all = hub
             .list_all(
                 &apps::HELM_RELEASES,
                 Some(meta::name(&namespace)),
@@ -66,7 +67,7 @@ async fn mark_releases(child: &Client, parent: &Client, cluster_id: &str) -> Res
         let all: Vec<_> = all.items.into_iter().map(std::sync::Arc::new).collect();
         for (release, target) in all.iter().filter_map(|it| Some((it, Target::claimed_by(it)?))) {
             let namespace = Some(target.namespace.as_str());
-            let secrets = child
+            let secrets = member
                 .list_all(
                     &SECRETS,
                     namespace,
@@ -78,7 +79,7 @@ async fn mark_releases(child: &Client, parent: &Client, cluster_id: &str) -> Res
             };
             let secret = marks::marked(&stored, marks::origin(release, &stored), release, &all);
             if secret != stored.secret {
-                child
+                member
                     .replace(&SECRETS, namespace, meta::name(&secret), &secret)
                     .await?;
             }
@@ -87,38 +88,39 @@ async fn mark_releases(child: &Client, parent: &Client, cluster_id: &str) -> Res
     Ok(())
 }
 
-/// Removes or releases everything that comes from a Description, by the deployer's decision and in its order; answers
-/// whether nothing of that is left.
-pub(super) async fn dispose(child: &Client, leaving: &Leaving, left: &mut Left) -> bool {
-    let found = match deployer::find_applied(child).await {
+/// Removes or releases everything that Descriptions applied, with the deployer's rules and order. Returns whether it
+/// handled everything.
+pub(super) async fn dispose(member: &Client, options: &LeaveOptions, report: &mut LeaveReport) -> bool {
+    let found = match deployer::find_applied(member).await {
         Ok(found) => found,
         Err(error) => {
-            left.note("the applied objects".to_owned(), Err(error));
+            report.record("the applied objects".to_owned(), Err(error));
             return false;
         }
     };
     let unlisted = found.missed.iter().chain(&found.unavailable);
-    left.remaining
+    report
+        .remaining
         .extend(unlisted.map(|kind| format!("applied objects of {kind}: they cannot be listed")));
-    let before = left.remaining.len();
-    let needs = if leaving.remove_objects {
+    let before = report.remaining.len();
+    let needs = if options.remove_objects {
         Needs::default()
     } else {
         Needs::keeping(KeepReason::Inherited("the cluster"))
     };
-    let uninstall = leaving
+    let uninstall = options
         .helm
-        .uninstaller(child, &Env::system(), &CancellationToken::new());
+        .uninstaller(member, &Env::system(), &CancellationToken::new());
     let mut ids: Vec<_> = found.objects.into_iter().map(|(_, id)| id).collect();
     let mut deadline = Instant::now() + REMOVAL_TIMEOUT;
     let mut requested = BTreeSet::new();
     while !ids.is_empty() {
-        let mut fates = Removal::new(child, &ids, &needs).run().await;
-        for (id, fate) in fates
+        let mut results = Removal::new(member, &ids, &needs).run().await;
+        for (id, result) in results
             .iter_mut()
-            .filter(|(_, fate)| *fate == RemovalResult::Uninstall)
+            .filter(|(_, result)| *result == RemovalResult::Uninstall)
         {
-            *fate = match uninstall(release::target(id)).await {
+            *result = match uninstall(release::target(id)).await {
                 Ok(()) => RemovalResult::Deleted,
                 Err(message) => RemovalResult::Failed(Problem::Rejected {
                     id: id.clone(),
@@ -128,30 +130,31 @@ pub(super) async fn dispose(child: &Client, leaving: &Leaving, left: &mut Left) 
             deadline = Instant::now() + REMOVAL_TIMEOUT;
         }
         let gives_up = Instant::now() >= deadline
-            || fates
+            || results
                 .iter()
-                .any(|(_, fate)| matches!(fate, RemovalResult::Failed(_)));
+                .any(|(_, result)| matches!(result, RemovalResult::Failed(_)));
         ids.clear();
-        for (id, fate) in fates {
-            match fate {
+        for (id, result) in results {
+            match result {
                 RemovalResult::Absent if !requested.contains(&id) => {}
-                RemovalResult::Absent | RemovalResult::Deleted => left.removed.push(id.to_string()),
-                RemovalResult::Released(_) if left.kept.contains(&id.to_string()) => {}
-                RemovalResult::Released(KeepReason::Inherited(_)) => left.kept.push(id.to_string()),
-                RemovalResult::Released(why) => left.kept.push(format!("{id}: {why}")),
-                RemovalResult::Failed(problem) => left.remaining.push(problem.to_string()),
-                RemovalResult::Pending(live) if gives_up => {
-                    left.remaining.push(Problem::deletion_pending(&live).to_string())
-                }
+                RemovalResult::Absent | RemovalResult::Deleted => report.removed.push(id.to_string()),
+                RemovalResult::Released(_) if report.kept.contains(&id.to_string()) => {}
+                RemovalResult::Released(KeepReason::Inherited(_)) => report.kept.push(id.to_string()),
+                RemovalResult::Released(reason) => report.kept.push(format!("{id}: {reason}")),
+                RemovalResult::Failed(problem) => report.remaining.push(problem.to_string()),
+                RemovalResult::Pending(live) if gives_up => report
+                    .remaining
+                    .push(Problem::deletion_pending(&live).to_string()),
                 RemovalResult::Queued | RemovalResult::Waiting(_) if gives_up => {
-                    left.remaining
+                    report
+                        .remaining
                         .push(format!("{id}: other objects must be deleted first"));
                 }
                 RemovalResult::Pending(_) | RemovalResult::Queued | RemovalResult::Waiting(_) => {
                     requested.insert(id.clone());
                     ids.push(id);
                 }
-                // Nothing is needed any more.
+                // These cannot occur, because nothing is needed any more.
                 RemovalResult::HandedOver(_)
                 | RemovalResult::Held(_)
                 | RemovalResult::Deferred
@@ -162,5 +165,5 @@ pub(super) async fn dispose(child: &Client, leaving: &Leaving, left: &mut Left) 
             tokio::time::sleep(REMOVAL_PERIOD).await;
         }
     }
-    found.missed.is_empty() && left.remaining.len() == before
+    found.missed.is_empty() && report.remaining.len() == before
 }

@@ -1,31 +1,30 @@
-//! The addresses of pods and services, found in the arguments of the control plane's pods.
+//! Discovers the pod and Service CIDRs from the arguments of control plane pods.
 
 use machinery::meta;
 use serde_json::Value;
 
-/// The addresses that were found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cidrs {
-    /// Of pods.
+    /// The pod CIDR.
     pub cluster: Option<String>,
-    /// Of services.
+    /// The Service CIDR.
     pub service: Option<String>,
 }
 
-/// Looks through the pods of the control plane. Services: the API server's argument, then the controller manager's;
-/// pods: the controller manager's, then kube-proxy's.
+/// Searches the control plane pods. The Service CIDR comes from kube-apiserver, else kube-controller-manager. The pod
+/// CIDR comes from kube-controller-manager, else kube-proxy.
 pub fn find<'a>(pods: impl IntoIterator<Item = &'a Value> + Clone) -> Cidrs {
-    let of = |component: &str, flag: &str| {
+    let flag_of = |component: &str, flag: &str| {
         pods.clone()
             .into_iter()
             .filter(|pod| is_component(pod, component))
             .find_map(|pod| argument(pod, flag))
     };
     Cidrs {
-        cluster: of("kube-controller-manager", "--cluster-cidr")
-            .or_else(|| of("kube-proxy", "--cluster-cidr")),
-        service: of("kube-apiserver", "--service-cluster-ip-range")
-            .or_else(|| of("kube-controller-manager", "--service-cluster-ip-range")),
+        cluster: flag_of("kube-controller-manager", "--cluster-cidr")
+            .or_else(|| flag_of("kube-proxy", "--cluster-cidr")),
+        service: flag_of("kube-apiserver", "--service-cluster-ip-range")
+            .or_else(|| flag_of("kube-controller-manager", "--service-cluster-ip-range")),
     }
 }
 
@@ -44,7 +43,7 @@ fn argument(pod: &Value, flag: &str) -> Option<String> {
             .filter_map(|field| container[field].as_array())
             .flatten()
             .filter_map(Value::as_str)
-            // A shell's one long word holds many.
+            // A shell command holds many arguments in one string.
             .flat_map(str::split_whitespace)
             .collect();
         for (index, word) in words.iter().enumerate() {
@@ -74,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_the_pods_addresses_in_both_layouts() {
+    fn finds_the_pod_cidr_in_commands_and_args() {
         let manager = pod(
             "component",
             "kube-controller-manager",
@@ -107,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_api_server_knows_best_about_services() {
+    fn prefers_the_api_servers_service_cidr() {
         let server = pod(
             "component",
             "kube-apiserver",

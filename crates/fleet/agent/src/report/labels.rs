@@ -7,8 +7,8 @@ use api::labels::{NODE_ROLE_CONTROL_PLANE, NODE_ROLE_MASTER};
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
-/// The labels that are promoted: of each key with one of the prefixes the most frequent value (of equals the least),
-/// if at least the threshold's share of the worker nodes has it.
+/// Returns the labels to promote. For each key with one of the prefixes, that is the most frequent value (the smallest
+/// on a tie), if at least the fraction `threshold` of the worker nodes has it.
 pub fn promote(nodes: &[Arc<Value>], prefixes: &[String], threshold: f64) -> BTreeMap<String, String> {
     let workers: Vec<&Value> = nodes
         .iter()
@@ -42,8 +42,8 @@ pub fn promote(nodes: &[Arc<Value>], prefixes: &[String], threshold: f64) -> BTr
     promoted
 }
 
-/// The merge patch of `metadata.labels` that brings a ManagedCluster's labels to the promoted ones: those with one of
-/// the prefixes that are no longer promoted go. `None` if nothing changes.
+/// Returns the merge patch that sets the promoted labels on a ManagedCluster and removes its other labels with one of
+/// the prefixes, or `None` if nothing changes.
 pub fn changes(cluster: &Value, promoted: &BTreeMap<String, String>, prefixes: &[String]) -> Option<Value> {
     let mut patch = Map::new();
     for (key, value) in promoted {
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_what_enough_nodes_share() {
+    fn promotes_labels_that_enough_nodes_share() {
         check("L1", &["foo=bar"], &["foo"], 0.0, "foo=bar");
         check("L2", &["foo=bar", "foo=bar", ""], &["foo"], 1.0, "");
         check("L3", &["foo=bar", "foo=bar", "foo=bar"], &["foo"], 1.0, "foo=bar");
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn vanished_labels_are_taken_back_and_others_stay() {
+    fn removes_stale_labels_and_keeps_others() {
         let cluster = json!({"metadata": {"labels": {"n/a": "1", "n/b": "2", "mine": "3"}}});
         let prefixes = ["n/".to_owned()];
         let promoted = BTreeMap::from([("n/a".to_owned(), "9".to_owned())]);

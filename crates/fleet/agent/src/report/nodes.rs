@@ -1,4 +1,4 @@
-//! Nodes: how many in which state, and what they have together.
+//! Counts nodes by state and sums their resources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use machinery::quantity::Quantity;
 use serde_json::{Value, json};
 
-/// `nodeStatistics`: by the Ready condition; without one a node is lost.
+/// Returns `nodeStatistics`, which counts nodes by their Ready condition. A node without one is lost.
 pub fn statistics(nodes: &[Arc<Value>]) -> Value {
     let (mut ready, mut not_ready, mut unknown, mut lost) = (0, 0, 0, 0);
     for node in nodes {
@@ -23,7 +23,7 @@ pub fn statistics(nodes: &[Arc<Value>]) -> Value {
     json!({"readyNodes": ready, "notReadyNodes": not_ready, "unknownNodes": unknown, "lostNodes": lost})
 }
 
-/// The sums of `status.capacity` or `status.allocatable` over the nodes: processors, memory, GPUs.
+/// Sums the CPUs, memory and GPUs in the nodes' `status.capacity` or `status.allocatable`.
 pub fn sums(nodes: &[Arc<Value>], field: &str) -> Value {
     let mut sums: BTreeMap<&str, Quantity> = BTreeMap::new();
     for node in nodes {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn adds_only_the_resources_of_the_wire() {
+    fn sums_only_the_reported_resources() {
         let nodes = [node(Some("True")), node(None)];
         assert_eq!(
             sums(&nodes, "capacity"),

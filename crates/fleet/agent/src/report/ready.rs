@@ -1,4 +1,4 @@
-//! The condition that the agent keeps.
+//! The Ready condition that the agent maintains.
 
 use api::reasons;
 use jiff::Timestamp;
@@ -7,19 +7,19 @@ use serde_json::{Value, json};
 
 use super::status::Health;
 
-/// The Ready condition of a cluster whose API server answers so.
+/// Returns the Ready condition for the results of the API server's health checks.
 pub fn ready(health: Health, now: Timestamp) -> Value {
     let Health {
         healthz,
         livez,
         readyz,
     } = health;
-    let good = (livez && readyz) || healthz;
+    let is_ready = (livez && readyz) || healthz;
     json!({
         "type": reasons::READY,
-        "status": if good { "True" } else { "False" },
-        "reason": if good { reasons::MANAGED_CLUSTER_READY } else { reasons::MANAGED_CLUSTER_NOT_READY },
-        "message": if good {
+        "status": if is_ready { "True" } else { "False" },
+        "reason": if is_ready { reasons::MANAGED_CLUSTER_READY } else { reasons::MANAGED_CLUSTER_NOT_READY },
+        "message": if is_ready {
             "the cluster's API server is healthy".to_owned()
         } else {
             format!("the cluster's API server is not healthy: healthz {healthz}, livez {livez}, readyz {readyz}")

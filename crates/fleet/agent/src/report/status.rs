@@ -1,4 +1,4 @@
-//! The whole status of a ManagedCluster.
+//! Builds the status of a ManagedCluster.
 
 use std::sync::Arc;
 
@@ -10,42 +10,34 @@ use super::cidr::Cidrs;
 use super::{nodes, ready};
 use crate::config::Config;
 
-/// How the child's API server answers.
+/// Which health endpoints of the member's API server return 200.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Health {
-    /// `/healthz` is well.
     pub healthz: bool,
-    /// `/livez` is well.
     pub livez: bool,
-    /// `/readyz` is well.
     pub readyz: bool,
 }
 
-/// Pods and what they use.
+/// Pod counts and resource usage.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Usage {
     /// Running pods and all pods, if they were counted.
     pub pods: Option<(usize, usize)>,
-    /// Processors and memory in use, if they were measured.
+    /// The CPU and memory in use, if they were measured.
     pub resources: Option<(String, String)>,
 }
 
-/// What one look at the child saw.
+/// One sample of the member's state.
 #[derive(Debug, Clone)]
 pub struct Snapshot<'a> {
-    /// When.
     pub now: Timestamp,
-    /// `/version`.
+    /// The response of `/version`.
     pub version: &'a Value,
-    /// All nodes.
     pub nodes: &'a [Arc<Value>],
-    /// How the API server answers.
     pub health: Health,
-    /// Addresses of pods and services.
     pub cidrs: &'a Cidrs,
-    /// Pods and what they use.
     pub usage: &'a Usage,
-    /// What this agent understands beyond the common.
+    /// The optional features that this agent supports.
     pub features: &'a [&'a str],
     /// The key that Secrets are encrypted to.
     pub encryption_key: Option<String>,
@@ -53,7 +45,8 @@ pub struct Snapshot<'a> {
     pub conditions: &'a [Value],
 }
 
-/// The status that the agent reports. Fields of others are not in it, but for the conditions, which are merged.
+/// Returns the status that the agent reports. It omits the fields of other writers, except for conditions, which are
+/// merged.
 pub fn status(config: &Config, snapshot: &Snapshot<'_>) -> Value {
     let Snapshot {
         now,
@@ -76,7 +69,7 @@ pub fn status(config: &Config, snapshot: &Snapshot<'_>) -> Value {
         "k8sVersion": version["gitVersion"],
         "platform": version["platform"],
         "agentVersion": config.version,
-        "apiserverURL": config.child_url,
+        "apiserverURL": config.member_url,
         "healthz": healthz,
         "livez": livez,
         "readyz": readyz,
@@ -109,14 +102,14 @@ pub fn status(config: &Config, snapshot: &Snapshot<'_>) -> Value {
     if let Some((cpu, memory)) = &usage.resources {
         status["resourceUsage"] = json!({"cpuUsage": cpu, "memoryUsage": memory});
     }
-    // A server that says no version or platform: the field is left out, for it cannot be null.
+    // Omit fields that the server did not report, such as its version, because they are not nullable.
     if let Some(status) = status.as_object_mut() {
         status.retain(|_, value| !value.is_null());
     }
     status
 }
 
-/// A whole number without a point, as Go writes it.
+/// Encodes a whole number without a decimal point, as Go does.
 fn number(value: f64) -> Value {
     if value.fract() == 0.0 && value.abs() < 1e15 {
         // The cast is exact: the value is whole and small.
@@ -130,9 +123,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_field_of_the_wire_is_there() {
+    fn reports_every_status_field() {
         let mut config = Config::new("https://parent", "abcdef.0123456789abcdef", "host_1");
-        config.child_url = "https://10.0.0.1:6443".to_owned();
+        config.member_url = "https://10.0.0.1:6443".to_owned();
         config.service_cidr = Some("10.96.0.0/12".to_owned());
         let cidrs = Cidrs {
             cluster: Some("10.0.0.0/8".to_owned()),
@@ -194,14 +187,14 @@ mod tests {
         }
         assert_eq!(status["kubeQPS"], json!(50));
         assert_eq!(status["heartbeatFrequencySeconds"], 180);
-        // Nothing listens for the built-in predictor, so nobody is sent there.
+        // The built-in predictor has no listener, so direct access is never reported for it.
         for (address, direct) in [("", false), ("http://10.0.0.9:8080", true)] {
             config.predictor.address = address.to_owned();
             config.predictor.direct_access = true;
-            let told = super::status(&config, &snapshot);
-            assert_eq!(told["predictorDirectAccess"], direct, "{address:?}");
+            let status = super::status(&config, &snapshot);
+            assert_eq!(status["predictorDirectAccess"], direct, "{address:?}");
         }
-        // The type of the wire takes it.
+        // The status fits the typed API.
         let typed: api::clusters::ManagedClusterStatus =
             serde_json::from_value(status).expect("fits the type");
         assert_eq!(typed.capacity["cpu"].0, "2");

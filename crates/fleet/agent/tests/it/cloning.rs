@@ -10,7 +10,7 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::harness::World;
+use crate::harness::Fixture;
 
 const SYSTEM: Option<&str> = Some("clusternet-system");
 
@@ -25,7 +25,7 @@ impl Subscriber for Warnings {
     fn event(&self, event: &Event<'_>) {
         let mut values = Vec::new();
         event.record(&mut |_: &Field, value: &dyn Debug| values.push(format!("{value:?}")));
-        // The test may have what it waited for.
+        // The test may already have dropped the receiver.
         drop(self.0.send(values.join(" ")));
     }
 
@@ -59,36 +59,40 @@ async fn a_clone_logs_that_its_id_is_taken_and_what_to_do() {
         Case::OwnToken,
         Case::CopiedCredential,
     ] {
-        let mut world = World::start().await;
-        let first = world.agent();
-        let request = names::for_cluster(&world.approve("token-1").await);
-        let (secrets, kept) = (&kubernetes::SECRETS, names::PARENT_CLUSTER_SECRET);
-        world.wait(&world.child, secrets, SYSTEM, kept, |_| true).await;
+        let mut fixture = Fixture::start().await;
+        let first = fixture.agent();
+        let request = names::for_cluster(&fixture.approve("token-1").await);
+        let (secrets, stored) = (&kubernetes::SECRETS, names::PARENT_CLUSTER_SECRET);
+        fixture
+            .wait(&fixture.member, secrets, SYSTEM, stored, |_| true)
+            .await;
         first.stop().await;
 
-        // From here on the child plays the clone: it has the same Lease.
+        // From here on the member acts as the clone, with the same Lease.
         if case != Case::CopiedCredential {
-            world.delete(&world.child, secrets, SYSTEM, kept).await;
+            fixture.delete(&fixture.member, secrets, SYSTEM, stored).await;
         }
         let requests = &clusters::REGISTRATION_REQUESTS;
         match case {
-            Case::OtherName | Case::CopiedCredential => world.config.cluster_name = Some("edge-8".to_owned()),
+            Case::OtherName | Case::CopiedCredential => {
+                fixture.config.cluster_name = Some("edge-8".to_owned())
+            }
             Case::InUse => {
                 let patch = json!({"status": {"token": null}});
                 let patched =
-                    world
-                        .parent
+                    fixture
+                        .hub
                         .patch(requests, None, &request, Some("status"), Patch::Merge, &patch);
                 patched.await.unwrap();
             }
             Case::OwnToken => {
                 let path = requests.path(None, Some(&request));
-                world.denied.lock().unwrap().push(format!("GET {path}"));
+                fixture.denied.lock().unwrap().push(format!("GET {path}"));
             }
         }
         let (sender, mut warnings) = mpsc::unbounded_channel();
         let _tracing = runtime::trace_thread(Warnings(sender));
-        let clone = world.agent();
+        let clone = fixture.agent();
         let warning = tokio::time::timeout(std::time::Duration::from_mins(1), warnings.recv());
         let warning = warning.await.unwrap().unwrap();
         assert!(
@@ -99,16 +103,16 @@ async fn a_clone_logs_that_its_id_is_taken_and_what_to_do() {
             warning.contains("kubectl -n clusternet-system delete lease clusternet-agent"),
             "{case:?}: {warning}"
         );
-        let credential = world.child.get_opt(secrets, SYSTEM, kept).await.unwrap();
+        let credential = fixture.member.get_opt(secrets, SYSTEM, stored).await.unwrap();
         assert_eq!(credential.is_some(), case == Case::CopiedCredential, "{case:?}");
         clone.stop().await;
 
         // The remedy works.
-        world
-            .delete(&world.child, &kubernetes::LEASES, SYSTEM, names::AGENT)
+        fixture
+            .delete(&fixture.member, &kubernetes::LEASES, SYSTEM, names::AGENT)
             .await;
-        let clone = world.agent();
-        world
+        let clone = fixture.agent();
+        fixture
             .wait_one(requests, None, |it| it["metadata"]["name"] != request)
             .await;
         clone.stop().await;

@@ -5,7 +5,7 @@ use clock::SplitMix;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::harness::{World, namespace};
+use crate::harness::{Fixture, namespace};
 use crate::member::{object, queues, with};
 
 const SEEDS: u64 = 8;
@@ -157,7 +157,7 @@ impl Generator {
     fn application(&mut self) -> Vec<Value> {
         let mut all = self.workloads();
         all.extend(self.others());
-        let mut dress = |object| {
+        let mut add_metadata = |object| {
             // A Job without any label would get those of its pods, but an applied object always has ours.
             let labels = with(self.texts(), json!({"tier": "front"}));
             with(
@@ -166,7 +166,7 @@ impl Generator {
             )
         };
         all.into_iter()
-            .map(|object| without_nulls(dress(object)))
+            .map(|object| without_nulls(add_metadata(object)))
             .collect()
     }
 }
@@ -215,30 +215,30 @@ fn comparable(value: &Value) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn edits_end_where_the_last_version_alone_would() {
-    let (world, agent) = World::joined().await;
+    let (fixture, agent) = Fixture::joined().await;
     let base = [namespace("shop"), namespace("direct"), queues(&[("v1", true)])];
-    world.deliver("base", &base).await;
+    fixture.deliver("base", &base).await;
     let mut differing = Vec::new();
     for seed in 0..SEEDS {
         let mut generator = Generator(SplitMix::new(seed));
         for edit in 0..EDITS {
             let objects = generator.application();
             let is_adopted = seed % 2 == 1;
-            // What existed before is never recreated, which these kinds need for some edits.
+            // An adopted object is never recreated, which these kinds need for some edits.
             let can_stay =
                 |it: &Value| !["Job", "ConfigMap", "Secret", "RoleBinding"].contains(&meta::kind(it));
             for object in objects
                 .iter()
                 .filter(|it| is_adopted && edit == 0 && can_stay(it))
             {
-                world.create_as("kubectl-client-side-apply", object).await;
+                fixture.create_as("kubectl-client-side-apply", object).await;
             }
-            world.deliver("app", &objects).await;
+            fixture.deliver("app", &objects).await;
             for object in &objects {
                 let twin = with(object.clone(), json!({"metadata": {"namespace": "direct"}}));
-                let direct = comparable(&world.create_as("kubectl", &twin).await);
-                world.remove(&twin).await;
-                let delivered = comparable(&world.live(object).await.unwrap());
+                let direct = comparable(&fixture.create_as("kubectl", &twin).await);
+                fixture.remove(&twin).await;
+                let delivered = comparable(&fixture.live(object).await.unwrap());
                 // The installer owns the defaults of the first version, as it would after `kubectl apply`.
                 let is_installers = |path: &String| {
                     is_adopted && (path.ends_with("/imagePullPolicy") || path.ends_with("/rollingUpdate"))
@@ -253,10 +253,10 @@ async fn edits_end_where_the_last_version_alone_would() {
                 }
             }
         }
-        world.withdraw("app").await;
+        fixture.withdraw("app").await;
         for object in generator.application() {
-            if world.live(&object).await.is_some() {
-                world.remove(&object).await;
+            if fixture.live(&object).await.is_some() {
+                fixture.remove(&object).await;
             }
         }
     }

@@ -1,19 +1,19 @@
-//! What the child exports is on the parent as long as it is exported.
+//! Tests that the member's endpoints are on the hub for as long as they are exported.
 
 use api::{finalizers, kubernetes, labels, mcs};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, NAMESPACE, World, namespace};
+use crate::harness::{Agent, Fixture, NAMESPACE, namespace};
 
 const COPY: &str = "test-my-service-x7k";
 
-impl World {
-    /// A child with the gate open, and a Service with one endpoint.
+impl Fixture {
+    /// Starts a member with the gate enabled and a Service with one endpoint.
     async fn exporting() -> (Self, Agent) {
-        let mut world = Self::start().await;
-        world.config.gates.multi_cluster_service = true;
-        let objects = &world.child;
+        let mut fixture = Self::start().await;
+        fixture.config.gates.multi_cluster_service = true;
+        let objects = &fixture.member;
         objects
             .create(&kubernetes::NAMESPACES, None, &namespace("test"))
             .await
@@ -31,18 +31,18 @@ impl World {
             .create(&kubernetes::ENDPOINT_SLICES, Some("test"), &slice)
             .await
             .unwrap();
-        let agent = world.agent();
-        world.approve("token-1").await;
-        (world, agent)
+        let agent = fixture.agent();
+        fixture.approve("token-1").await;
+        (fixture, agent)
     }
 
-    /// The definition of ServiceExports.
-    async fn define(&self) {
+    /// Creates the ServiceExport CRD.
+    async fn install_crd(&self) {
         let crds = api::crds();
         let crd = crds
             .iter()
             .find(|it| it["spec"]["names"]["plural"] == "serviceexports");
-        self.child
+        self.member
             .create(
                 &kubernetes::CUSTOM_RESOURCE_DEFINITIONS,
                 None,
@@ -54,10 +54,10 @@ impl World {
 
     async fn export(&self, name: &str) {
         let export = json!({"apiVersion": "multicluster.x-k8s.io/v1alpha1", "kind": "ServiceExport", "metadata": {"name": name}});
-        let (exports, place) = (&mcs::SERVICE_EXPORTS, Some("test"));
-        // A definition is served a moment after it is there.
+        let (exports, namespace) = (&mcs::SERVICE_EXPORTS, Some("test"));
+        // A CRD is served a moment after it is created.
         for _ in 0..100 {
-            match self.child.create(exports, place, &export).await {
+            match self.member.create(exports, namespace, &export).await {
                 Ok(_) => return,
                 Err(error) if error.is_not_found() => {
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -68,18 +68,18 @@ impl World {
         panic!("ServiceExports are never served");
     }
 
-    async fn copy(&self, address: &str) -> Value {
+    async fn await_copy(&self, address: &str) -> Value {
         let slices = &kubernetes::ENDPOINT_SLICES;
-        self.wait(&self.parent, slices, Some(NAMESPACE), COPY, |it| {
+        self.wait(&self.hub, slices, Some(NAMESPACE), COPY, |it| {
             it["endpoints"][0]["addresses"] == json!([address])
         })
         .await
     }
 
-    /// Waits until an export says something about a condition.
-    async fn says(&self, name: &str, kind: &str, status: &str, reason: &str) -> Value {
+    /// Waits until an export has a condition.
+    async fn await_condition(&self, name: &str, kind: &str, status: &str, reason: &str) -> Value {
         let exports = &mcs::SERVICE_EXPORTS;
-        self.wait(&self.child, exports, Some("test"), name, |it| {
+        self.wait(&self.member, exports, Some("test"), name, |it| {
             let conditions = it["status"]["conditions"].as_array();
             conditions.into_iter().flatten().any(|condition| {
                 condition["type"] == kind && condition["status"] == status && condition["reason"] == reason
@@ -88,11 +88,11 @@ impl World {
         .await
     }
 
-    /// Whether the agent began to watch something in the child.
-    fn watched(&self, path: &str) -> bool {
-        let asked = self.asked.lock().unwrap();
+    /// Returns whether the agent has started a watch on a path in the member.
+    fn is_watched(&self, path: &str) -> bool {
+        let requests = self.requests.lock().unwrap();
         let begin = format!("GET {path}?");
-        asked
+        requests
             .iter()
             .any(|line| line.starts_with(&begin) && line.contains("watch="))
     }
@@ -103,172 +103,186 @@ fn endpoints(address: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_export_arrives_changes_and_goes() {
-    let (world, agent) = World::exporting().await;
-    world.define().await;
-    world.export("other").await;
-    world.says("other", "Valid", "False", "ServiceNotFound").await;
-    world.export("my-service").await;
-    let copy = world.copy("10.0.0.1").await;
+async fn creates_updates_and_deletes_an_export() {
+    let (fixture, agent) = Fixture::exporting().await;
+    fixture.install_crd().await;
+    fixture.export("other").await;
+    fixture
+        .await_condition("other", "Valid", "False", "ServiceNotFound")
+        .await;
+    fixture.export("my-service").await;
+    let copy = fixture.await_copy("10.0.0.1").await;
     assert_eq!(
         meta::label(&copy, "kubernetes.io/service-name"),
         Some("derived-test-sgvukfmp95")
     );
     assert!(copy["endpoints"][0]["nodeName"].is_null());
-    let export = world.says("my-service", "Valid", "True", "Exported").await;
+    let export = fixture
+        .await_condition("my-service", "Valid", "True", "Exported")
+        .await;
     assert!(meta::has_finalizer(&export, finalizers::APP));
 
     let change = json!({"endpoints": endpoints("10.0.0.2")});
     let slices = &kubernetes::ENDPOINT_SLICES;
-    world
-        .change(&world.child, slices, Some("test"), "my-service-x7k", &change)
+    fixture
+        .patch(&fixture.member, slices, Some("test"), "my-service-x7k", &change)
         .await;
-    world.copy("10.0.0.2").await;
+    fixture.await_copy("10.0.0.2").await;
     let label = json!({"metadata": {"labels": {labels::SUBSCRIPTION_NAMESPACE: "shop"}}});
-    world
-        .change(
-            &world.child,
+    fixture
+        .patch(
+            &fixture.member,
             &mcs::SERVICE_EXPORTS,
             Some("test"),
             "my-service",
             &label,
         )
         .await;
-    world
-        .wait(&world.parent, slices, Some(NAMESPACE), COPY, |it| {
+    fixture
+        .wait(&fixture.hub, slices, Some(NAMESPACE), COPY, |it| {
             meta::label(it, labels::SUBSCRIPTION_NAMESPACE) == Some("shop")
         })
         .await;
-    // What somebody does to the copy is undone, and what the parent says is passed on.
+    // Edits to the copy are reverted, and the hub's conflict annotation becomes a condition.
     let change = json!({"endpoints": [], "metadata": {"annotations": {"services.clusternet.io/conflict": "they differ"}}});
-    world
-        .change(&world.parent, slices, Some(NAMESPACE), COPY, &change)
+    fixture
+        .patch(&fixture.hub, slices, Some(NAMESPACE), COPY, &change)
         .await;
-    world.copy("10.0.0.2").await;
-    world.says("my-service", "Conflict", "True", "PortsDiffer").await;
+    fixture.await_copy("10.0.0.2").await;
+    fixture
+        .await_condition("my-service", "Conflict", "True", "PortsDiffer")
+        .await;
 
     let exports = &mcs::SERVICE_EXPORTS;
-    world
-        .delete(&world.child, exports, Some("test"), "my-service")
+    fixture
+        .delete(&fixture.member, exports, Some("test"), "my-service")
         .await;
-    world.gone(&world.parent, slices, Some(NAMESPACE), COPY).await;
-    world
-        .gone(&world.child, exports, Some("test"), "my-service")
+    fixture
+        .await_gone(&fixture.hub, slices, Some(NAMESPACE), COPY)
+        .await;
+    fixture
+        .await_gone(&fixture.member, exports, Some("test"), "my-service")
         .await;
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_child_is_watched_only_while_there_is_an_export() {
+async fn watches_the_member_only_while_an_export_exists() {
     let paths = ["/api/v1/services", "/apis/discovery.k8s.io/v1/endpointslices"];
-    let (world, agent) = World::exporting().await;
-    world.define().await;
-    world
+    let (fixture, agent) = Fixture::exporting().await;
+    fixture.install_crd().await;
+    fixture
         .wait_one(&api::clusters::MANAGED_CLUSTERS, Some(NAMESPACE), |it| {
             it["status"]["lastObservedTime"].is_string()
         })
         .await;
     tokio::time::sleep(std::time::Duration::from_mins(1)).await;
-    assert_eq!(paths.map(|path| world.watched(path)), [false; 2]);
-    world.export("my-service").await;
-    world.copy("10.0.0.1").await;
-    assert_eq!(paths.map(|path| world.watched(path)), [true; 2]);
+    assert_eq!(paths.map(|path| fixture.is_watched(path)), [false; 2]);
+    fixture.export("my-service").await;
+    fixture.await_copy("10.0.0.1").await;
+    assert_eq!(paths.map(|path| fixture.is_watched(path)), [true; 2]);
     let exports = &mcs::SERVICE_EXPORTS;
-    world
-        .delete(&world.child, exports, Some("test"), "my-service")
+    fixture
+        .delete(&fixture.member, exports, Some("test"), "my-service")
         .await;
-    world
-        .gone(&world.child, exports, Some("test"), "my-service")
+    fixture
+        .await_gone(&fixture.member, exports, Some("test"), "my-service")
         .await;
     tokio::time::sleep(std::time::Duration::from_mins(1)).await;
-    world.asked.lock().unwrap().clear();
+    fixture.requests.lock().unwrap().clear();
     // Longer than a watch lasts.
     tokio::time::sleep(std::time::Duration::from_mins(11)).await;
-    assert_eq!(paths.map(|path| world.watched(path)), [false; 2]);
-    world.export("my-service").await;
-    world.copy("10.0.0.1").await;
+    assert_eq!(paths.map(|path| fixture.is_watched(path)), [false; 2]);
+    fixture.export("my-service").await;
+    fixture.await_copy("10.0.0.1").await;
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_export_that_went_while_the_agent_was_away_leaves_no_copy() {
-    let (world, agent) = World::exporting().await;
-    world.define().await;
-    world.export("my-service").await;
-    world.says("my-service", "Valid", "True", "Exported").await;
+async fn an_export_deleted_during_downtime_leaves_no_copy() {
+    let (fixture, agent) = Fixture::exporting().await;
+    fixture.install_crd().await;
+    fixture.export("my-service").await;
+    fixture
+        .await_condition("my-service", "Valid", "True", "Exported")
+        .await;
     agent.stop().await;
     let exports = &mcs::SERVICE_EXPORTS;
     let without = json!({"metadata": {"finalizers": []}});
-    world
-        .change(&world.child, exports, Some("test"), "my-service", &without)
+    fixture
+        .patch(&fixture.member, exports, Some("test"), "my-service", &without)
         .await;
-    world
-        .delete(&world.child, exports, Some("test"), "my-service")
+    fixture
+        .delete(&fixture.member, exports, Some("test"), "my-service")
         .await;
-    world.copy("10.0.0.1").await;
-    let agent = world.agent();
-    world
-        .gone(&world.parent, &kubernetes::ENDPOINT_SLICES, Some(NAMESPACE), COPY)
+    fixture.await_copy("10.0.0.1").await;
+    let agent = fixture.agent();
+    fixture
+        .await_gone(&fixture.hub, &kubernetes::ENDPOINT_SLICES, Some(NAMESPACE), COPY)
         .await;
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_right_that_is_missing_keeps_what_is_there() {
-    let (world, agent) = World::exporting().await;
-    world.define().await;
-    world.export("my-service").await;
-    world.copy("10.0.0.1").await;
+async fn a_missing_permission_keeps_existing_copies() {
+    let (fixture, agent) = Fixture::exporting().await;
+    fixture.install_crd().await;
+    fixture.export("my-service").await;
+    fixture.await_copy("10.0.0.1").await;
     agent.stop().await;
-    world
+    fixture
         .forbidden
         .lock()
         .unwrap()
         .push("GET /apis/discovery.k8s.io/v1/endpointslices".to_owned());
-    let agent = world.agent();
+    let agent = fixture.agent();
     tokio::time::sleep(std::time::Duration::from_mins(3)).await;
-    world.copy("10.0.0.1").await;
-    world.forbidden.lock().unwrap().clear();
+    fixture.await_copy("10.0.0.1").await;
+    fixture.forbidden.lock().unwrap().clear();
     let change = json!({"endpoints": endpoints("10.0.0.2")});
-    world
-        .change(
-            &world.child,
+    fixture
+        .patch(
+            &fixture.member,
             &kubernetes::ENDPOINT_SLICES,
             Some("test"),
             "my-service-x7k",
             &change,
         )
         .await;
-    world.copy("10.0.0.2").await;
+    fixture.await_copy("10.0.0.2").await;
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_the_gate_everything_is_taken_back() {
-    let (mut world, agent) = World::exporting().await;
-    world.define().await;
-    world.export("my-service").await;
-    world.copy("10.0.0.1").await;
+async fn disabling_the_gate_withdraws_all_exports() {
+    let (mut fixture, agent) = Fixture::exporting().await;
+    fixture.install_crd().await;
+    fixture.export("my-service").await;
+    fixture.await_copy("10.0.0.1").await;
     agent.stop().await;
     let theirs = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": {"name": "theirs", "labels": {
         labels::MULTI_CLUSTER_SERVICE_NAME: "my-service", labels::MULTI_CLUSTER_SERVICE_NAMESPACE: "test"}}, "addressType": "IPv4"});
     let slices = &kubernetes::ENDPOINT_SLICES;
-    world
-        .parent
+    fixture
+        .hub
         .create(slices, Some(NAMESPACE), &theirs)
         .await
         .unwrap();
-    world.config.gates.multi_cluster_service = false;
-    let agent = world.agent();
-    world.gone(&world.parent, slices, Some(NAMESPACE), COPY).await;
+    fixture.config.gates.multi_cluster_service = false;
+    let agent = fixture.agent();
+    fixture
+        .await_gone(&fixture.hub, slices, Some(NAMESPACE), COPY)
+        .await;
     let free = |it: &Value| !meta::has_finalizer(it, finalizers::APP);
     let exports = &mcs::SERVICE_EXPORTS;
-    world
-        .wait(&world.child, exports, Some("test"), "my-service", free)
+    fixture
+        .wait(&fixture.member, exports, Some("test"), "my-service", free)
         .await;
-    world.says("my-service", "Valid", "False", "NotServed").await;
-    world
-        .parent
+    fixture
+        .await_condition("my-service", "Valid", "False", "NotServed")
+        .await;
+    fixture
+        .hub
         .get(slices, Some(NAMESPACE), "theirs")
         .await
         .expect("it is not ours");
@@ -276,20 +290,20 @@ async fn without_the_gate_everything_is_taken_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_leaves_lets_its_exports_go() {
-    let (world, agent) = World::exporting().await;
-    world.define().await;
-    world.export("my-service").await;
-    world.copy("10.0.0.1").await;
+async fn leaving_removes_export_finalizers() {
+    let (fixture, agent) = Fixture::exporting().await;
+    fixture.install_crd().await;
+    fixture.export("my-service").await;
+    fixture.await_copy("10.0.0.1").await;
     agent.stop().await;
-    let leaving = agent::Leaving::default();
-    let left = agent::leave(&world.child, Some(&world.parent), &leaving)
+    let options = agent::LeaveOptions::default();
+    let report = agent::leave(&fixture.member, Some(&fixture.hub), &options)
         .await
         .unwrap();
-    assert_eq!(left.remaining, Vec::<String>::new());
+    assert_eq!(report.remaining, Vec::<String>::new());
     let exports = &mcs::SERVICE_EXPORTS;
-    let export = world
-        .child
+    let export = fixture
+        .member
         .get(exports, Some("test"), "my-service")
         .await
         .unwrap();

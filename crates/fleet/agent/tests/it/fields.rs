@@ -7,7 +7,7 @@ use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::harness::{World, namespace};
+use crate::harness::{Fixture, namespace};
 use crate::member::{annotated, claim, config_map, deployment, message, object, queue, queues, with};
 
 fn webhook(bundle: Option<&str>) -> Value {
@@ -20,10 +20,10 @@ fn webhook(bundle: Option<&str>) -> Value {
 }
 
 /// Writes a CA into [`webhook`], as an injector does.
-async fn inject(world: &World) {
-    let mut hooks = world.live(&webhook(None)).await.unwrap()["webhooks"].clone();
+async fn inject(fixture: &Fixture) {
+    let mut hooks = fixture.live(&webhook(None)).await.unwrap()["webhooks"].clone();
     hooks[0]["clientConfig"]["caBundle"] = json!("Q0E=");
-    world
+    fixture
         .patch_as("injector", &webhook(None), json!({"webhooks": hooks}))
         .await;
 }
@@ -36,8 +36,8 @@ fn edited(objects: &[Value]) -> Vec<Value> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_member_fills_in_stays() {
-    let (world, agent) = World::joined().await;
+async fn keeps_fields_that_the_member_fills_in() {
+    let (fixture, agent) = Fixture::joined().await;
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "sum"},
         "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"part": "true"}}]}, "rules": []});
     let part = with(
@@ -53,55 +53,55 @@ async fn what_the_member_fills_in_stays() {
         part.clone(),
         webhook(None),
     ];
-    world.deliver("app", &objects).await;
+    fixture.deliver("app", &objects).await;
     let scaled = json!({"metadata": {"annotations": {revision: "1"}}, "spec": {"replicas": 3}});
-    world
+    fixture
         .patch_as("kube-controller-manager", &deployment(), scaled)
         .await;
-    world
+    fixture
         .patch_as("kube-controller-manager", &role, json!({"rules": part["rules"]}))
         .await;
-    inject(&world).await;
-    world.stays_quiet().await;
-    world.deliver("app", &edited(&objects)).await;
-    let web = world.live(&deployment()).await.unwrap();
+    inject(&fixture).await;
+    fixture.stays_quiet().await;
+    fixture.deliver("app", &edited(&objects)).await;
+    let web = fixture.live(&deployment()).await.unwrap();
     assert_eq!(
         (&web["spec"]["replicas"], meta::annotation(&web, revision)),
         (&json!(3), Some("1"))
     );
-    assert_eq!(world.live(&role).await.unwrap()["rules"], part["rules"]);
+    assert_eq!(fixture.live(&role).await.unwrap()["rules"], part["rules"]);
     assert_eq!(
-        world.live(&webhook(None)).await.unwrap()["webhooks"][0]["clientConfig"]["caBundle"],
+        fixture.live(&webhook(None)).await.unwrap()["webhooks"][0]["clientConfig"]["caBundle"],
         "Q0E="
     );
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_member_normalizes_is_applied_once() {
-    let (world, agent) = World::joined().await;
+async fn applies_normalized_fields_once() {
+    let (fixture, agent) = Fixture::joined().await;
     let container = json!({"name": "main", "image": "web:1", "args": [], "resources": {"limits": {"cpu": 0.5, "memory": "1024Mi"}}});
     let pod = json!({"spec": {"template": {"spec": {"hostNetwork": false, "containers": [container]}}}});
     let secret = object("v1", "Secret", "s", json!({"stringData": {"a": "b"}}));
-    world
+    fixture
         .deliver("app", &[namespace("shop"), with(deployment(), pod), secret])
         .await;
-    world.stays_quiet().await;
+    fixture.stays_quiet().await;
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fight_backs_off_is_reported_and_ends_with_an_annotation() {
-    let (world, agent) = World::joined().await;
+async fn a_conflict_backs_off_is_reported_and_ends_with_an_annotation() {
+    let (fixture, agent) = Fixture::joined().await;
     let placeholder = webhook(Some("Cg=="));
-    world.deliver("app", std::slice::from_ref(&placeholder)).await;
+    fixture.deliver("app", std::slice::from_ref(&placeholder)).await;
     let mut writes = 0;
     for _ in 0..150 {
-        inject(&world).await;
-        writes += world.writes_during(Duration::from_secs(2)).await.len();
+        inject(&fixture).await;
+        writes += fixture.writes_during(Duration::from_secs(2)).await.len();
     }
     assert!((4..=8).contains(&writes), "{writes} writes in five minutes");
-    let description = world.phase("app", "Failure").await;
+    let description = fixture.await_phase("app", "Failure").await;
     let field =
         r#"field manager "injector" keeps changing .webhooks[name="check.x.io"].clientConfig.caBundle"#;
     assert!(message(&description, "Applied").contains(field), "{description}");
@@ -111,17 +111,17 @@ async fn a_fight_backs_off_is_reported_and_ends_with_an_annotation() {
         annotations::IGNORE_FIELDS,
         "/webhooks/*/clientConfig/caBundle",
     )];
-    world.deliver("app", &ignoring).await;
-    inject(&world).await;
-    world.stays_quiet().await;
-    world.deliver("app", &edited(&ignoring)).await;
+    fixture.deliver("app", &ignoring).await;
+    inject(&fixture).await;
+    fixture.stays_quiet().await;
+    fixture.deliver("app", &edited(&ignoring)).await;
     assert_eq!(
-        world.live(&placeholder).await.unwrap()["webhooks"][0]["clientConfig"]["caBundle"],
+        fixture.live(&placeholder).await.unwrap()["webhooks"][0]["clientConfig"]["caBundle"],
         "Q0E="
     );
 
-    world
-        .describe(
+    fixture
+        .set_description(
             "app",
             &[annotated(
                 placeholder,
@@ -130,49 +130,51 @@ async fn a_fight_backs_off_is_reported_and_ends_with_an_annotation() {
             )],
         )
         .await;
-    let description = world.phase("app", "Failure").await;
+    let description = fixture.await_phase("app", "Failure").await;
     assert!(message(&description, "Applied").contains(r#""spec.replicas" is not a JSON pointer"#));
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fight_that_the_other_writer_gives_up_ends() {
-    let (world, agent) = World::joined().await;
+async fn a_conflict_ends_when_the_other_writer_stops() {
+    let (fixture, agent) = Fixture::joined().await;
     let map = config_map("c", json!({"a": "ours"}));
-    world.deliver("app", &[namespace("shop"), map.clone()]).await;
+    fixture.deliver("app", &[namespace("shop"), map.clone()]).await;
     for _ in 0..5 {
-        world.until(&map, |it| it["data"]["a"] == "ours").await;
-        world
+        fixture.until(&map, |it| it["data"]["a"] == "ours").await;
+        fixture
             .patch_as("cleaner", &map, json!({"data": {"a": null, "own": "x"}}))
             .await;
     }
-    let description = world.phase("app", "Failure").await;
+    let description = fixture.await_phase("app", "Failure").await;
     assert!(
         message(&description, "Applied").contains(r#""cleaner") keeps removing .data.a"#),
         "{description}"
     );
-    world.writes_during(Duration::from_mins(3)).await;
-    world.phase("app", "Success").await;
-    assert_eq!(world.live(&map).await.unwrap()["data"]["a"], "ours");
+    fixture.writes_during(Duration::from_mins(3)).await;
+    fixture.await_phase("app", "Success").await;
+    assert_eq!(fixture.live(&map).await.unwrap()["data"]["a"], "ours");
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_object_deleted_right_after_its_creation_comes_back() {
     for polls in 0..4 {
-        let (world, agent) = World::joined().await;
-        world.deliver("base", &[namespace("shop")]).await;
+        let (fixture, agent) = Fixture::joined().await;
+        fixture.deliver("base", &[namespace("shop")]).await;
         // A watch that starts late misses both the creation and the deletion.
         let late = (polls % 2 == 1).then(|| "GET /api/v1/secrets".to_owned());
-        world.forbidden.lock().unwrap().extend(late);
+        fixture.forbidden.lock().unwrap().extend(late);
         let secret = object("v1", "Secret", "s", json!({}));
-        world.describe("app", std::slice::from_ref(&secret)).await;
-        let first = world.until(&secret, |_| true).await;
-        world.writes_during(Duration::from_millis(polls * 150)).await;
-        world.remove(&secret).await;
-        world.forbidden.lock().unwrap().clear();
+        fixture
+            .set_description("app", std::slice::from_ref(&secret))
+            .await;
+        let first = fixture.until(&secret, |_| true).await;
+        fixture.writes_during(Duration::from_millis(polls * 150)).await;
+        fixture.remove(&secret).await;
+        fixture.forbidden.lock().unwrap().clear();
         let start = tokio::time::Instant::now();
-        world
+        fixture
             .until(&secret, |it| meta::uid(it) != meta::uid(&first))
             .await;
         assert!(start.elapsed() < Duration::from_secs(10), "{polls}");
@@ -182,38 +184,41 @@ async fn an_object_deleted_right_after_its_creation_comes_back() {
 
 #[tokio::test(start_paused = true)]
 async fn a_field_that_the_member_drops_is_reported_and_the_rest_arrives() {
-    let (world, agent) = World::joined().await;
+    let (fixture, agent) = Fixture::joined().await;
     let base = [namespace("shop"), queues(&[("v1", true)])];
     for known in [deployment(), queue("q")] {
         let newer = with(known.clone(), json!({"spec": {"fromTheFuture": 1}}));
         for object in [newer.clone(), annotated(newer, "edit", "1")] {
-            world
-                .describe("app", &[&base[..], std::slice::from_ref(&object)].concat())
+            fixture
+                .set_description("app", &[&base[..], std::slice::from_ref(&object)].concat())
                 .await;
             let is_reported = |it: &Value| {
                 it["status"]["observedGeneration"] == meta::generation(it)
                     && it["status"]["phase"] == "Failure"
             };
-            let description = world.described("app", is_reported).await;
+            let description = fixture.await_description("app", is_reported).await;
             assert!(
                 message(&description, "Applied").contains(r#"unknown field "spec.fromTheFuture""#),
                 "{description}"
             );
-            let live = world.live(&known).await.unwrap();
+            let live = fixture.live(&known).await.unwrap();
             assert_eq!(meta::annotation(&live, "edit"), meta::annotation(&object, "edit"));
         }
-        let description = world
+        let description = fixture
             .deliver("app", &[&base[..], std::slice::from_ref(&known)].concat())
             .await;
         assert_eq!(message(&description, "Warnings"), "");
-        assert_eq!(meta::annotation(&world.live(&known).await.unwrap(), "edit"), None);
+        assert_eq!(
+            meta::annotation(&fixture.live(&known).await.unwrap(), "edit"),
+            None
+        );
     }
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_earlier_agents_objects_are_taken_over_in_place() {
-    let (world, agent) = World::joined().await;
+    let (fixture, agent) = Fixture::joined().await;
     agent.stop().await;
     // As the released hub stored them: with defaults, and with state that is left out now.
     let pod = json!({"metadata": {"creationTimestamp": null, "labels": {"job-name": "j"}},
@@ -233,13 +238,13 @@ async fn an_earlier_agents_objects_are_taken_over_in_place() {
     let objects = [namespace("shop"), web, job, bound];
     let mut before = Vec::new();
     for object in &objects {
-        before.push(world.create_client_side(object).await);
+        before.push(fixture.create_client_side(object).await);
     }
-    world.describe("app", &objects).await;
-    let agent = world.agent();
-    world.deliver("app", &objects).await;
+    fixture.set_description("app", &objects).await;
+    let agent = fixture.agent();
+    fixture.deliver("app", &objects).await;
     for old in &before {
-        let new = world.live(old).await.unwrap();
+        let new = fixture.live(old).await.unwrap();
         assert_eq!((meta::uid(&new), &new["spec"]), (meta::uid(old), &old["spec"]));
         let managers = items(&new["metadata"]["managedFields"]).filter(|it| it["subresource"].is_null());
         let managers: Vec<_> = managers.map(|it| (&it["manager"], &it["operation"])).collect();
@@ -249,16 +254,16 @@ async fn an_earlier_agents_objects_are_taken_over_in_place() {
             "{new}"
         );
     }
-    world.stays_quiet().await;
-    world
+    fixture.stays_quiet().await;
+    fixture
         .patch_as(
             "kube-controller-manager",
             &deployment(),
             json!({"spec": {"replicas": 3}}),
         )
         .await;
-    world.deliver("app", &[namespace("shop"), deployment()]).await;
-    let new = world.live(&deployment()).await.unwrap();
+    fixture.deliver("app", &[namespace("shop"), deployment()]).await;
+    let new = fixture.live(&deployment()).await.unwrap();
     assert_eq!(
         new["spec"]["minReadySeconds"],
         Value::Null,
@@ -270,9 +275,9 @@ async fn an_earlier_agents_objects_are_taken_over_in_place() {
 
 #[tokio::test(start_paused = true)]
 async fn a_workload_is_recreated_for_an_immutable_field_only_on_request() {
-    let (world, agent) = World::joined().await;
-    world.deliver("app", &[namespace("shop"), deployment()]).await;
-    let before = world.live(&deployment()).await.unwrap();
+    let (fixture, agent) = Fixture::joined().await;
+    fixture.deliver("app", &[namespace("shop"), deployment()]).await;
+    let before = fixture.live(&deployment()).await.unwrap();
     let labels = json!({"tier": "front"});
     let moved = with(
         deployment(),
@@ -281,15 +286,18 @@ async fn a_workload_is_recreated_for_an_immutable_field_only_on_request() {
     let forced = annotated(moved.clone(), annotations::RECREATE, "true");
     let invalid = with(forced.clone(), json!({"spec": {"replicas": -1}}));
     for (object, expected) in [(moved, annotations::RECREATE), (invalid, "spec.replicas")] {
-        world.describe("app", &[namespace("shop"), object]).await;
-        world
-            .described("app", |it| message(it, "Applied").contains(expected))
+        fixture.set_description("app", &[namespace("shop"), object]).await;
+        fixture
+            .await_description("app", |it| message(it, "Applied").contains(expected))
             .await;
-        assert_eq!(meta::uid(&world.live(&before).await.unwrap()), meta::uid(&before));
+        assert_eq!(
+            meta::uid(&fixture.live(&before).await.unwrap()),
+            meta::uid(&before)
+        );
     }
-    world.deliver("app", &[namespace("shop"), forced]).await;
+    fixture.deliver("app", &[namespace("shop"), forced]).await;
     assert_eq!(
-        world.live(&before).await.unwrap()["spec"]["selector"]["matchLabels"]["tier"],
+        fixture.live(&before).await.unwrap()["spec"]["selector"]["matchLabels"]["tier"],
         "front"
     );
     agent.stop().await;

@@ -1,11 +1,11 @@
-//! Two API servers, an agent between them, and hands that play the rest.
+//! A test fixture with a hub and a member API server and an agent between them. Tests play all other components.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use agent::{Child, Config, Credential, ParentConnector};
+use agent::{Config, Credential, HubConnector, MemberCluster};
 use api::entry::Entry;
 use api::{apps, clusters, finalizers, labels, names, proxies, secret};
 use apiserver::ApiServer;
@@ -25,28 +25,28 @@ use tower::ServiceExt;
 pub(crate) const NAMESPACE: &str = "clusternet-abcde";
 pub(crate) const BOOTSTRAP: &str = "abcdef.0123456789abcdef";
 
-/// Requests that are answered 403, by how their `METHOD path` begins; with a `$` at the end, by all of it.
-pub(crate) type Forbidden = Arc<Mutex<Vec<String>>>;
+/// Patterns that match a prefix of a request's `METHOD path`, or all of it if they end with `$`.
+pub(crate) type RequestPatterns = Arc<Mutex<Vec<String>>>;
 
-pub(crate) struct World {
-    pub(crate) parent: Client,
-    pub(crate) child: Client,
+pub(crate) struct Fixture {
+    pub(crate) hub: Client,
+    pub(crate) member: Client,
     pub(crate) config: Config,
-    /// The tokens that the parent takes, besides those of its own making that have not ended.
+    /// The tokens that the hub accepts, besides the unexpired ones it issued.
     pub(crate) tokens: Arc<Mutex<BTreeSet<String>>>,
-    /// What the agent may not do in the child.
-    pub(crate) forbidden: Forbidden,
-    /// What the agent asked the child: `METHOD path?query`.
-    pub(crate) asked: Arc<Mutex<Vec<String>>>,
-    /// What the parent is too busy for; here the path has its query.
-    pub(crate) unanswered: Forbidden,
-    /// What the agent may not do on the parent; here too.
-    pub(crate) denied: Forbidden,
-    /// The payloads that the hub gives out, by digest.
+    /// The agent's requests to the member that get a 403.
+    pub(crate) forbidden: RequestPatterns,
+    /// The agent's requests to the member, as `METHOD path?query`.
+    pub(crate) requests: Arc<Mutex<Vec<String>>>,
+    /// The requests to the hub that get a 503. The path includes the query.
+    pub(crate) unavailable: RequestPatterns,
+    /// The requests to the hub that get a 403. The path includes the query.
+    pub(crate) denied: RequestPatterns,
+    /// The payloads that the hub serves, by digest.
     pub(crate) payloads: Payloads,
-    /// Whether the parent gives the account of [`lasting_token`] others that end.
-    pub(crate) gives_tokens: Arc<AtomicBool>,
-    agent_child: Client,
+    /// Whether the hub issues expiring tokens for the account of [`long_lived_token`].
+    pub(crate) issues_tokens: Arc<AtomicBool>,
+    agent_client: Client,
     pub(crate) connector: Arc<Connector>,
     env: Env,
     servers_stop: CancellationToken,
@@ -67,10 +67,10 @@ impl Agent {
 /// Payloads by digest.
 pub(crate) type Payloads = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// What the hub does with `sockets/ID/payloads/DIGEST`.
-struct Hub(Payloads);
+/// A fake of the hub's `sockets/ID/payloads/DIGEST`.
+struct PayloadServer(Payloads);
 
-impl GroupHandler for Hub {
+impl GroupHandler for PayloadServer {
     fn group(&self) -> &str {
         proxies::GROUP
     }
@@ -97,7 +97,7 @@ impl GroupHandler for Hub {
         Box::pin(async move {
             match found {
                 Some(bytes) => Response::new(rest::Body::from(bytes)),
-                None => refuse(Reason::NotFound, "there is no such payload"),
+                None => error_response(Reason::NotFound, "there is no such payload"),
             }
         })
     }
@@ -106,22 +106,22 @@ impl GroupHandler for Hub {
 pub(crate) struct Connector {
     server: Arc<ApiServer>,
     tokens: Arc<Mutex<BTreeSet<String>>>,
-    unanswered: Forbidden,
-    denied: Forbidden,
-    gives_tokens: Arc<AtomicBool>,
+    unavailable: RequestPatterns,
+    denied: RequestPatterns,
+    issues_tokens: Arc<AtomicBool>,
     env: Env,
 }
 
-/// When a service account's token ends, if it says so.
-pub(crate) fn end_of(token: &str) -> Option<i64> {
+/// Returns the expiry of a ServiceAccount token, if it has one.
+pub(crate) fn expiry_of(token: &str) -> Option<i64> {
     let payload = token.split('.').nth(1)?.replace('-', "+").replace('_', "/");
     let padded = format!("{payload}{}", ["", "", "==", "="][payload.len() % 4]);
     let claims: Value = serde_json::from_slice(&secret::decode(&json!(padded))?).ok()?;
     claims["exp"].as_i64()
 }
 
-/// The token of the account of [`NAMESPACE`] that never ends.
-pub(crate) fn lasting_token() -> String {
+/// Returns the non-expiring token of the account in [`NAMESPACE`].
+pub(crate) fn long_lived_token() -> String {
     signed(&json!({"sub": format!("system:serviceaccount:{NAMESPACE}:account")}))
 }
 
@@ -132,47 +132,51 @@ fn signed(claims: &Value) -> String {
     format!("e30.{}.c2ln", payload.trim_end_matches('='))
 }
 
-fn refuse(reason: Reason, message: &str) -> Response<rest::Body> {
+fn error_response(reason: Reason, message: &str) -> Response<rest::Body> {
     let error = ApiError::new(reason, message);
     let mut response = Response::new(rest::Body::from(error.to_value().to_string()));
     *response.status_mut() = http::StatusCode::from_u16(error.code).unwrap();
     response
 }
 
-impl ParentConnector for Connector {
+impl HubConnector for Connector {
     fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
         let (token, tokens) = (credential.token.clone(), self.tokens.clone());
-        let (unanswered, denied) = (self.unanswered.clone(), self.denied.clone());
-        let (env, gives_tokens) = (self.env.clone(), self.gives_tokens.clone());
+        let (unavailable, denied) = (self.unavailable.clone(), self.denied.clone());
+        let (env, issues_tokens) = (self.env.clone(), self.issues_tokens.clone());
         let service = self.server.client_service(UserInfo::loopback());
         Ok(Client::from_service(tower::service_fn(
             move |request: Request<Full<Bytes>>| {
-                let is_young = end_of(&token).is_some_and(|end| env.now().as_second() < end);
-                let known = is_young || tokens.lock().unwrap().contains(&token);
+                let is_unexpired = expiry_of(&token).is_some_and(|expiry| env.now().as_second() < expiry);
+                let known = is_unexpired || tokens.lock().unwrap().contains(&token);
                 let line = format!("{} {}", request.method(), request.uri());
-                let (busy, denied) = (is_refused(&unanswered, &line), is_refused(&denied, &line));
+                let (busy, denied) = (matches_any(&unavailable, &line), matches_any(&denied, &line));
                 let service = service.clone();
-                let gives_tokens = gives_tokens.load(Ordering::SeqCst);
+                let issues_tokens = issues_tokens.load(Ordering::SeqCst);
                 let now = env.now().as_second();
                 async move {
                     if !known {
-                        return Ok(refuse(Reason::Unauthorized, "Unauthorized"));
+                        return Ok(error_response(Reason::Unauthorized, "Unauthorized"));
                     }
                     if busy {
-                        return Ok(refuse(Reason::ServiceUnavailable, "the server is busy"));
+                        return Ok(error_response(Reason::ServiceUnavailable, "the server is busy"));
                     }
                     if denied {
-                        return Ok(refuse(Reason::Forbidden, "a child does not change that"));
+                        return Ok(error_response(Reason::Forbidden, "a child does not change that"));
                     }
-                    if gives_tokens && request.uri().path().ends_with("/serviceaccounts/account/token") {
+                    if issues_tokens && request.uri().path().ends_with("/serviceaccounts/account/token") {
                         let body = request.into_body().collect().await.unwrap().to_bytes();
-                        let mut answer: Value = serde_json::from_slice(&body).unwrap();
+                        let mut response: Value = serde_json::from_slice(&body).unwrap();
                         // Capped at a day, as on EKS.
-                        let end = now + answer["spec"]["expirationSeconds"].as_i64().unwrap().min(86_400);
+                        let expiry = now
+                            + response["spec"]["expirationSeconds"]
+                                .as_i64()
+                                .unwrap()
+                                .min(86_400);
                         let subject = format!("system:serviceaccount:{NAMESPACE}:account");
-                        let claims = json!({"sub": subject, "iat": now, "exp": end});
-                        answer["status"] = json!({"token": signed(&claims)});
-                        return Ok(Response::new(rest::Body::from(answer.to_string())));
+                        let claims = json!({"sub": subject, "iat": now, "exp": expiry});
+                        response["status"] = json!({"token": signed(&claims)});
+                        return Ok(Response::new(rest::Body::from(response.to_string())));
                     }
                     service.oneshot(request).await
                 }
@@ -189,44 +193,45 @@ pub(crate) fn namespace(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 }
 
-impl World {
+impl Fixture {
     pub(crate) async fn start() -> Self {
         let stop = CancellationToken::new();
         let env = testplane::paused_env();
-        let (parent, child) = (Plane::start_parent(&env).await, Plane::start(&env).await);
-        parent.govern(&stop).await;
-        child.govern(&stop).await;
-        parent.create_namespaces(&[NAMESPACE]).await;
+        let (hub, member) = (Plane::start_parent(&env).await, Plane::start(&env).await);
+        hub.govern(&stop).await;
+        member.govern(&stop).await;
+        hub.create_namespaces(&[NAMESPACE]).await;
         let tokens = Arc::new(Mutex::new(BTreeSet::from([BOOTSTRAP.to_owned()])));
-        let (forbidden, unanswered, denied) = <(Forbidden, Forbidden, Forbidden)>::default();
-        let asked = Arc::new(Mutex::new(Vec::new()));
+        let (forbidden, unavailable, denied) =
+            <(RequestPatterns, RequestPatterns, RequestPatterns)>::default();
+        let requests = Arc::new(Mutex::new(Vec::new()));
         let payloads = Payloads::default();
-        parent.server.add_group(Arc::new(Hub(payloads.clone())));
-        let gives_tokens = Arc::new(AtomicBool::new(true));
+        hub.server.add_group(Arc::new(PayloadServer(payloads.clone())));
+        let issues_tokens = Arc::new(AtomicBool::new(true));
         let mut config = Config::new("https://parent:6443", BOOTSTRAP, "host_1");
         config.gates.socket_connection = false;
-        config.child_url = "https://child:6443".to_owned();
+        config.member_url = "https://child:6443".to_owned();
         config.cluster_name = Some("edge-7".to_owned());
         Self {
-            agent_child: guarded(&child.server, &forbidden, &asked),
+            agent_client: guarded(&member.server, &forbidden, &requests),
             connector: Arc::new(Connector {
-                server: parent.server,
+                server: hub.server,
                 tokens: tokens.clone(),
-                unanswered: unanswered.clone(),
+                unavailable: unavailable.clone(),
                 denied: denied.clone(),
-                gives_tokens: gives_tokens.clone(),
+                issues_tokens: issues_tokens.clone(),
                 env: env.clone(),
             }),
-            parent: parent.client,
-            child: child.client,
+            hub: hub.client,
+            member: member.client,
             config,
             tokens,
             payloads,
             forbidden,
-            asked,
-            unanswered,
+            requests,
+            unavailable,
             denied,
-            gives_tokens,
+            issues_tokens,
             env,
             servers_stop: stop,
         }
@@ -234,33 +239,35 @@ impl World {
 
     pub(crate) fn agent(&self) -> Agent {
         let stop = CancellationToken::new();
-        let child = Child {
-            client: self.agent_child.clone(),
+        let member = MemberCluster {
+            client: self.agent_client.clone(),
             dialer: Arc::new(tunnel::TcpDialer),
         };
         let (config, connector, shutdown) = (self.config.clone(), self.connector.clone(), stop.clone());
         let env = self.env.clone();
         let task = tokio::spawn(async move {
-            agent::run(config, child, connector, env, shutdown).await.unwrap();
+            agent::run(config, member, connector, env, shutdown)
+                .await
+                .unwrap();
         });
         Agent { stop, task }
     }
 
-    /// A child whose agent was taken in, with its ManagedCluster.
+    /// Starts a member whose agent is registered and has a ManagedCluster.
     pub(crate) async fn joined() -> (Self, Agent) {
-        let world = Self::start().await;
-        let agent = world.agent();
-        world.approve("token-1").await;
-        (world, agent)
+        let fixture = Self::start().await;
+        let agent = fixture.agent();
+        fixture.approve("token-1").await;
+        (fixture, agent)
     }
 
     /// Waits for the request and grants it, as the controllers would.
     pub(crate) async fn approve(&self, token: &str) -> String {
-        self.approve_by(token, "pem").await
+        self.approve_with_ca(token, "pem").await
     }
 
-    /// Grants the request of a parent with this authority.
-    pub(crate) async fn approve_by(&self, token: &str, authority: &str) -> String {
+    /// Approves the request and returns this CA in its status.
+    pub(crate) async fn approve_with_ca(&self, token: &str, ca: &str) -> String {
         let request = self
             .wait_one(&clusters::REGISTRATION_REQUESTS, None, |_| true)
             .await;
@@ -270,15 +277,15 @@ impl World {
             "metadata": {"name": "edge-7", "labels": {labels::CLUSTER_ID: id}},
             "spec": {"clusterId": id, "syncMode": "Pull"},
         });
-        let made = self
-            .parent
+        let created = self
+            .hub
             .create(&clusters::MANAGED_CLUSTERS, Some(NAMESPACE), &cluster)
             .await;
-        assert!(made.as_ref().is_ok_and(|_| true) || made.unwrap_err().is_already_exists());
+        assert!(created.as_ref().is_ok_and(|_| true) || created.unwrap_err().is_already_exists());
         self.tokens.lock().unwrap().insert(token.to_owned());
         let status = json!({"status": {"result": "Approved", "dedicatedNamespace": NAMESPACE,
-            "managedClusterName": "edge-7", "token": secret::encode(token), "caCertificate": secret::encode(authority)}});
-        self.parent
+            "managedClusterName": "edge-7", "token": secret::encode(token), "caCertificate": secret::encode(ca)}});
+        self.hub
             .patch(
                 &clusters::REGISTRATION_REQUESTS,
                 None,
@@ -292,14 +299,14 @@ impl World {
         id
     }
 
-    pub(crate) async fn describe(&self, name: &str, objects: &[Value]) {
+    pub(crate) async fn set_description(&self, name: &str, objects: &[Value]) {
         let raw = objects
             .iter()
             .map(|object| Entry::Object(object.clone()).to_raw());
-        self.describe_raw(name, raw.collect()).await;
+        self.set_raw_description(name, raw.collect()).await;
     }
 
-    pub(crate) async fn describe_raw(&self, name: &str, raw: Vec<Value>) {
+    pub(crate) async fn set_raw_description(&self, name: &str, raw: Vec<Value>) {
         let description = json!({
             "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Description",
             "metadata": {"name": name, "namespace": NAMESPACE, "finalizers": [finalizers::APP]},
@@ -307,24 +314,24 @@ impl World {
         });
         let descriptions = &apps::DESCRIPTIONS;
         if self
-            .parent
+            .hub
             .get_opt(descriptions, Some(NAMESPACE), name)
             .await
             .unwrap()
             .is_none()
         {
-            self.parent
+            self.hub
                 .create(descriptions, Some(NAMESPACE), &description)
                 .await
                 .unwrap();
         } else {
             let patch = json!({"spec": description["spec"]});
-            self.change(&self.parent, descriptions, Some(NAMESPACE), name, &patch)
+            self.patch(&self.hub, descriptions, Some(NAMESPACE), name, &patch)
                 .await;
         }
     }
 
-    pub(crate) async fn change(
+    pub(crate) async fn patch(
         &self,
         client: &Client,
         resource: &ApiResource,
@@ -339,9 +346,9 @@ impl World {
     }
 
     /// Waits for a Description in a phase.
-    pub(crate) async fn phase(&self, name: &str, phase: &str) -> Value {
-        self.wait(&self.parent, &apps::DESCRIPTIONS, Some(NAMESPACE), name, |it| {
-            it["status"]["phase"] == phase
+    pub(crate) async fn await_phase(&self, name: &str, await_phase: &str) -> Value {
+        self.wait(&self.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), name, |it| {
+            it["status"]["phase"] == await_phase
         })
         .await
     }
@@ -368,7 +375,7 @@ impl World {
         );
     }
 
-    pub(crate) async fn gone(
+    pub(crate) async fn await_gone(
         &self,
         client: &Client,
         resource: &ApiResource,
@@ -392,7 +399,7 @@ impl World {
     ) -> Value {
         for _ in 0..1_200 {
             let items = self
-                .parent
+                .hub
                 .list(resource, namespace, &ListOptions::default())
                 .await
                 .unwrap()
@@ -419,35 +426,39 @@ impl World {
     }
 }
 
-impl Drop for World {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.servers_stop.cancel();
     }
 }
 
-fn is_refused(forbidden: &Forbidden, line: &str) -> bool {
+fn matches_any(forbidden: &RequestPatterns, line: &str) -> bool {
     let forbidden = forbidden.lock().unwrap();
     forbidden.iter().any(|pattern| match pattern.strip_suffix('$') {
-        Some(whole) => line == whole,
+        Some(exact) => line == exact,
         None => line.starts_with(pattern.as_str()),
     })
 }
 
-fn guarded(server: &Arc<ApiServer>, forbidden: &Forbidden, asked: &Arc<Mutex<Vec<String>>>) -> Client {
+fn guarded(
+    server: &Arc<ApiServer>,
+    forbidden: &RequestPatterns,
+    requests: &Arc<Mutex<Vec<String>>>,
+) -> Client {
     let service = server.client_service(UserInfo::loopback());
-    let (forbidden, asked) = (forbidden.clone(), asked.clone());
+    let (forbidden, requests) = (forbidden.clone(), requests.clone());
     Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
         let line = format!("{} {}", request.method(), request.uri().path());
-        asked
+        requests
             .lock()
             .unwrap()
             .push(format!("{} {}", request.method(), request.uri()));
-        let refused = is_refused(&forbidden, &line);
+        let is_forbidden = matches_any(&forbidden, &line);
         let service = service.clone();
         async move {
-            if refused {
+            if is_forbidden {
                 let message = r#"x is forbidden: User "a" cannot create resource "x" in API group "" in the namespace "y""#;
-                return Ok(refuse(Reason::Forbidden, message));
+                return Ok(error_response(Reason::Forbidden, message));
             }
             service
                 .oneshot(request)

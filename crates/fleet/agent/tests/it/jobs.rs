@@ -5,7 +5,7 @@ use std::time::Duration;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::harness::{World, namespace};
+use crate::harness::{Fixture, namespace};
 use crate::member::{message, object};
 
 fn job(image: &str, ttl: Option<u32>) -> Value {
@@ -18,11 +18,11 @@ fn job(image: &str, ttl: Option<u32>) -> Value {
     )
 }
 
-async fn complete(world: &World, job: &Value) {
+async fn complete(fixture: &Fixture, job: &Value) {
     let time = "2027-01-01T00:00:00Z";
     let conditions = ["SuccessCriteriaMet", "Complete"].map(|it| json!({"type": it, "status": "True"}));
     let status = json!({"succeeded": 1, "startTime": time, "completionTime": time, "conditions": conditions});
-    world
+    fixture
         .patch_as("kube-controller-manager", job, json!({"status": status}))
         .await;
 }
@@ -34,36 +34,36 @@ fn has_succeeded(description: &Value) -> bool {
 #[tokio::test(start_paused = true)]
 async fn a_job_runs_once_for_each_template() {
     for ttl in [Some(0), None] {
-        let (world, mut agent) = World::joined().await;
+        let (fixture, mut agent) = Fixture::joined().await;
         for job in [job("migrate:1", ttl), job("migrate:2", ttl)] {
-            world.deliver("app", &[namespace("shop"), job.clone()]).await;
-            complete(&world, &job).await;
-            world.remove(&job).await;
-            world.described("app", has_succeeded).await;
+            fixture.deliver("app", &[namespace("shop"), job.clone()]).await;
+            complete(&fixture, &job).await;
+            fixture.remove(&job).await;
+            fixture.await_description("app", has_succeeded).await;
             agent.stop().await;
-            agent = world.agent();
-            world.stays_quiet().await;
-            assert_eq!(world.live(&job).await, None);
-            assert!(has_succeeded(&world.phase("app", "Success").await));
+            agent = fixture.agent();
+            fixture.stays_quiet().await;
+            assert_eq!(fixture.live(&job).await, None);
+            assert!(has_succeeded(&fixture.await_phase("app", "Success").await));
         }
         agent.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edited_job_replaces_the_one_that_is_there() {
-    let (world, agent) = World::joined().await;
-    world
+async fn an_edited_job_replaces_the_existing_one() {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture
         .deliver("app", &[namespace("shop"), job("migrate:1", None)])
         .await;
-    complete(&world, &job("", None)).await;
-    world.described("app", has_succeeded).await;
+    complete(&fixture, &job("", None)).await;
+    fixture.await_description("app", has_succeeded).await;
     assert!(!has_succeeded(
-        &world
+        &fixture
             .deliver("app", &[namespace("shop"), job("migrate:2", None)])
             .await
     ));
-    let live = world.live(&job("", None)).await.unwrap();
+    let live = fixture.live(&job("", None)).await.unwrap();
     assert_eq!(
         live["spec"]["template"]["spec"]["containers"][0]["image"],
         "migrate:2"
@@ -74,26 +74,28 @@ async fn an_edited_job_replaces_the_one_that_is_there() {
 #[tokio::test(start_paused = true)]
 async fn a_job_that_is_deleted_before_it_finishes_is_created_again() {
     for job in [job("migrate:1", Some(0)), job("migrate:1", None)] {
-        let (world, agent) = World::joined().await;
-        world.deliver("app", &[namespace("shop"), job.clone()]).await;
-        let first = world.live(&job).await.unwrap();
-        world.remove(&job).await;
-        world.until(&job, |it| meta::uid(it) != meta::uid(&first)).await;
+        let (fixture, agent) = Fixture::joined().await;
+        fixture.deliver("app", &[namespace("shop"), job.clone()]).await;
+        let first = fixture.live(&job).await.unwrap();
+        fixture.remove(&job).await;
+        fixture.until(&job, |it| meta::uid(it) != meta::uid(&first)).await;
         agent.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_job_that_expired_while_the_agent_was_away_is_not_run_again() {
-    let (world, agent) = World::joined().await;
+    let (fixture, agent) = Fixture::joined().await;
     let job = job("migrate:1", Some(0));
-    world.deliver("app", &[namespace("shop"), job.clone()]).await;
+    fixture.deliver("app", &[namespace("shop"), job.clone()]).await;
     agent.stop().await;
-    complete(&world, &job).await;
-    world.remove(&job).await;
-    let agent = world.agent();
-    let is_told = |it: &Value| message(it, "Warnings").contains("cleaned up before its result was seen");
-    assert!(!has_succeeded(&world.described("app", is_told).await));
-    assert_eq!(world.writes_during(Duration::from_mins(5)).await, [""; 0]);
+    complete(&fixture, &job).await;
+    fixture.remove(&job).await;
+    let agent = fixture.agent();
+    let is_reported = |it: &Value| message(it, "Warnings").contains("cleaned up before its result was seen");
+    assert!(!has_succeeded(
+        &fixture.await_description("app", is_reported).await
+    ));
+    assert_eq!(fixture.writes_during(Duration::from_mins(5)).await, [""; 0]);
     agent.stop().await;
 }

@@ -1,61 +1,71 @@
-//! Leaving takes everything along, on both sides, and may be repeated.
+//! Tests that leaving cleans up both the hub and the member, and is idempotent.
 
-use agent::{Credential, Leaving, ParentConnector, leave};
+use agent::{Credential, HubConnector, LeaveOptions, leave};
 use api::{annotations, apps, clusters, kubernetes, labels, names};
 use machinery::meta;
 use serde_json::json;
 
-use crate::harness::{BOOTSTRAP, NAMESPACE, World, namespace};
+use crate::harness::{BOOTSTRAP, Fixture, NAMESPACE, namespace};
 
-/// A child whose agent has applied something and ended, and the child's id.
-async fn with_an_application() -> (World, String) {
-    let (world, agent) = World::joined().await;
-    world.describe("app", &[namespace("shop")]).await;
-    world.phase("app", "Success").await;
-    let lease = world
-        .child
+/// Returns a member whose agent has applied a Description and stopped, and its cluster ID.
+async fn with_an_application() -> (Fixture, String) {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture.set_description("app", &[namespace("shop")]).await;
+    fixture.await_phase("app", "Success").await;
+    let lease = fixture
+        .member
         .get(&kubernetes::LEASES, Some("clusternet-system"), names::AGENT)
         .await
         .unwrap();
     let id = meta::uid(&lease).to_owned();
-    let marks = json!({"metadata": {"labels": {labels::CREATED_BY: labels::CREATED_BY_AGENT, labels::CLUSTER_ID: id}}});
-    world
-        .change(&world.parent, &kubernetes::NAMESPACES, None, NAMESPACE, &marks)
+    let labels_patch = json!({"metadata": {"labels": {labels::CREATED_BY: labels::CREATED_BY_AGENT, labels::CLUSTER_ID: id}}});
+    fixture
+        .patch(
+            &fixture.hub,
+            &kubernetes::NAMESPACES,
+            None,
+            NAMESPACE,
+            &labels_patch,
+        )
         .await;
     agent.stop().await;
-    (world, id)
+    (fixture, id)
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_kept_is_the_clusters_own_and_can_be_taken_over() {
-    let (world, _) = with_an_application().await;
-    let spaces = &kubernetes::NAMESPACES;
-    let before = world.child.get(spaces, None, "shop").await.unwrap();
-    let keeping = Leaving {
+async fn kept_objects_are_unmanaged_and_can_be_adopted() {
+    let (fixture, _) = with_an_application().await;
+    let namespaces = &kubernetes::NAMESPACES;
+    let before = fixture.member.get(namespaces, None, "shop").await.unwrap();
+    let keeping = LeaveOptions {
         remove_objects: false,
-        ..Leaving::default()
+        ..LeaveOptions::default()
     };
-    let left = leave(&world.child, Some(&world.parent), &keeping).await.unwrap();
-    assert_eq!(left.remaining, Vec::<String>::new());
-    assert_eq!(left.kept, ["Namespace shop"]);
-    world
-        .gone(&world.parent, &apps::DESCRIPTIONS, Some(NAMESPACE), "app")
-        .await;
-    let kept = world.child.get(spaces, None, "shop").await.unwrap();
-    assert_eq!(meta::uid(&kept), meta::uid(&before));
-    assert_eq!(meta::annotation(&kept, annotations::OWNED_BY_DESCRIPTION), None);
-    // It joins again, and is told of the same object by another Description.
-    world.gone(&world.parent, spaces, None, NAMESPACE).await;
-    world
-        .parent
-        .create(spaces, None, &namespace(NAMESPACE))
+    let report = leave(&fixture.member, Some(&fixture.hub), &keeping)
         .await
         .unwrap();
-    let agent = world.agent();
-    world.approve("token-2").await;
-    world.describe("other", &[namespace("shop")]).await;
-    world.phase("other", "Success").await;
-    let taken = world.child.get(spaces, None, "shop").await.unwrap();
+    assert_eq!(report.remaining, Vec::<String>::new());
+    assert_eq!(report.kept, ["Namespace shop"]);
+    fixture
+        .await_gone(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app")
+        .await;
+    let kept = fixture.member.get(namespaces, None, "shop").await.unwrap();
+    assert_eq!(meta::uid(&kept), meta::uid(&before));
+    assert_eq!(meta::annotation(&kept, annotations::OWNED_BY_DESCRIPTION), None);
+    // It joins again, and another Description lists the same object.
+    fixture
+        .await_gone(&fixture.hub, namespaces, None, NAMESPACE)
+        .await;
+    fixture
+        .hub
+        .create(namespaces, None, &namespace(NAMESPACE))
+        .await
+        .unwrap();
+    let agent = fixture.agent();
+    fixture.approve("token-2").await;
+    fixture.set_description("other", &[namespace("shop")]).await;
+    fixture.await_phase("other", "Success").await;
+    let taken = fixture.member.get(namespaces, None, "shop").await.unwrap();
     assert_eq!(meta::uid(&taken), meta::uid(&before));
     assert_eq!(
         meta::annotation(&taken, annotations::OWNED_BY_DESCRIPTION),
@@ -64,113 +74,125 @@ async fn what_is_kept_is_the_clusters_own_and_can_be_taken_over() {
     agent.stop().await;
 }
 
-/// What cannot be looked through may have been left behind: it is told, kind by kind.
+/// Objects of a kind that cannot be listed may be left behind, so each such kind is reported.
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_listed_is_told() {
-    let (world, _) = with_an_application().await;
+async fn reports_kinds_that_cannot_be_listed() {
+    let (fixture, _) = with_an_application().await;
     let credential = Credential {
         token: BOOTSTRAP.to_owned(),
         ca: None,
     };
-    let parent = world.connector.connect(&credential).unwrap();
+    let hub = fixture.connector.connect(&credential).unwrap();
     let ignore = |kind: &machinery::ApiResource| {
         let list = format!(
             "GET /apis/{}/namespaces/{NAMESPACE}/{}",
             kind.api_version(),
             kind.plural
         );
-        let mut unanswered = world.unanswered.lock().unwrap();
-        unanswered.extend([format!("{list}?"), format!("{list}$")]);
+        let mut unavailable = fixture.unavailable.lock().unwrap();
+        unavailable.extend([format!("{list}?"), format!("{list}$")]);
     };
     // Without the HelmReleases it is not known which releases are the fleet's, so nothing is begun.
     ignore(&apps::HELM_RELEASES);
-    let left = leave(&world.child, Some(&parent), &Leaving::default())
+    let report = leave(&fixture.member, Some(&hub), &LeaveOptions::default())
         .await
         .unwrap();
-    assert!(left.removed.is_empty() && left.remains_in_parent, "{left:?}");
-    assert!(left.remaining[0].starts_with("the Helm releases: "), "{left:?}");
-    world.unanswered.lock().unwrap().clear();
+    assert!(report.removed.is_empty() && report.remains_on_hub, "{report:?}");
+    assert!(
+        report.remaining[0].starts_with("the Helm releases: "),
+        "{report:?}"
+    );
+    fixture.unavailable.lock().unwrap().clear();
     let kinds = [clusters::MANAGED_CLUSTERS, apps::BASES, apps::DESCRIPTIONS];
     kinds.iter().for_each(ignore);
-    let left = leave(&world.child, Some(&parent), &Leaving::default())
+    let report = leave(&fixture.member, Some(&hub), &LeaveOptions::default())
         .await
         .unwrap();
     for kind in &kinds {
         let expected = format!("every {} in {NAMESPACE}: ", kind.kind);
-        let is_told = left.remaining.iter().any(|it| it.starts_with(&expected));
-        assert!(is_told, "{expected} {left:?}");
+        let is_reported = report.remaining.iter().any(|it| it.starts_with(&expected));
+        assert!(is_reported, "{expected} {report:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_try_removes_what_the_parent_did_not_answer_about() {
-    for unanswered in ["GET /", "DELETE /", "DELETE /apis/clusters.clusternet.io/"] {
-        let (world, _) = with_an_application().await;
+async fn a_retry_finishes_after_hub_errors() {
+    for unavailable in ["GET /", "DELETE /", "DELETE /apis/clusters.clusternet.io/"] {
+        let (fixture, _) = with_an_application().await;
         let credential = Credential {
             token: BOOTSTRAP.to_owned(),
             ca: None,
         };
-        let (parent, leaving) = (world.connector.connect(&credential).unwrap(), Leaving::default());
-        world.unanswered.lock().unwrap().extend([unanswered.to_owned()]);
-        let first = leave(&world.child, Some(&parent), &leaving).await.unwrap();
-        assert!(first.remains_in_parent, "{unanswered}");
-        let second = leave(&world.child, Some(&world.parent), &leaving).await.unwrap();
+        let (hub, options) = (
+            fixture.connector.connect(&credential).unwrap(),
+            LeaveOptions::default(),
+        );
+        fixture
+            .unavailable
+            .lock()
+            .unwrap()
+            .extend([unavailable.to_owned()]);
+        let first = leave(&fixture.member, Some(&hub), &options).await.unwrap();
+        assert!(first.remains_on_hub, "{unavailable}");
+        let second = leave(&fixture.member, Some(&fixture.hub), &options)
+            .await
+            .unwrap();
         assert_eq!(second.remaining, Vec::<String>::new());
         for kind in [clusters::MANAGED_CLUSTERS, clusters::REGISTRATION_REQUESTS] {
-            let found = world.parent.list(&kind, None, &Default::default()).await.unwrap();
-            assert!(found.items.is_empty(), "{unanswered}: {}", kind.kind);
+            let found = fixture.hub.list(&kind, None, &Default::default()).await.unwrap();
+            assert!(found.items.is_empty(), "{unavailable}: {}", kind.kind);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_left_behind() {
-    let (world, id) = with_an_application().await;
+    let (fixture, id) = with_an_application().await;
 
-    let left = leave(&world.child, Some(&world.parent), &Leaving::default())
+    let report = leave(&fixture.member, Some(&fixture.hub), &LeaveOptions::default())
         .await
         .unwrap();
-    assert_eq!(left.remaining, Vec::<String>::new());
-    assert!(!left.removed.is_empty());
+    assert_eq!(report.remaining, Vec::<String>::new());
+    assert!(!report.removed.is_empty());
     for (client, resource, namespace, name) in [
-        (&world.parent, &apps::DESCRIPTIONS, Some(NAMESPACE), "app"),
+        (&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app"),
         (
-            &world.parent,
+            &fixture.hub,
             &clusters::MANAGED_CLUSTERS,
             Some(NAMESPACE),
             "edge-7",
         ),
-        (&world.parent, &kubernetes::NAMESPACES, None, NAMESPACE),
+        (&fixture.hub, &kubernetes::NAMESPACES, None, NAMESPACE),
         (
-            &world.parent,
+            &fixture.hub,
             &clusters::REGISTRATION_REQUESTS,
             None,
             names::for_cluster(&id).as_str(),
         ),
-        (&world.child, &kubernetes::NAMESPACES, None, "shop"),
+        (&fixture.member, &kubernetes::NAMESPACES, None, "shop"),
         (
-            &world.child,
+            &fixture.member,
             &kubernetes::SECRETS,
             Some("clusternet-system"),
             names::PARENT_CLUSTER_SECRET,
         ),
         (
-            &world.child,
+            &fixture.member,
             &kubernetes::SECRETS,
             Some("clusternet-system"),
             names::AGENT_KEY_SECRET,
         ),
         (
-            &world.child,
+            &fixture.member,
             &kubernetes::LEASES,
             Some("clusternet-system"),
             names::AGENT,
         ),
     ] {
-        world.gone(client, resource, namespace, name).await;
+        fixture.await_gone(client, resource, namespace, name).await;
     }
-    let again = leave(&world.child, Some(&world.parent), &Leaving::default())
+    let again = leave(&fixture.member, Some(&fixture.hub), &LeaveOptions::default())
         .await
         .unwrap();
-    assert_eq!(again, agent::Left::default());
+    assert_eq!(again, agent::LeaveReport::default());
 }

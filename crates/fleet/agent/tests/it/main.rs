@@ -1,4 +1,4 @@
-//! An agent between two API servers in this process, on paused time; the parent's side is played by hand.
+//! Tests an agent between two in-process API servers, on paused time. The tests play the hub's controllers.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 

@@ -7,7 +7,7 @@ use kubeio::{Client, Mapper, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use crate::harness::{NAMESPACE, World};
+use crate::harness::{Fixture, NAMESPACE};
 
 /// An object named `name` in the namespace `shop`, with further top-level fields.
 pub(crate) fn object(api_version: &str, kind: &str, name: &str, mut body: Value) -> Value {
@@ -69,13 +69,13 @@ pub(crate) fn message<'a>(description: &'a Value, kind: &str) -> &'a str {
     found.and_then(|it| it["message"].as_str()).unwrap_or_default()
 }
 
-impl World {
+impl Fixture {
     async fn resource(&self, object: &Value) -> Option<ApiResource> {
-        let is_it = |it: &&ApiResource| it.kind == meta::kind(object);
-        if let Some(known) = api::kubernetes::ALL.iter().find(is_it) {
+        let has_kind = |it: &&ApiResource| it.kind == meta::kind(object);
+        if let Some(known) = api::kubernetes::ALL.iter().find(has_kind) {
             return Some(known.clone());
         }
-        Mapper::new(self.child.clone())
+        Mapper::new(self.member.clone())
             .resource(&meta::gvk(object))
             .await
             .unwrap()
@@ -83,13 +83,13 @@ impl World {
 
     /// A client of the member with another field manager.
     fn writer(&self, manager: &'static str) -> Client {
-        self.child.clone().with_user_agent(manager)
+        self.member.clone().with_user_agent(manager)
     }
 
     /// The object of this kind and name in the member.
     pub(crate) async fn live(&self, object: &Value) -> Option<Value> {
         let resource = self.resource(object).await?;
-        self.child
+        self.member
             .get_opt(&resource, namespace_of(object), meta::name(object))
             .await
             .unwrap()
@@ -98,7 +98,7 @@ impl World {
     pub(crate) async fn until(&self, object: &Value, condition: impl Fn(&Value) -> bool) -> Value {
         let resource = self.resource(object).await.unwrap();
         self.wait(
-            &self.child,
+            &self.member,
             &resource,
             namespace_of(object),
             meta::name(object),
@@ -109,7 +109,7 @@ impl World {
 
     pub(crate) async fn until_gone(&self, object: &Value) {
         if let Some(resource) = self.resource(object).await {
-            self.gone(&self.child, &resource, namespace_of(object), meta::name(object))
+            self.await_gone(&self.member, &resource, namespace_of(object), meta::name(object))
                 .await;
         }
     }
@@ -162,49 +162,43 @@ impl World {
 
     pub(crate) async fn remove(&self, object: &Value) {
         let resource = self.resource(object).await.unwrap();
-        self.delete(&self.child, &resource, namespace_of(object), meta::name(object))
+        self.delete(&self.member, &resource, namespace_of(object), meta::name(object))
             .await;
     }
 
     /// Waits for a state of a Description.
-    pub(crate) async fn described(&self, name: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        self.wait(
-            &self.parent,
-            &apps::DESCRIPTIONS,
-            Some(NAMESPACE),
-            name,
-            condition,
-        )
-        .await
+    pub(crate) async fn await_description(&self, name: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        self.wait(&self.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), name, condition)
+            .await
     }
 
     /// Describes objects and waits until that very generation is applied.
     pub(crate) async fn deliver(&self, name: &str, objects: &[Value]) -> Value {
-        self.describe(name, objects).await;
+        self.set_description(name, objects).await;
         let is_applied = |it: &Value| {
             it["status"]["phase"] == "Success" && it["status"]["observedGeneration"] == meta::generation(it)
         };
-        self.described(name, is_applied).await
+        self.await_description(name, is_applied).await
     }
 
     pub(crate) async fn start_withdrawal(&self, name: &str) {
-        self.delete(&self.parent, &apps::DESCRIPTIONS, Some(NAMESPACE), name)
+        self.delete(&self.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), name)
             .await;
     }
 
     /// Deletes a Description and waits until it is gone.
     pub(crate) async fn withdraw(&self, name: &str) {
         self.start_withdrawal(name).await;
-        self.gone(&self.parent, &apps::DESCRIPTIONS, Some(NAMESPACE), name)
+        self.await_gone(&self.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), name)
             .await;
     }
 
     /// The agent's writes to the member's applications while the paused clock advances.
     pub(crate) async fn writes_during(&self, period: Duration) -> Vec<String> {
-        self.asked.lock().unwrap().clear();
+        self.requests.lock().unwrap().clear();
         tokio::time::sleep(period).await;
         let is_write = |line: &&String| !line.starts_with("GET") && !line.contains("clusternet-system");
-        self.asked
+        self.requests
             .lock()
             .unwrap()
             .iter()

@@ -1,4 +1,4 @@
-//! What a Description left behind goes when the agent comes to see that it is gone.
+//! Tests that objects left behind by a Description are deleted once the agent notices that it is gone.
 
 use std::time::Duration;
 
@@ -6,28 +6,28 @@ use api::{annotations, apps, clusters, kubernetes, labels};
 use kubeio::{Client, ListOptions, Patch};
 use serde_json::{Value, json};
 
-use crate::harness::{NAMESPACE, World, namespace};
+use crate::harness::{Fixture, NAMESPACE, namespace};
 
 fn config_map(namespace: &str, name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": namespace}, "data": {"a": "1"}})
 }
 
-impl World {
-    /// Lets a Description go without its child, as the parent does when the child is not ready.
-    async fn give_up(&self, name: &str) {
-        let (descriptions, place) = (&apps::DESCRIPTIONS, Some(NAMESPACE));
-        self.delete(&self.parent, descriptions, place, name).await;
+impl Fixture {
+    /// Deletes a Description without the agent, as the hub does when the member is not ready.
+    async fn force_delete(&self, name: &str) {
+        let (descriptions, namespace) = (&apps::DESCRIPTIONS, Some(NAMESPACE));
+        self.delete(&self.hub, descriptions, namespace, name).await;
         let without = json!({"metadata": {"finalizers": []}});
-        self.change(&self.parent, descriptions, place, name, &without)
+        self.patch(&self.hub, descriptions, namespace, name, &without)
             .await;
-        self.gone(&self.parent, descriptions, place, name).await;
+        self.await_gone(&self.hub, descriptions, namespace, name).await;
     }
 
-    /// Puts the mark of a restored parent on the ManagedCluster, or takes it off.
-    async fn mark(&self, why: &Value) {
-        let patch = json!({"metadata": {"annotations": {annotations::HOLD_ORPHANS: why}}});
-        self.change(
-            &self.parent,
+    /// Sets or removes the annotation that a hub restore puts on the ManagedCluster.
+    async fn set_hold(&self, reason: &Value) {
+        let patch = json!({"metadata": {"annotations": {annotations::HOLD_ORPHANS: reason}}});
+        self.patch(
+            &self.hub,
             &clusters::MANAGED_CLUSTERS,
             Some(NAMESPACE),
             "edge-7",
@@ -36,13 +36,13 @@ impl World {
         .await;
     }
 
-    /// An object in the child that says where it comes from.
-    async fn applied(&self, name: &str, owner: &str) {
+    /// Creates an object in the member with an owned-by annotation.
+    async fn create_applied(&self, name: &str, owner: &str) {
         let mut object = config_map("default", name);
         object["metadata"]["labels"] = json!({labels::CREATED_BY: labels::CREATED_BY_CONTROLLERS});
         object["metadata"]["annotations"] = json!({annotations::OWNED_BY_DESCRIPTION: owner});
         let maps = &kubernetes::CONFIG_MAPS;
-        self.child.create(maps, Some("default"), &object).await.unwrap();
+        self.member.create(maps, Some("default"), &object).await.unwrap();
     }
 }
 
@@ -56,55 +56,67 @@ async fn has(client: &Client, name: &str) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_went_while_the_agent_was_away_is_removed_once_the_parent_says_so() {
-    let (world, agent) = World::joined().await;
+async fn removes_orphans_once_the_hub_confirms() {
+    let (fixture, agent) = Fixture::joined().await;
     let shop = [namespace("shop"), config_map("shop", "c")];
-    world.describe("app.v1-generic", &shop).await;
-    world.phase("app.v1-generic", "Success").await;
-    world.describe("stays", &[config_map("default", "stays")]).await;
-    world.phase("stays", "Success").await;
+    fixture.set_description("app.v1-generic", &shop).await;
+    fixture.await_phase("app.v1-generic", "Success").await;
+    fixture
+        .set_description("stays", &[config_map("default", "stays")])
+        .await;
+    fixture.await_phase("stays", "Success").await;
     agent.stop().await;
-    world.give_up("app.v1-generic").await;
-    // A kind that no Description uses any more, another parent's, and what only looks like it.
-    world.applied("forgotten", &format!("{NAMESPACE}.old")).await;
-    world.applied("theirs", "clusternet-fghij.old").await;
+    fixture.force_delete("app.v1-generic").await;
+    // An orphan of a kind that no Description uses, another hub's object and an unmarked one.
+    fixture
+        .create_applied("forgotten", &format!("{NAMESPACE}.old"))
+        .await;
+    fixture.create_applied("theirs", "clusternet-fghij.old").await;
     let plain = config_map("default", "plain");
     let maps = &kubernetes::CONFIG_MAPS;
-    world.child.create(maps, Some("default"), &plain).await.unwrap();
+    fixture
+        .member
+        .create(maps, Some("default"), &plain)
+        .await
+        .unwrap();
 
     let list = "/apis/apps.clusternet.io/v1alpha1/namespaces/clusternet-abcde/descriptions?fieldSelector";
-    world.unanswered.lock().unwrap().push(format!("GET {list}"));
-    let agent = world.agent();
+    fixture.unavailable.lock().unwrap().push(format!("GET {list}"));
+    let agent = fixture.agent();
     tokio::time::sleep(Duration::from_secs(90)).await;
     for (object_namespace, name) in [("shop", "c"), ("default", "forgotten")] {
-        let found = world.child.get_opt(maps, Some(object_namespace), name).await;
+        let found = fixture.member.get_opt(maps, Some(object_namespace), name).await;
         assert!(found.unwrap().is_some(), "{name} went though nobody knows");
     }
-    world.unanswered.lock().unwrap().clear();
-    world
-        .gone(&world.child, &kubernetes::NAMESPACES, None, "shop")
+    fixture.unavailable.lock().unwrap().clear();
+    fixture
+        .await_gone(&fixture.member, &kubernetes::NAMESPACES, None, "shop")
         .await;
-    world.gone(&world.child, maps, Some("default"), "forgotten").await;
+    fixture
+        .await_gone(&fixture.member, maps, Some("default"), "forgotten")
+        .await;
     for name in ["stays", "theirs", "plain"] {
-        assert!(has(&world.child, name).await, "{name}");
+        assert!(has(&fixture.member, name).await, "{name}");
     }
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_could_not_be_looked_at_is_looked_at_again() {
-    let (world, agent) = World::joined().await;
+async fn retries_an_incomplete_scan() {
+    let (fixture, agent) = Fixture::joined().await;
     agent.stop().await;
-    world.applied("forgotten", &format!("{NAMESPACE}.old")).await;
-    // Discovery fails at first; that one kind is forbidden would be the end of it.
-    world.forbidden.lock().unwrap().push("GET /api$".to_owned());
-    let agent = world.agent();
+    fixture
+        .create_applied("forgotten", &format!("{NAMESPACE}.old"))
+        .await;
+    // Discovery fails at first. A single forbidden kind would not cause a retry.
+    fixture.forbidden.lock().unwrap().push("GET /api$".to_owned());
+    let agent = fixture.agent();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(has(&world.child, "forgotten").await);
-    world.forbidden.lock().unwrap().clear();
-    world
-        .gone(
-            &world.child,
+    assert!(has(&fixture.member, "forgotten").await);
+    fixture.forbidden.lock().unwrap().clear();
+    fixture
+        .await_gone(
+            &fixture.member,
             &kubernetes::CONFIG_MAPS,
             Some("default"),
             "forgotten",
@@ -114,46 +126,55 @@ async fn what_could_not_be_looked_at_is_looked_at_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_description_that_goes_before_its_objects_is_followed_up() {
-    let (world, agent) = World::joined().await;
-    world.describe("app", &[config_map("default", "c")]).await;
-    world.phase("app", "Success").await;
-    world
+async fn removes_objects_that_outlive_their_description() {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture
+        .set_description("app", &[config_map("default", "c")])
+        .await;
+    fixture.await_phase("app", "Success").await;
+    fixture
         .forbidden
         .lock()
         .unwrap()
         .push("DELETE /api/v1/namespaces/default/configmaps".to_owned());
-    world.give_up("app").await;
+    fixture.force_delete("app").await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(has(&world.child, "c").await);
-    world.forbidden.lock().unwrap().clear();
-    world
-        .gone(&world.child, &kubernetes::CONFIG_MAPS, Some("default"), "c")
+    assert!(has(&fixture.member, "c").await);
+    fixture.forbidden.lock().unwrap().clear();
+    fixture
+        .await_gone(&fixture.member, &kubernetes::CONFIG_MAPS, Some("default"), "c")
         .await;
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_description_of_the_same_name_takes_over() {
-    let (world, agent) = World::joined().await;
+    let (fixture, agent) = Fixture::joined().await;
     let both = [config_map("default", "kept"), config_map("default", "dropped")];
-    world.describe("app", &both).await;
-    world.phase("app", "Success").await;
-    let kept = world
-        .child
+    fixture.set_description("app", &both).await;
+    fixture.await_phase("app", "Success").await;
+    let kept = fixture
+        .member
         .get(&kubernetes::CONFIG_MAPS, Some("default"), "kept")
         .await
         .unwrap();
     agent.stop().await;
-    world.give_up("app").await;
-    world.describe("app", &[config_map("default", "kept")]).await;
-    let agent = world.agent();
-    world.phase("app", "Success").await;
-    world
-        .gone(&world.child, &kubernetes::CONFIG_MAPS, Some("default"), "dropped")
+    fixture.force_delete("app").await;
+    fixture
+        .set_description("app", &[config_map("default", "kept")])
         .await;
-    let still = world
-        .child
+    let agent = fixture.agent();
+    fixture.await_phase("app", "Success").await;
+    fixture
+        .await_gone(
+            &fixture.member,
+            &kubernetes::CONFIG_MAPS,
+            Some("default"),
+            "dropped",
+        )
+        .await;
+    let still = fixture
+        .member
         .get(&kubernetes::CONFIG_MAPS, Some("default"), "kept")
         .await
         .unwrap();
@@ -166,36 +187,38 @@ async fn a_description_of_the_same_name_takes_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_restored_parent_does_not_know_stays_until_somebody_says_otherwise() {
-    let (world, agent) = World::joined().await;
+async fn holds_orphans_after_a_hub_restore_until_released() {
+    let (fixture, agent) = Fixture::joined().await;
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "of-a-new-kind", "namespace": "default"}});
     let all = [
         config_map("default", "kept"),
         config_map("default", "newer"),
         account,
     ];
-    world.describe("app", &all[..1]).await;
-    let before = world.phase("app", "Success").await;
-    world.describe("app", &all).await;
-    world.describe("late", &[config_map("default", "late")]).await;
+    fixture.set_description("app", &all[..1]).await;
+    let before = fixture.await_phase("app", "Success").await;
+    fixture.set_description("app", &all).await;
+    fixture
+        .set_description("late", &[config_map("default", "late")])
+        .await;
     for (name, objects) in [("app", 3), ("late", 1)] {
-        let (descriptions, place) = (&apps::DESCRIPTIONS, Some(NAMESPACE));
+        let (descriptions, namespace) = (&apps::DESCRIPTIONS, Some(NAMESPACE));
         let applied = |it: &Value| {
             let applied = it["status"]["manifestStatuses"].as_array().map(Vec::len);
             it["status"]["phase"] == "Success" && applied == Some(objects)
         };
-        world
-            .wait(&world.parent, descriptions, place, name, applied)
+        fixture
+            .wait(&fixture.hub, descriptions, namespace, name, applied)
             .await;
     }
     agent.stop().await;
-    // The parent goes back to what it was.
-    world.mark(&json!("restored")).await;
-    world.give_up("late").await;
-    world.describe("app", &all[..1]).await;
+    // The hub is restored to its earlier state.
+    fixture.set_hold(&json!("restored")).await;
+    fixture.force_delete("late").await;
+    fixture.set_description("app", &all[..1]).await;
     let old = json!({"status": {"manifestStatuses": before["status"]["manifestStatuses"]}});
-    world
-        .parent
+    fixture
+        .hub
         .patch(
             &apps::DESCRIPTIONS,
             Some(NAMESPACE),
@@ -206,16 +229,20 @@ async fn what_a_restored_parent_does_not_know_stays_until_somebody_says_otherwis
         )
         .await
         .unwrap();
-    world.applied("forgotten", &format!("{NAMESPACE}.old")).await;
-    let agent = world.agent();
+    fixture
+        .create_applied("forgotten", &format!("{NAMESPACE}.old"))
+        .await;
+    let agent = fixture.agent();
     let events = kubernetes::EVENTS;
-    let told = || async {
-        let listed = world
-            .parent
+    let held_events = || async {
+        let listed = fixture
+            .hub
             .list_all(&events, Some(NAMESPACE), &ListOptions::default())
             .await;
-        let notes = listed.unwrap().items;
-        let held = notes.iter().filter(|event| event["reason"] == "OrphansHeld");
+        let events_list = listed.unwrap().items;
+        let held = events_list
+            .iter()
+            .filter(|event| event["reason"] == "OrphansHeld");
         held.map(|event| event["message"].as_str().unwrap_or_default().to_owned())
             .collect::<Vec<_>>()
     };
@@ -228,58 +255,62 @@ async fn what_a_restored_parent_does_not_know_stays_until_somebody_says_otherwis
     let mut before = Vec::new();
     while !held
         .iter()
-        .all(|name| before.iter().any(|note: &String| note.contains(name)))
+        .all(|name| before.iter().any(|message: &String| message.contains(name)))
     {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        before = told().await;
+        before = held_events().await;
     }
     tokio::time::sleep(Duration::from_secs(300)).await;
-    assert_eq!(told().await, before, "each is told once");
+    assert_eq!(held_events().await, before, "each is told once");
     for name in ["kept", "newer", "late", "forgotten"] {
-        assert!(has(&world.child, name).await, "{name}");
+        assert!(has(&fixture.member, name).await, "{name}");
     }
-    // What it knows goes as ever, and so does what it learns.
-    world.describe("app", &[config_map("default", "next")]).await;
-    world
-        .gone(&world.child, &kubernetes::CONFIG_MAPS, Some("default"), "kept")
+    // Objects that the hub knows of are still pruned and applied.
+    fixture
+        .set_description("app", &[config_map("default", "next")])
         .await;
-    assert!(has(&world.child, "next").await && has(&world.child, "newer").await);
-    // A Description that is deleted takes along what it knows.
-    world
-        .delete(&world.parent, &apps::DESCRIPTIONS, Some(NAMESPACE), "app")
+    fixture
+        .await_gone(&fixture.member, &kubernetes::CONFIG_MAPS, Some("default"), "kept")
         .await;
-    world
-        .gone(&world.parent, &apps::DESCRIPTIONS, Some(NAMESPACE), "app")
+    assert!(has(&fixture.member, "next").await && has(&fixture.member, "newer").await);
+    // Deleting a Description deletes the objects that it knows of.
+    fixture
+        .delete(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app")
         .await;
-    assert!(!has(&world.child, "next").await && has(&world.child, "newer").await);
-    world.mark(&Value::Null).await;
+    fixture
+        .await_gone(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app")
+        .await;
+    assert!(!has(&fixture.member, "next").await && has(&fixture.member, "newer").await);
+    fixture.set_hold(&Value::Null).await;
     for name in ["newer", "late", "forgotten"] {
-        world
-            .gone(&world.child, &kubernetes::CONFIG_MAPS, Some("default"), name)
+        fixture
+            .await_gone(&fixture.member, &kubernetes::CONFIG_MAPS, Some("default"), name)
             .await;
     }
     let accounts = &kubernetes::SERVICE_ACCOUNTS;
-    world
-        .gone(&world.child, accounts, Some("default"), "of-a-new-kind")
+    fixture
+        .await_gone(&fixture.member, accounts, Some("default"), "of-a-new-kind")
         .await;
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_a_managed_cluster_nothing_is_removed() {
-    let (world, agent) = World::joined().await;
+    let (fixture, agent) = Fixture::joined().await;
     agent.stop().await;
-    world.applied("forgotten", &format!("{NAMESPACE}.old")).await;
-    world
+    fixture
+        .create_applied("forgotten", &format!("{NAMESPACE}.old"))
+        .await;
+    fixture
         .delete(
-            &world.parent,
+            &fixture.hub,
             &clusters::MANAGED_CLUSTERS,
             Some(NAMESPACE),
             "edge-7",
         )
         .await;
-    let agent = world.agent();
+    let agent = fixture.agent();
     tokio::time::sleep(Duration::from_secs(90)).await;
-    assert!(has(&world.child, "forgotten").await);
+    assert!(has(&fixture.member, "forgotten").await);
     agent.stop().await;
 }

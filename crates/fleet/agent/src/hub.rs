@@ -1,17 +1,17 @@
-//! How the parent is reached.
+//! The interface for connecting to the hub.
 
 use std::fmt;
 use std::sync::Arc;
 
 use kubeio::{BoxError, Client};
 
-/// What the agent shows the parent, and how it knows the parent.
+/// The agent's token for the hub, and the CA that verifies the hub.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
     /// Bearer token.
     pub token: String,
-    /// CA (PEM) of the parent; `None` before the parent has told it. How the parent is verified then is the
-    /// connector's business.
+    /// The hub's CA (PEM), or `None` before registration has returned it. The connector then decides how to verify the
+    /// hub.
     pub ca: Option<Vec<u8>>,
 }
 
@@ -21,12 +21,12 @@ impl fmt::Debug for Credential {
     }
 }
 
-/// Makes clients of the parent and sockets for the tunnel; in a simulation without a network.
-pub trait ParentConnector: Send + Sync {
-    /// A client with a credential.
+/// Creates hub clients and tunnel sockets. Simulations implement it without a network.
+pub trait HubConnector: Send + Sync {
+    /// Returns a client that uses a credential.
     ///
     /// # Errors
-    /// For a CA that cannot be used.
+    /// If the CA is invalid.
     fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error>;
 
     /// A client that sends the credential only to a server with a certificate of the credential's own CA.
@@ -34,9 +34,9 @@ pub trait ParentConnector: Send + Sync {
         None
     }
 
-    /// Opens the sockets that the tunnel runs on.
+    /// Returns the connector that opens the tunnel's sockets.
     ///
     /// # Errors
-    /// For a CA that cannot be used.
+    /// If the CA is invalid.
     fn tunnel(&self, credential: &Credential) -> Result<Arc<dyn ::tunnel::Connector>, BoxError>;
 }

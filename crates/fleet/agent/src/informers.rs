@@ -1,4 +1,4 @@
-//! The nodes and pods of the child, each watched once for all who look, with as little of them as those read.
+//! Shared informers for the member's nodes and pods, projected to the fields that are read.
 
 use std::sync::OnceLock;
 
@@ -7,19 +7,19 @@ use kubeio::{Cache, CacheOptions, Client};
 use placement::capacity;
 use serde_json::{Value, json};
 
-/// What a session sees of the child. Nothing is watched before somebody looks.
-pub(crate) struct Sight {
-    child: Client,
-    /// Whether anybody asks for room; else pods are only counted.
+/// The member's node and pod caches. Each watch starts on first use.
+pub(crate) struct Informers {
+    member: Client,
+    /// Whether the predictor needs pod requests. Otherwise pods are only counted.
     predicts: bool,
     nodes: OnceLock<Cache>,
     pods: OnceLock<Cache>,
 }
 
-impl Sight {
-    pub(crate) fn new(child: Client, predicts: bool) -> Self {
+impl Informers {
+    pub(crate) fn new(member: Client, predicts: bool) -> Self {
         Self {
-            child,
+            member,
             predicts,
             nodes: OnceLock::new(),
             pods: OnceLock::new(),
@@ -45,11 +45,11 @@ impl Sight {
             project,
             ..CacheOptions::default()
         };
-        Cache::start(self.child.clone(), resource, options)
+        Cache::start(self.member.clone(), resource, options)
     }
 }
 
-/// Of a node what the predictor and the report read. A node's heartbeat makes no difference.
+/// Projects a node to the fields that the predictor and the report read, which exclude its heartbeat time.
 fn node_view(node: Value) -> Value {
     let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready: Vec<Value> = conditions
@@ -62,7 +62,7 @@ fn node_view(node: Value) -> Value {
     view
 }
 
-/// Of a pod what counting reads.
+/// Projects a pod to the fields needed for counting.
 fn phase_view(pod: Value) -> Value {
     json!({
         "metadata": {"name": pod["metadata"]["name"], "namespace": pod["metadata"]["namespace"]},
@@ -93,21 +93,21 @@ mod tests {
         };
         let tolerant = json!({"nodeSelector": {"node.clusternet.io/zone": "z"}, "tolerations": [{"operator": "Exists"}],
             "resources": {"requests": {"cpu": "1"}}});
-        let says = |node: Value| {
-            let room = |needs: &Value| Requirements::from_value(needs).unwrap().room([&node], []);
-            let rooms = [room(&tolerant), room(&json!({}))];
+        let outputs = |node: Value| {
+            let capacity = |needs: &Value| Requirements::from_value(needs).unwrap().room([&node], []);
+            let capacities = [capacity(&tolerant), capacity(&json!({}))];
             let nodes = [Arc::new(node.clone())];
             let prefixes = ["node.clusternet.io/".to_owned()];
-            let told = json!([
+            let report = json!([
                 report::statistics(&nodes),
                 report::sums(&nodes, "allocatable"),
                 report::sums(&nodes, "capacity"),
                 report::promote(&nodes, &prefixes, 0.8),
             ]);
-            (rooms, told)
+            (capacities, report)
         };
         for ready in ["True", "False"] {
-            let (all, view) = (says(node(ready, "1")), says(node_view(node(ready, "1"))));
+            let (all, view) = (outputs(node(ready, "1")), outputs(node_view(node(ready, "1"))));
             assert_eq!(all, view, "{ready}");
             assert_eq!(all.0, [7, 0]);
         }

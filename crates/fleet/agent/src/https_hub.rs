@@ -1,4 +1,4 @@
-//! How an agent reaches its parent over HTTPS.
+//! Connects the agent to its hub over HTTPS.
 
 use std::io;
 use std::sync::Arc;
@@ -7,34 +7,29 @@ use futures::future::BoxFuture;
 use kubeio::{BoxError, Client, Connection, Dialer, Trust};
 use tunnel::{BoxIo, Connector};
 
-use crate::{Credential, ParentConnector};
+use crate::{Credential, HubConnector};
 
-/// A parent at a URL.
+/// A hub at a URL.
 #[derive(Debug, Clone)]
-pub struct HttpsParent {
-    /// The parent's API server.
+pub struct HttpsHub {
+    /// The URL of the hub's API server.
     pub url: String,
-    /// Its CA (PEM), as the operator named it; without it the operating system's CAs are trusted. The CA that
+    /// The CA (PEM) that the operator configured. Without it the operating system's CAs are trusted. The CA that
     /// registration returns is trusted in addition.
-    pub authority_pem: Option<String>,
+    pub ca_pem: Option<String>,
 }
 
-impl HttpsParent {
-    /// What was trusted for registration stays trusted, because the parent may be behind a publicly trusted
-    /// certificate. The CA that it returned is added, so that the agent follows a rotation.
+impl HttpsHub {
+    /// Returns the CAs to trust. Those used for registration stay trusted, because the hub may be behind a publicly
+    /// trusted certificate. The CA that it returned is added, so that the agent follows a rotation.
     fn trust(&self, credential: &Credential) -> Trust {
-        let named = self
-            .authority_pem
-            .as_deref()
-            .unwrap_or_default()
-            .trim()
-            .as_bytes();
+        let configured = self.ca_pem.as_deref().unwrap_or_default().trim().as_bytes();
         let returned = credential.ca.as_deref().unwrap_or_default().trim_ascii();
-        match (named, returned) {
+        match (configured, returned) {
             ([], []) => Trust::System,
             ([], _) => Trust::SystemAnd(returned.to_vec()),
-            _ if returned.is_empty() || named == returned => Trust::Ca(named.to_vec()),
-            _ => Trust::Ca([named, returned].join(&b'\n')),
+            _ if returned.is_empty() || configured == returned => Trust::Ca(configured.to_vec()),
+            _ => Trust::Ca([configured, returned].join(&b'\n')),
         }
     }
 
@@ -47,7 +42,7 @@ impl HttpsParent {
     }
 }
 
-impl ParentConnector for HttpsParent {
+impl HubConnector for HttpsHub {
     fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
         Client::from_token(&self.connection(credential))
     }
@@ -65,7 +60,7 @@ impl ParentConnector for HttpsParent {
     }
 }
 
-/// The tunnel takes the API client's way: the same CAs and the same proxy.
+/// Dials the tunnel with the API client's CAs and proxy.
 struct TunnelDialer(Dialer);
 
 impl Connector for TunnelDialer {
@@ -85,7 +80,7 @@ mod tests {
 
     #[test]
     fn the_returned_ca_is_added_to_what_was_trusted_before() {
-        for (named, returned, expected) in [
+        for (configured, returned, expected) in [
             (None, None, Trust::System),
             (None, Some(""), Trust::System),
             (None, Some("b\n"), Trust::SystemAnd("b".into())),
@@ -93,15 +88,15 @@ mod tests {
             (Some("a\n"), Some("a\n"), Trust::Ca("a".into())),
             (Some("a\n"), Some("a\nb\n"), Trust::Ca("a\na\nb".into())),
         ] {
-            let parent = HttpsParent {
+            let hub = HttpsHub {
                 url: "https://parent".to_owned(),
-                authority_pem: named.map(str::to_owned),
+                ca_pem: configured.map(str::to_owned),
             };
             let credential = Credential {
                 token: "t".to_owned(),
                 ca: returned.map(|pem| pem.as_bytes().to_vec()),
             };
-            assert_eq!(parent.trust(&credential), expected, "{named:?} {returned:?}");
+            assert_eq!(hub.trust(&credential), expected, "{configured:?} {returned:?}");
         }
     }
 }
