@@ -115,8 +115,8 @@ impl Session {
         }));
         let releases = helm::Releases {
             helm: config.helm.clone(),
-            parent: hub.clone(),
-            child: member.clone(),
+            hub: hub.clone(),
+            member: member.clone(),
             namespace: membership.namespace.clone(),
             descriptions: deployer.descriptions(),
             deployer: Arc::clone(&deployer),
@@ -186,7 +186,7 @@ async fn follow_mode(
     config: &Config,
     managed: &Cache,
     mode_tx: &watch::Sender<Option<Mode>>,
-    chart_mode_tx: &watch::Sender<Option<helm::Duty>>,
+    chart_mode_tx: &watch::Sender<Option<helm::Mode>>,
 ) {
     managed.ready().await;
     let mut changes = managed.subscribe();
@@ -197,8 +197,8 @@ async fn follow_mode(
         ));
         mode_tx.send_if_modified(|current| std::mem::replace(current, mode) != mode);
         chart_mode_tx.send_replace(match mode {
-            Some(Mode::Deploy) => Some(helm::Duty::Deploy),
-            Some(Mode::Release) => Some(helm::Duty::Uninstall),
+            Some(Mode::Deploy) => Some(helm::Mode::Deploy),
+            Some(Mode::Release) => Some(helm::Mode::Uninstall),
             Some(Mode::Observe | Mode::Prune) | None => None,
         });
         changes.next().await;

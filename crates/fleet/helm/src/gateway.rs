@@ -1,8 +1,8 @@
-//! How Helm reaches a cluster: a loopback port that lasts for one run and passes requests on to our own client.
+//! A loopback proxy that lasts for one Helm run and forwards its requests to our own cluster client.
 //!
-//! So Helm gets no credential, works through the tunnel and against a control plane in this process alike, and cannot
-//! write once the process that started it is gone. client-go sends no token over plain HTTP, so a random path prefix is
-//! what keeps other local users out.
+//! Helm therefore gets no credential, works the same through the tunnel and against an in-process control plane, and
+//! cannot write once the process that started it is gone. client-go sends no token over plain HTTP, so a random path
+//! prefix keeps other local users out.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,12 +24,12 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-/// The largest request. kube-apiserver takes 3 MiB.
+/// The request size limit. kube-apiserver accepts 3 MiB.
 const REQUEST_LIMIT: usize = 8 << 20;
 
 pub(crate) struct Gateway {
     listener: TcpListener,
-    /// The server's URL for Helm. Errors are to be shown without it.
+    /// The server URL for Helm. Remove it from errors before showing them.
     pub(crate) url: String,
     prefix: Arc<str>,
 }
@@ -54,7 +54,7 @@ impl Gateway {
         })
     }
 
-    /// Serves until it is dropped, which cuts every connection, or until it cannot accept.
+    /// Serves until accepting fails. Dropping the future closes every connection.
     pub(crate) async fn serve(&self, cluster: &Client) -> io::Error {
         let mut connections = JoinSet::new();
         loop {
@@ -63,17 +63,17 @@ impl Gateway {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
                 Err(error) => return error,
             };
-            // Only latency depends on it.
+            // Ignore a failure, which only affects latency.
             let _unset = stream.set_nodelay(true);
             while connections.try_join_next().is_some() {}
             let (cluster, prefix) = (cluster.clone(), Arc::clone(&self.prefix));
             let service = service_fn(move |request| {
                 let (cluster, prefix) = (cluster.clone(), Arc::clone(&prefix));
                 async move {
-                    let answer = forward(&cluster, &prefix, request).await;
+                    let response = forward(&cluster, &prefix, request).await;
                     let unreachable =
                         |error: BoxError| failure(StatusCode::BAD_GATEWAY, &Chain(&*error).to_string());
-                    Ok::<_, Infallible>(answer.unwrap_or_else(unreachable))
+                    Ok::<_, Infallible>(response.unwrap_or_else(unreachable))
                 }
             });
             connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
@@ -108,7 +108,7 @@ async fn forward(
     let mut response = if is_watch {
         cluster.forward(request).await?
     } else {
-        cluster.request(request.map(Vec::from)).await?.map(whole)
+        cluster.request(request.map(Vec::from)).await?.map(full_body)
     };
     for name in [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING] {
         response.headers_mut().remove(name);
@@ -117,7 +117,7 @@ async fn forward(
     Ok(response)
 }
 
-fn whole(bytes: Bytes) -> Body {
+fn full_body(bytes: Bytes) -> Body {
     Body::new(Full::new(bytes).map_err(BoxError::from))
 }
 
@@ -127,7 +127,7 @@ fn failure(code: StatusCode, message: &str) -> Response<Body> {
         .status(code)
         .header(CONTENT_TYPE, "application/json");
     response
-        .body(whole(status.to_string().into()))
+        .body(full_body(status.to_string().into()))
         .expect("status and header are valid")
 }
 
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn passes_on_only_what_knows_the_prefix_and_no_identity() {
+    async fn forwards_only_prefixed_requests_and_strips_identity_headers() {
         let echo = tower::service_fn(|request: Request<Full<Bytes>>| async move {
             let seen = format!("{} {:?}", request.uri(), request.headers());
             Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(seen))))
@@ -156,22 +156,24 @@ mod tests {
                 "GET {path} HTTP/1.1\r\nConnection: close\r\nAccept: a/b\r\nImpersonate-User: root\r\n\r\n"
             );
             stream.write_all(head.as_bytes()).await.unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await.unwrap();
-            answer
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            response
         };
-        let asking = async {
-            let answer = get(&format!("{}/api?limit=1", gateway.prefix)).await;
+        let requests = async {
+            let response = get(&format!("{}/api?limit=1", gateway.prefix)).await;
             assert!(
-                answer.contains("\r\n/api?limit=1 ") && answer.contains("a/b") && !answer.contains("root"),
-                "{answer}"
+                response.contains("\r\n/api?limit=1 ")
+                    && response.contains("a/b")
+                    && !response.contains("root"),
+                "{response}"
             );
             for path in ["/api", "/wrong/api", &format!("{}x/api", gateway.prefix)] {
                 assert!(get(path).await.starts_with("HTTP/1.1 403"), "{path}");
             }
         };
         tokio::select! {
-            () = asking => {}
+            () = requests => {}
             error = gateway.serve(&cluster) => panic!("{error}"),
         }
     }

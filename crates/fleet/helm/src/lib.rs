@@ -1,9 +1,9 @@
-//! Installs, upgrades and uninstalls the HelmReleases of a cluster by running the `helm` program: the same for the agent
-//! (`Pull`) and for the controllers (`Push`).
+//! Installs, upgrades and uninstalls a cluster's HelmReleases by running the `helm` binary. The agent (`Pull`) and the
+//! controllers (`Push`) both use this crate.
 //!
-//! [`Helm`] is the program, with its limits and the charts that were pulled; [`Releases`] is the controller of one
-//! cluster. What to run and what to report is decided in `charts`. Deliberately absent: whose turn it is, which comes in
-//! as a [`Duty`], and where the clients come from.
+//! [`Helm`] wraps the binary with its limits and a chart cache, and [`Releases`] is the controller for one cluster. The
+//! `charts` crate decides what to run and what to report. This crate does not build clients or decide who deploys: the
+//! caller passes that as a [`Mode`].
 
 mod gateway;
 mod process;
@@ -16,4 +16,4 @@ pub use charts::command::Schema;
 pub use crate::process::Error;
 pub use crate::program::{Helm, Invocation, Model, Options};
 pub use crate::pull::Chart;
-pub use crate::releases::{Approval, Duty, Releases};
+pub use crate::releases::{Approval, Mode, Releases};

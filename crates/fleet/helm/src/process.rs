@@ -14,13 +14,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-/// Between two checks of a process. Go evades `RLIMIT_DATA`, so its memory is watched.
+/// The interval between checks of a process. Go evades `RLIMIT_DATA`, so its memory is polled.
 const POLL: Duration = Duration::from_millis(10);
 /// How long Helm has after SIGTERM to record that its operation failed.
 const GRACE: Duration = Duration::from_secs(3);
 /// How much of each output stream is read.
 const OUTPUT_LIMIT: u64 = 1 << 20;
-/// The variables that Helm gets from this process.
+/// The environment variables that Helm inherits.
 const INHERITED: [&str; 9] = [
     "PATH",
     "SSL_CERT_FILE",
@@ -33,16 +33,16 @@ const INHERITED: [&str; 9] = [
     "no_proxy",
 ];
 
-/// Why Helm did not do what it was asked.
+/// An error from running Helm.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// There is no usable program.
+    /// There is no usable Helm binary.
     #[error(
         "{0}; install Helm 4, or 3.16 or later (https://helm.sh/docs/intro/install/), on the PATH of the \
          agent and of the controllers, or set --helm-binary"
     )]
-    NoProgram(String),
-    /// It failed, in its own words, or was stopped at a limit. The text may quote values, so it is for no log.
+    NoBinary(String),
+    /// Helm failed with this message, or exceeded a limit. Do not log the text, which may quote values.
     #[error("{0}")]
     Failed(String),
     /// It was stopped because this process is shutting down or no longer in charge.
@@ -56,7 +56,7 @@ impl From<io::Error> for Error {
     }
 }
 
-/// What a process may use.
+/// The resource limits of a process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) time: Duration,
@@ -91,7 +91,8 @@ impl Workspace {
         self.folder.path()
     }
 
-    /// The path of a file that no crash leaves behind: Helm opens our descriptor through `/proc`.
+    /// Returns the path of an in-memory file, which a crash cannot leave behind. Helm opens our descriptor through
+    /// `/proc`.
     #[cfg(target_os = "linux")]
     pub(crate) fn secret_file(&mut self, content: &[u8]) -> io::Result<String> {
         use std::os::fd::AsRawFd as _;
@@ -105,7 +106,7 @@ impl Workspace {
         Ok(path)
     }
 
-    /// The path of a file that only this user can read, and that goes with the folder.
+    /// Returns the path of a file that only this user can read, and that is deleted with the workspace.
     #[cfg(not(target_os = "linux"))]
     pub(crate) fn secret_file(&mut self, content: &[u8]) -> io::Result<String> {
         let (mut file, path) = tempfile::NamedTempFile::new_in(self.path())?.keep()?;
@@ -143,14 +144,14 @@ impl Workspace {
             .env("GOMEMLIMIT", (limits.memory / 4 * 3).to_string())
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(self.path())
-            // Ctrl-C at a terminal reaches us alone, and we stop Helm in order.
+            // Ctrl-C in a terminal then reaches only this process, which stops Helm gracefully.
             .process_group(0)
             .stdin(anonymous_file(input)?)
             .stdout(stdout.try_clone()?)
             .stderr(stderr.try_clone()?)
             .spawn();
         let mut process =
-            Process(spawned.map_err(|error| Error::NoProgram(format!("cannot run {program:?}: {error}")))?);
+            Process(spawned.map_err(|error| Error::NoBinary(format!("cannot run {program:?}: {error}")))?);
         let status = process.supervise(limits, stop).await?;
         let (stdout, stderr) = (read(stdout)?, read(stderr)?);
         if status.success() {
@@ -165,7 +166,7 @@ impl Workspace {
     }
 }
 
-/// A child that does not outlive this value.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Process {
@@ -175,8 +176,8 @@ impl Process {
         loop {
             match (self.0.try_wait()?, &terminated) {
                 (Some(status), None) => return Ok(status),
-                (Some(_), Some((_, why))) => return Err(why.clone()),
-                (None, Some((since, why))) if since.elapsed() > GRACE => return Err(why.clone()),
+                (Some(_), Some((_, error))) => return Err(error.clone()),
+                (None, Some((since, error))) if since.elapsed() > GRACE => return Err(error.clone()),
                 (None, _) => {}
             }
             if self.anonymous_memory().is_some_and(|bytes| bytes > limits.memory) {
@@ -187,14 +188,14 @@ impl Process {
             }
             if terminated.is_none() && (stop.is_cancelled() || started.elapsed() > limits.time) {
                 kill_process(Pid::from_child(&self.0), Signal::TERM).map_err(io::Error::from)?;
-                let late =
+                let timed_out =
                     || Error::Failed(format!("Helm did not finish within {} s", limits.time.as_secs()));
-                let why = if stop.is_cancelled() {
+                let error = if stop.is_cancelled() {
                     Error::Interrupted
                 } else {
-                    late()
+                    timed_out()
                 };
-                terminated = Some((Instant::now(), why));
+                terminated = Some((Instant::now(), error));
             }
             tokio::time::sleep(POLL).await;
         }
@@ -243,7 +244,7 @@ fn read(mut file: File) -> io::Result<String> {
 mod tests {
     use super::*;
 
-    const AMPLE: Limits = Limits {
+    const GENEROUS: Limits = Limits {
         time: Duration::from_secs(120),
         memory: 1 << 30,
     };
@@ -256,13 +257,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_gets_its_secrets_and_nothing_else_and_leaves_nothing() {
+    async fn isolates_the_process_and_cleans_up() {
         let mut workspace = Workspace::new().unwrap();
         workspace.set_file("KUBECONFIG", b"token ").unwrap();
         // cargo gives its tests this variable.
         let script = "cat \"$KUBECONFIG\" - && touch ~/cache && printf %s \"$CARGO_MANIFEST_DIR\"";
         assert_eq!(
-            shell(&workspace, script, AMPLE).await,
+            shell(&workspace, script, GENEROUS).await,
             Ok("token values".to_owned())
         );
         let folder = workspace.path().to_owned();
@@ -277,15 +278,15 @@ mod tests {
         let workspace = Workspace::new().unwrap();
         let brief = Limits {
             time: Duration::ZERO,
-            ..AMPLE
+            ..GENEROUS
         };
         let small = Limits {
             memory: 8 << 20,
-            ..AMPLE
+            ..GENEROUS
         };
         let mut table = vec![
-            ("echo 'Error: no' >&2; exit 1", AMPLE, "no"),
-            ("kill -KILL $$", AMPLE, "Helm failed with signal: 9"),
+            ("echo 'Error: no' >&2; exit 1", GENEROUS, "no"),
+            ("kill -KILL $$", GENEROUS, "Helm failed with signal: 9"),
             ("exec sleep 600", brief, "Helm did not finish within 0 s"),
         ];
         if cfg!(target_os = "linux") {
@@ -298,8 +299,8 @@ mod tests {
         }
         let missing = workspace.path().join("helm");
         let error = workspace
-            .run(&missing, &["version"], b"", AMPLE, &CancellationToken::new())
+            .run(&missing, &["version"], b"", GENEROUS, &CancellationToken::new())
             .await;
-        assert!(matches!(error, Err(Error::NoProgram(_))), "{error:?}");
+        assert!(matches!(error, Err(Error::NoBinary(_))), "{error:?}");
     }
 }

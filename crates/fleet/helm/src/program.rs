@@ -1,4 +1,4 @@
-//! The `helm` program, and how many of its processes run at once.
+//! The `helm` binary and the limits on its concurrent processes.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -16,13 +16,13 @@ use tokio::sync::{OnceCell, Semaphore};
 
 use crate::gateway::Gateway;
 use crate::process::{Error, Limits, Workspace};
-use crate::pull::{Chart, Pulls};
+use crate::pull::{Chart, PullCache};
 
-/// After this time a process is taken to be waiting, for pods or for a repository, and makes room for another.
-const BUSY: Duration = Duration::from_secs(10);
-/// How many processes there may be in all, for each that may be busy.
+/// After this time a process is assumed to be waiting for pods or a repository, and frees its busy slot.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The ratio of all processes to busy ones.
 const WAITING_FACTOR: usize = 4;
-/// What a process may take beyond its own timeouts.
+/// The time that a process gets beyond its own timeouts.
 const SLACK: Duration = Duration::from_mins(1);
 
 /// How Helm is run.
@@ -30,7 +30,7 @@ const SLACK: Duration = Duration::from_mins(1);
 pub struct Options {
     /// A path, or a name on `PATH`. Default `helm`.
     pub binary: PathBuf,
-    /// How many processes are busy at once; with those that wait there are at most four times as many. Default 4.
+    /// The number of concurrent busy processes. With the waiting ones there are at most four times as many. Default 4.
     pub concurrency: usize,
     /// Bytes of memory for each process. Default 1 GiB.
     pub memory_limit: u64,
@@ -55,10 +55,10 @@ impl Default for Options {
     }
 }
 
-/// Stands in for the program in a simulation, which has no processes, sockets or files. Every version of every chart
-/// can be pulled.
+/// Replaces the binary in a simulation, which has no processes, sockets or files. Every version of every chart can be
+/// pulled.
 pub trait Model: Send + Sync {
-    /// Does what the program would.
+    /// Does what the binary would.
     fn execute<'a>(&'a self, invocation: Invocation<'a>) -> BoxFuture<'a, Result<(), Error>>;
 }
 
@@ -71,18 +71,18 @@ pub struct Invocation<'a> {
     pub content: Option<(&'a str, &'a Value)>,
     /// The cluster of the release.
     pub cluster: &'a Client,
-    /// Time and randomness.
+    /// The clock and the random number source.
     pub env: &'a Env,
 }
 
-/// The program. Clones share its limits and the charts that were pulled. The default has no program and starts no
-/// process, as tests need.
+/// A handle to the Helm binary. Clones share its limits and the chart cache. The default has no binary and starts no
+/// process, which suits tests.
 #[derive(Clone)]
 pub struct Helm(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
     pub(crate) options: Options,
-    pub(crate) pulls: Pulls,
+    pub(crate) pulls: PullCache,
     pub(crate) model: Option<Arc<dyn Model>>,
     major: OnceCell<Major>,
     running: Semaphore,
@@ -105,12 +105,12 @@ impl Default for Helm {
 }
 
 impl Helm {
-    /// Nothing is run before a chart needs it, so the program may be installed later.
+    /// Creates a handle. Nothing is run until a chart needs it, so the binary may be installed later.
     pub fn new(options: Options) -> Self {
         Self::with(options, None)
     }
 
-    /// A Helm that runs a model instead of the program.
+    /// Creates a handle that runs a model instead of the binary.
     pub fn modelled(model: Arc<dyn Model>) -> Self {
         Self::with(Options::default(), Some(model))
     }
@@ -122,7 +122,7 @@ impl Helm {
             options.binary = std::path::absolute(&options.binary).unwrap_or(options.binary);
         }
         Self(Arc::new(Shared {
-            pulls: Pulls::default(),
+            pulls: PullCache::default(),
             major: OnceCell::new_with(model.as_ref().map(|_| Major::Four)),
             model,
             running: Semaphore::new(options.concurrency * WAITING_FACTOR),
@@ -131,7 +131,6 @@ impl Helm {
         }))
     }
 
-    /// How it is run.
     pub fn options(&self) -> &Options {
         &self.0.options
     }
@@ -139,9 +138,9 @@ impl Helm {
     pub(crate) async fn major(&self, stop: &CancellationToken) -> Result<Major, Error> {
         let binary = &self.0.options.binary;
         if binary.as_os_str().is_empty() {
-            return Err(Error::NoProgram("no Helm binary is configured".to_owned()));
+            return Err(Error::NoBinary("no Helm binary is configured".to_owned()));
         }
-        let ask = async || {
+        let detect = async || {
             let printed = self
                 .run(
                     &Workspace::new()?,
@@ -153,9 +152,9 @@ impl Helm {
                 .await?;
             let printed = printed.lines().next().unwrap_or_default();
             Major::of(printed)
-                .ok_or_else(|| Error::NoProgram(format!("{binary:?} has the version {printed:?}")))
+                .ok_or_else(|| Error::NoBinary(format!("{binary:?} has the version {printed:?}")))
         };
-        self.0.major.get_or_try_init(ask).await.copied()
+        self.0.major.get_or_try_init(detect).await.copied()
     }
 
     /// Runs one process as soon as the limits allow.
@@ -164,7 +163,7 @@ impl Helm {
         workspace: &Workspace,
         arguments: &[String],
         input: &[u8],
-        time: Duration,
+        timeout: Duration,
         stop: &CancellationToken,
     ) -> Result<String, Error> {
         let Shared {
@@ -180,11 +179,11 @@ impl Helm {
             .ok_or(Error::Interrupted)?;
         tracing::debug!(?arguments, "running helm");
         let limits = Limits {
-            time,
+            time: timeout,
             memory: options.memory_limit,
         };
         let mut process = pin!(workspace.run(&options.binary, arguments, input, limits, stop));
-        if let Ok(result) = tokio::time::timeout(BUSY, &mut process).await {
+        if let Ok(result) = tokio::time::timeout(BUSY_TIMEOUT, &mut process).await {
             return result;
         }
         drop(busy);
@@ -224,9 +223,9 @@ impl Helm {
             values = values_file(given);
         }
         // The timeout applies anew to hooks, to the wait and to a rollback.
-        let time = spec::timeout(job.spec) * 4 + SLACK;
+        let timeout = spec::timeout(job.spec) * 4 + SLACK;
         tokio::select! {
-            result = self.run(&workspace, &arguments, values.as_bytes(), time, stop) => match result {
+            result = self.run(&workspace, &arguments, values.as_bytes(), timeout, stop) => match result {
                 Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
                 other => other.map(drop),
             },
@@ -235,8 +234,8 @@ impl Helm {
     }
 }
 
-/// Values as Helm reads them back unchanged. It parses them as YAML, and Helm 4 drops a last line that has no line break
-/// if its length is a multiple of 4,096 bytes.
+/// Encodes values so that Helm reads them back unchanged. It parses them as YAML, and Helm 4 drops a last line that has
+/// no line break if its length is a multiple of 4,096 bytes.
 fn values_file(values: &Value) -> String {
     flow_yaml(values) + "\n"
 }
@@ -277,7 +276,7 @@ fn quoted(text: &str) -> String {
 pub(crate) struct Job<'a> {
     pub(crate) operation: Operation,
     pub(crate) target: &'a Target,
-    /// The HelmRelease's.
+    /// The HelmRelease's spec.
     pub(crate) spec: &'a Value,
     /// The chart and its values, unless it is an uninstall.
     pub(crate) content: Option<(&'a Chart, &'a Value)>,

@@ -17,32 +17,31 @@ use tokio::time::Instant;
 use crate::process::{Error, Workspace};
 use crate::program::Helm;
 
-/// The largest archive. Helm stores a chart with its release, in a Secret of 1 MiB, but without the subcharts.
+/// The archive size limit. Helm stores a chart with its release, in a Secret of 1 MiB, but without the subcharts.
 const ARCHIVE_LIMIT: usize = 16 << 20;
-/// How many bytes of archives are kept; the least recently used go first.
+/// The capacity of the archive cache, which evicts the least recently used.
 const CACHE_LIMIT: usize = 64 << 20;
-/// For how long a failure, or what a range resolved to, answers everybody who asks for the same.
-const FRESH: Duration = Duration::from_secs(3);
+/// How long a failure, or the resolution of a range, is cached.
+const SHORT_TTL: Duration = Duration::from_secs(3);
 /// How long one step of a pull may take. Helm's own limit for an HTTP request is two minutes.
-const PULL_TIME: Duration = Duration::from_secs(150);
+const PULL_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// A chart that was pulled.
 pub struct Chart {
-    /// Its version.
     pub version: String,
     pub(crate) archive: Vec<u8>,
 }
 
 type Pulled = Result<Arc<Chart>, Error>;
-/// One pull, which all who ask for it share, and when it ended.
+/// One pull, shared by all its callers, and when it finished.
 type Slot = Arc<OnceCell<(Pulled, Instant)>>;
 
-/// The pulls, each with the time of its last use. Credentials are part of the key: nobody gets a chart that another's
-/// password pulled.
+/// The pulls, each with the time of its last use. Credentials are part of the key, so nobody gets a chart that was
+/// pulled with another's password.
 #[derive(Default)]
-pub(crate) struct Pulls(Mutex<BTreeMap<Source, (Slot, Instant)>>);
+pub(crate) struct PullCache(Mutex<BTreeMap<Source, (Slot, Instant)>>);
 
-impl Pulls {
+impl PullCache {
     /// Drops a chart that failed to deploy: it may be repaired and published under the same version.
     pub(crate) fn forget(&self, chart: &Chart) {
         let holds_it = |slot: &Slot| matches!(slot.get(), Some((Ok(it), _)) if std::ptr::eq(&**it, chart));
@@ -54,7 +53,7 @@ impl Pulls {
         let mut slots = self.0.lock().expect("no holder panics");
         slots.retain(|source, (slot, _)| match slot.get() {
             Some((pulled, ended)) => {
-                (pulled.is_ok() && chart_version::is_exact(&source.version)) || ended.elapsed() < FRESH
+                (pulled.is_ok() && chart_version::is_exact(&source.version)) || ended.elapsed() < SHORT_TTL
             }
             None => Arc::strong_count(slot) > 1,
         });
@@ -82,14 +81,14 @@ impl Pulls {
 }
 
 impl Helm {
-    /// The chart of a source, from the cache if that version was pulled before.
+    /// Returns the chart of a source, from the cache if that version was pulled before.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn pull(&self, source: &Source, stop: &CancellationToken) -> Result<Arc<Chart>, Error> {
         let slot = self.0.pulls.slot(source);
         let pulling = slot.get_or_init(async || (self.download(source).await, Instant::now()));
-        // If this caller goes, the next one that waits pulls.
+        // If this caller is cancelled, the next waiting one pulls.
         let (pulled, ended) = stop
             .run_until_cancelled(pulling)
             .await
@@ -131,12 +130,13 @@ impl Helm {
         };
         workspace.set_file(variable, config.to_string().as_bytes())?;
         for arguments in command::pull(major, source, trust) {
-            self.run(&workspace, &arguments, b"", PULL_TIME, &never).await?;
+            self.run(&workspace, &arguments, b"", PULL_TIMEOUT, &never)
+                .await?;
         }
         // The repository chooses the file's name. Helm's own files are in hidden folders.
         let mut files = std::fs::read_dir(workspace.path())?.flatten();
-        let is_ours = |entry: &std::fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
-        let file = files.find(|entry| !is_ours(entry) && entry.file_type().is_ok_and(|it| it.is_file()));
+        let is_hidden = |entry: &std::fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
+        let file = files.find(|entry| !is_hidden(entry) && entry.file_type().is_ok_and(|it| it.is_file()));
         let file = file.ok_or_else(|| Error::Failed("Helm pulled no archive".to_owned()))?;
         let mut archive = Vec::new();
         File::open(file.path())?
@@ -163,7 +163,7 @@ mod tests {
         Source::of(&json!({"spec": {"repo": repo, "chart": "web", "version": version}})).unwrap()
     }
 
-    fn fill(pulls: &Pulls, source: &Source, size: Option<usize>) {
+    fn fill(pulls: &PullCache, source: &Source, size: Option<usize>) {
         let chart = size.map(|size| {
             Arc::new(Chart {
                 version: String::new(),
@@ -180,18 +180,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn keeps_exact_versions_for_their_credentials_within_its_limit() {
-        let pulls = Pulls::default();
+        let pulls = PullCache::default();
         let [exact, range, failed] =
             ["1.0.0", "^1", "2.0.0"].map(|version| source("https://me:pw@h", version));
         fill(&pulls, &exact, Some(1));
         fill(&pulls, &range, Some(1));
         fill(&pulls, &failed, None);
-        let kept = || [&exact, &range, &failed].map(|it| pulls.slot(it).initialized());
-        assert_eq!(kept(), [true; 3]);
+        let cached = || [&exact, &range, &failed].map(|it| pulls.slot(it).initialized());
+        assert_eq!(cached(), [true; 3]);
         assert!(!pulls.slot(&source("https://h", "1.0.0")).initialized());
-        tokio::time::advance(FRESH).await;
-        assert_eq!(kept(), [true, false, false]);
-        tokio::time::advance(FRESH).await;
+        tokio::time::advance(SHORT_TTL).await;
+        assert_eq!(cached(), [true, false, false]);
+        tokio::time::advance(SHORT_TTL).await;
         let large = source("https://h", "3.0.0");
         fill(&pulls, &large, Some(CACHE_LIMIT));
         assert!(pulls.slot(&large).initialized() && !pulls.slot(&exact).initialized());

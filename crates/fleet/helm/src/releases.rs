@@ -1,5 +1,5 @@
-//! The controller of one cluster's HelmReleases: [`reconcile`] brings each about, [`report`] sums them up in their
-//! Descriptions.
+//! The controller of one cluster's HelmReleases. [`reconcile`] handles each release, and [`report`] aggregates them in
+//! their Descriptions' status.
 
 mod reconcile;
 mod report;
@@ -29,74 +29,73 @@ use tokio::time::Instant;
 use self::report::Watches;
 use crate::program::Helm;
 
-/// Changes that come together make one report.
-const SETTLE: Duration = Duration::from_millis(50);
+/// Changes within this window trigger a single report.
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
-/// What is to be done about the HelmReleases.
+/// The controller's responsibility for its HelmReleases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Duty {
+pub enum Mode {
     /// Install, upgrade, uninstall and report.
     Deploy,
-    /// Nobody deploys: uninstall those that are deleted.
+    /// No deployer applies, so only uninstall the deleted ones.
     Uninstall,
 }
 
-/// Whether a HelmRelease is as the controllers wrote it. A child can edit its own.
+/// Returns whether a HelmRelease is as the controllers wrote it. A member can edit its own.
 pub type Approval = Arc<dyn Fn(&Value) -> bool + Send + Sync>;
 
 /// The controller of one cluster.
 pub struct Releases {
-    /// The program.
     pub helm: Helm,
-    /// The parent, which has the HelmReleases.
-    pub parent: Client,
-    /// The child, which is to have the releases.
-    pub child: Client,
-    /// The child's dedicated namespace on the parent.
+    /// The client for the hub, which holds the HelmReleases.
+    pub hub: Client,
+    /// The client for the member cluster that the releases are installed in.
+    pub member: Client,
+    /// The member's cluster namespace on the hub.
     pub namespace: String,
     /// The Descriptions in it.
     pub descriptions: Cache,
-    /// Decides what becomes of a release that is no longer asked for.
+    /// Decides what happens to a release that is no longer desired.
     pub deployer: Arc<Deployer>,
-    /// Asked before a chart is pulled. An agent, which is the child, needs none.
+    /// Checked before a chart is pulled. An agent, which runs in the member, needs none.
     pub approval: Option<Approval>,
     /// The source of events.
     pub component: &'static str,
-    /// Time and randomness.
+    /// The clock and the random number source.
     pub env: Env,
 }
 
 impl Releases {
-    /// Does the current duty, if there is one, until `shutdown`. Helm is stopped when the duty changes.
+    /// Runs in the current mode, if any, until `shutdown`. Running Helm processes are stopped when the mode changes.
     pub fn run(
         self,
-        mut duties: watch::Receiver<Option<Duty>>,
+        mut modes: watch::Receiver<Option<Mode>>,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while !shutdown.is_cancelled() {
-                let (duty, stop) = (*duties.borrow_and_update(), shutdown.child_token());
-                let mut term = pin!(self.term(duty, &stop));
+                let (mode, stop) = (*modes.borrow_and_update(), shutdown.child_token());
+                let mut running = pin!(self.run_in_mode(mode, &stop));
                 tokio::select! {
                     biased;
-                    () = &mut term => {}
-                    Ok(()) = duties.wait_for(|now| *now != duty).map(|changed| changed.map(drop)) => {
+                    () = &mut running => {}
+                    Ok(()) = modes.wait_for(|current| *current != mode).map(|changed| changed.map(drop)) => {
                         stop.cancel();
-                        term.await;
+                        running.await;
                     }
                 }
             }
         })
     }
 
-    async fn term(&self, duty: Option<Duty>, stop: &CancellationToken) {
-        let Some(duty) = duty else {
+    async fn run_in_mode(&self, mode: Option<Mode>, stop: &CancellationToken) {
+        let Some(mode) = mode else {
             return stop.cancelled().await;
         };
         let starting = async {
-            self.first_chart().await;
+            self.await_first_chart().await;
             let options = CacheOptions::namespace(self.namespace.clone());
-            let releases = Cache::start(self.parent.clone(), apps::HELM_RELEASES, options);
+            let releases = Cache::start(self.hub.clone(), apps::HELM_RELEASES, options);
             releases.ready().await;
             releases
         };
@@ -110,11 +109,11 @@ impl Releases {
             })
         };
         let controller = Controller {
-            parts: self,
-            duty,
+            config: self,
+            mode,
             stop,
             releases,
-            recorder: Recorder::start(self.parent.clone(), self.env.clone(), self.component),
+            recorder: Recorder::start(self.hub.clone(), self.env.clone(), self.component),
             queue: queue(),
             reports: queue(),
             records: Mutex::default(),
@@ -125,8 +124,8 @@ impl Releases {
         Box::pin(controller.run()).await;
     }
 
-    /// Waits until the cluster has a chart: one without costs the parent no further watch.
-    async fn first_chart(&self) {
+    /// Waits until the cluster has a chart, so that a cluster without charts costs the hub no extra watch.
+    async fn await_first_chart(&self) {
         self.descriptions.ready().await;
         let mut changes = self.descriptions.subscribe();
         let described = async { while changes.next().await.object()["spec"]["deployer"] != "Helm" {} };
@@ -136,7 +135,7 @@ impl Releases {
             ..ListOptions::default()
         };
         let listed = self
-            .parent
+            .hub
             .list(&apps::HELM_RELEASES, Some(&self.namespace), &one)
             .await;
         if !listed.is_ok_and(|listed| !listed.items.is_empty()) {
@@ -145,11 +144,11 @@ impl Releases {
     }
 }
 
-/// What is known of a HelmRelease.
+/// The last known state of a HelmRelease.
 #[derive(Clone)]
 struct Record {
-    /// Its uid and generation then.
-    of: (String, i64),
+    /// The UID and generation that the record is for.
+    generation: (String, i64),
     state: State,
     /// Its workloads if it is deployed, each as it was read after Helm had written it.
     workloads: Vec<(Workload, Option<Value>)>,
@@ -159,13 +158,13 @@ struct Record {
 /// When a HelmRelease that failed is tried again.
 #[derive(Clone)]
 struct Retry {
-    /// Its [`request`] then. Another is tried at once.
+    /// The [`request`] that failed. A different one is tried immediately.
     request: Value,
     backoff: Backoff,
     due: Instant,
 }
 
-/// What of a HelmRelease calls for a new attempt when it changes.
+/// Returns the parts of a HelmRelease whose change triggers a new attempt.
 fn request(release: &Value) -> Value {
     json!([
         meta::uid(release),
@@ -180,8 +179,8 @@ fn generation(release: &Value) -> (String, i64) {
 }
 
 struct Controller<'a> {
-    parts: &'a Releases,
-    duty: Duty,
+    config: &'a Releases,
+    mode: Mode,
     stop: &'a CancellationToken,
     releases: Cache,
     recorder: Recorder,
@@ -191,7 +190,7 @@ struct Controller<'a> {
     reports: Queue<String>,
     /// By HelmRelease.
     records: Mutex<BTreeMap<String, Record>>,
-    /// The releases that are being worked on: two HelmReleases may name one.
+    /// The releases being reconciled. Two HelmReleases may name the same one.
     locks: Mutex<Vec<Target>>,
     watches: Watches,
 }
@@ -203,7 +202,7 @@ impl Controller<'_> {
 
     async fn run(&self) {
         let (mut releases, mut descriptions) =
-            (self.releases.subscribe(), self.parts.descriptions.subscribe());
+            (self.releases.subscribe(), self.config.descriptions.subscribe());
         let route = async {
             loop {
                 tokio::select! {
@@ -214,8 +213,9 @@ impl Controller<'_> {
                 }
             }
         };
-        // Twice the busy processes, and half of all: neither waiting releases nor one cluster hold up the others.
-        let workers = self.parts.helm.options().concurrency * 2;
+        // Twice the busy process limit, which is half the total. So neither waiting releases nor one cluster can block
+        // the others.
+        let workers = self.config.helm.options().concurrency * 2;
         let serve = futures::future::join(
             self.queue.serve(workers, self.stop, |name| self.reconcile(name)),
             self.reports.serve(1, self.stop, |name| self.report(name)),
@@ -228,7 +228,7 @@ impl Controller<'_> {
     }
 
     fn description_changed(&self, change: &Change) {
-        self.reports.add_after(change.key.name.clone(), SETTLE);
+        self.reports.add_after(change.key.name.clone(), DEBOUNCE);
         // An uninstall may have waited for its custom objects.
         if change.object()["spec"]["deployer"] != "Helm" {
             self.requeue_removals();
@@ -249,7 +249,7 @@ impl Controller<'_> {
             return;
         }
         self.queue.add(change.key.name.clone());
-        self.report_on(change.object());
+        self.enqueue_report(change.object());
         if change.new.is_none() {
             self.requeue_removals();
         }
@@ -266,9 +266,9 @@ impl Controller<'_> {
         }
     }
 
-    fn report_on(&self, release: &Value) {
+    fn enqueue_report(&self, release: &Value) {
         if let Some(owner) = meta::controller(release) {
-            self.reports.add_after(owner.name, SETTLE);
+            self.reports.add_after(owner.name, DEBOUNCE);
         }
     }
 }

@@ -249,8 +249,8 @@ async fn push(member: &Member<'_>, mode: Mode, metrics: &Metrics, stop: &Cancell
         let approver = Arc::clone(shared);
         let releases = helm::Releases {
             helm: shared.helm.clone(),
-            parent: shared.client.clone(),
-            child: client,
+            hub: shared.client.clone(),
+            member: client,
             namespace: namespace.to_owned(),
             descriptions: deployer.descriptions(),
             deployer: Arc::clone(&deployer),
@@ -260,7 +260,7 @@ async fn push(member: &Member<'_>, mode: Mode, metrics: &Metrics, stop: &Cancell
             component: names::CONTROLLERS,
             env: shared.env.clone(),
         };
-        let chart_mode = watch::channel((mode == Mode::Deploy).then_some(helm::Duty::Deploy)).1;
+        let chart_mode = watch::channel((mode == Mode::Deploy).then_some(helm::Mode::Deploy)).1;
         let deploying = async {
             tokio::join!(
                 deployer.run(session.clone()),

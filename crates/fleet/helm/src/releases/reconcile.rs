@@ -1,4 +1,5 @@
-//! One HelmRelease: reads what Helm stored, takes the steps that `charts::plan` names, and writes the status.
+//! Reconciles one HelmRelease: reads what Helm stored, runs the steps that `charts::plan` returns and writes the
+//! status.
 
 mod claims;
 mod remove;
@@ -21,64 +22,65 @@ use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Controller, Duty, Record, Retry, generation, request};
+use super::{Controller, Mode, Record, Retry, generation, request};
 use crate::process::Error;
 use crate::program::Job;
 use crate::pull::Chart;
 
-/// Between two reads of a deployed release, which somebody may have changed by hand.
+/// The resync interval of a deployed release, which may have been changed by hand.
 const RESYNC: Duration = Duration::from_mins(30);
-/// Between two reads of a release that somebody else has locked.
+/// The polling interval for a release that another process has locked.
 const LOCK_POLL: Duration = Duration::from_secs(10);
-/// The first pause after a failure; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_secs(10);
-/// The longest pause after a failed operation, each of which adds a revision and may restart pods.
-const LONGEST_PAUSE: Duration = Duration::from_hours(1);
-/// The longest pause after any other failure.
-const LONGEST_IDLE_PAUSE: Duration = Duration::from_mins(5);
+/// The delay after the first failure. It doubles each time.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+/// The maximum delay after a failed operation, each of which adds a revision and may restart pods.
+const MAX_BACKOFF: Duration = Duration::from_hours(1);
+/// The maximum delay after any other failure.
+const MAX_IDLE_BACKOFF: Duration = Duration::from_mins(5);
 
 /// Why a pass ended early.
-enum Halt {
+enum PassError {
     /// The release failed, and backs off.
     Failed(Failure),
-    /// Something is about to arrive.
+    /// The pass waits for something that should happen soon.
     Waiting(String),
-    /// A request to the child failed. The status stays: it may be the only record of an interrupted run.
-    Child(kubeio::Error),
-    /// A request to the parent failed.
-    Parent(kubeio::Error),
+    /// A request to the member failed. The status is left unchanged, because it may be the only record of an
+    /// interrupted run.
+    Member(kubeio::Error),
+    /// A request to the hub failed.
+    Hub(kubeio::Error),
     /// The controller is stopping.
     Interrupted,
 }
 
-fn failed(reason: &'static str, message: impl ToString) -> Halt {
+fn failed(reason: &'static str, message: impl ToString) -> PassError {
     let message = message.to_string();
-    Halt::Failed(Failure { reason, message })
+    PassError::Failed(Failure { reason, message })
 }
 
-impl From<Invalid> for Halt {
+impl From<Invalid> for PassError {
     fn from(error: Invalid) -> Self {
         failed("InvalidSpec", error)
     }
 }
 
-impl From<stored::Unreadable> for Halt {
+impl From<stored::Unreadable> for PassError {
     fn from(error: stored::Unreadable) -> Self {
         failed(reasons::HELM_RELEASE_FAILURE, error)
     }
 }
 
-impl Halt {
-    fn of(error: Error, reason: &'static str, doing: &str) -> Self {
+impl PassError {
+    fn from_helm(error: Error, reason: &'static str, context: &str) -> Self {
         match error {
-            Error::NoProgram(_) => failed(reasons::CHARTS_NOT_EXECUTED, error),
-            Error::Failed(text) => failed(reason, format!("{doing}{text}")),
+            Error::NoBinary(_) => failed(reasons::CHARTS_NOT_EXECUTED, error),
+            Error::Failed(text) => failed(reason, format!("{context}{text}")),
             Error::Interrupted => Self::Interrupted,
         }
     }
 }
 
-/// Releases that one pass has to itself.
+/// An exclusive lock on some releases for one pass.
 struct Lock<'a>(&'a Mutex<Vec<Target>>, Vec<Target>);
 
 impl Drop for Lock<'_> {
@@ -91,15 +93,15 @@ impl Drop for Lock<'_> {
 }
 
 impl Controller<'_> {
-    /// Boxed, because the compiler cannot tell that a future behind a closure's borrow is `Send`.
+    /// Boxed because the compiler cannot prove that a future borrowed through a closure is `Send`.
     pub(super) fn reconcile(&self, name: String) -> BoxFuture<'_, Outcome> {
         Box::pin(async move {
-            let Some(release) = self.releases.get(Some(&self.parts.namespace), &name) else {
+            let Some(release) = self.releases.get(Some(&self.config.namespace), &name) else {
                 self.records().remove(&name);
                 self.watches.retain(&self.records());
                 return Outcome::Done;
             };
-            if self.duty == Duty::Uninstall && !meta::is_deleting(&release) {
+            if self.mode == Mode::Uninstall && !meta::is_deleting(&release) {
                 return Outcome::Done;
             }
             let retry = self.records().get(&name).and_then(|it| it.retry.clone());
@@ -138,13 +140,13 @@ impl Controller<'_> {
 /// One pass over a HelmRelease.
 struct Pass<'a> {
     controller: &'a Controller<'a>,
-    /// As the pass found it, with the status that the pass has written.
+    /// The HelmRelease at the start of the pass, with the status that the pass has written.
     release: Value,
-    /// If the same request has failed before.
+    /// Set if the same request has failed before.
     retry: Option<Retry>,
     /// Whether Helm was run on the release.
     has_run: bool,
-    /// Where the release that it asks for came from.
+    /// The origin of the desired release: created or adopted.
     origin: String,
 }
 
@@ -157,12 +159,12 @@ impl Pass<'_> {
         };
         match result {
             Ok(outcome) => outcome,
-            Err(Halt::Failed(failure)) => self.fail(failure).await,
-            Err(Halt::Waiting(why)) => {
-                self.remember(State::Waiting(why));
+            Err(PassError::Failed(failure)) => self.fail(failure).await,
+            Err(PassError::Waiting(reason)) => {
+                self.remember(State::Waiting(reason));
                 Outcome::Retry
             }
-            Err(Halt::Child(error)) => {
+            Err(PassError::Member(error)) => {
                 let message = output::with_remedy(&Chain(&error).to_string());
                 let reason = if error.api().is_some() {
                     "Refused"
@@ -172,18 +174,18 @@ impl Pass<'_> {
                 self.remember(State::Failed(Failure { reason, message }));
                 Outcome::Retry
             }
-            Err(Halt::Parent(error)) => {
+            Err(PassError::Hub(error)) => {
                 tracing::debug!(name = meta::name(&self.release), error = %Chain(&error), "HelmRelease not updated");
                 Outcome::Retry
             }
-            Err(Halt::Interrupted) => Outcome::Done,
+            Err(PassError::Interrupted) => Outcome::Done,
         }
     }
 
-    async fn deploy(&mut self) -> Result<Outcome, Halt> {
-        let (parts, wanted) = (self.controller.parts, Wanted::of(&self.release)?);
-        let target = &wanted.target;
-        self.check_owner(&wanted).await?;
+    async fn deploy(&mut self) -> Result<Outcome, PassError> {
+        let (config, desired) = (self.controller.config, Wanted::of(&self.release)?);
+        let target = &desired.target;
+        self.check_owner(&desired).await?;
         let mut stored = self.read(target).await?;
         if let Some(stored) = stored
             .as_ref()
@@ -195,12 +197,12 @@ impl Pass<'_> {
         loop {
             let step = plan::step(&plan::View {
                 release: &self.release,
-                wanted: &wanted,
+                wanted: &desired,
                 stored: stored.as_ref(),
                 pulled: chart.as_ref().map(|it| it.version.as_str()),
-                now: parts.env.now(),
+                now: config.env.now(),
             });
-            // The release in the previous namespace goes once its successor is at hand.
+            // Remove the release in the previous namespace only once its successor can be installed.
             if !matches!(step, Step::Pull(_) | Step::Refuse(_))
                 && let Some(old) = plan::abandoned(&self.release)
             {
@@ -212,13 +214,13 @@ impl Pass<'_> {
                 .await?;
             }
             match (step, &stored, &chart) {
-                (Step::Pull(version), ..) => match self.pull(&wanted, version).await {
-                    Err(Halt::Failed(failure)) => {
-                        return self.roll_back(&wanted, stored.as_ref(), failure).await;
+                (Step::Pull(version), ..) => match self.pull(&desired, version).await {
+                    Err(PassError::Failed(failure)) => {
+                        return self.roll_back(&desired, stored.as_ref(), failure).await;
                     }
                     pulled => chart = Some(pulled?),
                 },
-                (Step::Keep | Step::Adopt, Some(stored), _) => return self.deployed(&wanted, stored).await,
+                (Step::Keep | Step::Adopt, Some(stored), _) => return self.deployed(&desired, stored).await,
                 (step @ (Step::Install | Step::Upgrade), _, Some(chart)) => {
                     let operation = if step == Step::Install {
                         Operation::Install
@@ -226,25 +228,25 @@ impl Pass<'_> {
                         Operation::Upgrade
                     };
                     let stored = self
-                        .apply(operation, &wanted, Some(chart), stored.as_ref())
+                        .apply(operation, &desired, Some(chart), stored.as_ref())
                         .await?;
-                    return self.deployed(&wanted, &stored).await;
+                    return self.deployed(&desired, &stored).await;
                 }
                 (Step::Unlock, Some(pending), _) => stored = self.unlock(target, pending).await?,
                 (Step::FinishUninstall, ..) if !self.has_run => {
                     self.uninstall(target).await?;
                     stored = self.read(target).await?;
                 }
-                (Step::Wait(left), Some(stored), _) => {
-                    let why = format!(
+                (Step::Wait(remaining), Some(stored), _) => {
+                    let reason = format!(
                         "revision {} is {} by another Helm process; it is considered abandoned {} s after it started",
                         stored.revision,
                         stored.info.status,
-                        wanted.timeout.as_secs() * 2
+                        desired.timeout.as_secs() * 2
                     );
-                    self.publish(&State::Waiting(why), Some((target, Some(stored))))
+                    self.publish(&State::Waiting(reason), Some((target, Some(stored))))
                         .await?;
-                    return Ok(Outcome::After(left.min(LOCK_POLL)));
+                    return Ok(Outcome::After(remaining.min(LOCK_POLL)));
                 }
                 (Step::Refuse(other), ..) => {
                     let message = format!(
@@ -254,7 +256,7 @@ impl Pass<'_> {
                     return Err(failed("OwnedByAnother", message));
                 }
                 _ => {
-                    return Err(Halt::Waiting(format!(
+                    return Err(PassError::Waiting(format!(
                         "release {target} is being changed by another process"
                     )));
                 }
@@ -262,69 +264,70 @@ impl Pass<'_> {
         }
     }
 
-    /// Fails if another HelmRelease has the release and wants it otherwise.
-    async fn check_owner(&self, wanted: &Wanted) -> Result<(), Halt> {
+    /// Fails if another HelmRelease owns the release with a different chart or values.
+    async fn check_owner(&self, desired: &Wanted) -> Result<(), PassError> {
         let all = self.controller.releases.list();
-        if !plan::is_contested(&all, wanted) {
+        if !plan::is_contested(&all, desired) {
             return Ok(());
         }
         let demand = self
             .controller
-            .parts
+            .config
             .deployer
             .demand()
             .await
-            .map_err(Halt::Waiting)?;
+            .map_err(PassError::Waiting)?;
         let yields = |it: &Value| meta::controller(it).is_some_and(|owner| demand.yields(&owner.name));
-        let Some(owner) = plan::other_owner(&all, &self.release, wanted, yields) else {
+        let Some(owner) = plan::other_owner(&all, &self.release, desired, yields) else {
             return Ok(());
         };
-        let target = &wanted.target;
+        let target = &desired.target;
         let message =
             format!("release {target} belongs to HelmRelease {owner}, which has a different chart or values");
         Err(failed("OwnedByAnother", message))
     }
 
-    /// The chart cannot be pulled: returns to a stored revision that has it and the wanted values, if there is one.
+    /// Handles a chart that cannot be pulled by rolling back to a stored revision with that chart and the desired
+    /// values, if one exists.
     async fn roll_back(
         &mut self,
-        wanted: &Wanted,
+        desired: &Wanted,
         current: Option<&Stored>,
         failure: Failure,
-    ) -> Result<Outcome, Halt> {
+    ) -> Result<Outcome, PassError> {
         let history = self
-            .list(&wanted.target, stored::history_selector(&wanted.target))
+            .list(&desired.target, stored::history_selector(&desired.target))
             .await?;
         let history: Vec<Stored> = history.into_iter().filter_map(|it| Stored::of(it).ok()).collect();
         // If the newest revision matches, it is the repository that was edited.
-        let revision = plan::earlier_revision(wanted, &history).filter(|revision| {
+        let revision = plan::earlier_revision(desired, &history).filter(|revision| {
             current.is_some_and(|it| it.revision != *revision && it.info.status != "uninstalled")
         });
         let Some(revision) = revision.filter(|_| plan::abandoned(&self.release).is_none()) else {
-            return Err(Halt::Failed(failure));
+            return Err(PassError::Failed(failure));
         };
         let stored = self
-            .apply(Operation::Rollback(revision), wanted, None, current)
+            .apply(Operation::Rollback(revision), desired, None, current)
             .await?;
-        self.deployed(wanted, &stored).await
+        self.deployed(desired, &stored).await
     }
 
-    async fn list(&self, target: &Target, selector: String) -> Result<Vec<Value>, Halt> {
-        let (child, options) = (&self.controller.parts.child, ListOptions::labels(selector));
-        let listed = child
+    async fn list(&self, target: &Target, selector: String) -> Result<Vec<Value>, PassError> {
+        let (member, options) = (&self.controller.config.member, ListOptions::labels(selector));
+        let listed = member
             .list(&kubernetes::SECRETS, Some(&target.namespace), &options)
             .await;
-        Ok(listed.map_err(Halt::Child)?.items)
+        Ok(listed.map_err(PassError::Member)?.items)
     }
 
-    async fn read(&self, target: &Target) -> Result<Option<Stored>, Halt> {
+    async fn read(&self, target: &Target) -> Result<Option<Stored>, PassError> {
         Ok(Stored::newest(
             self.list(target, stored::selector(target)).await?,
         )?)
     }
 
-    /// Records on a revision whose it is, where the release came from and, if it is as wanted, its inputs.
-    async fn mark(&self, stored: &Stored, origin: &str, inputs: Option<&str>) -> Result<(), Halt> {
+    /// Marks a revision with its owner and origin, and with its inputs if it is in the desired state.
+    async fn mark(&self, stored: &Stored, origin: &str, inputs: Option<&str>) -> Result<(), PassError> {
         let mut secret = marks::marked(stored, origin, &self.release, &self.controller.releases.list());
         if let Some(inputs) = inputs {
             meta::set_annotation(&mut secret, annotations::RELEASE_INPUTS, inputs);
@@ -335,20 +338,20 @@ impl Pass<'_> {
         self.write(&secret).await
     }
 
-    async fn write(&self, secret: &Value) -> Result<(), Halt> {
-        let (child, namespace) = (&self.controller.parts.child, Some(meta::namespace(secret)));
-        match child
+    async fn write(&self, secret: &Value) -> Result<(), PassError> {
+        let (member, namespace) = (&self.controller.config.member, Some(meta::namespace(secret)));
+        match member
             .replace(&kubernetes::SECRETS, namespace, meta::name(secret), secret)
             .await
         {
-            Err(error) if error.is_conflict() => {
-                Err(Halt::Waiting("the release was changed concurrently".to_owned()))
-            }
-            other => other.map(drop).map_err(Halt::Child),
+            Err(error) if error.is_conflict() => Err(PassError::Waiting(
+                "the release was changed concurrently".to_owned(),
+            )),
+            other => other.map(drop).map_err(PassError::Member),
         }
     }
 
-    async fn unlock(&self, target: &Target, pending: &Stored) -> Result<Option<Stored>, Halt> {
+    async fn unlock(&self, target: &Target, pending: &Stored) -> Result<Option<Stored>, PassError> {
         self.write(&pending.unlocked()?).await?;
         let note = format!(
             "revision {} of release {target} was left {}",
@@ -357,69 +360,69 @@ impl Pass<'_> {
         self.event(EventType::Warning, "HelmReleaseUnlocked", &note);
         match self.read(target).await? {
             Some(stored) if stored.is_pending() => {
-                Err(Halt::Waiting(format!("release {target} is locked again")))
+                Err(PassError::Waiting(format!("release {target} is locked again")))
             }
             stored => Ok(stored),
         }
     }
 
-    async fn pull(&self, wanted: &Wanted, version: String) -> Result<Arc<Chart>, Halt> {
-        let Controller { parts, stop, .. } = self.controller;
-        if parts
+    async fn pull(&self, desired: &Wanted, version: String) -> Result<Arc<Chart>, PassError> {
+        let Controller { config, stop, .. } = self.controller;
+        if config
             .approval
             .as_ref()
             .is_some_and(|approves| !approves(&self.release))
         {
-            return Err(Halt::Waiting(
+            return Err(PassError::Waiting(
                 "its HelmRelease differs from what the controllers rendered".to_owned(),
             ));
         }
         let mut source = Source {
             version,
-            ..wanted.source.clone()
+            ..desired.source.clone()
         };
         if let Some(secret) = self.pull_secret().await? {
             source.add_pull_secret(&secret)?;
         }
-        let doing = format!("cannot pull {} from {}: ", source.chart, source.repo);
-        let pulled = parts.helm.pull(&source, stop).await;
-        pulled.map_err(|error| Halt::of(error, reasons::CHART_LOCATE_FAILURE, &doing))
+        let context = format!("cannot pull {} from {}: ", source.chart, source.repo);
+        let pulled = config.helm.pull(&source, stop).await;
+        pulled.map_err(|error| PassError::from_helm(error, reasons::CHART_LOCATE_FAILURE, &context))
     }
 
     /// Our controllers put a copy beside the HelmRelease. Clusternet's leave the reference as it is.
-    async fn pull_secret(&self) -> Result<Option<Value>, Halt> {
-        let (parts, release) = (self.controller.parts, &self.release);
-        let owner =
-            meta::controller(release).and_then(|it| parts.descriptions.get(Some(&parts.namespace), &it.name));
+    async fn pull_secret(&self) -> Result<Option<Value>, PassError> {
+        let (config, release) = (self.controller.config, &self.release);
+        let owner = meta::controller(release)
+            .and_then(|it| config.descriptions.get(Some(&config.namespace), &it.name));
         let chart = owner
             .as_deref()
             .and_then(|it| status::charts(it).find(|(_, name)| name == meta::name(release)));
-        let home = chart
+        let chart_namespace = chart
             .and_then(|(chart, _)| chart["namespace"].as_str())
-            .unwrap_or(&parts.namespace);
-        let mut shared = parts.helm.options().pull_secret_namespaces.clone();
-        shared.push(parts.namespace.clone());
-        let Some((namespace, name)) = spec::pull_secret(&release["spec"], home, &shared)? else {
+            .unwrap_or(&config.namespace);
+        let mut shared = config.helm.options().pull_secret_namespaces.clone();
+        shared.push(config.namespace.clone());
+        let Some((namespace, name)) = spec::pull_secret(&release["spec"], chart_namespace, &shared)? else {
             return Ok(None);
         };
-        let unusable = |why: &dyn ToString| failed(reasons::CHART_LOCATE_FAILURE, why.to_string());
-        let late = || Halt::Waiting(format!("waiting for the pull secret {namespace}/{name}"));
-        let secret = match parts
-            .parent
+        let unusable = |reason: &dyn ToString| failed(reasons::CHART_LOCATE_FAILURE, reason.to_string());
+        let pending = || PassError::Waiting(format!("waiting for the pull secret {namespace}/{name}"));
+        let secret = match config
+            .hub
             .get(&kubernetes::SECRETS, Some(&namespace), &name)
             .await
         {
             Ok(secret) => secret,
-            Err(error) if error.is_not_found() && namespace == parts.namespace => return Err(late()),
+            Err(error) if error.is_not_found() && namespace == config.namespace => return Err(pending()),
             Err(error) if error.is_not_found() || error.is_forbidden() => {
                 return Err(unusable(&Chain(&error)));
             }
-            Err(error) => return Err(Halt::Parent(error)),
+            Err(error) => return Err(PassError::Hub(error)),
         };
         // An older copy may be for another repository.
         let copied_for = meta::annotation(&secret, annotations::PULL_SECRET_GENERATION);
         if copied_for.is_some_and(|it| it != meta::generation(release).to_string()) {
-            return Err(late());
+            return Err(pending());
         }
         match meta::annotation(&secret, annotations::PULL_SECRET_ERROR) {
             Some(error) => Err(unusable(&error)),
@@ -431,11 +434,11 @@ impl Pass<'_> {
     async fn apply(
         &mut self,
         operation: Operation,
-        wanted: &Wanted,
+        desired: &Wanted,
         chart: Option<&Chart>,
         before: Option<&Stored>,
-    ) -> Result<Stored, Halt> {
-        let target = &wanted.target;
+    ) -> Result<Stored, PassError> {
+        let target = &desired.target;
         let spec = &self.release["spec"];
         if let Some(chart) = chart.filter(|_| spec["replaceCRDs"] == true && spec["skipCRDs"] != true) {
             self.replace_crds(chart).await?;
@@ -448,7 +451,7 @@ impl Pass<'_> {
         self.publish(&State::Running(operation), Some((target, before)))
             .await?;
         let result = self
-            .execute(operation, target, chart.map(|it| (it, &wanted.values)))
+            .execute(operation, target, chart.map(|it| (it, &desired.values)))
             .await;
         match (result, self.read(target).await?) {
             (Ok(()), Some(stored)) if stored.info.status == "deployed" => {
@@ -459,12 +462,12 @@ impl Pass<'_> {
                 self.event(EventType::Normal, reasons::HELM_RELEASE_UPDATED, &note);
                 Ok(stored)
             }
-            (Ok(()), _) => Err(Halt::Waiting(format!(
+            (Ok(()), _) => Err(PassError::Waiting(format!(
                 "release {target} was changed concurrently"
             ))),
-            (Err(Halt::Failed(failure)), mut after) => {
+            (Err(PassError::Failed(failure)), mut after) => {
                 if let Some(chart) = chart {
-                    self.controller.parts.helm.0.pulls.forget(chart);
+                    self.controller.config.helm.0.pulls.forget(chart);
                 }
                 // A Helm that was killed leaves its revision pending.
                 if let Some(pending) = after
@@ -478,15 +481,15 @@ impl Pass<'_> {
                 }
                 self.publish(&State::Failed(failure.clone()), Some((target, after.as_ref())))
                     .await?;
-                Err(Halt::Failed(failure))
+                Err(PassError::Failed(failure))
             }
-            (Err(halt), _) => Err(halt),
+            (Err(error), _) => Err(error),
         }
     }
 
     /// Helm itself never changes a CRD of `crds/` that exists.
-    async fn replace_crds(&self, chart: &Chart) -> Result<(), Halt> {
-        let parts = self.controller.parts;
+    async fn replace_crds(&self, chart: &Chart) -> Result<(), PassError> {
+        let config = self.controller.config;
         for crd in
             archive::crds(&chart.archive).map_err(|error| failed(reasons::HELM_RELEASE_FAILURE, error))?
         {
@@ -495,7 +498,7 @@ impl Pass<'_> {
                 force: true,
             };
             let (resource, name) = (&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, meta::name(&crd));
-            match parts.child.patch(resource, None, name, None, patch, &crd).await {
+            match config.member.patch(resource, None, name, None, patch, &crd).await {
                 Err(error) if error.api().is_some() => {
                     let message = format!(
                         "cannot replace CRD {name}: {}",
@@ -503,7 +506,7 @@ impl Pass<'_> {
                     );
                     return Err(failed(reasons::HELM_RELEASE_FAILURE, message));
                 }
-                other => other.map(drop).map_err(Halt::Child)?,
+                other => other.map(drop).map_err(PassError::Member)?,
             }
         }
         Ok(())
@@ -514,8 +517,8 @@ impl Pass<'_> {
         operation: Operation,
         target: &Target,
         content: Option<(&Chart, &Value)>,
-    ) -> Result<(), Halt> {
-        let Controller { parts, stop, .. } = self.controller;
+    ) -> Result<(), PassError> {
+        let Controller { config, stop, .. } = self.controller;
         self.has_run = true;
         let job = Job {
             operation,
@@ -523,13 +526,13 @@ impl Pass<'_> {
             spec: &self.release["spec"],
             content,
         };
-        let result = parts.helm.execute(&job, &parts.child, &parts.env, stop).await;
-        tracing::info!(namespace = parts.namespace, release = %target, ?operation, succeeded = result.is_ok(), "helm ran");
-        result.map_err(|error| Halt::of(error, reasons::HELM_RELEASE_FAILURE, ""))
+        let result = config.helm.execute(&job, &config.member, &config.env, stop).await;
+        tracing::info!(namespace = config.namespace, release = %target, ?operation, succeeded = result.is_ok(), "helm ran");
+        result.map_err(|error| PassError::from_helm(error, reasons::HELM_RELEASE_FAILURE, ""))
     }
 
-    async fn deployed(&mut self, wanted: &Wanted, stored: &Stored) -> Result<Outcome, Halt> {
-        let inputs = wanted.inputs();
+    async fn deployed(&mut self, desired: &Wanted, stored: &Stored) -> Result<Outcome, PassError> {
+        let inputs = desired.inputs();
         if stored.inputs() != Some(&inputs) {
             self.unguard_claims(stored).await?;
         }
@@ -540,13 +543,13 @@ impl Pass<'_> {
                 .controller
                 .read_workload(workload)
                 .await
-                .map_err(Halt::Child)?;
+                .map_err(PassError::Member)?;
             workloads.push((workload.clone(), live));
         }
-        self.write_status(&State::Deployed, Some((&wanted.target, Some(stored))))
+        self.write_status(&State::Deployed, Some((&desired.target, Some(stored))))
             .await?;
         self.record(Record {
-            of: generation(&self.release),
+            generation: generation(&self.release),
             state: State::Deployed,
             workloads,
             retry: None,
@@ -558,13 +561,13 @@ impl Pass<'_> {
         let mut backoff = self
             .retry
             .take()
-            .map_or_else(|| Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), |it| it.backoff);
-        let mut pause = backoff.next_delay(self.controller.parts.env.random_u64());
+            .map_or_else(|| Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF), |it| it.backoff);
+        let mut delay = backoff.next_delay(self.controller.config.env.random_u64());
         if !self.has_run || meta::is_deleting(&self.release) {
-            pause = pause.min(LONGEST_IDLE_PAUSE);
+            delay = delay.min(MAX_IDLE_BACKOFF);
         }
         self.event(EventType::Warning, failure.reason, &failure.message);
-        // Looking at the other owner again costs nothing, and is done as soon as that changes.
+        // Rechecking an ownership conflict is cheap, and must happen as soon as the owner changes.
         let backs_off = failure.reason != "OwnedByAnother";
         let state = State::Failed(failure);
         if self.write_status(&state, None).await.is_err() && !self.has_run {
@@ -573,17 +576,17 @@ impl Pass<'_> {
         self.retry = backs_off.then(|| Retry {
             request: request(&self.release),
             backoff,
-            due: Instant::now() + pause,
+            due: Instant::now() + delay,
         });
         self.remember(state);
-        Outcome::After(if backs_off { pause } else { Duration::from_mins(1) })
+        Outcome::After(if backs_off { delay } else { Duration::from_mins(1) })
     }
 
     async fn publish(
         &mut self,
         state: &State,
         claim: Option<(&Target, Option<&Stored>)>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), PassError> {
         self.write_status(state, claim).await?;
         // While a failed request is retried, its Description goes on showing the error.
         if self.retry.is_none() {
@@ -596,15 +599,15 @@ impl Pass<'_> {
         &mut self,
         state: &State,
         claim: Option<(&Target, Option<&Stored>)>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), PassError> {
         let Some(mut patch) = status::release(&self.release, state, claim) else {
             return Ok(());
         };
         patch["metadata"] = json!({"uid": meta::uid(&self.release)});
-        let Controller { parts, releases, .. } = self.controller;
-        let (namespace, name) = (Some(parts.namespace.as_str()), meta::name(&self.release));
-        let written = parts
-            .parent
+        let Controller { config, releases, .. } = self.controller;
+        let (namespace, name) = (Some(config.namespace.as_str()), meta::name(&self.release));
+        let written = config
+            .hub
             .patch(
                 &apps::HELM_RELEASES,
                 namespace,
@@ -614,7 +617,7 @@ impl Pass<'_> {
                 &patch,
             )
             .await
-            .map_err(Halt::Parent)?;
+            .map_err(PassError::Hub)?;
         self.release["status"] = written["status"].clone();
         releases.put(written);
         Ok(())
@@ -622,7 +625,7 @@ impl Pass<'_> {
 
     fn remember(&self, state: State) {
         self.record(Record {
-            of: generation(&self.release),
+            generation: generation(&self.release),
             state,
             workloads: Vec::new(),
             retry: self.retry.clone(),
@@ -633,7 +636,7 @@ impl Pass<'_> {
         self.controller
             .records()
             .insert(meta::name(&self.release).to_owned(), record);
-        self.controller.report_on(&self.release);
+        self.controller.enqueue_report(&self.release);
     }
 
     fn event(&self, event_type: EventType, reason: &str, note: &str) {

@@ -16,11 +16,11 @@ use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
 
-use super::{Controller, Duty, Record, generation};
+use super::{Controller, Mode, Record, generation};
 
-/// Between two reads of workloads that no watch shows.
+/// The polling interval for workloads whose watch has not synced.
 const UNWATCHED_PERIOD: Duration = Duration::from_secs(30);
-/// From the deletion of a workload to the check whether its release was uninstalled by hand.
+/// The delay between a workload's deletion and the check whether its release was uninstalled by hand.
 const DELETION_DELAY: Duration = Duration::from_secs(5);
 
 /// A watch of each kind of workload that a release has, by kind.
@@ -36,13 +36,13 @@ impl Watches {
         self.kinds.lock().expect("no holder panics")
     }
 
-    fn cache(&self, child: &Client, workload: &Workload) -> Cache {
+    fn cache(&self, member: &Client, workload: &Workload) -> Cache {
         let start = || {
             let options = CacheOptions {
                 project: workload::project,
                 ..CacheOptions::labels(workload::SELECTOR)
             };
-            let cache = Cache::start(child.clone(), workload.resource.clone(), options);
+            let cache = Cache::start(member.clone(), workload.resource.clone(), options);
             let changes = stream::unfold(cache.subscribe(), |mut changes| async {
                 Some((changes.next().await, changes))
             });
@@ -80,14 +80,14 @@ impl Watches {
 
 impl Controller<'_> {
     pub(super) fn workload_changed(&self, kind: &str, change: &Change) {
-        let is_it = |it: &Workload| {
+        let matches = |it: &Workload| {
             it.resource.kind == kind && it.namespace == change.key.namespace && it.name == change.key.name
         };
         for (name, record) in self.records().iter() {
-            if record.workloads.iter().any(|(it, _)| is_it(it))
-                && let Some(release) = self.releases.get(Some(&self.parts.namespace), name)
+            if record.workloads.iter().any(|(it, _)| matches(it))
+                && let Some(release) = self.releases.get(Some(&self.config.namespace), name)
             {
-                self.report_on(&release);
+                self.enqueue_report(&release);
                 if change.new.is_none() {
                     self.queue.add_after(name.clone(), DELETION_DELAY);
                 }
@@ -97,14 +97,14 @@ impl Controller<'_> {
 
     pub(super) async fn read_workload(&self, it: &Workload) -> Result<Option<Value>, kubeio::Error> {
         let live = self
-            .parts
-            .child
+            .config
+            .member
             .get_opt(it.resource, Some(&it.namespace), &it.name)
             .await?;
         Ok(live.map(workload::project))
     }
 
-    /// Boxed, because the compiler cannot tell that a future behind a closure's borrow is `Send`.
+    /// Boxed because the compiler cannot prove that a future borrowed through a closure is `Send`.
     pub(super) fn report(&self, name: String) -> BoxFuture<'_, Outcome> {
         Box::pin(async move {
             self.write_report(&name).await.unwrap_or_else(|error| {
@@ -115,11 +115,15 @@ impl Controller<'_> {
     }
 
     async fn write_report(&self, name: &str) -> Result<Outcome, kubeio::Error> {
-        let (parts, namespace) = (self.parts, Some(self.parts.namespace.as_str()));
-        let is_ours = |it: &Value| {
-            it["spec"]["deployer"] == "Helm" && (self.duty == Duty::Deploy || meta::is_deleting(it))
+        let (config, namespace) = (self.config, Some(self.config.namespace.as_str()));
+        let should_report = |it: &Value| {
+            it["spec"]["deployer"] == "Helm" && (self.mode == Mode::Deploy || meta::is_deleting(it))
         };
-        let Some(description) = parts.descriptions.get(namespace, name).filter(|it| is_ours(it)) else {
+        let Some(description) = config
+            .descriptions
+            .get(namespace, name)
+            .filter(|it| should_report(it))
+        else {
             return Ok(Outcome::Done);
         };
         let Some(found) = self.entries(&description) else {
@@ -128,7 +132,7 @@ impl Controller<'_> {
         let (mut entries, mut outcome) = (Vec::new(), Outcome::Done);
         for (mut entry, workloads) in found {
             for (workload, written) in workloads {
-                let cache = self.watches.cache(&parts.child, &workload);
+                let cache = self.watches.cache(&config.member, &workload);
                 let watched = cache
                     .get(Some(&workload.namespace), &workload.name)
                     .filter(|_| cache.is_ready());
@@ -149,11 +153,11 @@ impl Controller<'_> {
             }
             entries.push(entry);
         }
-        if let Some(mut patch) = status::description(&description, &entries, parts.env.now()) {
-            // With Clusternet's CRD nothing else would tell which generation the status is about.
+        if let Some(mut patch) = status::description(&description, &entries, config.env.now()) {
+            // With Clusternet's CRD, only this precondition ties the status to a generation.
             patch["metadata"] = json!({"resourceVersion": meta::resource_version(&description)});
-            let written = parts
-                .parent
+            let written = config
+                .hub
                 .patch(
                     &apps::DESCRIPTIONS,
                     namespace,
@@ -163,13 +167,13 @@ impl Controller<'_> {
                     &patch,
                 )
                 .await?;
-            parts.descriptions.put(written);
+            config.descriptions.put(written);
         }
         Ok(outcome)
     }
 
-    /// The releases of a Description, each with its workloads; `None` while the status that an earlier process wrote is
-    /// the best that is known.
+    /// Returns the releases of a Description with their workloads, or `None` while the status that an earlier process
+    /// wrote is still the best information.
     #[expect(clippy::type_complexity, reason = "a part of a record")]
     fn entries(&self, description: &Value) -> Option<Vec<(Entry, Vec<(Workload, Option<Value>)>)>> {
         let mut own = self.releases.list();
@@ -184,7 +188,7 @@ impl Controller<'_> {
         let record = |release: &Value| {
             records
                 .get(meta::name(release))
-                .filter(|it| it.of == generation(release))
+                .filter(|it| it.generation == generation(release))
         };
         let mut entries = Vec::new();
         let charts = status::charts(description).filter(|_| !meta::is_deleting(description));

@@ -11,7 +11,7 @@ use crate::process::Error;
 use crate::program::{Helm, Job};
 
 impl Helm {
-    /// Uninstalls releases in a cluster with Helm's default options, until `stop`.
+    /// Returns a function that uninstalls releases in a cluster with Helm's default options, until `stop`.
     pub fn uninstaller(&self, cluster: &Client, env: &Env, stop: &CancellationToken) -> deployer::Uninstall {
         let parts = (self.clone(), cluster.clone(), env.clone(), stop.clone());
         Arc::new(move |target| {
@@ -30,10 +30,10 @@ impl Helm {
         })
     }
 
-    /// Checks that the program can be run.
+    /// Checks that the binary can be run.
     ///
     /// # Errors
-    /// It is missing, or of a version that is not supported.
+    /// If it is missing or its version is not supported.
     pub async fn check(&self) -> Result<(), Error> {
         self.major(&CancellationToken::new()).await.map(drop)
     }

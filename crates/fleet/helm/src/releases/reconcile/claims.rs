@@ -10,13 +10,13 @@ use kubeio::Patch;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::{Halt, Pass};
+use super::{Pass, PassError};
 
-/// On a claim whose resource policy is not the user's or the chart's.
+/// Marks a claim whose resource policy was set here, not by the user or the chart.
 const GUARDED: &str = "apps.tombolo.io/guarded";
 
 impl Pass<'_> {
-    pub(super) async fn guard_claims(&self, stored: &Stored) -> Result<(), Halt> {
+    pub(super) async fn guard_claims(&self, stored: &Stored) -> Result<(), PassError> {
         self.annotate_claims(stored, |_, live| {
             let has_policy = meta::annotation(live, HELM_RESOURCE_POLICY).is_some();
             (!has_policy).then(|| json!({HELM_RESOURCE_POLICY: "keep", GUARDED: "true"}))
@@ -24,7 +24,7 @@ impl Pass<'_> {
         .await
     }
 
-    pub(super) async fn unguard_claims(&self, stored: &Stored) -> Result<(), Halt> {
+    pub(super) async fn unguard_claims(&self, stored: &Stored) -> Result<(), PassError> {
         self.annotate_claims(stored, |rendered, live| {
             let policy = meta::annotation(rendered, HELM_RESOURCE_POLICY);
             meta::annotation(live, GUARDED).map(|_| json!({HELM_RESOURCE_POLICY: policy, GUARDED: null}))
@@ -37,23 +37,23 @@ impl Pass<'_> {
         &self,
         stored: &Stored,
         changes: fn(&Value, &Value) -> Option<Value>,
-    ) -> Result<(), Halt> {
-        let (child, claims) = (&self.controller.parts.child, &PERSISTENT_VOLUME_CLAIMS);
+    ) -> Result<(), PassError> {
+        let (member, claims) = (&self.controller.config.member, &PERSISTENT_VOLUME_CLAIMS);
         for rendered in stored.objects() {
             if meta::kind(&rendered) != claims.kind || meta::api_version(&rendered) != "v1" {
                 continue;
             }
             let (namespace, name) = (Some(meta::namespace(&rendered)), meta::name(&rendered));
-            let live = child
+            let live = member
                 .get_opt(claims, namespace, name)
                 .await
-                .map_err(Halt::Child)?;
+                .map_err(PassError::Member)?;
             if let Some(annotations) = live.and_then(|live| changes(&rendered, &live)) {
                 let patch = json!({"metadata": {"annotations": annotations}});
-                child
+                member
                     .patch(claims, namespace, name, None, Patch::Merge, &patch)
                     .await
-                    .map_err(Halt::Child)?;
+                    .map_err(PassError::Member)?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! A release that its HelmRelease has abandoned: asks the deployer what becomes of it, and uninstalls it if told to.
+//! Removes a release that its HelmRelease has abandoned. The deployer decides whether it is uninstalled.
 
 use api::{apps, finalizers, reasons};
 use charts::command::Operation;
@@ -10,67 +10,75 @@ use kubeio::{EventType, Outcome, Patch};
 use machinery::meta;
 use serde_json::json;
 
-use super::{Controller, Halt, Pass, failed};
+use super::{Controller, Pass, PassError, failed};
 
 impl Pass<'_> {
-    pub(super) async fn remove(&mut self) -> Result<Outcome, Halt> {
+    pub(super) async fn remove(&mut self) -> Result<Outcome, PassError> {
         if !meta::has_finalizer(&self.release, finalizers::APP) {
             return Ok(Outcome::Done);
         }
-        let Controller { parts, releases, .. } = self.controller;
+        let Controller { config, releases, .. } = self.controller;
         if let Some(target) = plan::abandoned(&self.release) {
             self.dispose(&target).await?;
         }
-        let (namespace, name) = (Some(parts.namespace.as_str()), meta::name(&self.release));
+        let (namespace, name) = (Some(config.namespace.as_str()), meta::name(&self.release));
         let Some(latest) = releases.get(namespace, name) else {
             return Ok(Outcome::Done);
         };
-        let left: Vec<&str> = meta::finalizers(&latest)
+        let remaining: Vec<&str> = meta::finalizers(&latest)
             .filter(|it| *it != finalizers::APP)
             .collect();
-        let patch =
-            json!({"metadata": {"finalizers": left, "resourceVersion": meta::resource_version(&latest)}});
-        match parts
-            .parent
+        let patch = json!({"metadata": {"finalizers": remaining, "resourceVersion": meta::resource_version(&latest)}});
+        match config
+            .hub
             .patch(&apps::HELM_RELEASES, namespace, name, None, Patch::Merge, &patch)
             .await
         {
-            Err(error) if !error.is_not_found() => Err(Halt::Parent(error)),
+            Err(error) if !error.is_not_found() => Err(PassError::Hub(error)),
             Ok(_) | Err(_) => Ok(Outcome::Done),
         }
     }
 
-    pub(super) async fn dispose(&mut self, target: &Target) -> Result<(), Halt> {
-        let parts = self.controller.parts;
+    pub(super) async fn dispose(&mut self, target: &Target) -> Result<(), PassError> {
+        let config = self.controller.config;
         let Some(stored) = self.read(target).await? else {
             return Ok(());
         };
         self.mark(&stored, marks::origin(&self.release, &stored), None)
             .await?;
-        // A failed upgrade leaves them guarded.
+        // A failed upgrade leaves the claims guarded.
         self.unguard_claims(&stored).await?;
-        let mut fate = parts.deployer.remove_release(&self.release, target).await;
-        if fate == RemovalResult::Uninstall
-            && let Err(error @ crate::Error::NoProgram(_)) = parts.helm.check().await
+        let mut result = config.deployer.remove_release(&self.release, target).await;
+        if result == RemovalResult::Uninstall
+            && let Err(error @ crate::Error::NoBinary(_)) = config.helm.check().await
         {
-            fate = parts
+            result = config
                 .deployer
                 .keep_release(target, KeepReason::NoHelm(error.to_string()))
                 .await;
         }
-        let stays = |why: &dyn std::fmt::Display| format!("release {target} stays in the cluster: {why}");
-        match fate {
+        let kept_message =
+            |reason: &dyn std::fmt::Display| format!("release {target} stays in the cluster: {reason}");
+        match result {
             RemovalResult::Uninstall => return self.uninstall(target).await,
-            RemovalResult::Waiting(what) => {
-                return Err(Halt::Waiting(format!("its uninstall is waiting for {what}")));
+            RemovalResult::Waiting(blocker) => {
+                return Err(PassError::Waiting(format!(
+                    "its uninstall is waiting for {blocker}"
+                )));
             }
             RemovalResult::Failed(problem) => return Err(failed(problem.reason(), problem)),
-            RemovalResult::Released(why @ KeepReason::NoHelm(_)) => {
-                self.event(EventType::Warning, reasons::HELM_RELEASE_FAILURE, &stays(&why));
+            RemovalResult::Released(reason @ KeepReason::NoHelm(_)) => {
+                self.event(
+                    EventType::Warning,
+                    reasons::HELM_RELEASE_FAILURE,
+                    &kept_message(&reason),
+                );
             }
-            RemovalResult::Released(why) => self.event(EventType::Normal, reasons::OBJECT_KEPT, &stays(&why)),
+            RemovalResult::Released(reason) => {
+                self.event(EventType::Normal, reasons::OBJECT_KEPT, &kept_message(&reason))
+            }
             RemovalResult::Held(subscription) => {
-                let note = stays(&format_args!("Subscription {subscription} needs it"));
+                let note = kept_message(&format_args!("Subscription {subscription} needs it"));
                 self.event(EventType::Normal, reasons::OBJECT_KEPT, &note);
             }
             RemovalResult::Absent
@@ -83,7 +91,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    pub(super) async fn uninstall(&mut self, target: &Target) -> Result<(), Halt> {
+    pub(super) async fn uninstall(&mut self, target: &Target) -> Result<(), PassError> {
         let Some(stored) = self.read(target).await? else {
             return Ok(());
         };
