@@ -1,4 +1,4 @@
-//! What is read of a chart's archive: its version and its CRDs. Nothing is unpacked to disk.
+//! Reads the version and the CRDs from a chart archive. Nothing is unpacked to disk.
 
 use std::io::{self, Read};
 
@@ -7,32 +7,32 @@ use flate2::read::GzDecoder;
 use machinery::meta;
 use serde_json::Value;
 
-/// The most bytes that an archive is unpacked to, as in Helm.
+/// The limit on an archive's unpacked size, as in Helm.
 const UNPACKED_LIMIT: u64 = 100 << 20;
 
-/// Why an archive cannot be read.
+/// An error from reading a chart archive.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the chart's archive cannot be read: {0}")]
-pub struct Unreadable(String);
+pub struct ArchiveError(String);
 
-/// The version in `Chart.yaml`.
+/// Returns the version in `Chart.yaml`.
 ///
 /// # Errors
-/// The archive is none, or names no version.
-pub fn version(archive: &[u8]) -> Result<String, Unreadable> {
+/// If the archive is invalid or has no version.
+pub fn version(archive: &[u8]) -> Result<String, ArchiveError> {
     let found = documents(archive, |path| matches!(path, ["Chart.yaml"]))?;
     match found.first().map(|chart| &chart["version"]) {
         Some(Value::String(version)) => Ok(version.clone()),
         Some(Value::Number(version)) => Ok(version.to_string()),
-        Some(_) | None => Err(Unreadable("it has no Chart.yaml with a version".to_owned())),
+        Some(_) | None => Err(ArchiveError("it has no Chart.yaml with a version".to_owned())),
     }
 }
 
-/// The CRDs in `crds/` of the chart and of its subcharts, which `helm package` stores as folders.
+/// Returns the CRDs in `crds/` of the chart and of its subcharts, which `helm package` stores as directories.
 ///
 /// # Errors
-/// The archive is none, or such a file is no YAML.
-pub fn crds(archive: &[u8]) -> Result<Vec<Value>, Unreadable> {
+/// If the archive is invalid or such a file is not YAML.
+pub fn crds(archive: &[u8]) -> Result<Vec<Value>, ArchiveError> {
     let mut found = documents(archive, |mut path| {
         while let ["charts", _, rest @ ..] = path {
             path = rest;
@@ -43,19 +43,19 @@ pub fn crds(archive: &[u8]) -> Result<Vec<Value>, Unreadable> {
     Ok(found)
 }
 
-/// The YAML documents of the files that are chosen by their path within the chart.
-fn documents(archive: &[u8], is_chosen: impl Fn(&[&str]) -> bool) -> Result<Vec<Value>, Unreadable> {
-    let broken = |error: io::Error| Unreadable(error.to_string());
+/// Returns the YAML documents of the files that `is_chosen` selects by their path within the chart.
+fn documents(archive: &[u8], is_chosen: impl Fn(&[&str]) -> bool) -> Result<Vec<Value>, ArchiveError> {
+    let to_error = |error: io::Error| ArchiveError(error.to_string());
     let mut archive = tar::Archive::new(GzDecoder::new(archive).take(UNPACKED_LIMIT));
     let mut found = Vec::new();
-    for entry in archive.entries().map_err(broken)? {
-        let mut entry = entry.map_err(broken)?;
+    for entry in archive.entries().map_err(to_error)? {
+        let mut entry = entry.map_err(to_error)?;
         let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         if is_chosen(&path.split('/').skip(1).collect::<Vec<_>>()) {
             let mut text = String::new();
-            entry.read_to_string(&mut text).map_err(broken)?;
+            entry.read_to_string(&mut text).map_err(to_error)?;
             let parsed = yaml::parse_with(&text, Duplicates::LastWins, &Default::default());
-            found.extend(parsed.map_err(|error| Unreadable(format!("{path}: {error}")))?);
+            found.extend(parsed.map_err(|error| ArchiveError(format!("{path}: {error}")))?);
         }
     }
     Ok(found)

@@ -1,5 +1,5 @@
-//! Helm's command lines. Every value is joined to its flag by `=`, and positional arguments follow `--`. Values and
-//! credentials are in no argument.
+//! Builds Helm's command lines. Every value is joined to its flag by `=`, and positional arguments follow `--`. Chart
+//! values and credentials never appear in arguments.
 
 use api::secret;
 use serde_json::{Value, json};
@@ -8,23 +8,22 @@ use crate::spec::{self, Source, Target};
 
 /// The chart's archive in the working directory of `install` and `upgrade`.
 pub const ARCHIVE: &str = "./chart.tgz";
-/// Makes Helm print its version alone.
+/// The arguments that make Helm print only its version.
 pub const VERSION: [&str; 2] = ["version", "--template={{.Version}}"];
 /// The name of the one repository in [`repository_config`].
 const REPOSITORY: &str = "repository";
 
-/// Which Helm it is. Their flags differ.
+/// The major version of Helm, which determines its flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Major {
     /// 3.16, which added `--skip-schema-validation`, or later.
     Three,
-    /// 4.
     Four,
 }
 
 impl Major {
-    /// Of what [`VERSION`] prints; `None` for a Helm that is not supported.
-    pub fn of(version: &str) -> Option<Self> {
+    /// Parses the output of [`VERSION`]. Returns `None` for an unsupported version.
+    pub fn parse(version: &str) -> Option<Self> {
         let mut numbers = version
             .trim()
             .strip_prefix('v')?
@@ -69,8 +68,8 @@ pub fn registry_config(source: &Source) -> Value {
         return json!({"auths": {}});
     };
     // Docker Hub's credentials are kept under the URL of its first API.
-    let is_hub = ["docker.io", "registry-1.docker.io"].contains(&host);
-    let key = if is_hub {
+    let is_docker_hub = ["docker.io", "registry-1.docker.io"].contains(&host);
+    let key = if is_docker_hub {
         "https://index.docker.io/v1/"
     } else {
         host
@@ -78,7 +77,7 @@ pub fn registry_config(source: &Source) -> Value {
     json!({"auths": {key: {"auth": secret::encode(format!("{username}:{password}"))}}})
 }
 
-/// The commands that leave the chart's archive in the working directory, in their order.
+/// Returns the commands that download the chart's archive into the working directory, in order.
 pub fn pull(major: Major, source: &Source, trust: Trust<'_>) -> Vec<Vec<String>> {
     let mut pull = vec!["pull".to_owned(), format!("--version={}", source.version)];
     match trust {
@@ -114,9 +113,8 @@ pub enum Operation {
 /// Whether values are checked against the chart's `values.schema.json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Schema {
-    /// They are. A `$ref` in the schema can read local files and URLs.
+    /// Validate them. A `$ref` in the schema can read local files and URLs.
     Validate,
-    /// They are not.
     Skip,
 }
 
@@ -128,7 +126,7 @@ pub fn operation(
     spec: &Value,
     schema: Schema,
 ) -> Vec<String> {
-    let is = |field: &str| spec[field] == true;
+    let is_set = |field: &str| spec[field] == true;
     let (wait, rollback, force) = match major {
         Major::Three => ("--wait", "--atomic", "--force"),
         Major::Four => ("--wait=legacy", "--rollback-on-failure", "--force-replace"),
@@ -136,20 +134,20 @@ pub fn operation(
     let (verb, is_atomic, mut flags) = match operation {
         Operation::Install => (
             "install",
-            is("atomic"),
+            is_set("atomic"),
             vec![
                 (spec["createNamespace"] != false, "--create-namespace"),
-                (is("replace"), "--replace"),
+                (is_set("replace"), "--replace"),
             ],
         ),
         // Without `--reset-values`, empty values would keep the previous ones.
         Operation::Upgrade => (
             "upgrade",
-            is("upgradeAtomic"),
+            is_set("upgradeAtomic"),
             vec![
                 (true, "--history-max=5"),
                 (true, "--reset-values"),
-                (is("force"), force),
+                (is_set("force"), force),
             ],
         ),
         Operation::Rollback(_) => (
@@ -157,22 +155,22 @@ pub fn operation(
             false,
             vec![
                 (true, "--history-max=5"),
-                (is("force"), force),
-                (is("disableHooks"), "--no-hooks"),
+                (is_set("force"), force),
+                (is_set("disableHooks"), "--no-hooks"),
             ],
         ),
         Operation::Uninstall => ("uninstall", false, vec![(true, "--ignore-not-found")]),
     };
-    flags.extend([(is("wait") || is_atomic, wait), (is_atomic, rollback)]);
+    flags.extend([(is_set("wait") || is_atomic, wait), (is_atomic, rollback)]);
     let has_chart = matches!(operation, Operation::Install | Operation::Upgrade);
     if has_chart {
         flags.extend([
             (true, "--values=-"),
             // Server-side apply fails an upgrade after `kubectl scale`, and excludes `--force-replace`.
             (major == Major::Four, "--server-side=false"),
-            (is("waitForJob"), "--wait-for-jobs"),
-            (is("skipCRDs"), "--skip-crds"),
-            (is("disableHooks"), "--no-hooks"),
+            (is_set("waitForJob"), "--wait-for-jobs"),
+            (is_set("skipCRDs"), "--skip-crds"),
+            (is_set("disableHooks"), "--no-hooks"),
             (schema == Schema::Skip, "--skip-schema-validation"),
         ]);
     }
@@ -206,14 +204,14 @@ mod tests {
         operation(
             major,
             verb,
-            &Target::of(&release).unwrap(),
+            &Target::from_release(&release).unwrap(),
             &release["spec"],
             Schema::Validate,
         )
     }
 
     #[test]
-    fn each_option_adds_its_flags_to_the_operations_that_it_is_for() {
+    fn each_option_adds_its_flags_to_the_right_operations() {
         for (field, verbs, four, three) in [
             (
                 "wait",
@@ -270,7 +268,7 @@ mod tests {
     #[test]
     fn credentials_are_in_files_only() {
         for repo in ["https://me:hidden@host/a", "oci://me:hidden@host/a"] {
-            let source = Source::of(&release(&json!({"repo": repo}))).unwrap();
+            let source = Source::from_object(&release(&json!({"repo": repo}))).unwrap();
             let arguments = pull(Major::Four, &source, Trust::System).concat().join(" ");
             assert!(
                 !arguments.contains("hidden") && arguments.ends_with("/nginx"),
@@ -280,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn knows_the_supported_versions() {
+    fn recognizes_supported_versions() {
         for (version, expected) in [
             ("v4.3.1", Some(Major::Four)),
             ("v3.19.0+conda-forge\n", Some(Major::Three)),
@@ -289,7 +287,7 @@ mod tests {
             ("v5.0.0", None),
             ("", None),
         ] {
-            assert_eq!(Major::of(version), expected, "{version}");
+            assert_eq!(Major::parse(version), expected, "{version}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
-use crate::stored::{self, Stored};
+use crate::stored::{self, StoredRevision};
 
 /// When every revision was deployed.
 pub(crate) const DEPLOYED: &str = "2026-01-02T15:04:05.9+01:00";
@@ -16,7 +16,7 @@ pub(crate) fn release(changes: &Value) -> Value {
     json!({"metadata": {"name": "app-helm-team-web", "namespace": "cluster", "generation": 3}, "spec": spec})
 }
 
-/// Helm's Secret.
+/// Returns Helm's Secret for a revision.
 pub(crate) fn revision(number: i64, status: &str) -> Value {
     let record = json!({
         "name": "web", "version": number, "config": {"a": 1.0}, "hooks": [],
@@ -30,6 +30,8 @@ pub(crate) fn revision(number: i64, status: &str) -> Value {
     })
 }
 
-pub(crate) fn stored(number: i64, status: &str) -> Stored {
-    Stored::newest(vec![revision(number, status)]).unwrap().unwrap()
+pub(crate) fn stored(number: i64, status: &str) -> StoredRevision {
+    StoredRevision::newest(vec![revision(number, status)])
+        .unwrap()
+        .unwrap()
 }

@@ -1,12 +1,12 @@
-//! What to do about a Helm release, as pure functions: [`spec`] validates what users wrote, [`stored`] reads what Helm
-//! recorded in the cluster, [`plan`] compares the two, [`command`] says what to run, and [`status`] what to report.
+//! Pure logic for Helm releases. [`spec`] validates what users wrote, [`stored`] reads what Helm recorded in the
+//! cluster, [`plan`] compares the two, [`command`] builds the command lines and [`status`] builds the status.
 //!
-//! The `helm` crate runs the program. This one knows no processes, clients or clocks, and renders no chart.
+//! The `helm` crate runs the binary. This crate uses no processes, clients or clocks, and renders no chart.
 
 pub mod archive;
 pub mod command;
 mod manifest;
-pub mod marks;
+pub mod markers;
 pub mod output;
 pub mod plan;
 pub mod spec;

@@ -1,4 +1,4 @@
-//! The rendered manifest that Helm stores with a revision: what an uninstall deletes.
+//! The rendered manifest that Helm stores with a revision, which lists what an uninstall deletes.
 
 use codec::yaml::{self, Duplicates};
 use machinery::meta;
@@ -10,13 +10,13 @@ pub(crate) const SEPARATOR: &str = "\n---";
 /// The objects of one document, which may be a list. Those without a namespace get the release's, whatever their scope.
 pub(crate) fn objects(document: &str, namespace: &str) -> Vec<Value> {
     let parsed = yaml::parse_with(document, Duplicates::LastWins, &Default::default()).unwrap_or_default();
-    let unlisted = parsed
+    let flattened = parsed
         .into_iter()
         .flat_map(|object| match object["items"].as_array() {
             Some(items) => items.clone(),
             None => vec![object],
         });
-    let mut objects: Vec<Value> = unlisted.filter(|it| !meta::name(it).is_empty()).collect();
+    let mut objects: Vec<Value> = flattened.filter(|it| !meta::name(it).is_empty()).collect();
     for object in objects.iter_mut().filter(|it| meta::namespace(it).is_empty()) {
         meta::set_text(object, "namespace", namespace);
     }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_spared_objects_leave_a_manifest() {
+    fn removes_only_the_spared_objects() {
         let manifest = "---\n# Source: a\nkind: A\nmetadata: {name: a}\n---\nkind: List\nitems:\n\
             - {kind: B, metadata: {name: b}}\n- {kind: C, metadata: {name: c, namespace: other}}\n---\n\
             kind: D\nmetadata: {name: d}\n";
@@ -53,9 +53,9 @@ mod tests {
             ("b", "shop/a other/c shop/d"),
             ("abcd", ""),
         ] {
-            let left = without(manifest, "shop", |it| spared.contains(meta::name(it)));
-            let left = left.split(SEPARATOR).flat_map(|it| objects(it, "shop"));
-            let names: Vec<_> = left
+            let remaining = without(manifest, "shop", |it| spared.contains(meta::name(it)));
+            let remaining = remaining.split(SEPARATOR).flat_map(|it| objects(it, "shop"));
+            let names: Vec<_> = remaining
                 .map(|it| format!("{}/{}", meta::namespace(&it), meta::name(&it)))
                 .collect();
             assert_eq!(names.join(" "), expected);

@@ -1,9 +1,10 @@
-//! Helm's errors. Every failure is exit code 1 and prose, so this is the one place that goes by text.
+//! Interprets Helm's errors. Every failure is exit code 1 with a message, so this is the only module that matches on
+//! text.
 
-/// The most bytes of an error or of notes in a status.
+/// The maximum length of an error or of notes in a status, in bytes.
 const TEXT_LIMIT: usize = 4 << 10;
 
-/// The error in the output of a failed run, with what to do about a missing permission.
+/// Extracts the error from a failed run's output, with a hint for a missing permission.
 pub fn error(stdout: &str, stderr: &str) -> String {
     // `repo update` prints the cause on standard output.
     let cause = stdout
@@ -24,9 +25,10 @@ pub fn error(stdout: &str, stderr: &str) -> String {
     with_remedy(&text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// An error of the API server, after the flag that grants what it says is missing: a Subscription shows only the start.
+/// Prefixes an API server error with the flag that grants the missing permission. The hint comes first because a
+/// Subscription shows only the start.
 pub fn with_remedy(error: &str) -> String {
-    let text = shortened(error);
+    let text = truncate(error);
     if error.contains("permissions not currently held") {
         return format!("the deployer needs `tombolo join --allow-all`: {text}");
     }
@@ -46,25 +48,26 @@ pub fn with_remedy(error: &str) -> String {
     }
 }
 
-/// Whether a failed pull says that the chart or version does not exist, not that the repository refused or was away.
+/// Returns whether a failed pull means that the chart or version does not exist, rather than that the repository
+/// rejected the request or was unreachable.
 pub fn is_absent(error: &str) -> bool {
     let error = error.to_lowercase();
-    let says = |phrases: &[&str]| phrases.iter().any(|phrase| error.contains(phrase));
-    says(&[
+    let contains_any = |phrases: &[&str]| phrases.iter().any(|phrase| error.contains(phrase));
+    contains_any(&[
         "not found",
         "name unknown",
         "could not locate a version",
         "unable to locate any tags",
-    ]) && !says(&["credential not found", "unauthorized"])
+    ]) && !contains_any(&["credential not found", "unauthorized"])
 }
 
-/// Whether Helm did nothing because somebody else's revision is pending.
+/// Returns whether Helm did nothing because another process's revision is pending.
 pub fn is_locked(error: &str) -> bool {
     error.contains("another operation") || error.contains("name that is still in use")
 }
 
-/// A text that fits into a status.
-pub fn shortened(text: &str) -> String {
+/// Truncates a text to fit into a status.
+pub fn truncate(text: &str) -> String {
     match text.floor_char_boundary(TEXT_LIMIT) {
         end if end < text.len() => format!("{}…", &text[..end]),
         _ => text.to_owned(),

@@ -1,4 +1,4 @@
-//! The next step towards what a HelmRelease asks for.
+//! Plans the next step towards a HelmRelease's desired state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,31 +8,29 @@ use jiff::Timestamp;
 use machinery::meta;
 use serde_json::Value;
 
-use crate::spec::{Target, Wanted};
-use crate::stored::Stored;
-use crate::{marks, status};
+use crate::spec::{DesiredRelease, Target};
+use crate::stored::StoredRevision;
+use crate::{markers, status};
 
-/// What one plan may look at.
+/// The input of [`step`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// The HelmRelease. No Helm process of ours is working on its release.
     pub release: &'a Value,
-    /// What it asks for.
-    pub wanted: &'a Wanted,
+    pub desired: &'a DesiredRelease,
     /// The newest revision in the cluster.
-    pub stored: Option<&'a Stored>,
+    pub stored: Option<&'a StoredRevision>,
     /// The chart's version, once it has been pulled.
     pub pulled: Option<&'a str>,
-    /// The current time.
     pub now: Timestamp,
 }
 
 /// One step. Plan again after `Pull`, `Unlock` and `FinishUninstall`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// The release is as it is wanted.
-    Keep,
-    /// It is as it is wanted, and somebody else made its revision: record its inputs.
+    /// The release is in the desired state.
+    UpToDate,
+    /// The release is in the desired state, but another tool created its revision. Record its inputs.
     Adopt,
     /// Pull the chart in this version or range.
     Pull(String),
@@ -42,29 +40,29 @@ pub enum Step {
     Upgrade,
     /// Mark an abandoned revision as failed.
     Unlock,
-    /// Somebody else's operation may still be running, for this long.
+    /// Another process's operation may still be running, for this long.
     Wait(Duration),
     /// An uninstall was interrupted: run it again.
     FinishUninstall,
-    /// The release is somebody else's, of this other chart.
-    Refuse(String),
+    /// The release belongs to someone else and has this other chart.
+    Conflict(String),
 }
 
-/// What to do next.
+/// Returns the next step.
 pub fn step(view: &View<'_>) -> Step {
-    let View { release, wanted, .. } = *view;
+    let View { release, desired, .. } = *view;
     let pull_or = |version: &str, step| match view.pulled {
         Some(_) => step,
         None => Step::Pull(version.to_owned()),
     };
-    let version = wanted.source.version.as_str();
+    let version = desired.source.version.as_str();
     let Some(stored) = view.stored.filter(|it| it.info.status != "uninstalled") else {
         return pull_or(version, Step::Install);
     };
-    let is_same_chart = stored.chart.name == wanted.source.chart_name();
-    let is_claimed = Target::claimed_by(release).as_ref() == Some(&wanted.target);
-    if !is_same_chart && !is_claimed && marks::origin(release, stored) != marks::CREATED {
-        return Step::Refuse(stored.chart.name.clone());
+    let is_same_chart = stored.chart.name == desired.source.chart_name();
+    let is_claimed = Target::claimed_by(release).as_ref() == Some(&desired.target);
+    if !is_same_chart && !is_claimed && markers::origin(release, stored) != markers::CREATED {
+        return Step::Conflict(stored.chart.name.clone());
     }
     if stored.is_pending() {
         return locked_for(view, stored).map_or(Step::Unlock, Step::Wait);
@@ -75,16 +73,16 @@ pub fn step(view: &View<'_>) -> Step {
     if stored.info.status != "deployed" {
         return pull_or(version, Step::Upgrade);
     }
-    let inputs = wanted.inputs();
+    let inputs = desired.inputs();
     match stored.inputs() {
-        Some(have) if have == inputs => Step::Keep,
+        Some(current) if current == inputs => Step::UpToDate,
         // New values alone do not move a range on to a newer version.
-        Some(have)
-            if have.split('.').next() == inputs.split('.').next() && !chart_version::is_exact(version) =>
+        Some(current)
+            if current.split('.').next() == inputs.split('.').next() && !chart_version::is_exact(version) =>
         {
             pull_or(&stored.chart.version, Step::Upgrade)
         }
-        None if is_same_chart && are_equal(&stored.values, &wanted.values) => {
+        None if is_same_chart && are_equal(&stored.values, &desired.values) => {
             let resolved = view.pulled.unwrap_or(version);
             if resolved.trim_start_matches('v') == stored.chart.version.trim_start_matches('v') {
                 Step::Adopt
@@ -96,22 +94,23 @@ pub fn step(view: &View<'_>) -> Step {
     }
 }
 
-/// The newest revision that ran with the wanted chart version and values. Rolling back to it needs no repository.
-pub fn earlier_revision(wanted: &Wanted, history: &[Stored]) -> Option<i64> {
+/// Returns the newest revision that ran with the desired chart version and values. Rolling back to it needs no
+/// repository.
+pub fn earlier_revision(desired: &DesiredRelease, history: &[StoredRevision]) -> Option<i64> {
     let matching = history.iter().filter(|it| {
         matches!(it.info.status.as_str(), "superseded" | "deployed")
-            && it.chart.name == wanted.source.chart_name()
-            && it.chart.version.trim_start_matches('v') == wanted.source.version.trim_start_matches('v')
-            && are_equal(&it.values, &wanted.values)
+            && it.chart.name == desired.source.chart_name()
+            && it.chart.version.trim_start_matches('v') == desired.source.version.trim_start_matches('v')
+            && are_equal(&it.values, &desired.values)
     });
     matching.map(|it| it.revision).max()
 }
 
-/// For how much longer a pending revision may have a live owner.
+/// Returns how much longer a pending revision may belong to a running process.
 ///
-/// The status says `pending-*` and names the previous revision before each run, so a newer revision is that of a run of
-/// ours, and no run outlives the process that started it: it reaches the cluster only through that process.
-fn locked_for(view: &View<'_>, stored: &Stored) -> Option<Duration> {
+/// Before each run, the status is set to `pending-*` with the previous revision. A newer revision is therefore from one
+/// of our runs, and that run is dead: it reaches the cluster only through the process that started it.
+fn locked_for(view: &View<'_>, stored: &StoredRevision) -> Option<Duration> {
     let reported = &view.release["status"];
     if status::is_running(reported) && stored.revision > reported["version"].as_i64().unwrap_or(0) {
         return None;
@@ -119,12 +118,12 @@ fn locked_for(view: &View<'_>, stored: &Stored) -> Option<Duration> {
     let since: Timestamp = stored.info.last_deployed.parse().ok()?;
     let age = Duration::try_from(view.now.duration_since(since)).unwrap_or_default();
     // An atomic upgrade may use its timeout twice.
-    (view.wanted.timeout * 2)
+    (view.desired.timeout * 2)
         .checked_sub(age)
-        .filter(|left| !left.is_zero())
+        .filter(|remaining| !remaining.is_zero())
 }
 
-/// Equality of values, in which `1` is `1.0`: Helm reads every number as a float.
+/// Compares values, treating `1` and `1.0` as equal because Helm reads every number as a float.
 fn are_equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
@@ -140,40 +139,46 @@ fn are_equal(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// The HelmReleases that ask for a release.
+/// Returns the HelmReleases that target a release and are not being deleted.
 pub(crate) fn users<'a>(all: &'a [Arc<Value>], target: &'a Target) -> impl Iterator<Item = &'a Value> {
     let all = all.iter().map(|it| &**it);
-    all.filter(|it| !meta::is_deleting(it) && Target::of(it).as_ref() == Ok(target))
+    all.filter(|it| !meta::is_deleting(it) && Target::from_release(it).as_ref() == Ok(target))
 }
 
-/// The name of another HelmRelease of the cluster that has the release and wants it otherwise. Of several, the release
-/// belongs to one that `yields` does not select, then to one that has installed it, then to the oldest.
+/// Returns the name of another HelmRelease that owns the release with different inputs. The owner is preferably one
+/// that `yields` does not select, then one that has installed the release, then the oldest.
 pub fn other_owner<'a>(
     all: &'a [Arc<Value>],
     release: &Value,
-    wanted: &'a Wanted,
+    desired: &'a DesiredRelease,
     yields: impl Fn(&Value) -> bool,
 ) -> Option<&'a str> {
-    let owner = users(all, &wanted.target).min_by_key(|it| {
-        let has_it = Target::claimed_by(it).as_ref() == Some(&wanted.target);
-        (yields(it), !has_it, meta::creation_timestamp(it), meta::name(it))
+    let owner = users(all, &desired.target).min_by_key(|it| {
+        let has_claim = Target::claimed_by(it).as_ref() == Some(&desired.target);
+        (
+            yields(it),
+            !has_claim,
+            meta::creation_timestamp(it),
+            meta::name(it),
+        )
     })?;
-    let agrees = || Wanted::of(owner).is_ok_and(|theirs| theirs.inputs() == wanted.inputs());
+    let agrees =
+        || DesiredRelease::from_release(owner).is_ok_and(|theirs| theirs.inputs() == desired.inputs());
     (meta::name(owner) != meta::name(release) && !agrees()).then(|| meta::name(owner))
 }
 
-/// Whether another HelmRelease asks for the same release with another chart or other values.
-pub fn is_contested(all: &[Arc<Value>], wanted: &Wanted) -> bool {
-    users(all, &wanted.target)
-        .any(|it| !Wanted::of(it).is_ok_and(|theirs| theirs.inputs() == wanted.inputs()))
+/// Returns whether another HelmRelease targets the same release with a different chart or values.
+pub fn is_contested(all: &[Arc<Value>], desired: &DesiredRelease) -> bool {
+    users(all, &desired.target)
+        .any(|it| !DesiredRelease::from_release(it).is_ok_and(|theirs| theirs.inputs() == desired.inputs()))
 }
 
-/// The release that a HelmRelease has claimed and no longer asks for, because it is deleted or has moved to another
-/// namespace. What becomes of that release is the deployer's decision.
+/// Returns the release that a HelmRelease has claimed and no longer targets, because it is deleted or has moved to
+/// another namespace. The deployer decides what happens to that release.
 pub fn abandoned(release: &Value) -> Option<Target> {
     let target = Target::claimed_by(release)?;
-    // A typing error in the new namespace removes nothing.
-    let has_moved = Target::of(release).is_ok_and(|new| new != target);
+    // An invalid new namespace removes nothing.
+    let has_moved = Target::from_release(release).is_ok_and(|new| new != target);
     (meta::is_deleting(release) || has_moved).then_some(target)
 }
 
@@ -184,10 +189,10 @@ mod tests {
     use super::*;
     use crate::fixtures::{DEPLOYED, release, stored};
 
-    fn plan(release: &Value, stored: Option<&Stored>, pulled: Option<&str>, age: u64) -> Step {
+    fn plan(release: &Value, stored: Option<&StoredRevision>, pulled: Option<&str>, age: u64) -> Step {
         step(&View {
             release,
-            wanted: &Wanted::of(release).unwrap(),
+            desired: &DesiredRelease::from_release(release).unwrap(),
             stored,
             pulled,
             now: DEPLOYED.parse::<Timestamp>().unwrap() + Duration::from_secs(age),
@@ -199,10 +204,10 @@ mod tests {
     }
 
     #[test]
-    fn each_state_of_helm_has_its_step() {
-        let wanted = release(&json!({}));
-        assert_eq!(plan(&wanted, None, None, 0), pull("1.0.0"));
-        assert_eq!(plan(&wanted, None, Some("1.0.0"), 0), Step::Install);
+    fn maps_each_helm_status_to_a_step() {
+        let desired = release(&json!({}));
+        assert_eq!(plan(&desired, None, None, 0), pull("1.0.0"));
+        assert_eq!(plan(&desired, None, Some("1.0.0"), 0), Step::Install);
         for (status, expected) in [
             ("deployed", Step::Adopt),
             ("failed", Step::Upgrade),
@@ -211,7 +216,7 @@ mod tests {
             ("pending-rollback", Step::Wait(Duration::from_secs(600))),
         ] {
             assert_eq!(
-                plan(&wanted, Some(&stored(1, status)), Some("1.0.0"), 0),
+                plan(&desired, Some(&stored(1, status)), Some("1.0.0"), 0),
                 expected,
                 "{status}"
             );
@@ -228,7 +233,11 @@ mod tests {
             (json!({"version": null}), Some("1.0.0"), Step::Adopt),
             (json!({"version": null}), Some("1.1.0"), Step::Upgrade),
             (json!({"overrides": null}), Some("1.0.0"), Step::Upgrade),
-            (json!({"chart": "mysql"}), None, Step::Refuse("nginx".to_owned())),
+            (
+                json!({"chart": "mysql"}),
+                None,
+                Step::Conflict("nginx".to_owned()),
+            ),
         ] {
             assert_eq!(
                 plan(&release(&changes), Some(&theirs), pulled, 0),
@@ -242,15 +251,17 @@ mod tests {
     }
 
     #[test]
-    fn an_unchanged_release_needs_no_helm_and_a_range_stays_where_it_is() {
+    fn an_unchanged_release_needs_no_helm_and_a_range_stays_pinned() {
         let mut ours = stored(1, "deployed");
-        let inputs = Wanted::of(&release(&json!({"version": "^1"}))).unwrap().inputs();
+        let inputs = DesiredRelease::from_release(&release(&json!({"version": "^1"})))
+            .unwrap()
+            .inputs();
         meta::set_annotation(&mut ours.secret, api::annotations::RELEASE_INPUTS, &inputs);
         for (changes, expected) in [
-            (json!({"version": "^1"}), Step::Keep),
+            (json!({"version": "^1"}), Step::UpToDate),
             (
                 json!({"version": "^1", "wait": true, "timeoutSeconds": 5}),
-                Step::Keep,
+                Step::UpToDate,
             ),
             (json!({"version": "^1", "overrides": null}), pull("1.0.0")),
             (json!({"version": "^1", "repo": "oci://mirror"}), pull("^1")),
@@ -265,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn our_own_lock_is_broken_at_once_and_another_after_twice_the_timeout() {
+    fn breaks_our_lock_immediately_and_others_after_twice_the_timeout() {
         let wait = Step::Wait(Duration::from_secs(15));
         for (reported, age, expected) in [
             (
@@ -322,8 +333,8 @@ mod tests {
         ];
         let owners = |yielding: &str| {
             all.each_ref().map(|it| {
-                let wanted = Wanted::of(it).unwrap();
-                other_owner(&all, it, &wanted, |it| yielding.contains(meta::name(it)))
+                let desired = DesiredRelease::from_release(it).unwrap();
+                other_owner(&all, it, &desired, |it| yielding.contains(meta::name(it)))
                     .unwrap_or("-")
                     .to_owned()
             })
@@ -334,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn abandons_only_what_it_has_claimed() {
+    fn abandons_only_a_claimed_release() {
         let (same, has) = (json!({}), json!({"namespace": "shop"}));
         for (changes, status, deleting, expected) in [
             (&same, &has, true, true),
@@ -354,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn rolls_back_only_to_a_revision_that_ran_as_it_is_wanted() {
+    fn rolls_back_only_to_a_deployed_matching_revision() {
         let history = [
             stored(1, "superseded"),
             stored(2, "deployed"),
@@ -367,8 +378,8 @@ mod tests {
             (json!({"chart": "mysql"}), None),
             (json!({"overrides": null}), None),
         ] {
-            let wanted = Wanted::of(&release(&changes)).unwrap();
-            assert_eq!(earlier_revision(&wanted, &history), expected, "{changes}");
+            let desired = DesiredRelease::from_release(&release(&changes)).unwrap();
+            assert_eq!(earlier_revision(&desired, &history), expected, "{changes}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The spec of a HelmChart or HelmRelease, validated: nothing that passes can be taken for a flag or a local path.
+//! Validates the spec of a HelmChart or HelmRelease. No accepted value can be mistaken for a flag or a local path.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,20 +11,20 @@ use sha2::{Digest as _, Sha256};
 
 /// The longest release name that Helm accepts.
 const NAME_LIMIT: usize = 53;
-/// `timeoutSeconds` if it is missing or zero. With zero Helm would wait for ever.
+/// `timeoutSeconds` if it is missing or zero. With zero Helm would wait forever.
 const DEFAULT_TIMEOUT: u64 = 300;
 
-/// A field that cannot be used.
+/// An invalid field of a spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
-pub struct Invalid {
+pub struct SpecError {
     field: &'static str,
     problem: String,
 }
 
-fn invalid(field: &'static str, value: &str, rule: &str) -> Invalid {
+fn invalid(field: &'static str, value: &str, rule: &str) -> SpecError {
     let problem = format!("{value:?} {rule}");
-    Invalid { field, problem }
+    SpecError { field, problem }
 }
 
 /// How to authenticate to a repository and how to verify it.
@@ -37,11 +37,11 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// What a pull secret holds.
+    /// Reads a pull secret.
     ///
     /// # Errors
-    /// It holds nothing that could be used.
-    pub fn of(pull_secret: &Value) -> Result<Self, Invalid> {
+    /// If it has neither a complete login nor only a CA.
+    pub fn from_secret(pull_secret: &Value) -> Result<Self, SpecError> {
         // `kubectl create secret --from-file` keeps the file's last line break.
         let text = |key| {
             Some(
@@ -89,11 +89,11 @@ pub struct Source {
 }
 
 impl Source {
-    /// The source of a HelmChart or HelmRelease.
+    /// Reads the source of a HelmChart or HelmRelease.
     ///
     /// # Errors
-    /// The first field that cannot be used.
-    pub fn of(object: &Value) -> Result<Self, Invalid> {
+    /// For the first invalid field.
+    pub fn from_object(object: &Value) -> Result<Self, SpecError> {
         let spec = &object["spec"];
         let (repo, login) = repository(spec["repo"].as_str().unwrap_or_default())?;
         let chart = spec["chart"].as_str().unwrap_or_default();
@@ -134,12 +134,12 @@ impl Source {
         })
     }
 
-    /// Adds what a pull secret holds.
+    /// Adds the credentials from a pull secret.
     ///
     /// # Errors
-    /// It holds nothing that could be used.
-    pub fn add_pull_secret(&mut self, pull_secret: &Value) -> Result<(), Invalid> {
-        let Credentials { login, ca } = Credentials::of(pull_secret)?;
+    /// See [`Credentials::from_secret`].
+    pub fn add_pull_secret(&mut self, pull_secret: &Value) -> Result<(), SpecError> {
+        let Credentials { login, ca } = Credentials::from_secret(pull_secret)?;
         let login = login.or(self.credentials.login.take());
         self.credentials = Credentials { login, ca };
         Ok(())
@@ -157,7 +157,7 @@ impl Source {
 }
 
 /// A repository's URL without its user part, and the login in that part.
-fn repository(url: &str) -> Result<(String, Option<(String, String)>), Invalid> {
+fn repository(url: &str) -> Result<(String, Option<(String, String)>), SpecError> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
@@ -184,15 +184,16 @@ fn repository(url: &str) -> Result<(String, Option<(String, String)>), Invalid> 
     Ok((format!("{scheme}://{host}{}", path.trim_end_matches('/')), login))
 }
 
-/// Namespace and name of the pull secret that a spec names, for a HelmChart in `chart_namespace`.
+/// Returns the namespace and name of the pull secret that a spec names, for a HelmChart in `chart_namespace`.
 ///
 /// # Errors
-/// It lies in another namespace that is not among the `shared` ones: the chart's author could have it sent anywhere.
+/// If the name is invalid, or the Secret is in another namespace that is not `shared`. The chart's author could
+/// otherwise have it sent to any server.
 pub fn pull_secret(
     spec: &Value,
     chart_namespace: &str,
     shared: &[String],
-) -> Result<Option<(String, String)>, Invalid> {
+) -> Result<Option<(String, String)>, SpecError> {
     let text = |field: &str| {
         spec["chartPullSecret"][field]
             .as_str()
@@ -219,41 +220,39 @@ pub fn pull_secret(
     Ok(Some((namespace.to_owned(), name.to_owned())))
 }
 
-/// Names a release in a cluster.
+/// Identifies a release in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
 }
 
 impl Target {
-    /// The release that a HelmRelease asks for.
+    /// Returns the release that a HelmRelease targets.
     ///
     /// # Errors
-    /// Helm or Kubernetes would refuse the name or the namespace.
-    pub fn of(release: &Value) -> Result<Self, Invalid> {
+    /// If Helm or Kubernetes would reject the name or the namespace.
+    pub fn from_release(release: &Value) -> Result<Self, SpecError> {
         Self::in_namespace(
             release,
             release["spec"]["targetNamespace"].as_str().unwrap_or_default(),
         )
     }
 
-    /// The release that a HelmRelease has installed or taken over, as its status says.
+    /// Returns the release that a HelmRelease has installed or adopted, according to its status.
     pub fn claimed_by(release: &Value) -> Option<Self> {
         let status = &release["status"];
         match status["namespace"].as_str() {
             Some(namespace) => Self::in_namespace(release, namespace).ok(),
-            // Clusternet's agent and CRD know no `namespace`.
+            // Clusternet's agent and CRD have no `namespace` field.
             None if status["version"].as_i64() > Some(0) || crate::status::is_running(status) => {
-                Self::of(release).ok()
+                Self::from_release(release).ok()
             }
             None => None,
         }
     }
 
-    fn in_namespace(release: &Value, namespace: &str) -> Result<Self, Invalid> {
+    fn in_namespace(release: &Value, namespace: &str) -> Result<Self, SpecError> {
         let name = release["spec"]["releaseName"]
             .as_str()
             .unwrap_or(meta::name(release));
@@ -287,52 +286,50 @@ pub fn timeout(spec: &Value) -> Duration {
     Duration::from_secs(seconds.unwrap_or(DEFAULT_TIMEOUT).min(u32::MAX.into()))
 }
 
-/// The values in base64 of JSON or YAML; none are an empty object.
+/// Decodes values from base64 JSON or YAML. Missing values become an empty object.
 ///
 /// # Errors
-/// They are no object. The error quotes nothing of them.
-pub fn values(encoded: &Value) -> Result<Value, Invalid> {
+/// If they are not an object. The error does not quote them.
+pub fn values(encoded: &Value) -> Result<Value, SpecError> {
     let bytes = secret::decode(encoded).unwrap_or_default();
     let parsed =
         serde_json::from_slice(&bytes).or_else(|_| codec::yaml::parse_one(&String::from_utf8_lossy(&bytes)));
     match parsed {
         Ok(Value::Null) => Ok(json!({})),
         Ok(values) if values.is_object() => Ok(values),
-        Ok(_) | Err(_) => Err(Invalid {
+        Ok(_) | Err(_) => Err(SpecError {
             field: "spec.overrides",
             problem: "the values must be a YAML or JSON object".to_owned(),
         }),
     }
 }
 
-/// What a HelmRelease asks for.
+/// The desired state of a release, from its HelmRelease.
 #[derive(Clone)]
-pub struct Wanted {
-    /// The chart.
+pub struct DesiredRelease {
     pub source: Source,
-    /// The release.
     pub target: Target,
-    /// Its values, an object.
+    /// The chart values, always an object.
     pub values: Value,
-    /// [`timeout`].
+    /// See [`timeout`].
     pub timeout: Duration,
 }
 
-impl Wanted {
+impl DesiredRelease {
     /// Reads a HelmRelease.
     ///
     /// # Errors
-    /// The first field that cannot be used.
-    pub fn of(release: &Value) -> Result<Self, Invalid> {
+    /// For the first invalid field.
+    pub fn from_release(release: &Value) -> Result<Self, SpecError> {
         Ok(Self {
-            source: Source::of(release)?,
-            target: Target::of(release)?,
+            source: Source::from_object(release)?,
+            target: Target::from_release(release)?,
             values: values(&release["spec"]["overrides"])?,
             timeout: timeout(&release["spec"]),
         })
     }
 
-    /// `SOURCE.VALUES`, a digest each: equal inputs need no upgrade.
+    /// Returns digests of the source and the values as `SOURCE.VALUES`. Equal inputs need no upgrade.
     pub fn inputs(&self) -> String {
         let Source {
             repo, chart, version, ..
@@ -356,7 +353,7 @@ mod tests {
     use crate::fixtures::release;
 
     #[test]
-    fn refuses_what_could_be_a_flag_or_a_path() {
+    fn rejects_values_that_could_be_flags_or_paths() {
         let long = "a".repeat(54);
         let table: [(&str, &[&str]); 5] = [
             (
@@ -391,7 +388,7 @@ mod tests {
         ];
         for (field, values) in table {
             for value in values {
-                let error = Wanted::of(&release(&json!({field: value}))).err();
+                let error = DesiredRelease::from_release(&release(&json!({field: value}))).err();
                 let error = error
                     .unwrap_or_else(|| panic!("{field} {value:?} passes"))
                     .to_string();
@@ -402,12 +399,13 @@ mod tests {
 
     #[test]
     fn a_login_in_the_url_is_used_and_never_shown() {
-        let source = Source::of(&release(&json!({"repo": "https://me:p%40ss@[::1]:8443/a/"}))).unwrap();
+        let source =
+            Source::from_object(&release(&json!({"repo": "https://me:p%40ss@[::1]:8443/a/"}))).unwrap();
         assert_eq!(source.repo, "https://[::1]:8443/a");
         assert_eq!(source.credentials.login, Some(("me".into(), "p@ss".into())));
         assert!(!format!("{source:?}").contains("p@ss"));
         for repo in ["ftp://me:hidden@h", "https://me:hidden@", "https://me:hidden/x@h"] {
-            let error = Source::of(&release(&json!({"repo": repo})))
+            let error = Source::from_object(&release(&json!({"repo": repo})))
                 .unwrap_err()
                 .to_string();
             assert!(!error.contains("hidden"), "{error}");
@@ -427,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pull_secret_lies_in_the_charts_namespace_or_a_shared_one() {
+    fn a_pull_secret_must_be_in_the_charts_or_a_shared_namespace() {
         let find = |reference: Value| {
             let found = pull_secret(
                 &json!({"chartPullSecret": reference}),
@@ -458,7 +456,7 @@ mod tests {
                 .iter()
                 .map(|(key, text)| (*key, secret::encode(text)))
                 .collect();
-            let mut source = Source::of(&release(&json!({}))).unwrap();
+            let mut source = Source::from_object(&release(&json!({}))).unwrap();
             source
                 .add_pull_secret(&json!({"data": data}))
                 .ok()

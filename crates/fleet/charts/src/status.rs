@@ -1,4 +1,4 @@
-//! The status of a HelmRelease, and of the Description that sums up its releases.
+//! Builds the status of a HelmRelease, and of the Description that aggregates its releases.
 
 use api::apps::{self, DescriptionPhase};
 use api::{reasons, secret};
@@ -9,32 +9,31 @@ use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use crate::command::Operation;
-use crate::output::shortened;
+use crate::output::truncate;
 use crate::spec::{self, Target};
-use crate::stored::Stored;
+use crate::stored::StoredRevision;
 
 /// How many errors a Description's reason quotes.
-const QUOTED: usize = 3;
+const MAX_QUOTED_ERRORS: usize = 3;
 
-/// Where a release stands.
+/// The state of a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// It waits for this.
+    /// It is waiting, for the given reason.
     Waiting(String),
     /// Helm is working on it.
     Running(Operation),
-    /// It is as it is wanted.
+    /// It is in the desired state.
     Deployed,
-    /// It is not, whatever revision still runs.
+    /// It is not in the desired state, although an earlier revision may still be running.
     Failed(Failure),
 }
 
-/// Why a release is not as it is wanted.
+/// The reason why a release is not in the desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// The reason of the condition and of the event.
     pub reason: &'static str,
-    /// For people.
     pub message: String,
 }
 
@@ -43,16 +42,20 @@ const INSTALLING: (&str, &str) = ("pending-install", "Installing");
 /// The same while we upgrade it.
 const UPGRADING: (&str, &str) = ("pending-upgrade", "Upgrading");
 
-/// Whether a HelmRelease's status says that an install or upgrade of ours has begun and not ended.
+/// Returns whether a HelmRelease's status shows that one of our installs or upgrades has started and not finished.
 pub(crate) fn is_running(status: &Value) -> bool {
     [INSTALLING, UPGRADING]
         .into_iter()
         .any(|(phase, text)| status["phase"] == phase && status["description"] == text)
 }
 
-/// The merge patch of a HelmRelease's status; `None` if it says that already. With a `claim` it records the release as
-/// its own, and that release's newest revision.
-pub fn release(release: &Value, state: &State, claim: Option<(&Target, Option<&Stored>)>) -> Option<Value> {
+/// Returns the merge patch for a HelmRelease's status, or `None` if it is up to date. With a `claim`, the patch also
+/// records the release as owned, and its newest revision.
+pub fn release(
+    release: &Value,
+    state: &State,
+    claim: Option<(&Target, Option<&StoredRevision>)>,
+) -> Option<Value> {
     let mut status = json!({"observedGeneration": meta::generation(release)});
     let stored = claim.and_then(|(_, stored)| stored);
     if let Some((target, _)) = claim {
@@ -64,12 +67,12 @@ pub fn release(release: &Value, state: &State, claim: Option<(&Target, Option<&S
     }
     let info = stored.map(|it| it.info.clone()).unwrap_or_default();
     let (phase, description) = match state {
-        State::Waiting(why) => (info.status.as_str(), why.as_str()),
+        State::Waiting(message) => (info.status.as_str(), message.as_str()),
         State::Running(Operation::Install) => INSTALLING,
         State::Running(Operation::Upgrade | Operation::Rollback(_)) => UPGRADING,
         State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
         State::Deployed => {
-            status["notes"] = json!(Some(shortened(&info.notes)).filter(|notes| !notes.is_empty()));
+            status["notes"] = json!(Some(truncate(&info.notes)).filter(|notes| !notes.is_empty()));
             ("deployed", info.description.as_str())
         }
         State::Failed(failure) => {
@@ -88,8 +91,8 @@ fn changes(old: &Value, status: Value) -> Option<Value> {
     (new != *old).then(|| json!({"status": status}))
 }
 
-/// Whether a HelmRelease has the chart and the values of entry `index` of its Description. The parent updates it a moment
-/// after the Description.
+/// Returns whether a HelmRelease has the chart and values of entry `index` of its Description. The hub updates it a
+/// moment after the Description.
 pub fn is_current(description: &Value, index: usize, release: &Value) -> bool {
     let chart = secret::decode(&description["spec"]["chartRaw"][index]).unwrap_or_default();
     let chart: Value = serde_json::from_slice(&chart).unwrap_or_default();
@@ -109,16 +112,15 @@ pub fn is_current(description: &Value, index: usize, release: &Value) -> bool {
 pub struct Entry {
     /// Its element of `spec.charts`; null for a release that is being removed.
     pub chart: Value,
-    /// What messages call it.
+    /// The release's name in messages.
     pub title: String,
-    /// Where it stands.
     pub state: State,
     /// [`Workload::report`](crate::workload::Workload::report) of each workload, if it is deployed.
     pub workloads: Vec<Value>,
 }
 
-/// The merge patch of a Description's status; `None` if it says that already. The worst release decides the phase, and
-/// each deployed one has an element of `manifestStatuses` that lists its workloads.
+/// Returns the merge patch for a Description's status, or `None` if it is up to date. The worst release decides the
+/// phase, and each deployed one has an element of `manifestStatuses` that lists its workloads.
 pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Option<Value> {
     let rank = |entry: &&Entry| match entry.state {
         State::Failed(_) => 0,
@@ -137,8 +139,8 @@ pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Op
         State::Deployed => (DescriptionPhase::Success, "True", reasons::APPLIED),
     };
     let mut texts: Vec<String> = sorted.iter().filter_map(|entry| text(entry)).collect();
-    if texts.len() > QUOTED {
-        let more = texts.drain(QUOTED..).count();
+    if texts.len() > MAX_QUOTED_ERRORS {
+        let more = texts.drain(MAX_QUOTED_ERRORS..).count();
         texts.push(format!("and {more} more"));
     }
     let (message, generation) = (texts.join("; "), meta::generation(description));
@@ -161,7 +163,7 @@ pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Op
         "phase": phase, "reason": Some(&message).filter(|it| !it.is_empty()),
         "manifestStatuses": Some(deployed.collect::<Vec<_>>()).filter(|it| !it.is_empty()),
     });
-    // Clusternet's CRD drops the other fields, so there they alone are no reason to write.
+    // Clusternet's CRD drops the other fields, so they alone must not cause a write.
     if old["conditions"].is_null() && changes(old, status.clone()).is_none() {
         return None;
     }
@@ -173,7 +175,7 @@ pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Op
 fn text(Entry { title, state, .. }: &Entry) -> Option<String> {
     Some(match state {
         State::Deployed => return None,
-        State::Waiting(why) => format!("{title}: {why}"),
+        State::Waiting(message) => format!("{title}: {message}"),
         State::Running(Operation::Install) => format!("{title} is being installed"),
         State::Running(Operation::Upgrade) => format!("{title} is being upgraded"),
         State::Running(Operation::Rollback(revision)) => {
@@ -215,7 +217,10 @@ mod tests {
     #[test]
     fn a_failure_is_reported_although_the_old_revision_is_deployed() {
         let mut object = fixtures::release(&json!({}));
-        let (target, stored) = (Target::of(&object).unwrap(), fixtures::stored(2, "deployed"));
+        let (target, stored) = (
+            Target::from_release(&object).unwrap(),
+            fixtures::stored(2, "deployed"),
+        );
         for (state, phase, notes) in [
             (State::Deployed, "deployed", "Enjoy"),
             (failed("no such version"), "failed", "no such version"),

@@ -15,33 +15,29 @@ use crate::manifest;
 use crate::spec::Target;
 use crate::workload::{self, Workload};
 
-/// The most bytes that a revision is unpacked to. Its Secret holds at most 1 MiB.
+/// The limit on a revision's unpacked size. Its Secret holds at most 1 MiB.
 const UNPACKED_LIMIT: u64 = 32 << 20;
 
-/// A Secret that Helm did not write.
+/// A Secret that does not contain a valid Helm release.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("Secret {0} does not contain a Helm release")]
-pub struct Unreadable(String);
+pub struct DecodeError(String);
 
 /// A revision of a release.
 #[derive(Clone)]
-pub struct Stored {
-    /// Its Secret.
+pub struct StoredRevision {
     pub secret: Value,
-    /// Its number.
     pub revision: i64,
-    /// Helm's account of it.
     pub info: Info,
-    /// Its chart.
     pub chart: Metadata,
-    /// The values that were given, an object.
+    /// The user-supplied values, always an object.
     pub values: Value,
     /// The workloads in its manifest.
     pub workloads: Vec<Workload>,
     manifest: String,
 }
 
-/// Helm's account of a revision.
+/// Helm's status record of a revision.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct Info {
@@ -57,13 +53,11 @@ pub struct Info {
     pub notes: String,
 }
 
-/// What `Chart.yaml` says.
+/// The fields read from `Chart.yaml`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct Metadata {
-    /// The chart's name.
     pub name: String,
-    /// Its version.
     pub version: String,
 }
 
@@ -87,39 +81,43 @@ pub fn history_selector(target: &Target) -> String {
     format!("owner=helm,name={}", target.name)
 }
 
-/// The label selector of the Secrets among which the newest revision of a release is.
+/// Returns the label selector for the Secrets that can hold a release's newest revision.
 pub fn selector(target: &Target) -> String {
     format!("{},status!=superseded", history_selector(target))
 }
 
-impl Stored {
-    /// The newest revision among the Secrets that [`selector`] selects.
+impl StoredRevision {
+    /// Returns the newest revision among the Secrets that [`selector`] selects.
     ///
     /// # Errors
-    /// Its Secret cannot be read.
-    pub fn newest(secrets: Vec<Value>) -> Result<Option<Self>, Unreadable> {
+    /// If its Secret cannot be decoded.
+    pub fn newest(secrets: Vec<Value>) -> Result<Option<Self>, DecodeError> {
         let revision = |secret: &Value| meta::label(secret, "version")?.parse::<i64>().ok();
-        secrets.into_iter().max_by_key(revision).map(Self::of).transpose()
+        secrets
+            .into_iter()
+            .max_by_key(revision)
+            .map(Self::from_secret)
+            .transpose()
     }
 
-    /// The revision in a Secret.
+    /// Decodes the revision in a Secret.
     ///
     /// # Errors
-    /// It cannot be read.
-    pub fn of(secret: Value) -> Result<Self, Unreadable> {
+    /// If the Secret does not contain a valid release.
+    pub fn from_secret(secret: Value) -> Result<Self, DecodeError> {
         let record: Record = unpack(&secret)?;
         Ok(Self {
             revision: record.version,
             info: record.info,
             chart: record.chart.metadata,
             values: record.config.unwrap_or_else(|| json!({})),
-            workloads: workload::of_manifest(&record.manifest, meta::namespace(&secret)),
+            workloads: workload::from_manifest(&record.manifest, meta::namespace(&secret)),
             manifest: record.manifest,
             secret,
         })
     }
 
-    /// Its release.
+    /// Returns the release that the revision belongs to.
     pub fn target(&self) -> Target {
         Target {
             namespace: meta::namespace(&self.secret).to_owned(),
@@ -139,7 +137,7 @@ impl Stored {
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn sparing(&self, is_spared: impl Fn(&Value) -> bool) -> Result<Value, Unreadable> {
+    pub fn without_objects(&self, is_spared: impl Fn(&Value) -> bool) -> Result<Value, DecodeError> {
         let mut record: Value = unpack(&self.secret)?;
         record["manifest"] = json!(manifest::without(
             &self.manifest,
@@ -156,17 +154,17 @@ impl Stored {
         self.info.status.starts_with("pending-")
     }
 
-    /// [`Wanted::inputs`](crate::spec::Wanted::inputs) of this revision, if it was marked. Helm copies no annotation to
+    /// [`DesiredRelease::inputs`](crate::spec::DesiredRelease::inputs) of this revision, if it was marked. Helm copies no annotation to
     /// a new revision, so one that somebody else made has none.
     pub fn inputs(&self) -> Option<&str> {
         meta::annotation(&self.secret, annotations::RELEASE_INPUTS)
     }
 
-    /// The Secret with the status `failed`, from which Helm upgrades.
+    /// Returns the Secret with its status set to `failed`, from which Helm can upgrade.
     ///
     /// # Errors
-    /// It cannot be read.
-    pub fn unlocked(&self) -> Result<Value, Unreadable> {
+    /// If the Secret cannot be decoded.
+    pub fn unlocked(&self) -> Result<Value, DecodeError> {
         let mut record: Value = unpack(&self.secret)?;
         let info = meta::ensure_map(&mut record, "info");
         info.insert("status".to_owned(), json!("failed"));
@@ -181,7 +179,7 @@ impl Stored {
     }
 }
 
-fn unpack<T: for<'a> Deserialize<'a>>(object: &Value) -> Result<T, Unreadable> {
+fn unpack<T: for<'a> Deserialize<'a>>(object: &Value) -> Result<T, DecodeError> {
     let read = || {
         let packed = secret::decode(&json!(secret::text(object, "release")?))?;
         let mut text = Vec::new();
@@ -191,7 +189,7 @@ fn unpack<T: for<'a> Deserialize<'a>>(object: &Value) -> Result<T, Unreadable> {
             .ok()?;
         serde_json::from_slice(&text).ok()
     };
-    read().ok_or_else(|| Unreadable(format!("{}/{}", meta::namespace(object), meta::name(object))))
+    read().ok_or_else(|| DecodeError(format!("{}/{}", meta::namespace(object), meta::name(object))))
 }
 
 pub(crate) fn pack(record: &Value) -> Value {
@@ -209,13 +207,13 @@ mod tests {
     use crate::fixtures::{revision, stored};
 
     #[test]
-    fn the_newest_revision_is_that_of_the_largest_number() {
+    fn the_newest_revision_has_the_largest_number() {
         let secrets = [9, 10, 2].map(|number| revision(number, "deployed")).to_vec();
-        assert_eq!(Stored::newest(secrets).unwrap().unwrap().revision, 10);
-        assert!(Stored::newest(Vec::new()).unwrap().is_none());
+        assert_eq!(StoredRevision::newest(secrets).unwrap().unwrap().revision, 10);
+        assert!(StoredRevision::newest(Vec::new()).unwrap().is_none());
         let mut broken = revision(1, "deployed");
         broken["data"]["release"] = json!(secret::encode("?"));
-        let error = Stored::newest(vec![broken]).err().unwrap();
+        let error = StoredRevision::newest(vec![broken]).err().unwrap();
         assert_eq!(
             error.to_string(),
             "Secret shop/web.v1 does not contain a Helm release"

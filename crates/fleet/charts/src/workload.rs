@@ -7,36 +7,33 @@ use api::kubernetes::{DAEMON_SETS, DEPLOYMENTS, JOBS, REPLICA_SETS, STATEFUL_SET
 
 use crate::manifest;
 
-/// The kinds that count.
+/// The workload kinds that affect availability.
 static KINDS: [ApiResource; 5] = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, REPLICA_SETS, JOBS];
 
 /// Selects the objects of all releases.
 pub const SELECTOR: &str = "app.kubernetes.io/managed-by=Helm";
 
-/// Names a workload.
+/// Identifies a workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workload {
-    /// Its kind.
     pub resource: &'static ApiResource,
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
 }
 
 /// The workloads in the manifest of a release in `namespace`.
-pub(crate) fn of_manifest(manifest: &str, namespace: &str) -> Vec<Workload> {
+pub(crate) fn from_manifest(manifest: &str, namespace: &str) -> Vec<Workload> {
     // CRDs can be megabytes, and need not be parsed.
     let candidates = manifest.split(manifest::SEPARATOR).filter(|text| {
         !text.contains("\nkind: CustomResourceDefinition") && KINDS.iter().any(|it| text.contains(&*it.kind))
     });
     let objects = candidates.flat_map(|text| manifest::objects(text, namespace));
     let workload = |object: Value| {
-        let is_its_kind = |it: &&ApiResource| {
+        let has_kind = |it: &&ApiResource| {
             it.kind == meta::kind(&object) && it.api_version() == meta::api_version(&object)
         };
         Some(Workload {
-            resource: KINDS.iter().find(is_its_kind)?,
+            resource: KINDS.iter().find(has_kind)?,
             namespace: meta::namespace(&object).to_owned(),
             name: meta::name(&object).to_owned(),
         })
@@ -44,12 +41,12 @@ pub(crate) fn of_manifest(manifest: &str, namespace: &str) -> Vec<Workload> {
     objects.filter_map(workload).collect()
 }
 
-/// What is kept of a workload in a watch cache.
+/// Projects a workload to the fields that a watch cache keeps.
 pub fn project(object: Value) -> Value {
-    let pick = |of: &Value, fields: &[&str]| -> Value {
+    let pick = |source: &Value, fields: &[&str]| -> Value {
         fields
             .iter()
-            .filter_map(|field| Some((*field, of.get(field)?.clone())))
+            .filter_map(|field| Some((*field, source.get(field)?.clone())))
             .collect()
     };
     json!({
@@ -60,8 +57,8 @@ pub fn project(object: Value) -> Value {
 }
 
 impl Workload {
-    /// What a Description reports of it, in the form of `manifestStatuses`. `live` is [`project`]ed. A Job that is gone
-    /// was cleaned up, and is not reported.
+    /// Returns the workload's entry in the format of `manifestStatuses`. `live` is [`project`]ed. A missing Job was
+    /// cleaned up, and is not reported.
     pub fn report(&self, live: Option<&Value>) -> Option<Value> {
         let mut entry = json!({
             "apiVersion": self.resource.api_version(), "kind": self.resource.kind,
@@ -88,7 +85,7 @@ mod tests {
             ---\napiVersion: example.com/v1\nkind: Job\nmetadata: {name: custom}\n\
             ---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\ndata:\n  a: |\n    ---\n    kind: Deployment\n\
             ---\nkind: List\nitems: [{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: d}}]\n";
-        let found = of_manifest(manifest, "shop");
+        let found = from_manifest(manifest, "shop");
         let names: Vec<String> = found
             .iter()
             .map(|it| format!("{} {}/{}", it.resource.kind, it.namespace, it.name))

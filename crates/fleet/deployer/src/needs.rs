@@ -64,7 +64,7 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         let name = meta::controller(it).map_or_else(|| meta::name(it).to_owned(), |owner| owner.name);
         let key = ObjectKey::new(meta::namespace(it), name);
         let claimed = Target::claimed_by(it).map(|it| release::id(&it));
-        let desired = Target::of(it).ok().filter(|_| !meta::is_deleting(it));
+        let desired = Target::from_release(it).ok().filter(|_| !meta::is_deleting(it));
         // The sweep for orphans leaves a claimed release to its HelmRelease.
         let held = claimed.clone().filter(|_| state.remover.is_none());
         let held = desired.map(|it| release::id(&it)).into_iter().chain(held);

@@ -72,7 +72,7 @@ pub async fn find_applied(member: &Client) -> Result<AppliedObjects, kubeio::Err
 
 /// Returns the marked Helm releases, each with its owner Description.
 async fn releases(member: &Client) -> Result<BTreeSet<(ObjectKey, ObjectId)>, kubeio::Error> {
-    let selector = ListOptions::labels(charts::marks::selector());
+    let selector = ListOptions::labels(charts::markers::selector());
     let secrets = member
         .list_all(&kubernetes::SECRETS, None, &selector)
         .await?

@@ -151,7 +151,7 @@ impl Helm {
                 )
                 .await?;
             let printed = printed.lines().next().unwrap_or_default();
-            Major::of(printed)
+            Major::parse(printed)
                 .ok_or_else(|| Error::NoBinary(format!("{binary:?} has the version {printed:?}")))
         };
         self.0.major.get_or_try_init(detect).await.copied()

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     fn source(repo: &str, version: &str) -> Source {
-        Source::of(&json!({"spec": {"repo": repo, "chart": "web", "version": version}})).unwrap()
+        Source::from_object(&json!({"spec": {"repo": repo, "chart": "web", "version": version}})).unwrap()
     }
 
     fn fill(pulls: &PullCache, source: &Source, size: Option<usize>) {

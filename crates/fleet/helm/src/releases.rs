@@ -254,12 +254,12 @@ impl Controller<'_> {
             self.requeue_removals();
         }
         // Another that names the same release may be its owner now.
-        if let Some(Ok(target)) = change.old.as_deref().map(Target::of) {
+        if let Some(Ok(target)) = change.old.as_deref().map(Target::from_release) {
             for other in self
                 .releases
                 .list()
                 .iter()
-                .filter(|it| Target::of(it).as_ref() == Ok(&target))
+                .filter(|it| Target::from_release(it).as_ref() == Ok(&target))
             {
                 self.queue.add(meta::name(other).to_owned());
             }

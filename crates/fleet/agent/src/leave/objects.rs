@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use api::kubernetes::{NAMESPACES, SECRETS};
 use api::{apps, labels};
-use charts::marks;
+use charts::markers;
 use charts::spec::Target;
-use charts::stored::{self, Stored};
+use charts::stored::{self, StoredRevision};
 use clock::Env;
 use deployer::outcome::Problem;
 use deployer::{KeepReason, Needs, Removal, RemovalResult, release};
@@ -35,9 +35,9 @@ pub(super) async fn prepare(
     }
     let ours = ListOptions::labels(format!(
         "{},{}={}",
-        marks::selector(),
+        markers::selector(),
         api::annotations::ORIGIN,
-        marks::CREATED
+        markers::CREATED
     ));
     if options.remove_objects
         && member
@@ -74,10 +74,10 @@ async fn mark_releases(member: &Client, hub: &Client, cluster_id: &str) -> Resul
                     &ListOptions::labels(stored::selector(&target)),
                 )
                 .await?;
-            let Ok(Some(stored)) = Stored::newest(secrets.items) else {
+            let Ok(Some(stored)) = StoredRevision::newest(secrets.items) else {
                 continue;
             };
-            let secret = marks::marked(&stored, marks::origin(release, &stored), release, &all);
+            let secret = markers::marked(&stored, markers::origin(release, &stored), release, &all);
             if secret != stored.secret {
                 member
                     .replace(&SECRETS, namespace, meta::name(&secret), &secret)

@@ -228,7 +228,7 @@ fn copy_of(release: &Value, source: Result<Option<Arc<Value>>, String>) -> Value
     });
     let usable = source.and_then(|secret| {
         let secret = secret.unwrap_or_default();
-        spec::Credentials::of(&secret).map_err(|error| error.to_string())?;
+        spec::Credentials::from_secret(&secret).map_err(|error| error.to_string())?;
         Ok(secret)
     });
     match usable {

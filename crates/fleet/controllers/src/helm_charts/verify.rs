@@ -152,7 +152,7 @@ impl Verifier<'_> {
     /// Returns the version that a HelmChart's spec resolves to. The error holds whether the chart is absent, and a
     /// message.
     async fn resolve(&self, key: &ObjectKey, object: &Value) -> Result<String, (bool, String)> {
-        let mut source = Source::of(object).map_err(|error| (false, error.to_string()))?;
+        let mut source = Source::from_object(object).map_err(|error| (false, error.to_string()))?;
         let secret = self.secrets.read(self.shared, key, object).await;
         if let Some(secret) = secret.map_err(|message| (false, message))? {
             source

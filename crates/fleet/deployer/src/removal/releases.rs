@@ -2,8 +2,8 @@
 
 use api::annotations::ORIGIN;
 use api::kubernetes::SECRETS;
-use charts::marks;
-use charts::stored::{self, Stored};
+use charts::markers;
+use charts::stored::{self, StoredRevision};
 use kubeio::{Discovery, ListOptions};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ impl Removal<'_> {
             ),
             Disposal::Release(reason) => {
                 self.pin_for(id, &reason).await?;
-                (marks::unmark(), RemovalResult::Released(reason))
+                (markers::unmark_patch(), RemovalResult::Released(reason))
             }
             Disposal::Delete => return self.prepare_uninstall(id, &stored, discovery).await,
         };
@@ -49,7 +49,7 @@ impl Removal<'_> {
     async fn prepare_uninstall(
         &self,
         id: &ObjectId,
-        stored: &Stored,
+        stored: &StoredRevision,
         discovery: &Discovery,
     ) -> Result<RemovalResult, Problem> {
         let objects = stored.objects();
@@ -84,7 +84,7 @@ impl Removal<'_> {
         if spared.is_empty() {
             return Ok(RemovalResult::Uninstall);
         }
-        let secret = stored.sparing(|it| spared.contains(&ObjectId::from_object(it)));
+        let secret = stored.without_objects(|it| spared.contains(&ObjectId::from_object(it)));
         let patch = json!({"data": secret.map_err(|error| unreadable(id, &error))?["data"]});
         let patched = self
             .patch(&SECRETS, &stored.secret, patch, RemovalResult::Uninstall)
@@ -129,7 +129,7 @@ impl Removal<'_> {
     }
 
     /// Returns the newest revision of a release, unless it is uninstalled.
-    pub(crate) async fn read_release(&self, id: &ObjectId) -> Result<Option<Stored>, Problem> {
+    pub(crate) async fn read_release(&self, id: &ObjectId) -> Result<Option<StoredRevision>, Problem> {
         let selector = ListOptions::labels(stored::selector(&release::target(id)));
         let secrets = match self
             .member
@@ -141,12 +141,12 @@ impl Removal<'_> {
             Err(error) if error.is_forbidden() && !(self.was_applied)(id) => return Ok(None),
             Err(error) => return Err(Problem::from_error(id, "list", &SECRETS, &error)),
         };
-        let newest = Stored::newest(secrets).map_err(|error| unreadable(id, &error))?;
+        let newest = StoredRevision::newest(secrets).map_err(|error| unreadable(id, &error))?;
         Ok(newest.filter(|it| it.info.status != "uninstalled"))
     }
 }
 
-fn unreadable(id: &ObjectId, error: &stored::Unreadable) -> Problem {
+fn unreadable(id: &ObjectId, error: &stored::DecodeError) -> Problem {
     let (id, message) = (id.clone(), error.to_string());
     Problem::Rejected { id, message }
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use api::{annotations, apps, kubernetes, reasons};
 use charts::command::Operation;
 use charts::plan::{self, Step};
-use charts::spec::{self, Invalid, Source, Target, Wanted};
+use charts::spec::{self, DesiredRelease, Source, SpecError, Target};
 use charts::status::{self, Failure, State};
-use charts::stored::{self, Stored};
-use charts::{archive, marks, output};
+use charts::stored::{self, StoredRevision};
+use charts::{archive, markers, output};
 use clock::Backoff;
 use futures::future::BoxFuture;
 use kubeio::{EventType, ListOptions, Outcome, Patch};
@@ -58,14 +58,14 @@ fn failed(reason: &'static str, message: impl ToString) -> PassError {
     PassError::Failed(Failure { reason, message })
 }
 
-impl From<Invalid> for PassError {
-    fn from(error: Invalid) -> Self {
+impl From<SpecError> for PassError {
+    fn from(error: SpecError) -> Self {
         failed("InvalidSpec", error)
     }
 }
 
-impl From<stored::Unreadable> for PassError {
-    fn from(error: stored::Unreadable) -> Self {
+impl From<stored::DecodeError> for PassError {
+    fn from(error: stored::DecodeError) -> Self {
         failed(reasons::HELM_RELEASE_FAILURE, error)
     }
 }
@@ -117,14 +117,14 @@ impl Controller<'_> {
                 release: Value::clone(&release),
                 retry,
                 has_run: false,
-                origin: marks::CREATED.to_owned(),
+                origin: markers::CREATED.to_owned(),
             };
             pass.run().await
         })
     }
 
     fn lock(&self, release: &Value) -> Option<Lock<'_>> {
-        let targets: Vec<Target> = Target::of(release)
+        let targets: Vec<Target> = Target::from_release(release)
             .into_iter()
             .chain(Target::claimed_by(release))
             .collect();
@@ -183,7 +183,10 @@ impl Pass<'_> {
     }
 
     async fn deploy(&mut self) -> Result<Outcome, PassError> {
-        let (config, desired) = (self.controller.config, Wanted::of(&self.release)?);
+        let (config, desired) = (
+            self.controller.config,
+            DesiredRelease::from_release(&self.release)?,
+        );
         let target = &desired.target;
         self.check_owner(&desired).await?;
         let mut stored = self.read(target).await?;
@@ -191,19 +194,19 @@ impl Pass<'_> {
             .as_ref()
             .filter(|it| !it.info.status.starts_with("uninstall"))
         {
-            self.origin = marks::origin(&self.release, stored).to_owned();
+            self.origin = markers::origin(&self.release, stored).to_owned();
         }
         let mut chart: Option<Arc<Chart>> = None;
         loop {
             let step = plan::step(&plan::View {
                 release: &self.release,
-                wanted: &desired,
+                desired: &desired,
                 stored: stored.as_ref(),
                 pulled: chart.as_ref().map(|it| it.version.as_str()),
                 now: config.env.now(),
             });
             // Remove the release in the previous namespace only once its successor can be installed.
-            if !matches!(step, Step::Pull(_) | Step::Refuse(_))
+            if !matches!(step, Step::Pull(_) | Step::Conflict(_))
                 && let Some(old) = plan::abandoned(&self.release)
             {
                 self.dispose(&old).await?;
@@ -220,7 +223,9 @@ impl Pass<'_> {
                     }
                     pulled => chart = Some(pulled?),
                 },
-                (Step::Keep | Step::Adopt, Some(stored), _) => return self.deployed(&desired, stored).await,
+                (Step::UpToDate | Step::Adopt, Some(stored), _) => {
+                    return self.deployed(&desired, stored).await;
+                }
                 (step @ (Step::Install | Step::Upgrade), _, Some(chart)) => {
                     let operation = if step == Step::Install {
                         Operation::Install
@@ -248,7 +253,7 @@ impl Pass<'_> {
                         .await?;
                     return Ok(Outcome::After(remaining.min(LOCK_POLL)));
                 }
-                (Step::Refuse(other), ..) => {
+                (Step::Conflict(other), ..) => {
                     let message = format!(
                         "release {target} already exists with the chart {other:?}; uninstall it, or rename \
                          the HelmChart"
@@ -265,7 +270,7 @@ impl Pass<'_> {
     }
 
     /// Fails if another HelmRelease owns the release with a different chart or values.
-    async fn check_owner(&self, desired: &Wanted) -> Result<(), PassError> {
+    async fn check_owner(&self, desired: &DesiredRelease) -> Result<(), PassError> {
         let all = self.controller.releases.list();
         if !plan::is_contested(&all, desired) {
             return Ok(());
@@ -291,14 +296,17 @@ impl Pass<'_> {
     /// values, if one exists.
     async fn roll_back(
         &mut self,
-        desired: &Wanted,
-        current: Option<&Stored>,
+        desired: &DesiredRelease,
+        current: Option<&StoredRevision>,
         failure: Failure,
     ) -> Result<Outcome, PassError> {
         let history = self
             .list(&desired.target, stored::history_selector(&desired.target))
             .await?;
-        let history: Vec<Stored> = history.into_iter().filter_map(|it| Stored::of(it).ok()).collect();
+        let history: Vec<StoredRevision> = history
+            .into_iter()
+            .filter_map(|it| StoredRevision::from_secret(it).ok())
+            .collect();
         // If the newest revision matches, it is the repository that was edited.
         let revision = plan::earlier_revision(desired, &history).filter(|revision| {
             current.is_some_and(|it| it.revision != *revision && it.info.status != "uninstalled")
@@ -320,15 +328,20 @@ impl Pass<'_> {
         Ok(listed.map_err(PassError::Member)?.items)
     }
 
-    async fn read(&self, target: &Target) -> Result<Option<Stored>, PassError> {
-        Ok(Stored::newest(
+    async fn read(&self, target: &Target) -> Result<Option<StoredRevision>, PassError> {
+        Ok(StoredRevision::newest(
             self.list(target, stored::selector(target)).await?,
         )?)
     }
 
     /// Marks a revision with its owner and origin, and with its inputs if it is in the desired state.
-    async fn mark(&self, stored: &Stored, origin: &str, inputs: Option<&str>) -> Result<(), PassError> {
-        let mut secret = marks::marked(stored, origin, &self.release, &self.controller.releases.list());
+    async fn mark(
+        &self,
+        stored: &StoredRevision,
+        origin: &str,
+        inputs: Option<&str>,
+    ) -> Result<(), PassError> {
+        let mut secret = markers::marked(stored, origin, &self.release, &self.controller.releases.list());
         if let Some(inputs) = inputs {
             meta::set_annotation(&mut secret, annotations::RELEASE_INPUTS, inputs);
         }
@@ -351,7 +364,11 @@ impl Pass<'_> {
         }
     }
 
-    async fn unlock(&self, target: &Target, pending: &Stored) -> Result<Option<Stored>, PassError> {
+    async fn unlock(
+        &self,
+        target: &Target,
+        pending: &StoredRevision,
+    ) -> Result<Option<StoredRevision>, PassError> {
         self.write(&pending.unlocked()?).await?;
         let note = format!(
             "revision {} of release {target} was left {}",
@@ -366,7 +383,7 @@ impl Pass<'_> {
         }
     }
 
-    async fn pull(&self, desired: &Wanted, version: String) -> Result<Arc<Chart>, PassError> {
+    async fn pull(&self, desired: &DesiredRelease, version: String) -> Result<Arc<Chart>, PassError> {
         let Controller { config, stop, .. } = self.controller;
         if config
             .approval
@@ -434,10 +451,10 @@ impl Pass<'_> {
     async fn apply(
         &mut self,
         operation: Operation,
-        desired: &Wanted,
+        desired: &DesiredRelease,
         chart: Option<&Chart>,
-        before: Option<&Stored>,
-    ) -> Result<Stored, PassError> {
+        before: Option<&StoredRevision>,
+    ) -> Result<StoredRevision, PassError> {
         let target = &desired.target;
         let spec = &self.release["spec"];
         if let Some(chart) = chart.filter(|_| spec["replaceCRDs"] == true && spec["skipCRDs"] != true) {
@@ -531,7 +548,11 @@ impl Pass<'_> {
         result.map_err(|error| PassError::from_helm(error, reasons::HELM_RELEASE_FAILURE, ""))
     }
 
-    async fn deployed(&mut self, desired: &Wanted, stored: &Stored) -> Result<Outcome, PassError> {
+    async fn deployed(
+        &mut self,
+        desired: &DesiredRelease,
+        stored: &StoredRevision,
+    ) -> Result<Outcome, PassError> {
         let inputs = desired.inputs();
         if stored.inputs() != Some(&inputs) {
             self.unguard_claims(stored).await?;
@@ -585,7 +606,7 @@ impl Pass<'_> {
     async fn publish(
         &mut self,
         state: &State,
-        claim: Option<(&Target, Option<&Stored>)>,
+        claim: Option<(&Target, Option<&StoredRevision>)>,
     ) -> Result<(), PassError> {
         self.write_status(state, claim).await?;
         // While a failed request is retried, its Description goes on showing the error.
@@ -598,7 +619,7 @@ impl Pass<'_> {
     async fn write_status(
         &mut self,
         state: &State,
-        claim: Option<(&Target, Option<&Stored>)>,
+        claim: Option<(&Target, Option<&StoredRevision>)>,
     ) -> Result<(), PassError> {
         let Some(mut patch) = status::release(&self.release, state, claim) else {
             return Ok(());

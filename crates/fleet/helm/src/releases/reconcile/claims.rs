@@ -5,7 +5,7 @@
 
 use api::annotations::HELM_RESOURCE_POLICY;
 use api::kubernetes::PERSISTENT_VOLUME_CLAIMS;
-use charts::stored::Stored;
+use charts::stored::StoredRevision;
 use kubeio::Patch;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use super::{Pass, PassError};
 const GUARDED: &str = "apps.tombolo.io/guarded";
 
 impl Pass<'_> {
-    pub(super) async fn guard_claims(&self, stored: &Stored) -> Result<(), PassError> {
+    pub(super) async fn guard_claims(&self, stored: &StoredRevision) -> Result<(), PassError> {
         self.annotate_claims(stored, |_, live| {
             let has_policy = meta::annotation(live, HELM_RESOURCE_POLICY).is_some();
             (!has_policy).then(|| json!({HELM_RESOURCE_POLICY: "keep", GUARDED: "true"}))
@@ -24,7 +24,7 @@ impl Pass<'_> {
         .await
     }
 
-    pub(super) async fn unguard_claims(&self, stored: &Stored) -> Result<(), PassError> {
+    pub(super) async fn unguard_claims(&self, stored: &StoredRevision) -> Result<(), PassError> {
         self.annotate_claims(stored, |rendered, live| {
             let policy = meta::annotation(rendered, HELM_RESOURCE_POLICY);
             meta::annotation(live, GUARDED).map(|_| json!({HELM_RESOURCE_POLICY: policy, GUARDED: null}))
@@ -35,7 +35,7 @@ impl Pass<'_> {
     /// Patches each claim of a revision with the annotations that `changes` derives from its rendered and live states.
     async fn annotate_claims(
         &self,
-        stored: &Stored,
+        stored: &StoredRevision,
         changes: fn(&Value, &Value) -> Option<Value>,
     ) -> Result<(), PassError> {
         let (member, claims) = (&self.controller.config.member, &PERSISTENT_VOLUME_CLAIMS);

@@ -4,7 +4,7 @@ use api::{apps, finalizers, reasons};
 use charts::command::Operation;
 use charts::spec::Target;
 use charts::status::State;
-use charts::{marks, plan};
+use charts::{markers, plan};
 use deployer::{KeepReason, RemovalResult};
 use kubeio::{EventType, Outcome, Patch};
 use machinery::meta;
@@ -44,7 +44,7 @@ impl Pass<'_> {
         let Some(stored) = self.read(target).await? else {
             return Ok(());
         };
-        self.mark(&stored, marks::origin(&self.release, &stored), None)
+        self.mark(&stored, markers::origin(&self.release, &stored), None)
             .await?;
         // A failed upgrade leaves the claims guarded.
         self.unguard_claims(&stored).await?;

@@ -1,4 +1,4 @@
-//! What Tombolo records on Helm's Secret of a release's newest revision: the marks that a delivered object has too.
+//! The ownership markers on Helm's Secret for a release's newest revision. They are the same as on delivered objects.
 
 use std::sync::Arc;
 
@@ -9,21 +9,21 @@ use serde_json::{Value, json};
 
 use crate::plan;
 use crate::spec::Target;
-use crate::stored::Stored;
+use crate::stored::StoredRevision;
 
 /// The origin of a release that Tombolo installed.
 pub const CREATED: &str = "created";
 /// The origin of a release that existed before.
 const ADOPTED: &str = "adopted";
 
-/// The label selector of the Secrets that may have marks.
+/// Returns the label selector for the Secrets that may have markers.
 pub fn selector() -> String {
     format!("owner=helm,{ORIGIN},status!=superseded")
 }
 
-/// Where a release came from. Without a label, as after Clusternet's agent or an interrupted install, it counts as created
-/// if the HelmRelease has claimed it and is older than its first revision.
-pub fn origin<'a>(release: &Value, stored: &'a Stored) -> &'a str {
+/// Returns a release's origin. Without a label, as after Clusternet's agent or an interrupted install, it counts as
+/// created if the HelmRelease has claimed it and is older than its first revision.
+pub fn origin<'a>(release: &Value, stored: &'a StoredRevision) -> &'a str {
     let time = |text: &str| text.parse::<Timestamp>().ok();
     let created = |object: &Value| time(object["metadata"]["creationTimestamp"].as_str()?);
     let is_claimed =
@@ -36,9 +36,9 @@ pub fn origin<'a>(release: &Value, stored: &'a Stored) -> &'a str {
     meta::label(&stored.secret, ORIGIN).unwrap_or(if is_claimed && is_older { CREATED } else { ADOPTED })
 }
 
-/// The Secret with the marks of a HelmRelease, one of `all`. A shared release keeps the owner that it has, and is kept if
-/// any of its HelmReleases asks for that.
-pub fn marked(stored: &Stored, origin: &str, release: &Value, all: &[Arc<Value>]) -> Value {
+/// Returns the Secret with the markers of `release`, which is one of `all`. A shared release keeps its current owner,
+/// and is annotated `keep` if any of its HelmReleases is.
+pub fn marked(stored: &StoredRevision, origin: &str, release: &Value, all: &[Arc<Value>]) -> Value {
     let description = |it: &Value| {
         let name = meta::controller(it).map_or_else(|| meta::name(it).to_owned(), |owner| owner.name);
         format!("{}.{name}", meta::namespace(it))
@@ -59,9 +59,9 @@ pub fn marked(stored: &Stored, origin: &str, release: &Value, all: &[Arc<Value>]
     secret
 }
 
-/// The merge patch that releases a release. It counts as adopted from then on: without a label, another HelmRelease that
-/// shared it would infer its origin again.
-pub fn unmark() -> Value {
+/// Returns the merge patch that gives up ownership of a release. It counts as adopted from then on, because without a
+/// label another HelmRelease that shared it would infer its origin again.
+pub fn unmark_patch() -> Value {
     json!({"metadata": {
         "labels": {ORIGIN: ADOPTED},
         "annotations": {OWNED_BY_DESCRIPTION: null, KEEP: null, RELEASE_INPUTS: null},
@@ -74,7 +74,7 @@ mod tests {
     use crate::fixtures::{release, stored};
 
     #[test]
-    fn a_release_without_a_label_is_ours_only_if_its_helm_release_came_first() {
+    fn an_unlabelled_release_is_created_only_if_its_helm_release_is_older() {
         let (before, after) = ("2026-01-02T14:04:05Z", "2026-01-02T14:04:06Z");
         for (created, status, label, expected) in [
             (before, json!({"namespace": "shop"}), None, CREATED),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_where_helm_ran_does_not_make_a_release_ours() {
+    fn clock_skew_does_not_make_a_release_count_as_created() {
         let (mut release, mut stored) = (release(&json!({})), stored(1, "deployed"));
         release["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
         release["status"] = json!({"namespace": "shop"});
@@ -109,7 +109,7 @@ mod tests {
         release["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
         release["status"] = json!({"namespace": "shop"});
         assert_eq!(origin(&release, &stored), CREATED);
-        machinery::patch::merge_patch(&mut stored.secret, &unmark());
+        machinery::patch::merge_patch(&mut stored.secret, &unmark_patch());
         assert_eq!(origin(&release, &stored), ADOPTED);
     }
 
