@@ -153,12 +153,12 @@ impl Cluster {
     }
 
     /// Returns a client that reaches this cluster over `link`.
-    pub(crate) fn client(&self, user: UserInfo, link: &Link, fuse: &Arc<KillSwitch>) -> Client {
+    pub(crate) fn client(&self, user: UserInfo, link: &Link, kill_switch: &Arc<KillSwitch>) -> Client {
         Client::from_service(Transport {
             endpoint: self.endpoint.clone(),
             identity: Identity::User(user),
             link: link.clone(),
-            kill_switch: fuse.clone(),
+            kill_switch: kill_switch.clone(),
             process: None,
         })
     }
@@ -304,7 +304,7 @@ pub(crate) struct Role {
     pub(crate) cluster: String,
     pub(crate) name: &'static str,
     /// Kills the role at a chosen write.
-    pub(crate) fuse: Arc<KillSwitch>,
+    pub(crate) kill_switch: Arc<KillSwitch>,
     /// The link for requests to its own cluster.
     pub(crate) link: Link,
     /// Whether the role should run.
@@ -327,7 +327,7 @@ impl Role {
             }
             let exit = tokio::select! {
                 biased;
-                () = self.fuse.triggered() => RoleExit::Killed,
+                () = self.kill_switch.triggered() => RoleExit::Killed,
                 _ = disabled.wait_for(|enabled| !*enabled) => RoleExit::Stopped,
                 exit = (self.run)() => RoleExit::Returned(exit),
             };

@@ -361,7 +361,7 @@ impl Fault {
                 after_writes,
                 moment,
             } => {
-                let kill_switch = &fleet.roles[role].fuse;
+                let kill_switch = &fleet.roles[role].kill_switch;
                 kill_at(kill_switch, after_writes, moment).await;
             }
             Self::FullDisk {

@@ -230,7 +230,7 @@ fn role(
     Arc::new(Role {
         cluster: cluster.name().to_owned(),
         name,
-        fuse: kill_switch,
+        kill_switch,
         link,
         enabled: watch::Sender::new(true),
         run: Box::new(move || run(client.clone(), env.clone())),
@@ -335,7 +335,7 @@ fn agent_role(
     Arc::new(Role {
         cluster: cluster.name().to_owned(),
         name: "agent",
-        fuse: kill_switch,
+        kill_switch,
         link,
         enabled: watch::Sender::new(true),
         run: Box::new(run),

@@ -183,7 +183,7 @@ impl Run<'_> {
                 .await
                 .map_err(to_text)?;
             if let Some(victim) = victim.filter(|_| round == ROUNDS * 3 / 4) {
-                victim.fuse.arm(1, KillPoint::After);
+                victim.kill_switch.arm(1, KillPoint::After);
             }
             tokio::time::sleep(pause()).await;
         }
