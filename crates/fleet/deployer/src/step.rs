@@ -221,10 +221,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_client_side_patch_leaves_nothing_to_do(before in object(), wanted in object(), others in object()) {
+        fn a_client_side_patch_leaves_nothing_to_do(before in object(), spec in object(), others in object()) {
             let mut live = widget(&before, "app").configuration(None);
             live["spec"] = others;
-            let desired = widget(&wanted, "app");
+            let desired = widget(&spec, "app");
             let (kind, body) = client_side_patch(&desired.configuration(Some(&live)), &live);
             prop_assert_eq!(kind, Patch::Merge);
             patch::merge_patch(&mut live, &body);
@@ -232,8 +232,8 @@ mod tests {
         }
 
         #[test]
-        fn additions_are_no_drift(wanted in object(), added in object()) {
-            let desired = widget(&wanted, "app");
+        fn additions_are_no_drift(spec in object(), added in object()) {
+            let desired = widget(&spec, "app");
             let mut live = desired.configuration(None);
             live["more"] = added.clone();
             live["status"] = added;
