@@ -387,7 +387,7 @@ fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
     let bound = list(&subscription["status"]["bindingClusters"]);
     let would_delete = |cluster: &&Value| {
         bound.contains(&json!(qualified_name(cluster)))
-            && sync::deployer_of(cluster) != sync::Deployer::Parent
+            && sync::deployer_of(cluster) != sync::Deployer::Hub
             && !list(&cluster["status"]["features"]).contains(&json!(DEMAND_FEATURE))
     };
     let reason = if meta::is_deleting(subscription) && !is_kept(subscription) {

@@ -203,7 +203,7 @@ async fn rollout_states(
             let state = rollout_states
                 .entry(meta::namespace(base).to_owned())
                 .or_default();
-            state.version = Some(rollout::short(version).to_owned());
+            state.version = Some(rollout::short_version(version).to_owned());
         }
     }
     for (cluster_namespace, wave) in rollout::waves(&rollouts, subscription, &bases, &member) {

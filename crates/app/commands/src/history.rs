@@ -132,7 +132,7 @@ fn normalize(mut template: Value) -> Value {
         _ => false,
     });
     if let Some(Value::Object(labels)) = metadata.get_mut("labels") {
-        labels.retain(|key, value| !distribution::labels::names_a_user(key, value));
+        labels.retain(|key, value| !distribution::labels::is_reference_label(key, value));
         // An override is labelled with the UID of its template.
         labels.retain(|key, value| !(is_override(&feed) && key.len() == 36 && *value == overridden));
     }

@@ -250,7 +250,7 @@ async fn find(hub: &Hub, text: &str) -> Result<Resolved, Error> {
     };
     let matching = all.into_iter().filter(|it| it["spec"]["subscription"] == name);
     let matching: Vec<Arc<Value>> = matching.map(Arc::new).collect();
-    Ok(match distribution::rollout::in_charge(&matching) {
+    Ok(match distribution::rollout::active(&matching) {
         Some(rollout) => Resolved::Rollout(Value::clone(rollout)),
         None => Resolved::Subscription(subscription),
     })
@@ -348,7 +348,7 @@ fn message<'a>(rollout: &'a Value, kind: &str) -> &'a str {
 /// Prints the waves and the failures.
 fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let status = &rollout["status"];
-    let short = |field: &str| distribution::rollout::short(text(status, field)).to_owned();
+    let short = |field: &str| distribution::rollout::short_version(text(status, field)).to_owned();
     writeln!(
         out,
         "target {}, stable {}, failed {}",

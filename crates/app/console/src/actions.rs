@@ -35,7 +35,7 @@ pub(crate) fn of_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
     let orders = ORDERS.into_iter().filter(|(_, order)| is_offered(*order));
     let action = |(label, order): (&'static str, RolloutOperation)| {
         let query = query_string(&[("rollout", meta::name(rollout)), ("version", version(rollout))]);
-        let short = distribution::rollout::short(version(rollout));
+        let short = distribution::rollout::short_version(version(rollout));
         Action {
             label,
             href: format!(

@@ -33,7 +33,7 @@ fn narrow_subscription(subscription: &Value, cluster: &Arc<Value>, descriptions:
     let mut own_descriptions = descriptions.to_vec();
     own_descriptions.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
     let feeds = Feed::all_from_spec(subscription);
-    let states = distribution::status::in_cluster(subscription, &feeds, cluster, &own_descriptions);
+    let states = distribution::status::feed_states(subscription, &feeds, cluster, &own_descriptions);
     let (mut statuses, mut causes) = (Vec::new(), Vec::new());
     for (feed, state) in feeds.iter().zip(states) {
         let (mut status, available) = (feed.to_value(), state.cause.is_none());

@@ -84,7 +84,7 @@ impl Snapshot {
     /// Returns the Rollout that controls a Subscription.
     pub fn rollout_of(&self, subscription: &Value) -> Option<Arc<Value>> {
         let matching = self.rollouts.iter().filter(|it| is_rollout_of(it, subscription));
-        distribution::rollout::in_charge(&matching.cloned().collect::<Vec<_>>()).cloned()
+        distribution::rollout::active(&matching.cloned().collect::<Vec<_>>()).cloned()
     }
 }
 

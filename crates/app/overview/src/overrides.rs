@@ -17,7 +17,7 @@ use crate::{Scope, Snapshot, cli_args, pluralize, qualified_name};
 /// Returns the overrides that users created.
 fn user_overrides(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Value>> {
     let all = snapshot.globalizations.iter().chain(&snapshot.localizations);
-    all.filter(|it| !meta::is_deleting(it) && !division::is_made_here(it))
+    all.filter(|it| !meta::is_deleting(it) && !division::is_generated(it))
 }
 
 fn feed_of(policy: &Value) -> Feed {

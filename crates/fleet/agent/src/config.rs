@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::clusters::SyncMode;
 use api::gates::{self, GateError};
-use distribution::services::export::Service;
+use distribution::services::export::FeatureGate;
 use machinery::names;
 
 use crate::error::ConfigError;
@@ -165,11 +165,11 @@ impl Gates {
     }
 
     /// Returns whether ServiceExports are served.
-    pub(crate) fn exports(self) -> Service {
+    pub(crate) fn exports(self) -> FeatureGate {
         if self.multi_cluster_service {
-            Service::On
+            FeatureGate::On
         } else {
-            Service::Off
+            FeatureGate::Off
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::{finalizers, kubernetes, labels, mcs};
 use clock::Env;
-use distribution::services::export::{self, Service, View};
+use distribution::services::export::{self, FeatureGate, View};
 use distribution::services::{self, ServiceId};
 use distribution::{Action, Plan};
 use kubeio::{
@@ -61,17 +61,17 @@ impl Exports {
     }
 
     /// Serves exports, or withdraws them if `service` is off. Returns when `stop` is cancelled.
-    pub(crate) async fn run(self, service: Service, stop: &CancellationToken) {
+    pub(crate) async fn run(self, service: FeatureGate, stop: &CancellationToken) {
         match service {
-            Service::On => self.serve(stop).await,
-            Service::Off => self.withdraw().await,
+            FeatureGate::On => self.serve(stop).await,
+            FeatureGate::Off => self.withdraw().await,
         }
         stop.cancelled().await;
     }
 
     async fn serve(&self, stop: &CancellationToken) {
         let version = self.member.await_version(Duration::from_mins(1), &self.env).await;
-        if !services::is_served_by(&version) {
+        if !services::is_supported_version(&version) {
             tracing::warn!(
                 version,
                 "cannot export Services: this cluster must run Kubernetes 1.21 or later"
@@ -126,7 +126,7 @@ impl Exports {
                     self.update_watches(informers, &mut sources);
                     vec![ServiceId::new(change.key.namespace, change.key.name)]
                 }
-                change = copies.next() => states(&change).filter_map(ServiceId::of_labels).collect(),
+                change = copies.next() => states(&change).filter_map(ServiceId::from_labels).collect(),
                 change = next(&mut sources) => {
                     let ids = exported_by(&change);
                     let is_exported = |id: &ServiceId| informers.exports.get_key(&key(id)).is_some();
@@ -179,11 +179,11 @@ impl Exports {
         }
         let plan = export::plan(&View {
             id: &id,
-            service: Service::On,
+            gate: FeatureGate::On,
             export: export.as_deref(),
             exported: exported.as_deref(),
             slices: &slices,
-            home: &self.namespace,
+            cluster_namespace: &self.namespace,
             copies: &informers.copies.list(),
             now: self.env.now(),
         });
@@ -291,7 +291,7 @@ impl Exports {
         let mut ids: BTreeSet<ServiceId> = copies
             .iter()
             .filter(|it| meta::label(it, labels::CREATED_BY) == Some(labels::CREATED_BY_AGENT))
-            .filter_map(|it| ServiceId::of_labels(it))
+            .filter_map(|it| ServiceId::from_labels(it))
             .collect();
         let served = exports
             .iter()
@@ -301,14 +301,14 @@ impl Exports {
         for id in &ids {
             let plan = export::plan(&View {
                 id,
-                service: Service::Off,
+                gate: FeatureGate::Off,
                 export: exports
                     .iter()
                     .find(|it| ObjectKey::of(it) == key(id))
                     .map(|it| &**it),
                 exported: None,
                 slices: &[],
-                home: &self.namespace,
+                cluster_namespace: &self.namespace,
                 copies: &copies,
                 now: self.env.now(),
             });
@@ -428,11 +428,11 @@ mod tests {
         let plan = |service: &Value, slice: Value| {
             export::plan(&View {
                 id: &id,
-                service: Service::On,
+                gate: FeatureGate::On,
                 export: Some(&export),
                 exported: Some(service),
                 slices: &[Arc::new(slice)],
-                home: "home",
+                cluster_namespace: "home",
                 copies: &[],
                 now: Timestamp::UNIX_EPOCH,
             })

@@ -210,7 +210,7 @@ fn deployer_mode(config: &Config, cluster: Option<&Value>) -> Mode {
     let mode = cluster.and_then(sync::mode).unwrap_or(config.sync_mode);
     match sync::deployer(mode, Some(config.gates.app_pusher)) {
         sync::Deployer::Agent => Mode::Deploy,
-        sync::Deployer::Parent => Mode::Observe,
+        sync::Deployer::Hub => Mode::Observe,
         sync::Deployer::Nobody(_) => Mode::Release,
     }
 }

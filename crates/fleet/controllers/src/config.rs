@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::gates::{self, GateError};
 use api::settle;
 use distribution::protection::InUse;
-use distribution::replicas::OwnKinds;
+use distribution::replicas::CustomKinds;
 use kubeio::ElectorConfig;
 
 /// A controller that `--controllers` can enable.
@@ -67,7 +67,7 @@ pub struct Config {
     /// Whether to create FeedInventories (the `FeedInventory` gate). If not, another controller must. Default true.
     pub feed_inventory: bool,
     /// The user-defined kinds whose replicas can be divided. Default none.
-    pub own_kinds: OwnKinds,
+    pub own_kinds: CustomKinds,
     /// What happens to a template that is deleted while in use (the `FeedInUseProtection` gate). Default: it is
     /// protected.
     pub in_use: InUse,
@@ -98,7 +98,7 @@ impl Default for Config {
             controllers: BTreeSet::from(Controller::ALL),
             workers: 10,
             feed_inventory: true,
-            own_kinds: OwnKinds::default(),
+            own_kinds: CustomKinds::default(),
             in_use: InUse::Protect,
             cluster_init: false,
             multi_cluster_service: false,

@@ -36,7 +36,7 @@ use kubeio::controller::{Context, Manager};
 use runtime::CancellationToken;
 
 pub use config::{Config, ConfigError, Controller};
-pub use distribution::replicas::OwnKind;
+pub use distribution::replicas::CustomKind;
 
 use crate::seal::Sealer;
 use crate::shared::Shared;

@@ -93,7 +93,7 @@ fn new_secret(env: &Env) -> Result<Value, sealing::Error> {
 }
 
 impl Seal for Sealer {
-    fn own_key(&self) -> String {
+    fn hub_key(&self) -> String {
         self.own.to_string()
     }
 
@@ -105,7 +105,7 @@ impl Seal for Sealer {
             .map_err(|error| error.to_string())
     }
 
-    fn holds(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool {
+    fn matches(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool {
         let has_same_key = key.parse::<PublicKey>().is_ok_and(|key| key.id() == sealed.key);
         has_same_key && self.fingerprints.holds(sealed, json)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{clusters, kubernetes, labels, mcs, reasons};
-use distribution::services::import::{self, Home, View};
+use distribution::services::import::{self, SourceCluster, View};
 use distribution::services::{self, ServiceId};
 use kubeio::controller::{Action, Controller, EventKind, Index, Next, Plan};
 use kubeio::{Change, Error, ListOptions, ObjectKey};
@@ -41,7 +41,7 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
         () = shared.context.stop().cancelled() => return,
         version = shared.client.await_version(Duration::from_secs(30), &shared.env) => version,
     };
-    if !services::is_served_by(&version) {
+    if !services::is_supported_version(&version) {
         tracing::warn!(
             version,
             "cannot import Services: the hub cluster must run Kubernetes 1.21 or later"
@@ -52,7 +52,7 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
         shared.cache(&mcs::SERVICE_IMPORTS),
         shared.cache(&kubernetes::ENDPOINT_SLICES),
     );
-    let service = |object: &Value| Vec::from_iter(ServiceId::of_labels(object));
+    let service = |object: &Value| Vec::from_iter(ServiceId::from_labels(object));
     let this = Imports {
         shared,
         imports: Index::new(imports, service),
@@ -121,13 +121,13 @@ async fn remove_derived(shared: &Shared) -> Result<(), Error> {
 /// Returns the job for an object in the namespace that a Service is imported into.
 fn import_job(object: &Value) -> Vec<Job> {
     let namespace = meta::namespace(object).to_owned();
-    Vec::from_iter(ServiceId::of_labels(object).map(|id| Job::Import { namespace, id }))
+    Vec::from_iter(ServiceId::from_labels(object).map(|id| Job::Import { namespace, id }))
 }
 
 impl Imports<'_> {
     fn import_changed(&self, change: &Change) -> Vec<Job> {
         if let Some(import) = change.new.as_deref()
-            && ServiceId::of_labels(import).is_none()
+            && ServiceId::from_labels(import).is_none()
             && !meta::is_deleting(import)
         {
             let note = format!(
@@ -148,7 +148,7 @@ impl Imports<'_> {
         if meta::label(slice, labels::CREATED_BY) != Some(labels::CREATED_BY_AGENT) {
             return import_job(slice);
         }
-        let Some(id) = ServiceId::of_labels(slice) else {
+        let Some(id) = ServiceId::from_labels(slice) else {
             return Vec::new();
         };
         let imports = self.imports.find(&id);
@@ -184,7 +184,7 @@ impl Imports<'_> {
     async fn plan(&self, job: Job) -> Result<Plan, Error> {
         let mut plan = match job {
             Job::Import { namespace, id } => self.plan_import(&namespace, &id).await?,
-            Job::Compare(id) => import::compare(&id, &self.slices.find(&id), &|namespace| {
+            Job::Compare(id) => import::plan_conflicts(&id, &self.slices.find(&id), &|namespace| {
                 self.cluster_of(namespace)
             }),
         };
@@ -220,15 +220,15 @@ impl Imports<'_> {
             namespace,
             imports,
             slices: &slices.into_values().collect::<Vec<_>>(),
-            home: &|namespace| self.cluster_of(namespace),
+            source_cluster: &|namespace| self.cluster_of(namespace),
             service: service.as_deref(),
         }))
     }
 
     /// Returns the cluster that a cluster namespace belongs to.
-    fn cluster_of(&self, namespace: &str) -> Option<Home> {
+    fn cluster_of(&self, namespace: &str) -> Option<SourceCluster> {
         let cluster_namespace = self.shared.cache(&kubernetes::NAMESPACES).get(None, namespace)?;
         let members = self.shared.cache(&clusters::MANAGED_CLUSTERS);
-        import::home(Some(&cluster_namespace), &members.list_namespace(namespace))
+        import::source_cluster(Some(&cluster_namespace), &members.list_namespace(namespace))
     }
 }

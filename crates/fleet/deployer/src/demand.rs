@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::annotations::{KEEP, VERSION};
 use api::feed::Feed;
 use api::labels;
-use distribution::base::name_of_base;
+use distribution::base::base_name;
 use futures::future::BoxFuture;
 use kubeio::ObjectKey;
 use machinery::json::items;
@@ -83,7 +83,7 @@ pub(crate) struct Base {
 impl Demand {
     /// Returns the Subscription that a Description belongs to.
     pub(crate) fn owner(&self, description: &str) -> Option<&Entry> {
-        let base = name_of_base(description)?;
+        let base = base_name(description)?;
         let mut all = self.subscriptions.iter();
         all.find(|it| it.base.as_ref().is_some_and(|it| it.name == base))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::annotations::{OVERRIDES, VERSION};
 use charts::spec::Target;
-use distribution::base::name_of_base;
+use distribution::base::base_name;
 use kubeio::ObjectKey;
 use machinery::meta;
 use serde_json::Value;
@@ -36,9 +36,8 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
     let mut needs = Needs::default();
     let subscription = state.demand.owner(&state.owner.name);
     let is_terminating = subscription.is_some_and(|it| it.base.as_ref().is_some_and(|it| it.terminating));
-    let is_sibling = |key: &ObjectKey| {
-        name_of_base(&key.name).is_some_and(|base| name_of_base(&state.owner.name) == Some(base))
-    };
+    let is_sibling =
+        |key: &ObjectKey| base_name(&key.name).is_some_and(|base| base_name(&state.owner.name) == Some(base));
     let is_live = |key: &ObjectKey, it: &Value| !(meta::is_deleting(it) || is_terminating && is_sibling(key));
     let mut applied: Vec<(ObjectKey, ObjectId)> = Vec::new();
     for description in state.descriptions {
@@ -116,7 +115,7 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
 
 /// Adds what one Subscription needs beyond its Descriptions.
 fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
-    let owner_base = name_of_base(&state.owner.name).unwrap_or_default();
+    let owner_base = base_name(&state.owner.name).unwrap_or_default();
     let description = state
         .descriptions
         .iter()
@@ -147,7 +146,7 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
     };
     list.extend(objects.iter().map(|id| (id.clone(), name.clone())));
     // The names that its overrides give to its objects are known only once it is rendered.
-    let belongs_to_base = |it: &Arc<Value>| name_of_base(meta::name(it)) == base.map(|it| it.name.as_str());
+    let belongs_to_base = |it: &Arc<Value>| base_name(meta::name(it)) == base.map(|it| it.name.as_str());
     if has_overrides && !(base.is_some() && state.descriptions.iter().any(belongs_to_base)) {
         let similar = |id: &&ObjectId| objects.iter().any(|it| it.is(&id.kind.group, &id.kind.kind));
         needs.undecided.extend(

@@ -1,4 +1,4 @@
-//! What the plans of this crate share beyond `reconcile`'s actions.
+//! Helpers that this crate's plans share, on top of the actions in `reconcile`.
 
 use api::{apps, finalizers, reasons};
 use machinery::meta;
@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::labels;
 
-/// The reason of the event about an object that reports an action's failure; none for the usual one.
-pub fn failure_reason(action: &Action, about: &Value) -> Option<&'static str> {
+/// Returns the reason of the event on `subject` that reports an action's failure, or `None` for the default reason.
+pub fn failure_reason(action: &Action, subject: &Value) -> Option<&'static str> {
     let (resource, patch) = match action {
         Action::Create { resource, .. }
         | Action::Apply { resource, .. }
@@ -17,7 +17,7 @@ pub fn failure_reason(action: &Action, about: &Value) -> Option<&'static str> {
         Action::Patch { resource, patch, .. } => (resource, Some(patch)),
         Action::Event { .. } => return None,
     };
-    let kind = meta::kind(about);
+    let kind = meta::kind(subject);
     if kind == resource.kind {
         let finalizers = patch.and_then(|patch| patch["metadata"]["finalizers"].as_array());
         let is_added = finalizers.is_some_and(|all| all.iter().any(|it| it == finalizers::APP));
@@ -30,30 +30,30 @@ pub fn failure_reason(action: &Action, about: &Value) -> Option<&'static str> {
         .then_some(reasons::FAILED_SYNCING_LOCALIZATION)
 }
 
-/// The patch that gives an object the finalizer of ours, the labels and the controller that are wanted of it, and
-/// exactly this spec; `None` if it has them.
-pub(crate) fn correction(have: &Value, wanted: &Value, spec: &Value) -> Option<Value> {
-    let untouched = json!({"metadata": {}});
-    let is_detached = meta::annotation(have, api::annotations::DETACHED).is_some();
-    let finalizer = add_finalizer(have, finalizers::APP).filter(|_| !is_detached);
-    let mut patch = finalizer.unwrap_or_else(|| untouched.clone());
-    if let Some(labels) = meta::labels(wanted) {
-        let missing = labels::missing(have, labels);
+/// Returns the patch that gives an object the app finalizer, the desired labels and controller reference, and exactly
+/// `spec`, or `None` if it is up to date.
+pub(crate) fn update_patch(current: &Value, desired: &Value, spec: &Value) -> Option<Value> {
+    let empty = json!({"metadata": {}});
+    let is_detached = meta::annotation(current, api::annotations::DETACHED).is_some();
+    let finalizer = add_finalizer(current, finalizers::APP).filter(|_| !is_detached);
+    let mut patch = finalizer.unwrap_or_else(|| empty.clone());
+    if let Some(labels) = meta::labels(desired) {
+        let missing = labels::missing(current, labels);
         if !missing.is_empty() {
             patch["metadata"]["labels"] = Value::Object(missing);
         }
     }
     let controller = |object: &Value| meta::controller(object).map(|owner| owner.uid);
-    if controller(have) != controller(wanted) {
-        patch["metadata"]["ownerReferences"] = wanted["metadata"]["ownerReferences"].clone();
+    if controller(current) != controller(desired) {
+        patch["metadata"]["ownerReferences"] = desired["metadata"]["ownerReferences"].clone();
     }
-    if have["spec"] != *spec {
-        patch["spec"] = replacing(&have["spec"], spec);
+    if current["spec"] != *spec {
+        patch["spec"] = replacing(&current["spec"], spec);
     }
-    (patch != untouched).then_some(patch)
+    (patch != empty).then_some(patch)
 }
 
-/// A merge patch's content that leaves exactly `new` of the fields of `old`.
+/// Returns a merge patch that sets the fields of `new` and removes the other top-level fields of `old`.
 pub fn replacing(old: &Value, new: &Value) -> Value {
     let mut patch = new.clone();
     if let (Value::Object(old), Value::Object(patch)) = (old, &mut patch) {
@@ -71,17 +71,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_told_under_the_peers_reason() {
-        let of = |resource: &ApiResource| json!({"kind": resource.kind, "metadata": {"namespace": "n", "name": "x", "uid": "u"}});
-        let (subscription, base) = (of(&apps::SUBSCRIPTIONS), of(&apps::BASES));
+    fn reports_failures_with_clusternets_reasons() {
+        let object_of = |resource: &ApiResource| json!({"kind": resource.kind, "metadata": {"namespace": "n", "name": "x", "uid": "u"}});
+        let (subscription, base) = (object_of(&apps::SUBSCRIPTIONS), object_of(&apps::BASES));
         let finalizer = add_finalizer(&subscription, finalizers::APP).unwrap();
         let mut held = subscription.clone();
         held["metadata"]["finalizers"] = json!([finalizers::APP, "others"]);
         let released = remove_finalizers(&held, &[finalizers::APP]).unwrap();
-        let patch =
-            |resource: &ApiResource, patch: &Value| Action::patch(resource, &of(resource), patch.clone());
+        let patch = |resource: &ApiResource, patch: &Value| {
+            Action::patch(resource, &object_of(resource), patch.clone())
+        };
         let spec = json!({"spec": {}});
-        for (about, action, expected) in [
+        for (subject, action, expected) in [
             (
                 &subscription,
                 patch(&apps::SUBSCRIPTIONS, &finalizer),
@@ -103,7 +104,7 @@ mod tests {
                 &base,
                 Action::Create {
                     resource: apps::LOCALIZATIONS,
-                    object: of(&apps::LOCALIZATIONS),
+                    object: object_of(&apps::LOCALIZATIONS),
                 },
                 Some("FailedSyncingLocalization"),
             ),
@@ -111,7 +112,7 @@ mod tests {
             (&subscription, patch(&apps::MANIFESTS, &spec), None),
             (&subscription, Action::normal(&subscription, "Synced", "x"), None),
         ] {
-            assert_eq!(failure_reason(&action, about), expected, "{action:?}");
+            assert_eq!(failure_reason(&action, subject), expected, "{action:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Base → Descriptions: everything one cluster gets of one Subscription, as the objects that it is to have.
+//! Renders a Base into Descriptions: the objects that one cluster receives for one Subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,52 +10,48 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use machinery::meta::{self, OwnerReference};
 use serde_json::{Value, json};
 
-use crate::action::{Action, Next, Plan, add_finalizer, correction, remove_finalizers};
+use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers, update_patch};
 use crate::division::{self, Division};
 use crate::feed::{self, Feed};
-use crate::floor;
 use crate::kept;
 use crate::labels as names;
+use crate::min_available;
 use crate::overrides::{self, Applied, OverrideError, Overrides};
 use crate::pack::{self, Item, PackError, Packing, TooLarge};
 use crate::release;
 use crate::version::Version;
 
-/// The longest reason that is kept with a Base, in bytes, and the longest list of overrides with a Description.
+/// The maximum length in bytes of a Base's blocked reason and of a Description's list of overrides.
 const TEXT_LIMIT: usize = 500;
-/// What we note on a Description.
-const NOTES: [&str; 3] = [
+/// The annotations that are kept in sync on a Description.
+const SYNCED_ANNOTATIONS: [&str; 3] = [
     annotations::VERSION,
     annotations::OVERRIDES,
     annotations::DROPPED_OVERRIDES,
 ];
 
-/// What a Base's Descriptions are made of.
+/// The source of a Base's content.
 #[derive(Clone)]
 pub enum Content<'a> {
-    /// The templates as they are now: no Rollout has a say.
+    /// The current templates, when no Rollout manages the Base.
     Current,
-    /// A version, as a Rollout says.
+    /// The version that a Rollout assigned.
     Version(&'a Version),
-    /// What they are made of now, for the time being; why, for people.
+    /// The existing Descriptions, unchanged for now, with a human-readable reason.
     Held(String),
 }
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone)]
 pub struct View<'a> {
-    /// The Base.
     pub base: &'a Value,
-    /// What it is made of.
     pub content: Content<'a>,
-    /// The template of a feed.
+    /// Looks up a feed's template.
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
-    /// Every Description that carries the Base's uid, or has the name of one of its Descriptions: labels are the child's
-    /// to write, and names nobody's to change.
+    /// The Descriptions that are labelled with the Base's UID or have one of its Description names. The member can edit
+    /// labels, but names are immutable.
     pub descriptions: &'a [Arc<Value>],
-    /// What changes templates on their way.
     pub overrides: &'a Overrides<'a>,
-    /// What large objects are kept with.
     pub packing: &'a Packing<'a>,
 }
 
@@ -88,24 +84,24 @@ impl Deployer {
     }
 }
 
-/// The names that a Base's Descriptions have, whether they are there or not.
+/// Returns the names of a Base's Descriptions, whether or not they exist.
 pub fn description_names(base: &str) -> impl Iterator<Item = String> {
     Deployer::ALL.into_iter().map(move |deployer| deployer.name(base))
 }
 
-/// The name of the Base that a Description of this name is made of.
-pub fn name_of_base(description: &str) -> Option<&str> {
+/// Returns the name of the Base that a Description belongs to.
+pub fn base_name(description: &str) -> Option<&str> {
     Deployer::ALL
         .into_iter()
         .find_map(|deployer| description.strip_suffix(deployer.suffix()))
 }
 
-/// What to do about a Base.
+/// Reconciles a Base.
 pub fn plan(view: &View<'_>) -> Plan {
     plan_without(view, &[])
 }
 
-/// What to do about a Base whose cluster is not to get some of its feeds yet.
+/// Reconciles a Base, leaving out the feeds that its cluster must not receive yet.
 pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
     let base = view.base;
     if meta::is_deleting(base) {
@@ -128,7 +124,7 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
         }
     }
     let mut rest = Plan::default();
-    let blocked = fill(view, withheld, &mut rest).err().map(short);
+    let blocked = sync_descriptions(view, withheld, &mut rest).err().map(truncate);
     if meta::annotation(base, annotations::BLOCKED) != blocked.as_deref() {
         patch["metadata"]["annotations"][annotations::BLOCKED] = json!(blocked);
     }
@@ -140,30 +136,29 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
     plan
 }
 
-/// Makes a Base's Descriptions what they should be.
+/// Plans the writes that bring a Base's Descriptions up to date.
 ///
 /// # Errors
-/// Why they are not what is wanted now. That somebody holds them back is no error.
-fn fill(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), String> {
+/// Why they cannot be updated now. [`Content::Held`] is not an error.
+fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), String> {
     let base = view.base;
     let feeds = Feed::all_from_spec(base);
     let found: Vec<(&Feed, Option<Arc<Value>>)> =
         feeds.iter().map(|feed| (feed, (view.template)(feed))).collect();
     if let Some(division) = view.overrides.division {
         division::plan_localizations(base, division, view.overrides.localizations, plan);
-        if let Division::Unknown { reason, why } = division {
-            plan.next = Next::Blocked(why.clone());
+        if let Division::Unknown { reason, message } = division {
+            plan.next = Next::Blocked(message.clone());
             let Some(reason) = reason else {
                 return Ok(());
             };
-            plan.push(Action::warning(base, reason, why.clone()));
-            return Err(why.clone());
+            plan.push(Action::warning(base, reason, message.clone()));
+            return Err(message.clone());
         }
     }
-    let done = match &view.content {
-        Content::Current => {
-            templates(base, &found, plan).and_then(|templates| describe(view, templates, withheld, plan))
-        }
+    let result = match &view.content {
+        Content::Current => templates(base, &found, plan)
+            .and_then(|templates| render_and_sync(view, templates, withheld, plan)),
         Content::Version(version) => {
             let overrides = Overrides {
                 globalizations: version.globalizations(),
@@ -174,30 +169,30 @@ fn fill(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), Strin
                 overrides: &overrides,
                 ..view.clone()
             };
-            describe(&view, templates, withheld, plan)
+            render_and_sync(&view, templates, withheld, plan)
         }
-        Content::Held(why) => {
-            plan.next = Next::Blocked(why.clone());
+        Content::Held(message) => {
+            plan.next = Next::Blocked(message.clone());
             Ok(())
         }
     };
-    if let Err(why) = &done {
-        plan.next = Next::Blocked(why.clone());
+    if let Err(message) = &result {
+        plan.next = Next::Blocked(message.clone());
     }
-    done
+    result
 }
 
-/// A text that fits among annotations.
-fn short(mut why: String) -> String {
-    if why.len() > TEXT_LIMIT {
-        let end = (0..=TEXT_LIMIT).rev().find(|end| why.is_char_boundary(*end));
-        why.truncate(end.unwrap_or(0));
-        why.push('…');
+/// Truncates a message so that it fits in an annotation.
+fn truncate(mut message: String) -> String {
+    if message.len() > TEXT_LIMIT {
+        let end = (0..=TEXT_LIMIT).rev().find(|end| message.is_char_boundary(*end));
+        message.truncate(end.unwrap_or(0));
+        message.push('…');
     }
-    why
+    message
 }
 
-/// Descriptions go first, then the references, then the Base.
+/// Deletes the Descriptions and, once they are gone, removes the Base's finalizer.
 fn plan_deletion(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     if !view.descriptions.is_empty() {
@@ -216,7 +211,7 @@ fn plan_deletion(view: &View<'_>) -> Plan {
     plan
 }
 
-/// Every template that goes out, or why nothing of the Base is delivered: one missing feed holds back all of them.
+/// Returns all templates, or why the Base is blocked. One missing feed blocks all of them.
 fn templates<'a>(
     base: &Value,
     found: &'a [(&'a Feed, Option<Arc<Value>>)],
@@ -225,9 +220,9 @@ fn templates<'a>(
     let mut templates = Vec::new();
     let mut problems = Vec::new();
     for (feed, template) in found {
-        if let Some(trouble) = feed::trouble(feed, template.as_deref()) {
-            plan.push(trouble.event(base));
-            problems.push(trouble.note);
+        if let Some(blocker) = feed::blocker(feed, template.as_deref()) {
+            plan.push(blocker.event(base));
+            problems.push(blocker.note);
         } else if let Some(template) = template.as_deref() {
             templates.push((*feed, template));
         }
@@ -239,28 +234,28 @@ fn templates<'a>(
     }
 }
 
-/// Makes a Base's Descriptions of its templates.
+/// Renders the templates and plans the writes to the Base's Descriptions.
 ///
 /// # Errors
-/// Why they cannot be made of them.
-fn describe(
+/// Why the templates cannot be rendered.
+fn render_and_sync(
     view: &View<'_>,
     mut templates: Vec<(&Feed, &Value)>,
     withheld: &[Feed],
     plan: &mut Plan,
 ) -> Result<(), String> {
     templates.retain(|(feed, _)| !withheld.contains(feed));
-    let Built {
-        descriptions: wanted,
-        pieces,
-        left,
-    } = build(view, &templates).map_err(|error| {
-        let why = error.to_string();
+    let Rendered {
+        descriptions: desired,
+        chunks,
+        too_large,
+    } = render(view, &templates).map_err(|error| {
+        let message = error.to_string();
         let reason = reasons::FAILED_APPLYING_OVERRIDES;
-        plan.push(Action::warning(view.base, reason, why.clone()));
-        why
+        plan.push(Action::warning(view.base, reason, message.clone()));
+        message
     })?;
-    let charts = wanted
+    let charts = desired
         .iter()
         .find(|it| it["spec"]["deployer"] == Deployer::Helm.as_str());
     let digest = charts.map(release::digest);
@@ -268,33 +263,33 @@ fn describe(
         let patch = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest}}});
         plan.push(Action::patch(&apps::BASES, view.base, patch));
     }
-    // What a Description refers to is there before it.
-    for object in pieces {
+    // Payloads are created before the Description that references them.
+    for object in chunks {
         let resource = payloads::PAYLOADS;
         plan.push(Action::Create { resource, object });
     }
-    for object in &wanted {
+    for object in &desired {
         sync_description(view, object, plan);
     }
     for description in view.descriptions {
-        let kept = wanted
+        let is_desired = desired
             .iter()
             .any(|object| meta::name(object) == meta::name(description));
-        if !kept && !meta::is_deleting(description) {
+        if !is_desired && !meta::is_deleting(description) {
             delete_description(view, description, plan);
         }
     }
-    if left.is_empty() {
+    if too_large.is_empty() {
         return Ok(());
     }
-    let why: Vec<String> = left.iter().map(ToString::to_string).collect();
-    let why = why.join("; ");
+    let message: Vec<String> = too_large.iter().map(ToString::to_string).collect();
+    let message = message.join("; ");
     plan.push(Action::warning(
         view.base,
         reasons::FAILED_SYNCING_DESCRIPTION,
-        why.clone(),
+        message.clone(),
     ));
-    Err(why)
+    Err(message)
 }
 
 fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
@@ -308,10 +303,10 @@ fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
 
 fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
     let name = format!("{}/{}", meta::namespace(object), meta::name(object));
-    let Some(have) = view
+    let Some(current) = view
         .descriptions
         .iter()
-        .find(|have| meta::name(have) == meta::name(object))
+        .find(|current| meta::name(current) == meta::name(object))
     else {
         plan.push(Action::Create {
             resource: apps::DESCRIPTIONS,
@@ -321,34 +316,33 @@ fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
         plan.push(Action::normal(view.base, reasons::DESCRIPTION_CREATED, note));
         return;
     };
-    if meta::is_deleting(have) {
+    if meta::is_deleting(current) {
         plan.next = Next::Blocked(format!("waiting for Description {name} to be deleted"));
         return;
     }
-    let mut patch = correction(have, object, &object["spec"]);
+    let mut patch = update_patch(current, object, &object["spec"]);
     if let Some(patch) = patch.as_mut().filter(|it| it.get("spec").is_some()) {
-        let kept = kept::annotation(have, &object["spec"], view.template);
-        if meta::annotation(have, kept::ANNOTATION) != kept.as_deref() {
+        let kept = kept::annotation(current, &object["spec"], view.template);
+        if meta::annotation(current, kept::ANNOTATION) != kept.as_deref() {
             patch["metadata"]["annotations"][kept::ANNOTATION] = json!(kept);
         }
     }
-    for note in NOTES {
+    for note in SYNCED_ANNOTATIONS {
         let text = meta::annotation(object, note);
-        if meta::annotation(have, note) != text {
+        if meta::annotation(current, note) != text {
             let patch = patch.get_or_insert_with(|| json!({"metadata": {}}));
             patch["metadata"]["annotations"][note] = json!(text);
         }
     }
     if let Some(patch) = patch {
-        plan.push(Action::patch(&apps::DESCRIPTIONS, have, patch));
+        plan.push(Action::patch(&apps::DESCRIPTIONS, current, patch));
         let note = format!("Description {name} updated");
         plan.push(Action::normal(view.base, reasons::DESCRIPTION_UPDATED, note));
     }
 }
 
-/// Why Descriptions cannot be made.
 #[derive(Debug, thiserror::Error)]
-enum BuildError {
+enum RenderError {
     #[error(transparent)]
     Override(#[from] OverrideError),
     #[error(transparent)]
@@ -357,53 +351,53 @@ enum BuildError {
     Document(Feed),
 }
 
-/// The objects that a cluster would get anew, otherwise or no more, were its Descriptions made of these templates.
-pub fn changes(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet<Feed> {
-    let have = entries(view.descriptions.iter().map(|it| &**it));
-    let Ok(built) = build(view, templates) else {
-        return have.into_keys().collect();
+/// Returns the feeds that would be added, changed or removed if the Descriptions were rendered from `templates`.
+pub fn changed_feeds(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet<Feed> {
+    let current = entries(view.descriptions.iter().map(|it| &**it));
+    let Ok(rendered) = render(view, templates) else {
+        return current.into_keys().collect();
     };
-    let wanted = entries(built.descriptions.iter());
-    let differs = |feed: &&Feed| have.get(feed) != wanted.get(feed);
-    have.keys()
-        .chain(wanted.keys())
+    let desired = entries(rendered.descriptions.iter());
+    let differs = |feed: &&Feed| current.get(feed) != desired.get(feed);
+    current
+        .keys()
+        .chain(desired.keys())
         .filter(differs)
         .cloned()
         .collect()
 }
 
-/// What Descriptions have of each object.
+/// Returns the raw entries of Descriptions, by feed.
 fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, [&'a Value; 2]> {
     let mut entries = BTreeMap::new();
     for description in descriptions {
         let spec = &description["spec"];
         for (index, chart) in spec["charts"].as_array().into_iter().flatten().enumerate() {
             entries.insert(
-                feed::of_chart(chart),
+                feed::from_chart(chart),
                 [&spec["raw"][index], &spec["chartRaw"][index]],
             );
         }
         if spec["deployer"] != Deployer::Helm.as_str() {
-            let read = entry::raw(description).iter();
-            let read = read.filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)));
-            entries.extend(read.map(|(feed, raw)| (feed, [raw, &Value::Null])));
+            let objects = entry::raw(description).iter();
+            let objects = objects.filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)));
+            entries.extend(objects.map(|(feed, raw)| (feed, [raw, &Value::Null])));
         }
     }
     entries
 }
 
-/// What comes of a Base.
+/// The result of rendering a Base.
 #[derive(Default)]
-struct Built {
-    /// The Descriptions as they should be.
+struct Rendered {
     descriptions: Vec<Value>,
-    /// The pieces of payloads that they need and that are not there.
-    pieces: Vec<Value>,
-    /// What is not in them as it is now.
-    left: Vec<TooLarge>,
+    /// The payload chunks that the Descriptions need and that are not stored yet.
+    chunks: Vec<Value>,
+    /// The objects that were left out or not updated.
+    too_large: Vec<TooLarge>,
 }
 
-fn build(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Built, BuildError> {
+fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, RenderError> {
     let (mut charts, mut manifests) = (Vec::new(), Vec::new());
     for (feed, template) in templates {
         if feed.is_chart() {
@@ -412,20 +406,20 @@ fn build(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Built, BuildE
             manifests.push((*feed, *template));
         }
     }
-    let mut built = Built::default();
+    let mut rendered = Rendered::default();
     if !charts.is_empty() {
         let (mut names, mut raw, mut chart_raw) = (Vec::new(), Vec::new(), Vec::new());
         let mut applied = Applied::default();
         for (feed, chart) in charts {
             names.push(json!({"namespace": feed.namespace, "name": feed.name}));
             let (values, chart) = overrides::chart(view.overrides, feed, chart, &mut applied)?;
-            // A definition's bytes are at least one (format `byte`): no values are a blank, as Clusternet writes them.
+            // The CRD's format `byte` rejects an empty string, so empty values are one space, as in Clusternet.
             let values = if values.is_empty() { " " } else { values.as_str() };
             raw.push(json!(BASE64.encode(values)));
             chart_raw.push(encode(&chart));
         }
         let spec = json!({"charts": names, "raw": raw, "chartRaw": chart_raw});
-        built
+        rendered
             .descriptions
             .push(description(view, Deployer::Helm, spec, &applied));
     }
@@ -433,34 +427,34 @@ fn build(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Built, BuildE
         let (mut items, mut applied) = (Vec::new(), Applied::default());
         for (feed, manifest) in manifests {
             let object = overrides::manifest(view.overrides, feed, manifest, &mut applied)?;
-            let becomes = Feed::from_object(&object);
-            if entry::is_document(&becomes) {
-                return Err(BuildError::Document(becomes));
+            let rendered_feed = Feed::from_object(&object);
+            if entry::is_document(&rendered_feed) {
+                return Err(RenderError::Document(rendered_feed));
             }
             let division = view.overrides.division;
-            let is_read = floor::tells_readiness(feed)
+            let must_inline = min_available::reports_readiness(feed)
                 || feed.kind == "DaemonSet"
                 || object["spec"]["replicas"].is_u64()
                 || stateful::is_stateful_object(&object)
                 || division.is_some_and(|it| it.share(feed).is_some());
-            items.push(Item { object, is_read });
+            items.push(Item { object, must_inline });
         }
         let name = Deployer::Generic.name(meta::name(view.base));
-        let have = view.descriptions.iter().find(|it| meta::name(it) == name);
+        let current = view.descriptions.iter().find(|it| meta::name(it) == name);
         let clusters = view.overrides.clusters;
         let packed = pack::pack(
             items,
             clusters.first().map(|it| &**it),
-            have.map(|it| &**it),
+            current.map(|it| &**it),
             view.packing,
         )?;
-        (built.pieces, built.left) = (packed.pieces, packed.left);
+        (rendered.chunks, rendered.too_large) = (packed.chunks, packed.too_large);
         let spec = json!({"raw": packed.raw});
-        built
+        rendered
             .descriptions
             .push(description(view, Deployer::Generic, spec, &applied));
     }
-    Ok(built)
+    Ok(rendered)
 }
 
 fn encode(object: &Value) -> Value {
@@ -477,7 +471,7 @@ fn description(view: &View<'_>, deployer: Deployer, mut spec: Value, applied: &A
         "apiVersion": apps::DESCRIPTIONS.api_version(), "kind": apps::DESCRIPTIONS.kind,
         "metadata": {
             "namespace": meta::namespace(base), "name": deployer.name(meta::name(base)),
-            "labels": names::descent(&apps::BASES, base), "finalizers": [finalizers::APP],
+            "labels": names::inherited(&apps::BASES, base), "finalizers": [finalizers::APP],
             "ownerReferences": [owner.to_value()],
         },
         "spec": spec,
@@ -486,12 +480,12 @@ fn description(view: &View<'_>, deployer: Deployer, mut spec: Value, applied: &A
         meta::set_annotation(&mut object, annotations::VERSION, version.name());
     }
     if !applied.dropped().is_empty() {
-        let dropped = short(applied.dropped().join("\n"));
+        let dropped = truncate(applied.dropped().join("\n"));
         meta::set_annotation(&mut object, annotations::DROPPED_OVERRIDES, &dropped);
     }
     let applied = applied.to_string();
     if !applied.is_empty() {
-        meta::set_annotation(&mut object, annotations::OVERRIDES, &short(applied));
+        meta::set_annotation(&mut object, annotations::OVERRIDES, &truncate(applied));
     }
     object
 }

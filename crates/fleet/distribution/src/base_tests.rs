@@ -1,4 +1,4 @@
-//! Base → Descriptions, carried out on the toy server.
+//! Tests of rendering a Base into Descriptions, against the fake API server.
 
 use proptest::prelude::*;
 
@@ -37,7 +37,7 @@ fn add_manifest(world: &mut World, kind: &str, name: &str) {
 
 fn set_base(world: &mut World, feeds: &[Value]) {
     let mut base = match world.get(&apps::BASES, NAMESPACE, BASE) {
-        Some(have) => Value::clone(have),
+        Some(current) => Value::clone(current),
         None => json!({"metadata": {"namespace": NAMESPACE, "name": BASE, "labels": {
             labels::SUBSCRIPTION_UID: "sub-uid", labels::SUBSCRIPTION_NAME: "app", labels::SUBSCRIPTION_NAMESPACE: "default",
             labels::CLUSTER_ID: "id-a", labels::CLUSTER_NAME: "a"}}}),
@@ -46,11 +46,11 @@ fn set_base(world: &mut World, feeds: &[Value]) {
     world.put(&apps::BASES, base);
 }
 
-fn pass(world: &World) -> Plan {
-    pass_divided(world, &Division::Whole)
+fn reconcile(world: &World) -> Plan {
+    reconcile_divided(world, &Division::Undivided)
 }
 
-fn pass_divided(world: &World, division: &Division) -> Plan {
+fn reconcile_divided(world: &World, division: &Division) -> Plan {
     let localizations = world.list(&apps::LOCALIZATIONS);
     let mut index = FeedIndex::default();
     for template in world
@@ -79,7 +79,7 @@ fn pass_divided(world: &World, division: &Division) -> Plan {
                     .is_some()
             }),
             seal: None,
-            refused: None,
+            rejected_size: None,
         },
     })
 }
@@ -91,13 +91,13 @@ fn raw(description: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn describes_its_manifests_in_their_order() {
+fn renders_manifests_in_feed_order() {
     let mut world = World::default();
     add_manifest(&mut world, "Service", "web");
     add_manifest(&mut world, "Deployment", "web");
     set_base(&mut world, &[feed("Service", "web"), feed("Deployment", "web")]);
-    world.apply(&pass(&world));
-    assert!(!pass(&world).writes());
+    world.apply(&reconcile(&world));
+    assert!(!reconcile(&world).writes());
     let base_uid = meta::uid(world.get(&apps::BASES, NAMESPACE, BASE).unwrap()).to_owned();
     let description = world
         .get(&apps::DESCRIPTIONS, NAMESPACE, "app-x7k2p-generic")
@@ -135,7 +135,7 @@ fn delivers_all_or_nothing() {
     let mut world = World::default();
     add_manifest(&mut world, "Service", "web");
     set_base(&mut world, &[feed("Service", "web"), feed("Deployment", "web")]);
-    let first = pass(&world);
+    let first = reconcile(&world);
     world.apply(&first);
     assert_eq!(
         first.next,
@@ -151,26 +151,26 @@ fn delivers_all_or_nothing() {
         blocked(&world).as_deref(),
         Some("Deployment foo/web in apps/v1 does not exist")
     );
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
     add_manifest(&mut world, "Deployment", "web");
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert_eq!(blocked(&world), None);
     assert_eq!(world.list(&apps::DESCRIPTIONS).len(), 1);
 }
 
 #[test]
-fn follows_changes_and_drops_what_is_no_longer_used() {
+fn updates_and_deletes_descriptions() {
     let mut world = World::default();
     add_manifest(&mut world, "Service", "web");
     add_manifest(&mut world, "Deployment", "web");
     set_base(&mut world, &[feed("Service", "web"), feed("Deployment", "web")]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     set_base(&mut world, &[feed("Service", "web")]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert_eq!(raw(&world.list(&apps::DESCRIPTIONS)[0]).len(), 1);
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
     set_base(&mut world, &[]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert!(
         world
             .list(&apps::DESCRIPTIONS)
@@ -178,7 +178,7 @@ fn follows_changes_and_drops_what_is_no_longer_used() {
             .all(|it| meta::is_deleting(it))
     );
     set_base(&mut world, &[feed("Service", "web")]);
-    let again = pass(&world);
+    let again = reconcile(&world);
     world.apply(&again);
     assert_eq!(
         again.next,
@@ -187,7 +187,7 @@ fn follows_changes_and_drops_what_is_no_longer_used() {
 }
 
 #[test]
-fn a_chart_that_is_not_found_goes_out() {
+fn delivers_a_chart_that_was_not_found() {
     let mut world = World::default();
     add_manifest(&mut world, "Service", "web");
     let mut chart = json!({"metadata": {"namespace": "foo", "name": "mysql"}, "spec": {"chart": "mysql"}});
@@ -195,7 +195,7 @@ fn a_chart_that_is_not_found_goes_out() {
     // Clusternet's CRD has no `observedGeneration`.
     chart["status"] = json!({"phase": "NotFound", "reason": "no such repository"});
     world.put(&apps::HELM_CHARTS, chart);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert_eq!(world.events, ["DescriptionCreated", "DescriptionCreated"]);
     let helm = world
         .get(&apps::DESCRIPTIONS, NAMESPACE, "app-x7k2p-helm")
@@ -209,11 +209,11 @@ fn a_chart_that_is_not_found_goes_out() {
         json!(["IA=="]),
         "a blank: Kubernetes takes no empty bytes"
     );
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
 }
 
 #[test]
-fn a_chart_that_nobody_looked_for_goes_out() {
+fn delivers_an_unverified_chart() {
     let mut world = World::default();
     add_manifest(&mut world, "Service", "web");
     world.put(
@@ -221,15 +221,15 @@ fn a_chart_that_nobody_looked_for_goes_out() {
         json!({"metadata": {"namespace": "foo", "name": "mysql"}, "spec": {"chart": "mysql"}}),
     );
     set_base(&mut world, &[feed("HelmChart", "mysql"), feed("Service", "web")]);
-    let first = pass(&world);
+    let first = reconcile(&world);
     assert_eq!(first.next, Next::Done);
     world.apply(&first);
     assert_eq!(world.events, ["DescriptionCreated", "DescriptionCreated"]);
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
 }
 
 #[test]
-fn divides_before_anything_goes_out() {
+fn divides_replicas_before_delivering() {
     let mut world = World::default();
     add_manifest(&mut world, "Deployment", "web");
     let mut manifest = Value::clone(&world.list(&apps::MANIFESTS)[0]);
@@ -238,9 +238,9 @@ fn divides_before_anything_goes_out() {
     set_base(&mut world, &[feed("Deployment", "web")]);
     let unknown = Division::Unknown {
         reason: None,
-        why: "not yet".to_owned(),
+        message: "not yet".to_owned(),
     };
-    world.apply(&pass_divided(&world, &unknown));
+    world.apply(&reconcile_divided(&world, &unknown));
     assert_eq!(world.list(&apps::DESCRIPTIONS), []);
     let divided = |replicas| {
         let share = division::Share {
@@ -251,12 +251,12 @@ fn divides_before_anything_goes_out() {
         Division::Shares(vec![share])
     };
     for replicas in [5, 7] {
-        world.apply(&pass_divided(&world, &divided(replicas)));
+        world.apply(&reconcile_divided(&world, &divided(replicas)));
         assert_eq!(
             raw(&world.list(&apps::DESCRIPTIONS)[0])[0]["spec"]["replicas"],
             replicas
         );
-        assert!(!pass_divided(&world, &divided(replicas)).writes());
+        assert!(!reconcile_divided(&world, &divided(replicas)).writes());
         let localization = &world.list(&apps::LOCALIZATIONS)[0];
         let value = localization["spec"]["overrides"][0]["value"].as_str().unwrap();
         assert_eq!(
@@ -264,7 +264,7 @@ fn divides_before_anything_goes_out() {
             json!([{"path": "/spec/replicas", "value": replicas, "op": "replace"}])
         );
     }
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert_eq!(world.list(&apps::LOCALIZATIONS), []);
     assert_eq!(
         raw(&world.list(&apps::DESCRIPTIONS)[0])[0]["spec"]["replicas"],
@@ -273,7 +273,7 @@ fn divides_before_anything_goes_out() {
 }
 
 #[test]
-fn large_objects_are_stored_before_they_are_referred_to() {
+fn stores_payloads_before_referencing_them() {
     let mut world = World::default();
     add_manifest(&mut world, "ConfigMap", "big");
     let mut manifest = Value::clone(&world.list(&apps::MANIFESTS)[0]);
@@ -295,28 +295,28 @@ fn large_objects_are_stored_before_they_are_referred_to() {
         creates.collect()
     };
     set_features(&mut world, json!(["payload-references"]));
-    let first = pass(&world);
+    let first = reconcile(&world);
     assert_eq!(kinds(&first), ["Payload", "Payload", "Description"]);
     world.apply(&first);
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
     let description = Value::clone(&world.list(&apps::DESCRIPTIONS)[0]);
     assert!(description.to_string().len() < 4_096);
     let digests: Vec<entry::Digest> = entry::digests(&description).collect();
     let stored = world.list(&payloads::PAYLOADS);
-    let whole: Vec<u8> = stored
+    let joined: Vec<u8> = stored
         .iter()
-        .flat_map(|piece| payloads::data(piece).unwrap())
+        .flat_map(|chunk| payloads::data(chunk).unwrap())
         .collect();
-    assert_eq!(digests, [entry::Digest::from_bytes(&whole)]);
-    // An agent that does not understand it gets it whole.
+    assert_eq!(digests, [entry::Digest::from_bytes(&joined)]);
+    // An agent without support for references receives the object inline.
     set_features(&mut world, json!([]));
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert_eq!(raw(&world.list(&apps::DESCRIPTIONS)[0])[0]["kind"], "ConfigMap");
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
 }
 
 #[test]
-fn what_stands_for_others_is_not_distributed_itself() {
+fn rejects_wrapper_documents_as_templates() {
     for kind in ["PayloadReference", "Sealed"] {
         let mut world = World::default();
         add_manifest(&mut world, "ConfigMap", "a");
@@ -325,42 +325,44 @@ fn what_stands_for_others_is_not_distributed_itself() {
         manifest["template"]["kind"] = json!(kind);
         world.put(&apps::MANIFESTS, manifest);
         set_base(&mut world, &[feed("ConfigMap", "a")]);
-        let plan = pass(&world);
+        let plan = reconcile(&world);
         world.apply(&plan);
-        let Next::Blocked(why) = plan.next else { panic!() };
-        assert!(why.contains("cannot be delivered"), "{why}");
+        let Next::Blocked(message) = plan.next else {
+            panic!()
+        };
+        assert!(message.contains("cannot be delivered"), "{message}");
         assert_eq!(world.list(&apps::DESCRIPTIONS), []);
     }
 }
 
 #[test]
-fn goes_after_its_descriptions() {
+fn is_deleted_after_its_descriptions() {
     let mut world = World::default();
     add_manifest(&mut world, "Service", "web");
     set_base(&mut world, &[feed("Service", "web")]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     let base_uid = meta::uid(world.get(&apps::BASES, NAMESPACE, BASE).unwrap()).to_owned();
     world.delete(&apps::BASES, NAMESPACE, BASE);
-    let waiting = pass(&world);
+    let waiting = reconcile(&world);
     world.apply(&waiting);
     assert_eq!(
         waiting.next,
         Next::Blocked("waiting for 1 Description(s) to be deleted".to_owned())
     );
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
     world.release(
         &apps::DESCRIPTIONS,
         NAMESPACE,
         "app-x7k2p-generic",
         finalizers::APP,
     );
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert_eq!(world.list(&apps::BASES), []);
     assert_eq!(meta::label(&world.list(&apps::MANIFESTS)[0], &base_uid), None);
 }
 
 #[test]
-fn keeps_to_a_template_that_is_deleted_while_it_is_in_use() {
+fn delivers_a_protected_template_that_is_being_deleted() {
     let mut world = World::default();
     add_manifest(&mut world, "Service", "web");
     let mut manifest = Value::clone(&world.list(&apps::MANIFESTS)[0]);
@@ -368,14 +370,14 @@ fn keeps_to_a_template_that_is_deleted_while_it_is_in_use() {
     manifest["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     world.put(&apps::MANIFESTS, manifest);
     set_base(&mut world, &[feed("Service", "web")]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert_eq!(world.list(&apps::DESCRIPTIONS).len(), 1);
 }
 
 proptest! {
-    /// Whatever feeds come and go: after carrying a plan out there is nothing more to write.
+    /// For any sequence of feed changes, executing a plan leaves nothing more to write.
     #[test]
-    fn settles_at_once(steps in proptest::collection::vec(
+    fn converges_in_one_pass(steps in proptest::collection::vec(
         (proptest::sample::subsequence(vec!["a", "b", "c", "d"], 0..=4), 0_u8..4), 1..6)
     ) {
         let mut world = World::default();
@@ -393,8 +395,8 @@ proptest! {
                 }
                 _ => {}
             }
-            world.apply(&pass(&world));
-            prop_assert!(!pass(&world).writes());
+            world.apply(&reconcile(&world));
+            prop_assert!(!reconcile(&world).writes());
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Change sets: objects that are edited one after the other and take effect together.
+//! Change sets: objects that are edited one after another and take effect together.
 //!
-//! What carries the annotation `apps.tombolo.io/change-set: NAME/COUNT` waits until so many objects carry exactly the
-//! same: Subscriptions, templates, Localizations and Globalizations, in any namespace. Until then every Subscription
-//! that one of them concerns stays as it is. A set that was complete once is remembered on the Subscriptions that it
-//! concerns, so that an object that goes on to the next set does not leave those behind that carry the last one.
-//! What one of them remembers counts for all.
+//! An object with the annotation `apps.tombolo.io/change-set: NAME/COUNT` waits until `COUNT` objects have the same
+//! value. These may be Subscriptions, templates, Localizations and Globalizations in any namespace. Until then, every
+//! Subscription that one of them affects is frozen. For example, `r/3` on a Subscription and one template freezes the
+//! Subscription until a third object has `r/3`.
+//!
+//! A completed set is recorded on the Subscriptions that it affects, so that it stays complete when one of its objects
+//! moves on to the next set. A record on any Subscription counts for all.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,91 +20,105 @@ use serde_json::{Value, json};
 
 use crate::action::{Action, Plan};
 
-/// How many objects a message names.
-const NAMED: usize = 8;
+/// The maximum number of objects that a message lists.
+const MAX_LISTED: usize = 8;
 
-/// Why a Subscription stays as it is.
+/// An incomplete change set, which freezes a Subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Incomplete {
-    /// What the annotation says.
+    /// The annotation's value.
     pub set: String,
-    /// Who carries it.
-    pub there: Vec<String>,
-    /// How many do not.
+    /// The objects that have the annotation.
+    pub present: Vec<String>,
+    /// The number of objects that are still missing.
     pub missing: usize,
 }
 
 impl fmt::Display for Incomplete {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { set, there, missing } = self;
+        let Self {
+            set,
+            present,
+            missing,
+        } = self;
         if command_of(set).is_some() {
             return f.write_str(UNFINISHED);
         }
         write!(f, "change set {set} is missing {missing} object(s); it has ")?;
-        f.write_str(&there.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", "))?;
-        if there.len() > NAMED {
-            write!(f, " and {} more", there.len() - NAMED)?;
+        f.write_str(
+            &present
+                .iter()
+                .take(MAX_LISTED)
+                .cloned()
+                .collect::<Vec<_>>()
+                .join(", "),
+        )?;
+        if present.len() > MAX_LISTED {
+            write!(f, " and {} more", present.len() - MAX_LISTED)?;
         }
         Ok(())
     }
 }
 
-/// How a Subscription stands to the change sets that concern it.
+/// The state of the change sets that affect a Subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Standing {
-    /// Those that keep it as it is.
+pub struct ChangeSetState {
     pub incomplete: Vec<Incomplete>,
-    /// Those that are complete or were.
-    taken: BTreeSet<String>,
-    /// What is wrong with annotations.
-    faults: Vec<String>,
+    /// The sets that are complete or once were.
+    completed: BTreeSet<String>,
+    /// The errors of invalid annotations.
+    errors: Vec<String>,
 }
 
-/// How a Subscription stands, given what concerns it (itself, its templates, what changes those), who carries an
-/// annotation, and which sets any Subscription has taken.
-pub fn standing(
+/// Returns the state of a Subscription's change sets. `related` are its templates and their overrides, `members`
+/// returns the objects in a set, and `was_complete` returns whether any Subscription has recorded a set as complete.
+pub fn state(
     subscription: &Value,
-    concerning: &[Arc<Value>],
-    carriers: &dyn Fn(&str) -> Vec<Arc<Value>>,
+    related: &[Arc<Value>],
+    members: &dyn Fn(&str) -> Vec<Arc<Value>>,
     was_complete: &dyn Fn(&str) -> bool,
-) -> Standing {
-    let mut standing = Standing::default();
-    // A Localization concerns those that are bound to its cluster.
+) -> ChangeSetState {
+    let mut state = ChangeSetState::default();
+    // A Localization affects only the Subscriptions that are bound to its cluster.
     let bound = subscription["status"]["bindingClusters"].as_array();
-    let is_bound = |home: &str| {
+    let is_bound = |namespace: &str| {
         let mut keys = bound.into_iter().flatten().filter_map(Value::as_str);
-        keys.any(|key| key.split_once('/').is_some_and(|(of, _)| of == home))
+        keys.any(|key| {
+            key.split_once('/')
+                .is_some_and(|(bound_namespace, _)| bound_namespace == namespace)
+        })
     };
-    let concerns = |it: &&Value| meta::kind(it) != apps::LOCALIZATIONS.kind || is_bound(meta::namespace(it));
-    let concerning = concerning.iter().map(|it| &**it).filter(concerns);
-    let sets: BTreeSet<&str> = concerning.chain([subscription]).filter_map(from_object).collect();
-    let taken: BTreeSet<&str> = completed(subscription).collect();
+    let is_related =
+        |it: &&Value| meta::kind(it) != apps::LOCALIZATIONS.kind || is_bound(meta::namespace(it));
+    let related = related.iter().map(|it| &**it).filter(is_related);
+    let sets: BTreeSet<&str> = related.chain([subscription]).filter_map(from_object).collect();
+    let completed: BTreeSet<&str> = completed(subscription).collect();
     for set in sets {
         let count = match count(set) {
             Ok(count) => count,
-            Err(fault) => {
-                standing.faults.push(fault.to_string());
+            Err(error) => {
+                state.errors.push(error.to_string());
                 continue;
             }
         };
-        let there = carriers(set);
-        if there.len() >= count || taken.contains(set) || was_complete(set) {
-            standing.taken.insert(set.to_owned());
+        let present = members(set);
+        if present.len() >= count || completed.contains(set) || was_complete(set) {
+            state.completed.insert(set.to_owned());
             continue;
         }
-        let mut names: Vec<String> = there.iter().map(|it| told(it)).collect();
+        let mut names: Vec<String> = present.iter().map(|it| display_name(it)).collect();
         names.sort_unstable();
-        standing.incomplete.push(Incomplete {
+        state.incomplete.push(Incomplete {
             set: set.to_owned(),
-            there: names,
-            missing: count - there.len(),
+            present: names,
+            missing: count - present.len(),
         });
     }
-    standing
+    state
 }
 
-/// An object as people name it; a template is what is in it.
-fn told(object: &Value) -> String {
+/// Returns an object's kind and name for messages. A Manifest is named after its template.
+fn display_name(object: &Value) -> String {
     let template = &object["template"];
     let object = if template.is_object() { template } else { object };
     match (meta::kind(object), meta::namespace(object), meta::name(object)) {
@@ -111,34 +127,33 @@ fn told(object: &Value) -> String {
     }
 }
 
-impl Standing {
-    /// Whether the Subscription stays as it is.
+impl ChangeSetState {
     pub fn is_frozen(&self) -> bool {
         !self.incomplete.is_empty()
     }
 
-    /// Notes on the Subscription how it stands, for the scheduler and for later, and tells people.
+    /// Records the state on the Subscription, for the scheduler and later reconciles, and emits events.
     pub(crate) fn plan(&self, subscription: &Value, plan: &mut Plan) {
         let frozen: Vec<&str> = self.incomplete.iter().map(|it| &*it.set).collect();
-        let taken: Vec<&str> = self.taken.iter().map(|it| &**it).collect();
+        let completed: Vec<&str> = self.completed.iter().map(|it| &**it).collect();
         let mut patch = json!({});
-        for (key, sets) in [(FROZEN_BY, frozen), (CHANGE_SETS_TAKEN, taken)] {
-            let wanted = Some(sets.join(",")).filter(|text| !text.is_empty());
-            if meta::annotation(subscription, key) != wanted.as_deref() {
-                patch[key] = json!(wanted);
+        for (key, sets) in [(FROZEN_BY, frozen), (CHANGE_SETS_TAKEN, completed)] {
+            let desired = Some(sets.join(",")).filter(|text| !text.is_empty());
+            if meta::annotation(subscription, key) != desired.as_deref() {
+                patch[key] = json!(desired);
             }
         }
         if patch != json!({}) {
             let patch = json!({"metadata": {"annotations": patch}});
             plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
         }
-        // A command's hold is part of every larger apply, and worth no event.
+        // A command's hold is part of every larger apply, so it gets no event.
         for incomplete in self.incomplete.iter().filter(|it| command_of(&it.set).is_none()) {
             let note = incomplete.to_string();
             plan.push(Action::normal(subscription, reasons::CHANGE_SET_INCOMPLETE, note));
         }
-        for fault in &self.faults {
-            plan.push(Action::warning(subscription, reasons::INVALID_CHANGE_SET, fault));
+        for error in &self.errors {
+            plan.push(Action::warning(subscription, reasons::INVALID_CHANGE_SET, error));
         }
     }
 }
@@ -149,7 +164,7 @@ mod tests {
 
     use super::*;
 
-    /// `Kind name set`; a Deployment is in a Manifest.
+    /// Parses `Kind name set`. A Deployment is wrapped in a Manifest.
     fn object(text: &str) -> Arc<Value> {
         let mut words = text.split(' ');
         let mut next = || words.next().unwrap();
@@ -162,21 +177,21 @@ mod tests {
         })
     }
 
-    fn stands(own: &str, taken: &str, concerning: &[&str], elsewhere: &[&str]) -> Standing {
+    fn state_for(own: &str, completed: &str, related: &[&str], elsewhere: &[&str]) -> ChangeSetState {
         let mut subscription = Value::clone(&object(&format!("Subscription app {own}")));
         if own.is_empty() {
             subscription["metadata"]["annotations"] = json!({});
         }
-        subscription["metadata"]["annotations"][CHANGE_SETS_TAKEN] = json!(taken);
+        subscription["metadata"]["annotations"][CHANGE_SETS_TAKEN] = json!(completed);
         subscription["status"]["bindingClusters"] = json!(["shop/a"]);
-        let read = |texts: &[&str]| texts.iter().map(|text| object(text)).collect::<Vec<_>>();
-        let concerning = read(concerning);
-        let mut all = read(elsewhere);
-        all.extend(concerning.iter().cloned());
+        let objects = |texts: &[&str]| texts.iter().map(|text| object(text)).collect::<Vec<_>>();
+        let related = objects(related);
+        let mut all = objects(elsewhere);
+        all.extend(related.iter().cloned());
         all.push(Arc::new(subscription.clone()));
-        standing(
+        state(
             &subscription,
-            &concerning,
+            &related,
             &|set| {
                 all.iter()
                     .filter(|it| from_object(it) == Some(set))
@@ -188,9 +203,9 @@ mod tests {
     }
 
     #[test]
-    fn a_set_takes_effect_when_all_of_it_is_there() {
+    fn a_set_takes_effect_when_it_is_complete() {
         let (web, other) = ("Deployment web r/2", "Localization loc r/2");
-        for (case, own, taken, concerning, elsewhere, expected) in [
+        for (case, own, completed, related, elsewhere, expected) in [
             ("nothing carries one", "", "", &[][..], &[][..], ""),
             ("one of two", "r/2", "", &[], &[], "r/2"),
             ("both", "r/2", "", &[web], &[], ""),
@@ -219,29 +234,29 @@ mod tests {
                 "",
             ),
         ] {
-            let standing = stands(own, taken, concerning, elsewhere);
-            let sets: Vec<&str> = standing.incomplete.iter().map(|it| &*it.set).collect();
+            let state = state_for(own, completed, related, elsewhere);
+            let sets: Vec<&str> = state.incomplete.iter().map(|it| &*it.set).collect();
             assert_eq!(sets.join(" "), expected, "{case}");
-            assert_eq!(standing.is_frozen(), !expected.is_empty(), "{case}");
+            assert_eq!(state.is_frozen(), !expected.is_empty(), "{case}");
         }
     }
 
     #[test]
-    fn says_who_is_there_and_notes_it() {
-        let standing = stands(
+    fn reports_and_records_an_incomplete_set() {
+        let state = state_for(
             "r/4",
             "q/2,old/1",
             &["Deployment web r/4", "Localization loc q/2"],
             &[],
         );
         assert_eq!(
-            standing.incomplete[0].to_string(),
+            state.incomplete[0].to_string(),
             "change set r/4 is missing 2 object(s); it has Deployment shop/web, Subscription shop/app"
         );
         let mut subscription =
             json!({"metadata": {"name": "app", "annotations": {CHANGE_SETS_TAKEN: "q/2,old/1"}}});
         let mut plan = Plan::default();
-        standing.plan(&subscription, &mut plan);
+        state.plan(&subscription, &mut plan);
         let Action::Patch { patch, .. } = &plan.actions[0] else {
             panic!("{plan:?}")
         };
@@ -252,12 +267,12 @@ mod tests {
         );
         machinery::patch::merge_patch(&mut subscription, patch);
         let mut again = Plan::default();
-        standing.plan(&subscription, &mut again);
+        state.plan(&subscription, &mut again);
         assert!(!again.writes());
-        let mut thawed = Plan::default();
-        Standing::default().plan(&subscription, &mut thawed);
-        let Action::Patch { patch, .. } = &thawed.actions[0] else {
-            panic!("{thawed:?}")
+        let mut unfrozen = Plan::default();
+        ChangeSetState::default().plan(&subscription, &mut unfrozen);
+        let Action::Patch { patch, .. } = &unfrozen.actions[0] else {
+            panic!("{unfrozen:?}")
         };
         assert_eq!(
             patch["metadata"]["annotations"],
@@ -265,7 +280,7 @@ mod tests {
         );
         let many = Incomplete {
             set: "r/20".into(),
-            there: (0..10).map(|n| format!("Deployment shop/{n}")).collect(),
+            present: (0..10).map(|n| format!("Deployment shop/{n}")).collect(),
             missing: 10,
         };
         assert!(

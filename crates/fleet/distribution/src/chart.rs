@@ -1,5 +1,5 @@
-//! Version ranges of charts. The controllers resolve each once and note the result in the HelmChart's status; every
-//! cluster then gets that exact version.
+//! Chart version ranges. The controllers resolve each range once and record the result in the HelmChart's status, so
+//! that every cluster gets the same exact version.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::overrides;
 /// The field of the status that holds what the ranges in overrides resolved to.
 const OVERRIDE_VERSIONS: &str = "overrideVersions";
 
-/// The ranges that Globalizations and Localizations put in the place of a chart's version.
+/// Returns the ranges with which Globalizations and Localizations override a chart's version.
 pub fn override_ranges(policies: &[Arc<Value>], feed: &Feed) -> BTreeSet<String> {
     let all = overrides::sorted(policies, feed)
         .into_iter()
@@ -23,7 +23,7 @@ pub fn override_ranges(policies: &[Arc<Value>], feed: &Feed) -> BTreeSet<String>
     all.filter_map(range_of).map(|(range, _)| range).collect()
 }
 
-/// The range that one override sets as the chart's version, and all its changes.
+/// Returns the range that an override sets as the chart's version, and the override's parsed value.
 fn range_of(item: &Value) -> Option<(String, Value)> {
     let text = item["value"].as_str();
     let text = text.filter(|_| item["overrideChart"] == true && item["type"] == "Helm")?;
@@ -33,7 +33,7 @@ fn range_of(item: &Value) -> Option<(String, Value)> {
     (!chart_version::is_exact(&range)).then_some((range, changes))
 }
 
-/// A Globalization or Localization with the versions that its ranges resolved to in a HelmChart's status.
+/// Returns a Globalization or Localization with its ranges replaced by the versions in a HelmChart's status.
 pub fn pin_ranges(policy: &Value, chart: &Value) -> Value {
     let (mut policy, frozen) = (policy.clone(), frozen(chart));
     let all = policy
@@ -54,7 +54,7 @@ pub fn pin_ranges(policy: &Value, chart: &Value) -> Value {
     policy
 }
 
-/// A HelmChart with what has been resolved so far, which waits for nothing more.
+/// Returns a HelmChart pinned to the versions resolved so far, so that it no longer counts as pending.
 pub fn frozen(chart: &Value) -> Value {
     let mut frozen = chart.clone();
     if let Some(version) = chart_version::resolved(chart) {
@@ -67,7 +67,7 @@ pub fn frozen(chart: &Value) -> Value {
     frozen
 }
 
-/// Gives the stripped `content` of a [`frozen`] chart the part of its status that rendering needs.
+/// Copies the part of a [`frozen`] chart's status that rendering needs into its stripped `content`.
 pub(crate) fn keep_resolutions(frozen: &Value, content: &mut Value) {
     let versions = &frozen["status"][OVERRIDE_VERSIONS];
     if versions.as_object().is_some_and(|it| !it.is_empty()) {
@@ -75,12 +75,12 @@ pub(crate) fn keep_resolutions(frozen: &Value, content: &mut Value) {
     }
 }
 
-/// Whether a chart's own range has yet to be resolved.
+/// Returns whether a chart's own range has yet to be resolved.
 pub(crate) fn is_pending(chart: &Value) -> bool {
     meta::generation(chart) > 0 && chart_version::is_pending(chart)
 }
 
-/// Whether a range of an override has yet to be resolved. Under Clusternet's CRD none ever is.
+/// Returns whether an override's range has yet to be resolved. Clusternet's CRD does not track such ranges.
 pub(crate) fn is_override_pending(chart: &Value, range: &str) -> bool {
     let status = &chart["status"];
     let is_tracked =
@@ -90,14 +90,14 @@ pub(crate) fn is_override_pending(chart: &Value, range: &str) -> bool {
         && (is_stale(chart) || status[OVERRIDE_VERSIONS].get(range).is_none())
 }
 
-/// What a range of an override resolved to, in a [`frozen`] chart.
+/// Returns the version that an override's range resolved to in a [`frozen`] chart.
 pub(crate) fn override_version<'a>(frozen: &'a Value, range: &str) -> Option<&'a str> {
     frozen["status"][OVERRIDE_VERSIONS][range]
         .as_str()
         .filter(|it| !it.is_empty())
 }
 
-pub(crate) fn resolving(feed: &Feed, range: &str) -> String {
+pub(crate) fn resolving_message(feed: &Feed, range: &str) -> String {
     match range {
         "" => format!("resolving the latest version of {feed}"),
         range => format!("resolving the version range {range:?} of {feed}"),
@@ -120,7 +120,7 @@ mod tests {
     use crate::version::Version;
 
     fn web() -> Feed {
-        feed::of_chart(&json!({"namespace": "team", "name": "web"}))
+        feed::from_chart(&json!({"namespace": "team", "name": "web"}))
     }
 
     fn chart(version: &str, status: &Value) -> Value {
@@ -135,7 +135,7 @@ mod tests {
         )]
     }
 
-    /// The version that a cluster gets, directly and through a Rollout's version; `None` while it waits.
+    /// Returns the version that a cluster gets directly and through a Rollout, or `None` while it is pending.
     fn delivered(chart: &Value, change: &str) -> [Option<String>; 2] {
         let globalizations = policies(change);
         let render = |chart: &Value| {
@@ -148,15 +148,16 @@ mod tests {
             Some(chart_version::from_spec(&rendered).to_owned())
         };
         let subscription = json!({"spec": {"feeds": [web().to_value()]}});
-        let version = Version::of(&subscription, &|_| Some(Arc::new(chart.clone())), &globalizations).ok();
+        let version =
+            Version::current(&subscription, &|_| Some(Arc::new(chart.clone())), &globalizations).ok();
         [
-            render(chart).filter(|_| feed::trouble(&web(), Some(chart)).is_none()),
+            render(chart).filter(|_| feed::blocker(&web(), Some(chart)).is_none()),
             version.and_then(|version| render(version.templates().next()?.1)),
         ]
     }
 
     #[test]
-    fn an_earlier_version_goes_out_whatever_the_check_says() {
+    fn delivers_a_pinned_version_regardless_of_status() {
         let resolved =
             json!({"phase": "Found", "observedGeneration": 2, "overrideVersions": {"^2": "2.1.0"}});
         let pinned = pin_ranges(&policies("spec: {version: ^2}")[0], &chart("^1", &resolved));
@@ -169,8 +170,8 @@ mod tests {
         ] {
             for (change, expected) in [("", "1.0.0"), (pinned, "2.1.0")] {
                 let expected = Some(expected.to_owned());
-                let got = delivered(&chart("1.0.0", &status), change);
-                assert_eq!(got, [expected.clone(), expected], "{status} {change}");
+                let actual = delivered(&chart("1.0.0", &status), change);
+                assert_eq!(actual, [expected.clone(), expected], "{status} {change}");
             }
         }
     }

@@ -5,7 +5,7 @@ use codec::protobuf::{self, Quantities, Stage};
 use machinery::{builtin, meta};
 use serde_json::{Value, json};
 
-/// An object of a built-in kind with its defaults; any other object as it is.
+/// Returns an object of a built-in kind with its defaults applied. Other objects are returned unchanged.
 pub(crate) fn defaulted(object: &Value) -> Value {
     let Some(resource) = builtin::resource_of_kind(&meta::gvk(object)) else {
         return object.clone();
@@ -24,13 +24,13 @@ pub(crate) fn defaulted(object: &Value) -> Value {
         fill(&mut view);
     }
     // These come from address allocation and default admission plugins.
-    let more = match (meta::api_version(object), meta::kind(object)) {
+    let extra = match (meta::api_version(object), meta::kind(object)) {
         ("v1", "Service") => json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"]}),
         ("v1", "Pod") => json!({"serviceAccountName": "default", "tolerations": []}),
         _ => Value::Null,
     };
     if let Some(spec) = view.get_mut("spec") {
-        strategy::default_object(spec, more);
+        strategy::default_object(spec, extra);
     }
     restore_dropped(&mut view, object);
     view

@@ -1,9 +1,9 @@
-//! `ApplyLater` overrides: which state of each is in force in a cluster, and which edits are waiting.
+//! Tracks `ApplyLater` overrides: the revision of each that is in effect in a cluster, and the edits that are pending.
 //!
 //! Creating, editing or deleting such an override takes effect with the next change of its feed's template or of the
-//! Subscription's spec. Until then the Base is rendered with the earlier state, so replicas and other overrides can change.
-//! A Base's annotation names the states in force, and each is stored in a Secret, like the pieces of a [`crate::version`].
-//! A Base without overrides has neither.
+//! Subscription's spec. Until then the Base is rendered with the previous revision, so replicas and other overrides can
+//! still change. An annotation of the Base names the effective revisions, and each is stored in a Secret, like the
+//! pieces of a [`crate::version`]. A Base without overrides has neither.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,47 +20,44 @@ use crate::overrides::{self, Overrides};
 use crate::{chart, division, version};
 
 /// The value of the label [`labels::REVISION`] on the Secrets.
-pub const PIECE: &str = "override";
-/// How many waiting overrides a Subscription lists, and how many clusters of each.
-const LISTED: (usize, usize) = (100, 10);
+pub const REVISION_KIND: &str = "override";
+/// The maximum number of pending overrides that a Subscription lists, and of clusters for each.
+const MAX_LISTED: (usize, usize) = (100, 10);
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The Base.
     pub base: &'a Value,
-    /// Its Subscription.
     pub subscription: &'a Value,
     /// The Subscription's generation when the Base was last rendered, if that is known.
     pub rendered_generation: Option<i64>,
     /// The feeds that the cluster gets, with their templates.
     pub templates: &'a [(&'a Feed, &'a Value)],
-    /// The overrides as they are now.
+    /// The current overrides.
     pub overrides: &'a Overrides<'a>,
-    /// Whether the Globalizations are those of a Rollout's version, which apply whatever their policy.
+    /// Whether the Globalizations come from a Rollout's version, in which case their policy is ignored.
     pub is_versioned: bool,
     /// The Base's Descriptions.
     pub descriptions: &'a dyn Fn() -> Vec<Arc<Value>>,
-    /// The feeds that would change in the Descriptions with these overrides, apart from their share of replicas.
-    pub changes: &'a dyn Fn(&InForce) -> BTreeSet<Feed>,
-    /// A Secret of the reserved namespace, by name.
+    /// Returns the feeds that would change in the Descriptions with these overrides, ignoring divided replicas.
+    pub changed_feeds: &'a dyn Fn(&EffectiveOverrides) -> BTreeSet<Feed>,
+    /// Looks up a Secret in the reserved namespace.
     pub secret: &'a dyn Fn(&str) -> Option<Arc<Value>>,
-    /// That namespace.
     pub reserved_namespace: &'a str,
 }
 
 /// The overrides to render a Base with.
 #[derive(Debug, Default)]
-pub struct InForce {
+pub struct EffectiveOverrides {
     /// The Globalizations of its feeds.
     pub globalizations: Vec<Arc<Value>>,
     /// The Localizations of its feeds, and those that divide replicas.
     pub localizations: Vec<Arc<Value>>,
-    /// The writes that record them. They go before those of the Descriptions, and only if the Base can be rendered.
+    /// The writes that record the overrides. They precede the Description writes and run only if the Base renders.
     pub actions: Vec<Action>,
 }
 
-impl InForce {
+impl EffectiveOverrides {
     fn push(&mut self, policy: &Arc<Value>) {
         if meta::namespace(policy).is_empty() {
             self.globalizations.push(Arc::clone(policy));
@@ -75,21 +72,20 @@ impl InForce {
 pub struct Waiting {
     /// `Globalization NAME` or `Localization NAMESPACE/NAME`.
     pub name: String,
-    /// Its feed, for people.
+    /// The feed's display name.
     pub feed: String,
-    /// Whether it was deleted, or names another feed now.
+    /// Whether the override was deleted or now targets another feed.
     pub deleted: bool,
 }
 
-/// A waiting override, as a Subscription reports it.
+/// A pending override, as a Subscription reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The override.
     #[serde(flatten)]
     pub waiting: Waiting,
-    /// The first of the clusters that it waits in.
+    /// The first few clusters in which it is pending.
     pub clusters: Vec<String>,
-    /// How many there are.
+    /// The number of clusters in which it is pending.
     pub total: usize,
 }
 
@@ -112,25 +108,25 @@ struct FeedRecord {
     overrides: BTreeMap<String, Pin>,
 }
 
-/// The state of an override that is in force.
+/// The effective revision of an override.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Pin {
-    /// The piece that stores it; none for an override whose edits take effect at once.
+    /// The piece that stores the revision, or `None` if the override's edits take effect immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     piece: Option<String>,
-    /// The change set that it carried.
+    /// The change set that the revision belonged to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     change_set: Option<String>,
 }
 
-fn read<T: serde::de::DeserializeOwned>(object: &Value, key: &str) -> Option<T> {
+fn parse_annotation<T: serde::de::DeserializeOwned>(object: &Value, key: &str) -> Option<T> {
     serde_json::from_str(meta::annotation(object, key)?).ok()
 }
 
-/// Which overrides a Base is rendered with.
-pub fn plan(view: &View<'_>) -> InForce {
-    let old: Option<Record> = read(view.base, OVERRIDES_IN_FORCE);
+/// Returns the overrides to render a Base with.
+pub fn plan(view: &View<'_>) -> EffectiveOverrides {
+    let old: Option<Record> = parse_annotation(view.base, OVERRIDES_IN_FORCE);
     let mut record = Record {
         generation: meta::generation(view.subscription),
         revision: meta::annotation(view.subscription, OVERRIDES_REVISION).map(str::to_owned),
@@ -140,26 +136,26 @@ pub fn plan(view: &View<'_>) -> InForce {
     let is_released = generation.is_some_and(|it| it != record.generation)
         || (record.revision.is_some()
             && record.revision.as_ref() != old.as_ref().and_then(|it| it.revision.as_ref()));
-    let mut pass = Pass {
+    let mut resolver = Resolver {
         view,
-        in_force: InForce::default(),
+        effective: EffectiveOverrides::default(),
         secrets: BTreeMap::new(),
         waiting: Vec::new(),
     };
     for (feed, template) in view.templates {
         let mut live = overrides::sorted(view.overrides.globalizations, feed);
         live.extend(overrides::sorted(view.overrides.localizations, feed));
-        let known = old.as_ref().and_then(|it| it.feeds.get(&feed.key()));
-        if (live.is_empty() && known.is_none()) || record.feeds.contains_key(&feed.key()) {
+        let recorded = old.as_ref().and_then(|it| it.feeds.get(&feed.key()));
+        if (live.is_empty() && recorded.is_none()) || record.feeds.contains_key(&feed.key()) {
             continue;
         }
         let digest = template_digest(view.subscription, feed, template);
-        let pins = match known {
+        let pins = match recorded {
             _ if is_released => None,
-            Some(known) => (known.template == digest).then(|| known.overrides.clone()),
-            None => pass.infer(feed, &live, old.is_some()),
+            Some(recorded) => (recorded.template == digest).then(|| recorded.overrides.clone()),
+            None => resolver.infer(feed, &live, old.is_some()),
         };
-        let overrides = pass.choose(feed, template, &live, pins);
+        let overrides = resolver.choose(feed, template, &live, pins);
         let template = digest;
         if !overrides.is_empty() || !live.is_empty() {
             record
@@ -167,10 +163,11 @@ pub fn plan(view: &View<'_>) -> InForce {
                 .insert(feed.key(), FeedRecord { template, overrides });
         }
     }
-    pass.finish(&record)
+    resolver.finish(&record)
 }
 
-/// What of a template counts as a change. It is the same for the template in a Rollout's version.
+/// Returns a digest of the part of a template whose change releases pending overrides. A template in a Rollout's
+/// version has the same digest.
 fn template_digest(subscription: &Value, feed: &Feed, template: &Value) -> String {
     let content = if feed.is_chart() {
         chart::frozen(template)["spec"].take()
@@ -182,7 +179,7 @@ fn template_digest(subscription: &Value, feed: &Feed, template: &Value) -> Strin
     version::digest(meta::uid(subscription), &content)
 }
 
-/// What rendering needs of an override.
+/// Returns the part of an override that rendering needs.
 fn content_of(policy: &Value) -> Value {
     let mut spec = policy["spec"].clone();
     if let Some(spec) = spec.as_object_mut() {
@@ -194,15 +191,15 @@ fn content_of(policy: &Value) -> Value {
     }})
 }
 
-struct Pass<'a> {
+struct Resolver<'a> {
     view: &'a View<'a>,
-    in_force: InForce,
+    effective: EffectiveOverrides,
     /// The Secrets to create, by piece.
     secrets: BTreeMap<String, Value>,
     waiting: Vec<Waiting>,
 }
 
-impl Pass<'_> {
+impl Resolver<'_> {
     fn is_immediate(&self, policy: &Value) -> bool {
         policy["spec"]["overridePolicy"] == "ApplyNow"
             || (self.view.is_versioned && meta::namespace(policy).is_empty())
@@ -212,8 +209,9 @@ impl Pass<'_> {
         overrides::matches_cluster(policy, self.view.overrides.clusters).unwrap_or(true)
     }
 
-    /// What is in force for a feed that is not in the record: the overrides that the Descriptions list, as they are now.
-    /// `None` if those do not give what the cluster has, so the template is new to it.
+    /// Infers the effective overrides of a feed that is not in the record: the current state of those that the
+    /// Descriptions list. Returns `None` if they do not reproduce what the cluster has, which means that the template
+    /// has changed.
     fn infer(&self, feed: &Feed, live: &[&Arc<Value>], has_record: bool) -> Option<BTreeMap<String, Pin>> {
         let descriptions = (self.view.descriptions)();
         let is_listed = |policy: &Value| !has_record && descriptions.iter().any(|it| is_listed(it, policy));
@@ -223,16 +221,20 @@ impl Pass<'_> {
         if descriptions.is_empty() || new.iter().all(|it| self.is_immediate(it)) {
             return None;
         }
-        let mut before = InForce::default();
+        let mut before = EffectiveOverrides::default();
         for policy in &applied {
             before.push(policy);
         }
-        let is_changed = (self.view.changes)(&before).iter().any(|it| it.is_same(feed));
-        let pins = applied.iter().map(|it| (overrides::title(it), Pin::default()));
+        let is_changed = (self.view.changed_feeds)(&before)
+            .iter()
+            .any(|it| it.is_same(feed));
+        let pins = applied
+            .iter()
+            .map(|it| (overrides::display_name(it), Pin::default()));
         (!is_changed).then(|| pins.collect())
     }
 
-    /// Puts the overrides of a feed in force: as `pins` has them, or without those as they are now.
+    /// Selects the effective revisions of a feed's overrides: those in `pins`, or the current ones if it is `None`.
     fn choose(
         &mut self,
         feed: &Feed,
@@ -242,37 +244,37 @@ impl Pass<'_> {
     ) -> BTreeMap<String, Pin> {
         let mut all: BTreeMap<String, Option<&Arc<Value>>> = BTreeMap::new();
         all.extend(pins.iter().flatten().map(|(name, _)| (name.clone(), None)));
-        all.extend(live.iter().map(|it| (overrides::title(it), Some(*it))));
+        all.extend(live.iter().map(|it| (overrides::display_name(it), Some(*it))));
         let mut chosen = BTreeMap::new();
         for (name, policy) in all {
             let pin = pins.as_ref().and_then(|it| it.get(&name));
-            let now = policy.map(|it| self.pin(it));
-            let is_due = now.as_ref().is_some_and(|now| {
+            let current = policy.map(|it| self.pin(it));
+            let is_due = current.as_ref().is_some_and(|current| {
                 let is_in_new_set =
-                    now.change_set.is_some() && pin.is_none_or(|it| it.change_set != now.change_set);
-                now.piece.is_none() || is_in_new_set || pin.is_some_and(|it| it.piece == now.piece)
+                    current.change_set.is_some() && pin.is_none_or(|it| it.change_set != current.change_set);
+                current.piece.is_none() || is_in_new_set || pin.is_some_and(|it| it.piece == current.piece)
             });
-            let earlier = pin
+            let previous = pin
                 .filter(|_| !is_due)
                 .and_then(|it| self.load(it, feed, template));
-            // Without the earlier state there is only the present one.
-            if pins.is_none() || is_due || (pin.is_some() && earlier.is_none()) {
-                if let Some((policy, now)) = policy.zip(now) {
-                    self.store(policy, &now);
-                    self.in_force.push(policy);
-                    chosen.insert(name, now);
+            // If the previous revision cannot be loaded, the current one takes effect.
+            if pins.is_none() || is_due || (pin.is_some() && previous.is_none()) {
+                if let Some((policy, current)) = policy.zip(current) {
+                    self.store(policy, &current);
+                    self.effective.push(policy);
+                    chosen.insert(name, current);
                 }
                 continue;
             }
-            if earlier.iter().chain(policy).any(|it| self.selects_cluster(it)) {
+            if previous.iter().chain(policy).any(|it| self.selects_cluster(it)) {
                 self.waiting.push(Waiting {
                     name: name.clone(),
                     feed: feed.to_string(),
                     deleted: policy.is_none(),
                 });
             }
-            if let Some((earlier, pin)) = earlier.zip(pin) {
-                self.in_force.push(&earlier);
+            if let Some((previous, pin)) = previous.zip(pin) {
+                self.effective.push(&previous);
                 chosen.insert(name, pin.clone());
             }
         }
@@ -290,7 +292,8 @@ impl Pass<'_> {
         }
     }
 
-    /// An earlier state. One with a version range that the HelmChart no longer resolves could not be rendered.
+    /// Loads a previous revision. Returns `None` if it has a version range that the HelmChart no longer resolves,
+    /// because it could not be rendered.
     fn load(&self, pin: &Pin, feed: &Feed, template: &Value) -> Option<Arc<Value>> {
         let uid = meta::uid(self.view.subscription);
         let policy = Arc::new(version::unpack(pin.piece.as_ref()?, uid, self.view.secret).ok()?);
@@ -305,53 +308,57 @@ impl Pass<'_> {
         let Some(piece) = pin.piece.as_ref().filter(is_missing) else {
             return;
         };
-        // Edits of one that is too large to be stored cannot wait.
+        // An override that is too large to store cannot be deferred.
         let content = content_of(policy);
-        if let Ok(secret) =
-            version::secret(view.reserved_namespace, view.subscription, PIECE, piece, &content)
-        {
+        if let Ok(secret) = version::secret(
+            view.reserved_namespace,
+            view.subscription,
+            REVISION_KIND,
+            piece,
+            &content,
+        ) {
             self.secrets.insert(piece.clone(), secret);
         }
     }
 
-    fn finish(self, record: &Record) -> InForce {
-        let (base, mut in_force) = (self.view.base, self.in_force);
+    fn finish(self, record: &Record) -> EffectiveOverrides {
+        let (base, mut effective) = (self.view.base, self.effective);
         let dividing = self.view.overrides.localizations.iter();
-        let dividing = dividing.filter(|it| division::is_made_here(it));
-        in_force.localizations.extend(dividing.cloned());
+        let dividing = dividing.filter(|it| division::is_generated(it));
+        effective.localizations.extend(dividing.cloned());
         let record = (!record.feeds.is_empty() || record.revision.is_some()).then(|| json!(record));
         let waiting = (!self.waiting.is_empty()).then(|| json!(self.waiting));
-        // The Base comes first: a Secret that no Base names is deleted.
-        let notes = [(OVERRIDES_IN_FORCE, record), (WAITING_OVERRIDES, waiting)];
-        let patch = annotate(base, notes).map(|it| Action::patch(&apps::BASES, base, it));
-        in_force.actions.extend(patch);
+        // The Base is patched first, because a Secret that no Base references is deleted.
+        let values = [(OVERRIDES_IN_FORCE, record), (WAITING_OVERRIDES, waiting)];
+        let patch = annotate(base, values).map(|it| Action::patch(&apps::BASES, base, it));
+        effective.actions.extend(patch);
         let create = |object| Action::Create {
             resource: kubernetes::SECRETS,
             object,
         };
-        in_force.actions.extend(self.secrets.into_values().map(create));
-        in_force
+        effective.actions.extend(self.secrets.into_values().map(create));
+        effective
     }
 }
 
-/// The patch that gives an object these annotations; `None` if it has them.
-fn annotate<const N: usize>(object: &Value, notes: [(&str, Option<Value>); N]) -> Option<Value> {
-    let notes = notes.map(|(key, value)| (key, value.map(|it| it.to_string())));
+/// Returns the patch that sets these annotations, or `None` if the object already has them.
+fn annotate<const N: usize>(object: &Value, values: [(&str, Option<Value>); N]) -> Option<Value> {
+    let values = values.map(|(key, value)| (key, value.map(|it| it.to_string())));
     let differs = |(key, text): &(&str, Option<String>)| meta::annotation(object, key) != text.as_deref();
-    let changed: BTreeMap<&str, Option<String>> = notes.into_iter().filter(differs).collect();
+    let changed: BTreeMap<&str, Option<String>> = values.into_iter().filter(differs).collect();
     (!changed.is_empty()).then(|| json!({"metadata": {"annotations": changed}}))
 }
 
-/// Whether a Description was rendered with some state of an override. A list that was cut off may hold any.
+/// Returns whether a Description was rendered with any revision of an override. A truncated list matches all.
 fn is_listed(description: &Value, policy: &Value) -> bool {
     let listed = meta::annotation(description, annotations::OVERRIDES).unwrap_or_default();
-    let title = overrides::title(policy);
+    let title = overrides::display_name(policy);
     listed.ends_with('…') || listed.split("; ").any(|it| it.split(" (").next() == Some(&title))
 }
 
-/// The Secrets that a Base needs.
+/// Returns the names of the Secrets that a Base references.
 pub(crate) fn secret_names(base: &Value) -> impl Iterator<Item = String> + use<> {
-    let record: Record = read(base, OVERRIDES_IN_FORCE).unwrap_or_default();
+    let record: Record = parse_annotation(base, OVERRIDES_IN_FORCE).unwrap_or_default();
     let pins = record
         .feeds
         .into_values()
@@ -359,17 +366,17 @@ pub(crate) fn secret_names(base: &Value) -> impl Iterator<Item = String> + use<>
     pins.filter_map(|it| Some(version::secret_name(&it.piece?)))
 }
 
-/// Whether a Base needs a Secret, without parsing its record.
-pub fn needs(base: &Value, secret: &str) -> bool {
+/// Returns whether a Base references a Secret, without parsing its record.
+pub fn needs_secret(base: &Value, secret: &str) -> bool {
     let piece = secret.strip_prefix(version::PREFIX).unwrap_or(secret);
     meta::annotation(base, OVERRIDES_IN_FORCE).is_some_and(|it| it.contains(piece))
 }
 
-/// The write that makes a Subscription report what is waiting in its Bases; `None` if it does.
+/// Returns the patch that reports the Bases' pending overrides on their Subscription, or `None` if it is up to date.
 pub fn report(subscription: &Value, bases: &[Arc<Value>]) -> Option<Action> {
     let mut found: BTreeMap<Waiting, BTreeSet<&str>> = BTreeMap::new();
     for base in bases.iter().filter(|it| !meta::is_deleting(it)) {
-        for waiting in read::<Vec<Waiting>>(base, WAITING_OVERRIDES).unwrap_or_default() {
+        for waiting in parse_annotation::<Vec<Waiting>>(base, WAITING_OVERRIDES).unwrap_or_default() {
             let cluster = meta::label(base, labels::CLUSTER_NAME).unwrap_or(meta::namespace(base));
             found.entry(waiting).or_default().insert(cluster);
         }
@@ -377,15 +384,19 @@ pub fn report(subscription: &Value, bases: &[Arc<Value>]) -> Option<Action> {
     let report = |(waiting, clusters): (Waiting, BTreeSet<&str>)| Report {
         waiting,
         total: clusters.len(),
-        clusters: clusters.into_iter().take(LISTED.1).map(str::to_owned).collect(),
+        clusters: clusters
+            .into_iter()
+            .take(MAX_LISTED.1)
+            .map(str::to_owned)
+            .collect(),
     };
-    let reports: Vec<Report> = found.into_iter().take(LISTED.0).map(report).collect();
-    let note = (!reports.is_empty()).then(|| json!(reports));
-    let patch = annotate(subscription, [(WAITING_OVERRIDES, note)])?;
+    let reports: Vec<Report> = found.into_iter().take(MAX_LISTED.0).map(report).collect();
+    let value = (!reports.is_empty()).then(|| json!(reports));
+    let patch = annotate(subscription, [(WAITING_OVERRIDES, value)])?;
     Some(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch))
 }
 
-/// The waiting overrides that a Subscription reports.
+/// Returns the pending overrides that a Subscription reports.
 pub fn reported(subscription: &Value) -> Vec<Report> {
-    read(subscription, WAITING_OVERRIDES).unwrap_or_default()
+    parse_annotation(subscription, WAITING_OVERRIDES).unwrap_or_default()
 }

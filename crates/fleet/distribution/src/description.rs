@@ -1,7 +1,7 @@
-//! What the parent does about a Description: it lets go of one whose child is lost.
+//! Finalizes a Description on the hub when its member is lost.
 //!
-//! The agent applies a Description and takes its objects away again. When the child will not answer, nobody would
-//! ever drop the finalizer, so the parent does.
+//! Normally the agent deletes a Description's objects and removes the finalizer. If the member is unreachable, that
+//! would never happen, so the hub removes it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,45 +15,44 @@ use crate::action::{Action, Next, Plan, remove_finalizers};
 use crate::feed::{self, Feed};
 use crate::kept;
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The Description.
     pub description: &'a Value,
-    /// Its Subscription, if that is still there.
+    /// The Description's Subscription, if it still exists.
     pub subscription: Option<&'a Value>,
-    /// For how long its namespace has been terminating, if it is.
+    /// How long the namespace has been terminating, if it is.
     pub namespace_terminating_for: Option<Duration>,
-    /// The ManagedClusters in its namespace; one normally.
+    /// The ManagedClusters in the namespace, normally one.
     pub clusters: &'a [Arc<Value>],
-    /// The HelmReleases that carry the Description's uid.
+    /// The HelmReleases that are labelled with the Description's UID.
     pub releases: &'a [Arc<Value>],
-    /// For how long the cluster has been saying that it is not ready; zero if it is, or if nobody can tell.
+    /// How long the cluster has reported that it is not ready. Zero if it is ready or the duration is unknown.
     pub unready_for: Duration,
-    /// What the child may still run that may not run twice, and others are to take over.
-    pub left: Option<&'a Feed>,
+    /// A stateful feed that the member may still be running and that other clusters are due to take over.
+    pub stateful_feed: Option<&'a Feed>,
 }
 
-/// For how long a child may say that it is not ready before its objects are given up.
-pub const PATIENCE: Duration = Duration::from_secs(600);
+/// How long a member may report that it is not ready before its objects are abandoned.
+pub const UNREADY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// For how long a child may go on removing objects once its namespace, and so its credential, is being deleted.
+/// How long a member may keep deleting objects once its namespace, and with it its credential, is being deleted.
 const NAMESPACE_GRACE: Duration = Duration::from_secs(30);
 
-/// What to do about a Description.
+/// Reconciles a Description that is being deleted.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let description = view.description;
     if !meta::is_deleting(description) {
         return plan;
     }
-    let loss = loss(view);
-    if let (Loss::Yes(_), Some(cluster)) = (&loss, view.clusters.first())
+    let reachability = reachability(view);
+    if let (Reachability::Lost(_), Some(cluster)) = (&reachability, view.clusters.first())
         && !clusters::is_fenced(cluster)
         && !meta::is_deleting(cluster)
     {
         let name = meta::name(cluster);
-        if let Some(feed) = view.left {
+        if let Some(feed) = view.stateful_feed {
             plan.next = Next::Blocked(format!(
                 "{feed} is stateful and may still be running in ManagedCluster \"{name}\", which is not ready; if \
                  it is stopped, delete the ManagedCluster or label it {FENCED}=true"
@@ -68,10 +67,10 @@ pub fn plan(view: &View<'_>) -> Plan {
             return plan;
         }
     }
-    let (lost, patience) = match loss {
-        Loss::No => (None, None),
-        Loss::Later(patience) => (None, Some(patience)),
-        Loss::Yes(why) => (Some(why), None),
+    let (lost, delay) = match reachability {
+        Reachability::Reachable => (None, None),
+        Reachability::LostAfter(delay) => (None, Some(delay)),
+        Reachability::Lost(reason) => (Some(reason), None),
     };
     for release in view.releases {
         if !meta::is_deleting(release) {
@@ -83,7 +82,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         }
     }
     if lost.is_none() && description["spec"]["deployer"] == "Helm" && view.releases.is_empty() {
-        // Releases are all that such a one has, and no agent looks at it.
+        // A Helm Description consists only of its releases, and no agent finalizes it.
         if let Some(patch) = remove_finalizers(description, &[finalizers::APP]) {
             plan.push(Action::patch(&apps::DESCRIPTIONS, description, patch));
         }
@@ -91,7 +90,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     }
     let Some(lost) = lost else {
         let waiting = || Next::Blocked("waiting for the agent to delete the objects".to_owned());
-        plan.next = patience.map_or_else(waiting, Next::Again);
+        plan.next = delay.map_or_else(waiting, Next::Again);
         return plan;
     };
     if !view.releases.is_empty() {
@@ -107,80 +106,84 @@ pub fn plan(view: &View<'_>) -> Plan {
             reasons::FAILED_DELETING_DESCRIPTION,
             format!("the objects stay in the member cluster: {lost}"),
         ));
-        plan.actions
-            .extend(view.subscription.map(|it| left_behind(it, description, &lost)));
+        plan.actions.extend(
+            view.subscription
+                .map(|it| left_behind_event(it, description, &lost)),
+        );
         plan.push(Action::patch(&apps::DESCRIPTIONS, description, patch));
     }
     plan
 }
 
-/// The event that lists what stays in a member because its Description goes without the agent. It is about the
-/// Subscription, since events in the cluster's namespace are deleted with that.
-pub fn left_behind(subscription: &Value, description: &Value, why: &str) -> Action {
+/// Returns the event that lists the objects left in a member when a Description is finalized without its agent. It is
+/// recorded on the Subscription, because events in the cluster namespace are deleted with that namespace.
+pub fn left_behind_event(subscription: &Value, description: &Value, reason: &str) -> Action {
     let status = &description["status"];
     let list =
         |list: &Value, read: fn(&Value) -> Feed| list.as_array().into_iter().flatten().map(read).collect();
-    let left: Vec<Feed> = if description["spec"]["deployer"] == "Helm" {
-        list(&description["spec"]["charts"], feed::of_chart)
+    let remaining: Vec<Feed> = if description["spec"]["deployer"] == "Helm" {
+        list(&description["spec"]["charts"], feed::from_chart)
     } else if status["phase"] == "Uninstalling" && status["manifestStatuses"][0].is_object() {
         list(&status["manifestStatuses"], Feed::from_value)
     } else {
         entry::entries(description).map(|it| it.feed()).collect()
     };
-    let left: Vec<String> = left.iter().map(ToString::to_string).collect();
+    let remaining: Vec<String> = remaining.iter().map(ToString::to_string).collect();
     let cluster = meta::label(description, labels::CLUSTER_NAME).unwrap_or(meta::namespace(description));
     let note = format!(
-        "cluster \"{cluster}\" did not confirm the removal ({why}); {} object(s) may remain in it: {}",
-        left.len(),
-        left.join(", ")
+        "cluster \"{cluster}\" did not confirm the removal ({reason}); {} object(s) may remain in it: {}",
+        remaining.len(),
+        remaining.join(", ")
     );
     Action::warning(subscription, reasons::OBJECTS_LEFT_BEHIND, note)
 }
 
-/// Whether the child cannot take its objects away.
-enum Loss {
-    /// It can, or there is hope.
-    No,
-    /// There is hope for this long.
-    Later(Duration),
-    /// It cannot, and why.
-    Yes(String),
+/// Whether a member can still delete its objects.
+enum Reachability {
+    /// It can, or may yet be able to.
+    Reachable,
+    /// It counts as lost after this delay.
+    LostAfter(Duration),
+    /// It cannot, for this reason.
+    Lost(String),
 }
 
-/// Whether there is hope for a child. One whose namespace is being deleted cannot report for long.
-fn loss(view: &View<'_>) -> Loss {
-    match (loss_by_readiness(view), view.namespace_terminating_for) {
-        (loss @ Loss::Yes(_), _) | (loss, None) => loss,
-        (_, Some(age)) if age < NAMESPACE_GRACE => Loss::Later(NAMESPACE_GRACE - age),
-        (_, Some(_)) => Loss::Yes(format!(
+/// Returns whether a member is lost. One whose namespace is being deleted is lost after [`NAMESPACE_GRACE`].
+fn reachability(view: &View<'_>) -> Reachability {
+    match (reachability_from_status(view), view.namespace_terminating_for) {
+        (reachability @ Reachability::Lost(_), _) | (reachability, None) => reachability,
+        (_, Some(age)) if age < NAMESPACE_GRACE => Reachability::LostAfter(NAMESPACE_GRACE - age),
+        (_, Some(_)) => Reachability::Lost(format!(
             "its namespace \"{}\" is deleted",
             meta::namespace(view.description)
         )),
     }
 }
 
-/// Whether there is hope for a child, as its ManagedCluster says.
+/// Returns whether a member is lost, according to its ManagedCluster.
 ///
-/// One that has not said anything yet is not lost: its first heartbeat may be on its way, and the life cycle declares
-/// it `Unknown` after its grace period. One that is taken out of the fleet is not lost while it answers: it takes its
-/// objects away before its credential goes. One that says itself that it is not ready has an agent that goes on
-/// trying, so it gets [`PATIENCE`].
-fn loss_by_readiness(view: &View<'_>) -> Loss {
+/// A member that has not reported yet is not lost: its first heartbeat may be in flight, and the lifecycle controller
+/// marks it `Unknown` after the grace period. A member that is being removed from the fleet is not lost while it
+/// responds, because it deletes its objects before its credential is revoked. A member that reports `Ready=False` has
+/// an agent that keeps retrying, so it gets [`UNREADY_TIMEOUT`].
+fn reachability_from_status(view: &View<'_>) -> Reachability {
     let Some(cluster) = view.clusters.first() else {
-        return Loss::Yes("there is no ManagedCluster in the namespace".to_owned());
+        return Reachability::Lost("there is no ManagedCluster in the namespace".to_owned());
     };
     let conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
     let Some(ready) = conditions
         .into_iter()
         .find(|condition| condition["type"] == reasons::READY)
     else {
-        return Loss::No;
+        return Reachability::Reachable;
     };
     let status = ready["status"].as_str().unwrap_or_default();
     match status {
-        "True" => Loss::No,
-        "False" if view.unready_for < PATIENCE => Loss::Later(PATIENCE - view.unready_for),
-        _ => Loss::Yes(format!(
+        "True" => Reachability::Reachable,
+        "False" if view.unready_for < UNREADY_TIMEOUT => {
+            Reachability::LostAfter(UNREADY_TIMEOUT - view.unready_for)
+        }
+        _ => Reachability::Lost(format!(
             "ManagedCluster \"{}\" is not ready (Ready is {status})",
             meta::name(cluster)
         )),
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn lets_a_description_of_charts_go_with_its_last_release() {
+    fn releases_a_helm_description_after_its_last_release() {
         let description = json!({"kind": "Description", "spec": {"deployer": "Helm"}, "metadata": {
             "namespace": "ns", "name": "d", "finalizers": ["apps.clusternet.io/finalizer"], "deletionTimestamp": "x"}});
         let release = Arc::new(json!({"metadata": {"name": "r", "deletionTimestamp": "x"}}));
@@ -214,7 +217,7 @@ mod tests {
                 clusters: &[cluster(Some("True"))],
                 releases,
                 unready_for: Duration::ZERO,
-                left: None,
+                stateful_feed: None,
             });
             assert_eq!(plan.actions.len(), patches, "{plan:?}");
         }
@@ -237,11 +240,11 @@ mod tests {
             clusters,
             releases,
             unready_for: Duration::from_secs(seconds),
-            left: None,
+            stateful_feed: None,
         });
-        let mut words = Vec::new();
+        let mut steps = Vec::new();
         for action in &plan.actions {
-            words.push(match action {
+            steps.push(match action {
                 Action::Create { .. } => "create".to_owned(),
                 Action::Patch { patch, .. } => format!("patch {}", patch["metadata"]),
                 Action::Apply { .. } => panic!("nothing is applied"),
@@ -251,14 +254,14 @@ mod tests {
         }
         match plan.next {
             Next::Done => {}
-            Next::Blocked(why) => words.push(why),
-            Next::Again(delay) => words.push(format!("again in {} s", delay.as_secs())),
+            Next::Blocked(reason) => steps.push(reason),
+            Next::Again(delay) => steps.push(format!("again in {} s", delay.as_secs())),
         }
-        words.join("; ")
+        steps.join("; ")
     }
 
     #[test]
-    fn waits_for_the_agent_while_there_is_hope() {
+    fn waits_for_a_reachable_agent() {
         assert_eq!(check(false, &[], &[]), "");
         for ready in [None, Some("True")] {
             assert_eq!(
@@ -269,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn lets_go_when_the_child_is_lost() {
+    fn removes_the_finalizer_when_the_member_is_lost() {
         let patch = r#"patch {"finalizers":["theirs"],"resourceVersion":"7"}"#;
         assert_eq!(
             check(true, &[], &[]),
@@ -285,15 +288,15 @@ mod tests {
     }
 
     #[test]
-    fn is_patient_with_a_child_that_still_talks() {
-        let unwell = [cluster(Some("False"))];
-        assert_eq!(check_after(100, true, &unwell, &[]), "again in 500 s");
-        assert!(check_after(600, true, &unwell, &[]).contains("(Ready is False)"));
+    fn waits_for_an_unready_member_that_still_reports() {
+        let unready = [cluster(Some("False"))];
+        assert_eq!(check_after(100, true, &unready, &[]), "again in 500 s");
+        assert!(check_after(600, true, &unready, &[]).contains("(Ready is False)"));
     }
 
-    /// A cluster that is silent may still run it, unless somebody says that it does not.
+    /// An unreachable cluster may still be running the workload, unless it is fenced or deleted.
     #[test]
-    fn keeps_what_may_not_run_twice() {
+    fn keeps_a_stateful_description_until_fenced() {
         let description = json!({"kind": "Description", "metadata": {"namespace": "ns", "name": "d",
             "finalizers": ["apps.clusternet.io/finalizer"], "deletionTimestamp": "x"}});
         let feed = Feed::from_value(&json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db"}));
@@ -301,7 +304,7 @@ mod tests {
         let mut deleted = fenced.clone();
         deleted["metadata"]["deletionTimestamp"] = json!("x");
         meta::set_label(&mut fenced, FENCED, "true");
-        for (what, clusters, left, released) in [
+        for (case, clusters, stateful_feed, released) in [
             ("silent", vec![cluster(Some("Unknown"))], Some(&feed), false),
             ("silent without it", vec![cluster(Some("Unknown"))], None, true),
             ("fenced", vec![Arc::new(fenced)], Some(&feed), true),
@@ -315,10 +318,10 @@ mod tests {
                 clusters: &clusters,
                 releases: &[],
                 unready_for: Duration::ZERO,
-                left,
+                stateful_feed,
             });
-            assert_eq!(!plan.actions.is_empty(), released, "{what}: {plan:?}");
-            assert_eq!(matches!(plan.next, Next::Blocked(_)), !released, "{what}");
+            assert_eq!(!plan.actions.is_empty(), released, "{case}: {plan:?}");
+            assert_eq!(matches!(plan.next, Next::Blocked(_)), !released, "{case}");
         }
     }
 
@@ -331,7 +334,7 @@ mod tests {
             clusters: &[cluster(Some("Unknown"))],
             releases: &[],
             unready_for: Duration::ZERO,
-            left: None,
+            stateful_feed: None,
         });
         assert!(
             !plan.writes() && matches!(plan.next, Next::Blocked(_)),
@@ -340,17 +343,17 @@ mod tests {
     }
 
     #[test]
-    fn takes_releases_away_first() {
+    fn deletes_releases_first() {
         let release =
             Arc::new(json!({"metadata": {"name": "r", "finalizers": ["apps.clusternet.io/finalizer"]}}));
-        let mut leaving = Value::clone(&release);
-        leaving["metadata"]["deletionTimestamp"] = json!("x");
+        let mut deleting = Value::clone(&release);
+        deleting["metadata"]["deletionTimestamp"] = json!("x");
         assert_eq!(
             check(true, &[cluster(Some("True"))], &[Arc::clone(&release)]),
             "delete r; waiting for the agent to delete the objects"
         );
         assert_eq!(
-            check(true, &[], &[Arc::new(leaving)]),
+            check(true, &[], &[Arc::new(deleting)]),
             r#"patch {"finalizers":[]}; waiting for 1 HelmRelease(s) to be deleted"#
         );
     }

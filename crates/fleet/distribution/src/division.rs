@@ -1,7 +1,7 @@
-//! Which part of a divided feed a cluster gets.
+//! Determines each cluster's share of a divided feed.
 //!
-//! The division is part of what a Base is built from, so that no child ever runs the full count first. The
-//! Localizations that say the same are made beside it for people and for other programs; ours does not read them.
+//! The share is an input to rendering a Base, so a member never starts with the full replica count. Equivalent
+//! Localizations are generated for users and other programs, but Tombolo does not read them.
 
 use std::sync::Arc;
 
@@ -13,78 +13,73 @@ use crate::action::{Action, Plan};
 use crate::feed::Feed;
 use crate::labels as names;
 
-/// The name of the override in a Localization that divides.
+/// The name of the override in a generated Localization.
 const OVERRIDE_NAME: &str = "dividing scheduling replicas";
-/// Larger priorities are not allowed.
+/// The highest priority that the CRD allows.
 const PRIORITY: u32 = 1_000;
 
-/// One feed's share.
+/// One cluster's share of a feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Share {
-    /// The feed.
     pub feed: Feed,
-    /// Where its number of replicas is, as a JSON pointer.
+    /// The JSON pointer to the feed's replica count.
     pub path: String,
-    /// How many this cluster gets.
     pub replicas: u64,
 }
 
 /// How a Base's feeds are divided.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Division {
-    /// Not at all.
-    Whole,
-    /// These are; the others are whole.
+    Undivided,
+    /// These feeds are divided; the others are delivered in full.
     Shares(Vec<Share>),
-    /// It is not known yet, and why. Nothing may go out meanwhile.
+    /// The division is not known yet, so nothing may be delivered.
     Unknown {
-        /// The reason of an event, if people should hear of it.
+        /// The reason of a warning event, if one should be emitted.
         reason: Option<&'static str>,
-        /// For people.
-        why: String,
+        message: String,
     },
 }
 
 impl Division {
-    fn unknown(reason: Option<&'static str>, why: impl Into<String>) -> Self {
+    fn unknown(reason: Option<&'static str>, message: impl Into<String>) -> Self {
         Self::Unknown {
             reason,
-            why: why.into(),
+            message: message.into(),
         }
     }
 
-    /// A feed's share.
     pub fn share(&self, feed: &Feed) -> Option<&Share> {
         match self {
             Self::Shares(shares) => shares.iter().find(|share| share.feed.is_same(feed)),
-            Self::Whole | Self::Unknown { .. } => None,
+            Self::Undivided | Self::Unknown { .. } => None,
         }
     }
 }
 
-/// What the cluster of a dedicated namespace gets, as its Subscription's status and FeedInventory say.
-pub fn of(subscription: Option<&Value>, inventory: Option<&Value>, namespace: &str) -> Division {
+/// Returns the division for a cluster namespace, from the Subscription's status and its FeedInventory.
+pub fn for_cluster(subscription: Option<&Value>, inventory: Option<&Value>, namespace: &str) -> Division {
     let Some(subscription) = subscription else {
         return Division::unknown(None, "its Subscription was deleted");
     };
     if subscription["spec"]["schedulingStrategy"] != "Dividing" {
-        return Division::Whole;
+        return Division::Undivided;
     }
     let status = &subscription["status"];
     let mut bound = status["bindingClusters"].as_array().into_iter().flatten();
-    let home = |key: &Value| {
+    let is_cluster = |key: &Value| {
         key.as_str()
             .and_then(|key| key.split_once('/'))
             .is_some_and(|(it, _)| it == namespace)
     };
-    let Some(index) = bound.position(home) else {
+    let Some(index) = bound.position(is_cluster) else {
         return Division::unknown(None, "the cluster is no longer bound");
     };
     let Some(replicas) = status["replicas"]
         .as_object()
         .filter(|replicas| !replicas.is_empty())
     else {
-        return Division::Whole;
+        return Division::Undivided;
     };
     let Some(inventory) = inventory else {
         return Division::unknown(None, "the FeedInventory does not exist");
@@ -99,30 +94,30 @@ pub fn of(subscription: Option<&Value>, inventory: Option<&Value>, namespace: &s
         let (false, Some(list)) = (entry["desiredReplicas"].is_null(), list) else {
             continue;
         };
-        let Some(n) = list.get(index).and_then(Value::as_u64) else {
-            let why = format!("status.replicas of {feed} has no entry for cluster {index}");
-            return Division::unknown(Some(reasons::BAD_SCHEDULING_RESULT), why);
+        let Some(count) = list.get(index).and_then(Value::as_u64) else {
+            let message = format!("status.replicas of {feed} has no entry for cluster {index}");
+            return Division::unknown(Some(reasons::BAD_SCHEDULING_RESULT), message);
         };
         let path = entry["replicaJsonPath"].as_str().unwrap_or_default();
         if path.is_empty() {
-            let why = format!("replicaJsonPath of {feed} is unset");
-            return Division::unknown(Some(reasons::REPLICA_JSON_PATH_UNSET), why);
+            let message = format!("replicaJsonPath of {feed} is unset");
+            return Division::unknown(Some(reasons::REPLICA_JSON_PATH_UNSET), message);
         }
         shares.push(Share {
             feed,
             path: path.to_owned(),
-            replicas: n,
+            replicas: count,
         });
     }
     Division::Shares(shares)
 }
 
-/// Whether a Localization is one of those made here.
-pub fn is_made_here(localization: &Value) -> bool {
+/// Returns whether a Localization was generated for a Base.
+pub fn is_generated(localization: &Value) -> bool {
     meta::controller(localization).is_some_and(|owner| owner.kind == apps::BASES.kind)
 }
 
-/// Makes, corrects and removes the Localizations of a Base.
+/// Creates, updates and deletes a Base's generated Localizations.
 pub(crate) fn plan_localizations(
     base: &Value,
     division: &Division,
@@ -131,32 +126,37 @@ pub(crate) fn plan_localizations(
 ) {
     let shares: &[Share] = match division {
         Division::Shares(shares) => shares,
-        Division::Whole => &[],
+        Division::Undivided => &[],
         Division::Unknown { .. } => return,
     };
-    let own = |it: &&Arc<Value>| meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(base));
-    let own: Vec<&Arc<Value>> = localizations.iter().filter(own).collect();
-    let wanted: Vec<Value> = shares.iter().map(|share| localization(base, share)).collect();
-    for object in &wanted {
-        match own.iter().find(|have| meta::name(have) == meta::name(object)) {
+    let owned = |it: &&Arc<Value>| meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(base));
+    let owned: Vec<&Arc<Value>> = localizations.iter().filter(owned).collect();
+    let desired: Vec<Value> = shares.iter().map(|share| localization(base, share)).collect();
+    for object in &desired {
+        match owned
+            .iter()
+            .find(|current| meta::name(current) == meta::name(object))
+        {
             None => plan.push(Action::Create {
                 resource: apps::LOCALIZATIONS,
                 object: object.clone(),
             }),
-            Some(have) if have["spec"] != object["spec"] => {
+            Some(current) if current["spec"] != object["spec"] => {
                 plan.push(Action::patch(
                     &apps::LOCALIZATIONS,
-                    have,
+                    current,
                     json!({"spec": object["spec"]}),
                 ));
             }
             Some(_) => {}
         }
     }
-    for have in own {
-        let kept = wanted.iter().any(|object| meta::name(object) == meta::name(have));
-        if !kept && !meta::is_deleting(have) {
-            plan.push(Action::delete(&apps::LOCALIZATIONS, have));
+    for current in owned {
+        let is_desired = desired
+            .iter()
+            .any(|object| meta::name(object) == meta::name(current));
+        if !is_desired && !meta::is_deleting(current) {
+            plan.push(Action::delete(&apps::LOCALIZATIONS, current));
         }
     }
 }
@@ -207,7 +207,8 @@ mod tests {
     fn finds_each_clusters_share() {
         let divided = subscription(&json!({"apps/v1/Deployment/n/x": [4, 2], "v1/Service/n/x": []}));
         for (namespace, expected) in [("ns-a", 4), ("ns-b", 2)] {
-            let Division::Shares(shares) = of(Some(&divided), Some(&inventory("/spec/replicas")), namespace)
+            let Division::Shares(shares) =
+                for_cluster(Some(&divided), Some(&inventory("/spec/replicas")), namespace)
             else {
                 panic!("{namespace}")
             };
@@ -219,25 +220,32 @@ mod tests {
         }
         let unknown = |division| match division {
             Division::Unknown { reason, .. } => reason,
-            Division::Whole | Division::Shares(_) => panic!("it is known"),
+            Division::Undivided | Division::Shares(_) => panic!("it is known"),
         };
         assert_eq!(
-            unknown(of(Some(&divided), Some(&inventory("/spec/replicas")), "ns-c")),
+            unknown(for_cluster(
+                Some(&divided),
+                Some(&inventory("/spec/replicas")),
+                "ns-c"
+            )),
             None
         );
-        assert_eq!(unknown(of(Some(&divided), None, "ns-a")), None);
+        assert_eq!(unknown(for_cluster(Some(&divided), None, "ns-a")), None);
         assert_eq!(
-            unknown(of(Some(&divided), Some(&inventory("")), "ns-a")),
+            unknown(for_cluster(Some(&divided), Some(&inventory("")), "ns-a")),
             Some("ReplicaJsonPathUnset")
         );
         let short = subscription(&json!({"apps/v1/Deployment/n/x": [6]}));
         assert_eq!(
-            unknown(of(Some(&short), Some(&inventory("/x")), "ns-b")),
+            unknown(for_cluster(Some(&short), Some(&inventory("/x")), "ns-b")),
             Some("BadSchedulingResult")
         );
-        assert_eq!(of(Some(&subscription(&json!({}))), None, "ns-a"), Division::Whole);
         assert_eq!(
-            unknown(of(None, None, "ns-a")),
+            for_cluster(Some(&subscription(&json!({}))), None, "ns-a"),
+            Division::Undivided
+        );
+        assert_eq!(
+            unknown(for_cluster(None, None, "ns-a")),
             None,
             "an orphan keeps what it has"
         );

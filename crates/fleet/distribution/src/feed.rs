@@ -1,4 +1,4 @@
-//! The templates of feeds, and what is in the way of one.
+//! Looks up the templates of feeds and checks whether they can be delivered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,48 +9,48 @@ use serde_json::Value;
 
 pub use api::feed::{Feed, HELM_CHART, obsolete};
 
-/// Why a feed does not go out, and keeps the others of its Base back.
+/// Why a feed cannot be delivered, which also blocks the other feeds of its Base.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Trouble {
+pub(crate) struct Blocker {
     /// One of `api::reasons`.
     pub(crate) reason: String,
-    /// For people.
+    /// A human-readable message.
     pub(crate) note: String,
 }
 
-impl Trouble {
-    /// The event about an object that waits for the feed. Waiting for a version range is routine.
-    pub(crate) fn event(&self, about: &Value) -> crate::Action {
+impl Blocker {
+    /// Returns the event for an object that waits for the feed. Waiting for a version range is not a warning.
+    pub(crate) fn event(&self, subject: &Value) -> crate::Action {
         if self.reason == reasons::VERIFYING_HELM_CHART {
-            crate::Action::normal(about, &self.reason, self.note.clone())
+            crate::Action::normal(subject, &self.reason, self.note.clone())
         } else {
-            crate::Action::warning(about, &self.reason, self.note.clone())
+            crate::Action::warning(subject, &self.reason, self.note.clone())
         }
     }
 }
 
-/// Whether a feed's template can go out, and if not, why.
+/// Returns why a feed's template cannot be delivered, or `None` if it can.
 ///
-/// A chart waits until its version range is resolved. One that was not found goes out and fails by itself: it holds up no
-/// other feed, and a cluster can roll back to a version that is no longer published.
-pub(crate) fn trouble(feed: &Feed, template: Option<&Value>) -> Option<Trouble> {
-    // One that is deleted while it is in use stays in force until it goes.
-    let in_force =
+/// A chart waits until its version range is resolved. A chart that was not found is delivered and fails on its own, so
+/// it blocks no other feed, and a cluster can roll back to a version that is no longer published.
+pub(crate) fn blocker(feed: &Feed, template: Option<&Value>) -> Option<Blocker> {
+    // A template that is deleted while in use remains usable until its finalizer is removed.
+    let is_usable =
         |it: &&Value| !meta::is_deleting(it) || meta::has_finalizer(it, finalizers::FEED_PROTECTION);
-    let Some(template) = template.filter(in_force) else {
-        return Some(Trouble {
+    let Some(template) = template.filter(is_usable) else {
+        return Some(Blocker {
             reason: reasons::nonexistent(&feed.kind),
             note: format!("{feed} in {} does not exist", feed.api_version),
         });
     };
-    (feed.is_chart() && crate::chart::is_pending(template)).then(|| Trouble {
+    (feed.is_chart() && crate::chart::is_pending(template)).then(|| Blocker {
         reason: reasons::VERIFYING_HELM_CHART.to_owned(),
-        note: crate::chart::resolving(feed, api::chart_version::from_spec(template)),
+        note: crate::chart::resolving_message(feed, api::chart_version::from_spec(template)),
     })
 }
 
-/// The feed of one of the charts that a Description names.
-pub(crate) fn of_chart(chart: &Value) -> Feed {
+/// Returns the feed for an element of a Description's `spec.charts`.
+pub(crate) fn from_chart(chart: &Value) -> Feed {
     let text = |field: &str| chart[field].as_str().unwrap_or_default().to_owned();
     Feed {
         api_version: api::apps::HELM_CHARTS.api_version(),
@@ -60,10 +60,10 @@ pub(crate) fn of_chart(chart: &Value) -> Feed {
     }
 }
 
-/// Manifests and HelmCharts by what they are templates of. Keep it current with the events of both caches.
+/// An index of Manifests and HelmCharts by feed. The caller updates it from the events of both informers.
 #[derive(Debug, Default)]
 pub struct FeedIndex {
-    /// Of several templates of one feed, which nobody should make, the first by namespace and name counts.
+    /// If a feed has several templates, which should not happen, the first by namespace and name wins.
     templates: BTreeMap<Feed, Templates>,
 }
 
@@ -71,30 +71,30 @@ pub struct FeedIndex {
 type Templates = BTreeMap<(String, String), Arc<Value>>;
 
 impl FeedIndex {
-    /// Adds a template, or a new state of it.
+    /// Adds or updates a template.
     pub fn insert(&mut self, object: &Arc<Value>) {
         if let Some(feed) = Feed::from_template(object) {
             self.templates
                 .entry(feed)
                 .or_default()
-                .insert(place(object), Arc::clone(object));
+                .insert(object_key(object), Arc::clone(object));
         }
     }
 
-    /// Takes out a template, in the state it was added in.
+    /// Removes a template, which must be passed in the state in which it was inserted.
     pub fn remove(&mut self, object: &Value) {
         let Some(feed) = Feed::from_template(object) else {
             return;
         };
         if let Some(templates) = self.templates.get_mut(&feed) {
-            templates.remove(&place(object));
+            templates.remove(&object_key(object));
             if templates.is_empty() {
                 self.templates.remove(&feed);
             }
         }
     }
 
-    /// The template of a feed. The version of a chart's API makes no difference.
+    /// Returns a feed's template. A chart's API version is ignored.
     pub fn get(&self, feed: &Feed) -> Option<&Arc<Value>> {
         if feed.is_chart() {
             let chart = Feed {
@@ -107,7 +107,7 @@ impl FeedIndex {
     }
 }
 
-fn place(object: &Value) -> (String, String) {
+fn object_key(object: &Value) -> (String, String) {
     (meta::namespace(object).to_owned(), meta::name(object).to_owned())
 }
 
@@ -117,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// `apiVersion Kind [namespace/]name`.
+    /// Parses `apiVersion Kind [namespace/]name`.
     fn feed(text: &str) -> Feed {
         let words: Vec<&str> = text.split(' ').collect();
         let (namespace, name) = words[2].split_once('/').unwrap_or(("", words[2]));

@@ -1,4 +1,4 @@
-//! Patches inside a string: a field that holds a document of its own, as ConfigMaps have them.
+//! Patches a JSON or YAML document that is embedded in a string field, as in a ConfigMap.
 
 use codec::yaml;
 use serde::Serialize as _;
@@ -7,26 +7,18 @@ use serde_json::ser::{PrettyFormatter, Serializer};
 
 use crate::overrides::Problem;
 
-/// What is wrong with the field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FieldError {
-    /// It does not begin with a slash.
     #[error("fieldPath \"{0}\" must begin with a slash")]
     Path(String),
-    /// There is nothing there, or no text.
     #[error("fieldPath \"{0}\" does not point to a string")]
     NotText(String),
-    /// Neither of the two.
     #[error("unsupported fieldFormat \"{0}\": must be JSON or YAML")]
     Format(String),
-    /// The text is no such document.
     #[error("the text at \"{path}\" is not valid {format}: {problem}")]
     Content {
-        /// Where.
         path: String,
-        /// As what it was read.
         format: &'static str,
-        /// Why it failed.
         problem: String,
     },
 }
@@ -37,11 +29,11 @@ enum Format {
     Yaml,
 }
 
-/// Decodes the text that an override's `fieldPath` leads to, changes it and puts it back.
+/// Decodes the string at an override's `fieldPath`, edits it and writes it back.
 ///
-/// The path is a JSON pointer (`~1` is a slash in a key, `~0` a tilde). Without a `fieldFormat` the text is taken as
-/// JSON if it is, else as YAML. An empty text is left alone.
-pub(crate) fn change(
+/// The path is a JSON pointer (`~1` is a slash in a key, `~0` a tilde). Without a `fieldFormat`, the string is treated
+/// as JSON if it parses as such, otherwise as YAML. An empty string is left unchanged.
+pub(crate) fn patch_embedded(
     document: &mut Value,
     item: &Value,
     edit: impl FnOnce(&mut Value) -> Result<(), Problem>,

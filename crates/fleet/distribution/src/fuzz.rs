@@ -1,19 +1,19 @@
-//! Bodies of the fuzz targets: what reads foreign objects must never panic.
+//! The bodies of the fuzz targets. Planning must never panic on untrusted objects.
 
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::moves::{Situation, Tally};
+use crate::moves::{MoveContext, ReplicaCounts};
 use crate::overrides::Overrides;
 use crate::protection::InUse;
-use crate::replicas::OwnKinds;
+use crate::replicas::CustomKinds;
 use crate::{
-    FeedIndex, base, description, division, floor, inventory, pack, policy, protection, release, services,
-    stateful, status, subscription,
+    FeedIndex, base, description, division, inventory, min_available, pack, policy, protection, release,
+    services, stateful, status, subscription,
 };
 
-/// A JSON array of a Subscription, a Base, a template, a policy, a Description and a ManagedCluster: plans with them.
+/// Runs all plans on a JSON array of a Subscription, a Base, a template, a policy, a Description and a ManagedCluster.
 pub fn fuzz_plans(bytes: &[u8]) {
     let Ok(Value::Array(parts)) = serde_json::from_slice::<Value>(bytes) else {
         return;
@@ -26,19 +26,24 @@ pub fn fuzz_plans(bytes: &[u8]) {
     let namespace = machinery::meta::namespace(&a_base).to_owned();
     let (bases, policies) = ([Arc::clone(&a_base)], [policy]);
     let (descriptions, clusters) = ([Arc::clone(&a_description)], [cluster]);
-    let division = division::of(Some(&sub), Some(&a_base), &namespace);
-    let situation = Situation {
+    let division = division::for_cluster(Some(&sub), Some(&a_base), &namespace);
+    let situation = MoveContext {
         subscription: &sub,
         inventory: Some(&a_base),
         namespace: &namespace,
-        own: &descriptions,
-        all: &|| descriptions.iter().map(|it| Arc::new(Tally::of(it))).collect(),
+        descriptions: &descriptions,
+        all: &|| {
+            descriptions
+                .iter()
+                .map(|it| Arc::new(ReplicaCounts::new(it)))
+                .collect()
+        },
         clusters: &|_| clusters.to_vec(),
     };
     let listed = crate::Feed::all_from_spec(&a_base);
-    let going: Vec<_> = listed.iter().map(|feed| (feed, &*template)).collect();
-    let (division, _) = stateful::delay(&situation, &going, division);
-    let (division, _) = floor::hold(&situation, division);
+    let templates: Vec<_> = listed.iter().map(|feed| (feed, &*template)).collect();
+    let (division, _) = stateful::delay(&situation, &templates, division);
+    let (division, _) = min_available::hold(&situation, division);
     let overrides = Overrides {
         globalizations: &policies,
         localizations: &policies,
@@ -51,14 +56,14 @@ pub fn fuzz_plans(bytes: &[u8]) {
             namespace: &|name| (*name == namespace).then(|| Arc::clone(&a_base)),
             bases: &bases,
             template: &|feed| feeds.get(feed).cloned(),
-            stays: &|base| {
+            hold_reason: &|base| {
                 let mut situation = situation;
                 situation.namespace = machinery::meta::namespace(base);
-                let held = floor::stays(&situation, &going, &OwnKinds::default());
+                let held = min_available::holds_for_unbound(&situation, &templates, &CustomKinds::default());
                 held.first().map(ToString::to_string)
             },
             is_taken: &|_, _| false,
-            standing: &crate::change_set::Standing::default(),
+            change_sets: &crate::change_set::ChangeSetState::default(),
         }),
         base::plan(&base::View {
             base: &a_base,
@@ -69,7 +74,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             packing: &pack::Packing {
                 stored: Some(&|_| false),
                 seal: None,
-                refused: None,
+                rejected_size: None,
             },
         }),
         description::plan(&description::View {
@@ -79,18 +84,18 @@ pub fn fuzz_plans(bytes: &[u8]) {
             clusters: &clusters,
             releases: &bases,
             unready_for: std::time::Duration::ZERO,
-            left: None,
+            stateful_feed: None,
         }),
         release::plan(&release::View {
             description: &a_description,
             releases: &bases,
-            named: &|_| clusters.first().cloned(),
+            get_release: &|_| clusters.first().cloned(),
         }),
         inventory::plan(&inventory::View {
             subscription: &sub,
             inventory: Some(&a_base),
             template: &|feed| feeds.get(feed).cloned(),
-            own_kinds: &OwnKinds::default(),
+            custom_kinds: &CustomKinds::default(),
         }),
         protection::plan(&protection::View {
             template: &template,
@@ -116,8 +121,8 @@ pub fn fuzz_plans(bytes: &[u8]) {
     feeds.remove(&template);
 }
 
-/// A JSON array of a ServiceExport, a Service, an EndpointSlice, a copy of one, a ServiceImport, a Namespace and a
-/// ManagedCluster: plans with them.
+/// Runs the service plans on a JSON array of a ServiceExport, a Service, an EndpointSlice, a copy of one, a
+/// ServiceImport, a Namespace and a ManagedCluster.
 pub fn fuzz_services(bytes: &[u8]) {
     let Ok(Value::Array(parts)) = serde_json::from_slice::<Value>(bytes) else {
         return;
@@ -129,18 +134,21 @@ pub fn fuzz_services(bytes: &[u8]) {
         machinery::meta::namespace(&export),
         machinery::meta::name(&export),
     )];
-    ids.extend(services::ServiceId::of_labels(&import));
-    ids.extend(services::ServiceId::of_copy(&slices[1]));
-    let home = |_: &str| services::import::home(Some(&namespace), &clusters);
+    ids.extend(services::ServiceId::from_labels(&import));
+    ids.extend(services::ServiceId::from_copy(&slices[1]));
+    let cluster_namespace = |_: &str| services::import::source_cluster(Some(&namespace), &clusters);
     for id in &ids {
-        for gate in [services::export::Service::On, services::export::Service::Off] {
+        for gate in [
+            services::export::FeatureGate::On,
+            services::export::FeatureGate::Off,
+        ] {
             drop(services::export::plan(&services::export::View {
                 id,
-                service: gate,
+                gate,
                 export: Some(&export),
                 exported: Some(&service),
                 slices: &slices,
-                home: machinery::meta::name(&namespace),
+                cluster_namespace: machinery::meta::name(&namespace),
                 copies: &slices,
                 now: jiff::Timestamp::UNIX_EPOCH,
             }));
@@ -150,9 +158,9 @@ pub fn fuzz_services(bytes: &[u8]) {
             namespace: machinery::meta::namespace(&import),
             imports: &imports,
             slices: &slices,
-            home: &home,
+            source_cluster: &cluster_namespace,
             service: Some(&service),
         }));
-        drop(services::import::compare(id, &slices, &home));
+        drop(services::import::plan_conflicts(id, &slices, &cluster_namespace));
     }
 }

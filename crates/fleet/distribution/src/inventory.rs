@@ -1,4 +1,4 @@
-//! FeedInventories: what a dividing Subscription's feeds want, for whoever schedules it.
+//! Builds the FeedInventory of a dividing Subscription: the replicas and requirements that the scheduler needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,22 +11,21 @@ use serde_json::{Map, Value, json};
 use crate::action::{Action, Next, Plan};
 use crate::feed::Feed;
 use crate::labels as names;
-use crate::replicas::{self, OwnKinds};
+use crate::replicas::{self, CustomKinds};
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The Subscription.
     pub subscription: &'a Value,
-    /// The FeedInventory of its namespace and name.
+    /// The FeedInventory with the Subscription's namespace and name.
     pub inventory: Option<&'a Value>,
-    /// The template of a feed.
+    /// Looks up a feed's template.
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
-    /// Kinds of users' own that can be divided.
-    pub own_kinds: &'a OwnKinds,
+    /// The custom kinds that can be divided.
+    pub custom_kinds: &'a CustomKinds,
 }
 
-/// What to do about a Subscription's FeedInventory.
+/// Reconciles a Subscription's FeedInventory.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let subscription = view.subscription;
@@ -35,44 +34,44 @@ pub fn plan(view: &View<'_>) -> Plan {
     }
     let (feeds, stateful) = match feeds(view) {
         Ok(feeds) => feeds,
-        Err((reason, why)) => {
-            plan.push(Action::warning(subscription, reason, why.clone()));
-            plan.next = Next::Blocked(why);
+        Err((reason, message)) => {
+            plan.push(Action::warning(subscription, reason, message.clone()));
+            plan.next = Next::Blocked(message);
             return plan;
         }
     };
-    let mut wanted = object(subscription, &feeds);
+    let mut desired = object(subscription, &feeds);
     if let Some(stateful) = &stateful {
-        meta::set_annotation(&mut wanted, annotations::STATEFUL, stateful);
+        meta::set_annotation(&mut desired, annotations::STATEFUL, stateful);
     }
     let synced = match view.inventory {
         None => {
             plan.push(Action::Create {
                 resource: apps::FEED_INVENTORIES,
-                object: wanted,
+                object: desired,
             });
             true
         }
-        Some(have) => {
+        Some(current) => {
             let mut patch = json!({});
-            let missing = meta::labels(&wanted)
-                .map(|labels| names::missing(have, labels))
+            let missing = meta::labels(&desired)
+                .map(|labels| names::missing(current, labels))
                 .unwrap_or_default();
             if !missing.is_empty() {
                 patch["metadata"]["labels"] = Value::Object(missing);
             }
-            if meta::controller(have).map(|owner| owner.uid).as_deref() != Some(meta::uid(subscription)) {
-                patch["metadata"]["ownerReferences"] = wanted["metadata"]["ownerReferences"].clone();
+            if meta::controller(current).map(|owner| owner.uid).as_deref() != Some(meta::uid(subscription)) {
+                patch["metadata"]["ownerReferences"] = desired["metadata"]["ownerReferences"].clone();
             }
-            if meta::annotation(have, annotations::STATEFUL) != stateful.as_deref() {
+            if meta::annotation(current, annotations::STATEFUL) != stateful.as_deref() {
                 patch["metadata"]["annotations"] = json!({annotations::STATEFUL: stateful});
             }
-            if have["spec"]["feeds"] != feeds {
+            if current["spec"]["feeds"] != feeds {
                 patch["spec"] = json!({"feeds": feeds});
             }
             let differs = patch != json!({});
             if differs {
-                plan.push(Action::patch(&apps::FEED_INVENTORIES, have, patch));
+                plan.push(Action::patch(&apps::FEED_INVENTORIES, current, patch));
             }
             differs
         }
@@ -103,7 +102,7 @@ fn object(subscription: &Value, feeds: &Value) -> Value {
     })
 }
 
-/// The inventory's feeds and the keys of those that may not run twice, or the reason of the event and why there are none.
+/// Returns the inventory's feeds and the keys of the stateful ones, or an event reason and message.
 fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, String)> {
     let (mut feeds, mut stateful) = (Vec::new(), Vec::new());
     for feed in Feed::all_from_spec(view.subscription) {
@@ -119,8 +118,8 @@ fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, Stri
                 format!("{feed} does not exist"),
             ));
         };
-        let entry = entry(&feed, &template["template"], view.own_kinds);
-        let entry = entry.map_err(|why| (reasons::UNPARSEABLE_FEEDS, why))?;
+        let entry = entry(&feed, &template["template"], view.custom_kinds);
+        let entry = entry.map_err(|message| (reasons::UNPARSEABLE_FEEDS, message))?;
         if !entry["desiredReplicas"].is_null() && stateful::is_annotated(&template["template"]) {
             stateful.push(feed.key());
         }
@@ -130,33 +129,33 @@ fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, Stri
     Ok((Value::Array(feeds), stateful))
 }
 
-/// One feed of an inventory.
-fn entry(feed: &Feed, object: &Value, own_kinds: &OwnKinds) -> Result<Value, String> {
+/// Returns the inventory entry of one feed.
+fn entry(feed: &Feed, object: &Value, custom_kinds: &CustomKinds) -> Result<Value, String> {
     let mut entry = feed.to_value();
-    let Some(places) = own_kinds.places(feed, object) else {
+    let Some(paths) = custom_kinds.paths(feed, object) else {
         return Ok(entry);
     };
-    let replicas = replicas::count(object, &places.replicas);
+    let replicas = replicas::count(object, &paths.replicas);
     if let Some(replicas) = replicas {
         entry["desiredReplicas"] = json!(replicas);
-        entry["replicaJsonPath"] = json!(places.replicas);
+        entry["replicaJsonPath"] = json!(paths.replicas);
     }
-    let pod = places
+    let pod = paths
         .template
         .and_then(|path| object.pointer(&path))
         .map(|it| &it["spec"]);
-    let requirements =
-        requirements(pod.unwrap_or(&Value::Null)).map_err(|why| format!("{feed} cannot be read: {why}"))?;
+    let requirements = requirements(pod.unwrap_or(&Value::Null))
+        .map_err(|message| format!("{feed} cannot be read: {message}"))?;
     if requirements != json!({}) {
         entry["replicaRequirements"] = requirements;
     }
     Ok(entry)
 }
 
-/// What one replica needs, from its pod's spec.
+/// Returns the requirements of one replica from its pod spec.
 ///
 /// # Errors
-/// A quantity that is none.
+/// A resource quantity is invalid.
 pub fn requirements(pod: &Value) -> Result<Value, String> {
     let mut requirements = json!({});
     for field in ["nodeSelector", "tolerations", "affinity"] {
@@ -173,15 +172,19 @@ pub fn requirements(pod: &Value) -> Result<Value, String> {
 
 type Amounts = BTreeMap<String, Quantity>;
 
-/// Containers run together, so theirs add up; init containers run before, one by one, so the largest counts.
+/// Sums the resources of the containers, which run together. Init containers run first, one at a time, so the largest
+/// only sets a lower bound: two 256Mi containers need 512Mi, or 1Gi with a 1Gi init container.
 fn resources(pod: &Value) -> Result<Value, String> {
     let (mut requests, mut limits) = (Amounts::new(), Amounts::new());
     for container in pod["containers"].as_array().into_iter().flatten() {
-        let (its_requests, its_limits) = of_container(container)?;
-        for (sum, amounts) in [(&mut requests, its_requests), (&mut limits, its_limits)] {
+        let (container_requests, container_limits) = container_resources(container)?;
+        for (sum, amounts) in [
+            (&mut requests, container_requests),
+            (&mut limits, container_limits),
+        ] {
             for (name, amount) in amounts {
                 let total = match sum.get(&name) {
-                    Some(have) => have
+                    Some(current) => current
                         .checked_add(&amount)
                         .ok_or_else(|| format!("the total of {name} overflows"))?,
                     None => amount,
@@ -191,10 +194,13 @@ fn resources(pod: &Value) -> Result<Value, String> {
         }
     }
     for container in pod["initContainers"].as_array().into_iter().flatten() {
-        let (its_requests, its_limits) = of_container(container)?;
-        for (largest, amounts) in [(&mut requests, its_requests), (&mut limits, its_limits)] {
+        let (container_requests, container_limits) = container_resources(container)?;
+        for (largest, amounts) in [
+            (&mut requests, container_requests),
+            (&mut limits, container_limits),
+        ] {
             for (name, amount) in amounts {
-                if largest.get(&name).is_none_or(|have| *have < amount) {
+                if largest.get(&name).is_none_or(|current| *current < amount) {
                     largest.insert(name, amount);
                 }
             }
@@ -212,8 +218,8 @@ fn resources(pod: &Value) -> Result<Value, String> {
     Ok(resources)
 }
 
-/// A container's requests and limits; a request that is missing takes the limit.
-fn of_container(container: &Value) -> Result<(Amounts, Amounts), String> {
+/// Returns a container's requests and limits. A missing request defaults to the limit.
+fn container_resources(container: &Value) -> Result<(Amounts, Amounts), String> {
     let read = |field: &str| -> Result<Amounts, String> {
         let amounts = container["resources"][field].as_object().into_iter().flatten();
         amounts
@@ -239,12 +245,12 @@ mod tests {
         json!({"resources": {"requests": requests, "limits": limits}})
     }
 
-    fn of(containers: &[Value], init: &[Value]) -> Value {
+    fn requirements_for(containers: &[Value], init: &[Value]) -> Value {
         requirements(&json!({"containers": containers, "initContainers": init})).unwrap()
     }
 
     #[test]
-    fn adds_up_what_a_replica_needs() {
+    fn sums_a_replicas_requirements() {
         assert_eq!(requirements(&json!({})).unwrap(), json!({}), "R1");
         let main = container(
             &json!({"memory": "256Mi", "cpu": "500m", "foo": "2"}),
@@ -252,7 +258,7 @@ mod tests {
         );
         let r2 = json!({"resources": {"requests": {"memory": "256Mi", "cpu": "500m", "foo": "2"},
                                       "limits": {"memory": "384Mi", "cpu": "500m", "foo": "3"}}});
-        assert_eq!(of(std::slice::from_ref(&main), &[]), r2, "R2");
+        assert_eq!(requirements_for(std::slice::from_ref(&main), &[]), r2, "R2");
         let small = container(
             &json!({"memory": "1Mi", "bar": "1"}),
             &json!({"memory": "1Mi", "bar": "2"}),
@@ -260,7 +266,7 @@ mod tests {
         let mut r3 = r2.clone();
         r3["resources"]["requests"]["bar"] = json!("1");
         r3["resources"]["limits"]["bar"] = json!("2");
-        assert_eq!(of(std::slice::from_ref(&main), &[small]), r3, "R3");
+        assert_eq!(requirements_for(std::slice::from_ref(&main), &[small]), r3, "R3");
         let large = container(
             &json!({"memory": "512Mi", "foo": "3"}),
             &json!({"memory": "512Mi", "foo": "4"}),
@@ -270,14 +276,14 @@ mod tests {
             r4["resources"][field]["memory"] = json!("512Mi");
             r4["resources"][field]["foo"] = json!(foo);
         }
-        assert_eq!(of(&[main], &[large]), r4, "R4");
+        assert_eq!(requirements_for(&[main], &[large]), r4, "R4");
         let both = container(
             &json!({"memory": "128Mi", "cpu": "500m"}),
             &json!({"memory": "256Mi", "cpu": "500m"}),
         );
         let only_limits = container(&json!({}), &json!({"memory": "128Mi", "cpu": "500m"}));
         assert_eq!(
-            of(&[both, only_limits], &[]),
+            requirements_for(&[both, only_limits], &[]),
             json!({"resources": {"requests": {"memory": "256Mi", "cpu": "1"}, "limits": {"memory": "384Mi", "cpu": "1"}}}),
             "R5"
         );
@@ -287,11 +293,11 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_a_workload_wants() {
+    fn reads_a_workloads_replicas_and_requirements() {
         let object = json!({"spec": {"replicas": 3, "template": {"spec": {"nodeSelector": {"a": "b"}}}}});
         for kind in ["Deployment", "ReplicaSet", "StatefulSet"] {
             let feed = Feed::from_value(&json!({"apiVersion": "apps/v1", "kind": kind, "name": "x"}));
-            let entry = entry(&feed, &object, &OwnKinds::default()).unwrap();
+            let entry = entry(&feed, &object, &CustomKinds::default()).unwrap();
             assert_eq!(entry["desiredReplicas"], 3, "R6 {kind}");
             assert_eq!(entry["replicaJsonPath"], "/spec/replicas", "R6 {kind}");
             assert_eq!(
@@ -301,16 +307,16 @@ mod tests {
             );
         }
         let feed = Feed::from_value(&json!({"apiVersion": "example.com/v1", "kind": "Shard", "name": "x"}));
-        let own = ["Shard.example.com=/spec/shards/count".parse().unwrap()]
+        let custom = ["Shard.example.com=/spec/shards/count".parse().unwrap()]
             .into_iter()
             .collect();
         let shards =
             json!({"spec": {"shards": {"count": 4}, "template": {"spec": {"nodeSelector": {"a": "b"}}}}});
-        let known = entry(&feed, &shards, &own).unwrap();
+        let known = entry(&feed, &shards, &custom).unwrap();
         assert_eq!(known["desiredReplicas"], 4);
         assert_eq!(known["replicaJsonPath"], "/spec/shards/count");
         assert!(known["replicaRequirements"].is_null());
-        let unknown = entry(&feed, &shards, &OwnKinds::default()).unwrap();
+        let unknown = entry(&feed, &shards, &CustomKinds::default()).unwrap();
         assert_eq!(unknown, feed.to_value());
     }
 
@@ -324,7 +330,7 @@ mod tests {
                 subscription: &subscription,
                 inventory,
                 template: &template,
-                own_kinds: &OwnKinds::default(),
+                custom_kinds: &CustomKinds::default(),
             })
         };
         let first = run(None);
@@ -343,7 +349,7 @@ mod tests {
             subscription: &subscription,
             inventory: Some(object),
             template: &db,
-            own_kinds: &OwnKinds::default(),
+            custom_kinds: &CustomKinds::default(),
         });
         let Action::Patch { patch, .. } = &stateful.actions[0] else {
             panic!("{stateful:?}")
@@ -357,20 +363,20 @@ mod tests {
             subscription: &subscription,
             inventory: None,
             template: &|_| None,
-            own_kinds: &OwnKinds::default(),
+            custom_kinds: &CustomKinds::default(),
         });
         assert_eq!(
             absent.next,
             Next::Blocked("Deployment x does not exist".to_owned())
         );
-        let mut whole = subscription.clone();
-        whole["spec"]["schedulingStrategy"] = json!("Replication");
+        let mut replicated = subscription.clone();
+        replicated["spec"]["schedulingStrategy"] = json!("Replication");
         assert_eq!(
             plan(&View {
-                subscription: &whole,
+                subscription: &replicated,
                 inventory: None,
                 template: &template,
-                own_kinds: &OwnKinds::default(),
+                custom_kinds: &CustomKinds::default(),
             }),
             Plan::default()
         );

@@ -1,7 +1,8 @@
-//! Records on a Description which of the objects that it drops are annotated `keep`, if the member may not have seen that.
+//! Records on a Description the removed objects that are annotated `keep`, in case the member has not seen the
+//! annotation.
 //!
-//! The deployer reads `keep` from the live object. A user who annotates a template and then removes it is faster than a
-//! settle window, a wave or an offline member, so the annotation may never get there.
+//! The deployer reads `keep` from the live object. A user can annotate a template and remove it before a debounce
+//! period ends, a wave starts or an offline member returns, so the annotation may never be applied.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,57 +15,57 @@ use serde_json::{Value, json};
 
 use crate::feed::{self, Feed};
 
-/// On a Description: the dropped objects and charts that must not be deleted, as a JSON list of feeds.
+/// On a Description: the removed objects and charts that must not be deleted, as a JSON list of feeds.
 pub const ANNOTATION: &str = "apps.tombolo.io/kept-objects";
 
-/// Whether an object asks not to be deleted.
+/// Returns whether an object is annotated to be kept.
 pub fn is_annotated(object: &Value) -> bool {
     meta::annotation(object, KEEP) == Some("true")
         || meta::annotation(object, HELM_RESOURCE_POLICY)
             .is_some_and(|it| it.trim().eq_ignore_ascii_case("keep"))
 }
 
-/// What a Description's annotation lists.
+/// Returns the feeds in a Description's annotation.
 pub fn listed(description: &Value) -> Vec<Feed> {
     let feeds = meta::annotation(description, ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
     items(&feeds.unwrap_or_default()).map(Feed::from_value).collect()
 }
 
-/// The annotation for a Description that gets the spec `wanted`, or is deleted if that is null.
+/// Returns the annotation for a Description that is updated to the spec `desired`, or deleted if that is null.
 pub(crate) fn annotation(
-    have: &Value,
-    wanted: &Value,
+    current: &Value,
+    desired: &Value,
     template: &dyn Fn(&Feed) -> Option<Arc<Value>>,
 ) -> Option<String> {
-    let status = &have["status"];
+    let status = &current["status"];
     let is_applied = status["phase"] == "Success"
         && status["observedGeneration"]
             .as_i64()
-            .is_none_or(|it| it == meta::generation(have));
-    let mut kept: BTreeSet<Feed> = listed(have).into_iter().filter(|_| !is_applied).collect();
-    for (feed, is_rendered) in entries(&have["spec"], wanted) {
-        let is_asked = || {
+            .is_none_or(|it| it == meta::generation(current));
+    let mut kept: BTreeSet<Feed> = listed(current).into_iter().filter(|_| !is_applied).collect();
+    for (feed, is_rendered) in removed_entries(&current["spec"], desired) {
+        let is_template_annotated = || {
             template(&feed)
                 .is_some_and(|it| is_annotated(if feed.is_chart() { &it } else { &it["template"] }))
         };
         let may_be_unseen = match is_rendered {
             Some(true) => !is_applied,
-            Some(false) | None => is_asked(),
+            Some(false) | None => is_template_annotated(),
         };
         if may_be_unseen {
             kept.insert(feed);
         }
     }
     if !kept.is_empty() {
-        for (feed, _) in entries(wanted, &have["spec"]) {
+        for (feed, _) in removed_entries(desired, &current["spec"]) {
             kept.remove(&feed);
         }
     }
     (!kept.is_empty()).then(|| json!(kept.iter().map(Feed::to_value).collect::<Vec<_>>()).to_string())
 }
 
-/// The entries of a spec that another lacks, each with whether it is annotated, if its content can be read.
-fn entries(spec: &Value, other: &Value) -> Vec<(Feed, Option<bool>)> {
+/// Returns the entries of `spec` that `other` lacks, each with whether it is annotated (`None` if it is not inline).
+fn removed_entries(spec: &Value, other: &Value) -> Vec<(Feed, Option<bool>)> {
     let is_helm = spec["deployer"] == "Helm";
     let field = if is_helm { "chartRaw" } else { "raw" };
     let changed = items(&spec[field])
@@ -73,7 +74,7 @@ fn entries(spec: &Value, other: &Value) -> Vec<(Feed, Option<bool>)> {
     let read = |(index, raw): (usize, &Value)| {
         let entry = Entry::read(raw).ok()?;
         let feed = if is_helm {
-            feed::of_chart(&spec["charts"][index])
+            feed::from_chart(&spec["charts"][index])
         } else {
             entry.feed()
         };
@@ -99,8 +100,8 @@ mod tests {
     }
 
     #[test]
-    fn lists_what_is_dropped_before_the_member_has_its_annotation() {
-        for (what, rendered, observed, in_template, wanted, expected) in [
+    fn lists_objects_removed_before_keep_was_applied() {
+        for (case, rendered, observed, in_template, desired, expected) in [
             ("never kept", false, 1, false, Value::Null, false),
             ("applied", true, 2, true, Value::Null, false),
             ("not rendered", false, 2, true, Value::Null, true),
@@ -108,17 +109,17 @@ mod tests {
             ("being rendered", false, 2, true, spec(&[claim(true)]), false),
             ("taken back", true, 1, false, spec(&[claim(false)]), false),
         ] {
-            let mut have = json!({"metadata": {"generation": 2}, "spec": spec(&[claim(rendered)]),
+            let mut current = json!({"metadata": {"generation": 2}, "spec": spec(&[claim(rendered)]),
                 "status": {"phase": "Success", "observedGeneration": observed}});
             let template = |_: &Feed| Some(Arc::new(json!({"template": claim(in_template)})));
-            let text = annotation(&have, &wanted, &template);
-            assert_eq!(text.is_some(), expected, "{what}");
-            // It outlasts further edits, until the member has applied one.
-            have["metadata"] = json!({"generation": 3, "annotations": {ANNOTATION: text}});
-            have["spec"] = spec(&[]);
-            assert_eq!(annotation(&have, &spec(&[]), &|_| None), text, "{what}");
-            have["status"]["observedGeneration"] = json!(3);
-            assert_eq!(annotation(&have, &spec(&[]), &|_| None), None, "{what}");
+            let text = annotation(&current, &desired, &template);
+            assert_eq!(text.is_some(), expected, "{case}");
+            // The annotation survives further edits until the member has applied one.
+            current["metadata"] = json!({"generation": 3, "annotations": {ANNOTATION: text}});
+            current["spec"] = spec(&[]);
+            assert_eq!(annotation(&current, &spec(&[]), &|_| None), text, "{case}");
+            current["status"]["observedGeneration"] = json!(3);
+            assert_eq!(annotation(&current, &spec(&[]), &|_| None), None, "{case}");
         }
     }
 }

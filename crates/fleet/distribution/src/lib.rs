@@ -1,11 +1,12 @@
-//! What each cluster gets: Subscription → Base per cluster → Description per cluster, and status back.
+//! Renders what each cluster receives (Subscription → Base per cluster → Description per cluster) and aggregates
+//! status.
 //!
-//! Every `plan` is a pure function from a snapshot of objects to a [`Plan`]: actions in the order in which they are
-//! to be carried out, with their events, and what to do next. Planning again after carrying a plan out asks for
-//! nothing. Objects are untyped values, so that fields this build does not know survive. The controllers take the
-//! snapshots and carry the plans out; this crate knows neither clients nor clocks.
+//! Every `plan` is a pure function from a snapshot of objects to a [`Plan`]: ordered actions, their events, and when to
+//! reconcile next. Planning again after a plan was executed yields no writes. Objects are untyped values, so that
+//! unknown fields are preserved. The controllers take the snapshots and execute the plans; this crate has no clients
+//! and no clocks.
 //!
-//! [`services`] is the other direction: what clusters export, and who gets it.
+//! [`services`] handles the opposite direction: the Services that clusters export and import.
 
 pub mod action;
 pub mod base;
@@ -17,11 +18,11 @@ pub mod description;
 pub mod division;
 pub mod feed;
 pub mod field;
-pub mod floor;
 pub mod fuzz;
 pub mod inventory;
 pub mod kept;
 pub mod labels;
+pub mod min_available;
 pub mod moves;
 pub mod overrides;
 pub mod pack;
@@ -31,8 +32,8 @@ pub mod protection;
 pub mod release;
 pub mod replicas;
 pub mod rollout;
+pub mod scheduler_wait;
 pub mod services;
-pub mod settled;
 pub mod stateful;
 pub mod status;
 pub mod subscription;

@@ -1,5 +1,5 @@
-//! What the two ways of moving replicas between clusters look at: never fewer than a floor ([`crate::floor`]), and never
-//! more than are wanted ([`crate::stateful`]).
+//! The shared inputs of the two strategies for moving replicas between clusters: never fewer than a minimum
+//! ([`crate::min_available`]), and never more than desired ([`crate::stateful`]).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -11,29 +11,28 @@ use serde_json::Value;
 
 use crate::feed::Feed;
 
-/// Where most kinds keep the number of their replicas.
-pub(crate) const REPLICAS: &str = "/spec/replicas";
+/// The path of the replica count in most kinds.
+pub(crate) const REPLICAS_PATH: &str = "/spec/replicas";
 
-/// What is known of a Subscription and one of its clusters.
+/// The state of a Subscription, as seen from one of its clusters.
 #[derive(Clone, Copy)]
-pub struct Situation<'a> {
-    /// The Subscription.
+pub struct MoveContext<'a> {
     pub subscription: &'a Value,
-    /// What of it is divided.
+    /// The Subscription's FeedInventory.
     pub inventory: Option<&'a Value>,
-    /// The dedicated namespace of the cluster.
+    /// The cluster namespace.
     pub namespace: &'a str,
     /// The Descriptions of the cluster's Base.
-    pub own: &'a [Arc<Value>],
-    /// Every Description of the Subscription, those that go as well. Asked for only where replicas are to move: there may
-    /// be thousands.
-    pub all: &'a dyn Fn() -> Vec<Arc<Tally>>,
-    /// The ManagedClusters of a dedicated namespace.
+    pub descriptions: &'a [Arc<Value>],
+    /// Returns all of the Subscription's Descriptions, including terminating ones. It is called only when replicas
+    /// move, because there may be thousands.
+    pub all: &'a dyn Fn() -> Vec<Arc<ReplicaCounts>>,
+    /// Returns the ManagedClusters in a cluster namespace.
     pub clusters: &'a dyn Fn(&str) -> Vec<Arc<Value>>,
 }
 
-impl<'a> Situation<'a> {
-    /// How many replicas of a feed there are to be in all.
+impl<'a> MoveContext<'a> {
+    /// Returns a feed's desired replicas across all clusters.
     pub(crate) fn desired(&self, feed: &Feed) -> Option<u64> {
         let mut entries = self.inventory?["spec"]["feeds"].as_array()?.iter();
         entries
@@ -42,37 +41,39 @@ impl<'a> Situation<'a> {
             .as_u64()
     }
 
-    /// The dedicated namespaces of the clusters that are bound, in their order.
+    /// Returns the namespaces of the bound clusters, in binding order.
     pub(crate) fn bound(&self) -> impl Iterator<Item = &'a str> {
         let bound = self.subscription["status"]["bindingClusters"].as_array();
         let keys = bound.into_iter().flatten().filter_map(Value::as_str);
         keys.filter_map(|key| Some(key.split_once('/')?.0))
     }
 
-    /// Whether a cluster is heard of: what was last said of one that is not may no longer be so.
-    pub(crate) fn is_ready(&self, home: &str) -> bool {
-        (self.clusters)(home).iter().any(|it| clusters::is_ready(it))
+    /// Returns whether a cluster is ready. The reports of one that is not may be stale.
+    pub(crate) fn is_ready(&self, namespace: &str) -> bool {
+        (self.clusters)(namespace).iter().any(|it| clusters::is_ready(it))
     }
 
-    /// Whether a cluster may still run what it was given.
-    pub(crate) fn may_run(&self, home: &str) -> bool {
-        (self.clusters)(home).iter().any(|it| !clusters::is_fenced(it))
+    /// Returns whether a cluster may still be running its workloads, that is, it exists and is not fenced.
+    pub(crate) fn may_run(&self, namespace: &str) -> bool {
+        (self.clusters)(namespace)
+            .iter()
+            .any(|it| !clusters::is_fenced(it))
     }
 }
 
-/// A Description, and the numbers of replicas that it delivers and that its cluster says there are. They are read once,
-/// however many clusters of the Subscription are looked at.
+/// A Description with its delivered and reported replica counts. They are parsed once and cached, however many of the
+/// Subscription's clusters are reconciled.
 #[derive(Debug)]
-pub struct Tally {
+pub struct ReplicaCounts {
     description: Arc<Value>,
     reports: OnceLock<Vec<Report>>,
-    /// The objects whose `spec.replicas` the deployer keeps as it is written, with that number.
+    /// The objects whose `spec.replicas` the deployer enforces, with that count.
     required: OnceLock<Vec<(Feed, i64)>>,
     /// By feed and path.
     delivered: Mutex<Vec<(Feed, String, Option<u64>)>>,
 }
 
-/// What a cluster says of one object.
+/// A cluster's reported replicas for one object.
 #[derive(Debug)]
 struct Report {
     feed: Feed,
@@ -80,9 +81,8 @@ struct Report {
     ready: Option<u64>,
 }
 
-impl Tally {
-    /// Of a Description.
-    pub fn of(description: &Arc<Value>) -> Self {
+impl ReplicaCounts {
+    pub fn new(description: &Arc<Value>) -> Self {
         Self {
             description: Arc::clone(description),
             reports: OnceLock::new(),
@@ -91,13 +91,12 @@ impl Tally {
         }
     }
 
-    /// The Description.
     pub fn description(&self) -> &Arc<Value> {
         &self.description
     }
 
-    /// The dedicated namespace of its cluster.
-    pub(crate) fn home(&self) -> &str {
+    /// Returns the cluster namespace.
+    pub(crate) fn namespace(&self) -> &str {
         meta::namespace(&self.description)
     }
 
@@ -118,12 +117,13 @@ impl Tally {
         reports.find(|report| report.feed.is_same(feed))
     }
 
-    /// How many replicas a feed is to have; `None` if the cluster may decide that, as with an autoscaler.
+    /// Returns the replicas that a feed must have, or `None` if the cluster may decide, as with an autoscaler.
     pub(crate) fn required_replicas(&self, feed: &Feed) -> Option<i64> {
         let read = |object: Value| {
             let replicas = object["spec"]["replicas"].as_i64()?;
-            let is_ours = meta::annotation(&object, annotations::IGNORE_FIELDS).is_none();
-            (is_ours && !meta::is_deleting(&self.description)).then(|| (Feed::from_object(&object), replicas))
+            let is_enforced = meta::annotation(&object, annotations::IGNORE_FIELDS).is_none();
+            (is_enforced && !meta::is_deleting(&self.description))
+                .then(|| (Feed::from_object(&object), replicas))
         };
         let all = self
             .required
@@ -133,7 +133,7 @@ impl Tally {
             .map(|(_, replicas)| *replicas)
     }
 
-    /// How many replicas of a feed its cluster says are ready.
+    /// Returns a feed's reported ready replicas.
     pub(crate) fn ready(&self, feed: &Feed) -> u64 {
         let report = self
             .report(feed)
@@ -141,44 +141,45 @@ impl Tally {
         report.and_then(|report| report.ready).unwrap_or(0)
     }
 
-    /// How many replicas of a feed its cluster says there are.
+    /// Returns a feed's reported total replicas.
     pub(crate) fn running(&self, feed: &Feed) -> Option<u64> {
         self.report(feed)?.replicas
     }
 
-    /// How many replicas of a feed it delivers now.
-    pub(crate) fn delivers(&self, feed: &Feed, path: &str) -> Option<u64> {
-        self.asks_for(feed, path)
+    /// Returns a feed's replicas in the spec, or `None` if the Description is terminating.
+    pub(crate) fn delivered_replicas(&self, feed: &Feed, path: &str) -> Option<u64> {
+        self.spec_replicas(feed, path)
             .filter(|_| !meta::is_deleting(&self.description))
     }
 
-    /// How many replicas of a feed its cluster may run because of it. What one that goes had asked for counts until the
-    /// cluster says otherwise.
-    pub(crate) fn may_run(&self, feed: &Feed, path: &str) -> u64 {
+    /// Returns how many replicas of a feed the cluster may be running. With 2 in the spec and 5 reported, that is 5.
+    /// For a terminating Description, the spec counts only if there is no report.
+    pub(crate) fn max_running(&self, feed: &Feed, path: &str) -> u64 {
         let reported = self.running(feed);
-        let asked = self.asks_for(feed, path);
+        let requested = self.spec_replicas(feed, path);
         if meta::is_deleting(&self.description) {
-            reported.or(asked).unwrap_or(0)
+            reported.or(requested).unwrap_or(0)
         } else {
-            reported.max(asked).unwrap_or(0)
+            reported.max(requested).unwrap_or(0)
         }
     }
 
-    /// How many replicas of a feed it names, also while it goes.
-    pub(crate) fn asks_for(&self, feed: &Feed, path: &str) -> Option<u64> {
-        let mut known = self.delivered.lock().expect("no holder panics");
-        let read = known.iter().find(|(of, at, _)| of == feed && at == path);
-        if let Some((_, _, replicas)) = read {
+    /// Returns a feed's replicas in the spec, even if the Description is terminating.
+    pub(crate) fn spec_replicas(&self, feed: &Feed, path: &str) -> Option<u64> {
+        let mut cache = self.delivered.lock().expect("no holder panics");
+        let cached = cache
+            .iter()
+            .find(|(cached_feed, cached_path, _)| cached_feed == feed && cached_path == path);
+        if let Some((_, _, replicas)) = cached {
             return *replicas;
         }
-        let replicas = asked_for(&self.description, feed, path);
-        known.push((feed.clone(), path.to_owned(), replicas));
+        let replicas = read_spec_replicas(&self.description, feed, path);
+        cache.push((feed.clone(), path.to_owned(), replicas));
         replicas
     }
 }
 
-/// The clusters that are bound, by their namespaces and in the order of the binding, and how many replicas of a feed each
-/// is to have.
+/// Returns each bound cluster's namespace and share of a feed, in binding order.
 pub(crate) fn shares<'a>(subscription: &'a Value, feed: &Feed) -> Option<Vec<(&'a str, u64)>> {
     let status = &subscription["status"];
     let shares = status["replicas"][feed.key()].as_array()?;
@@ -187,31 +188,31 @@ pub(crate) fn shares<'a>(subscription: &'a Value, feed: &Feed) -> Option<Vec<(&'
     Some(bound.filter_map(share).collect())
 }
 
-/// Tallies by the dedicated namespaces of their clusters.
-pub(crate) fn by_home(all: &[Arc<Tally>]) -> BTreeMap<&str, Vec<&Tally>> {
-    let mut of_home: BTreeMap<&str, Vec<&Tally>> = BTreeMap::new();
-    for tally in all {
-        of_home.entry(tally.home()).or_default().push(tally);
+/// Groups replica counts by cluster namespace.
+pub(crate) fn by_namespace(all: &[Arc<ReplicaCounts>]) -> BTreeMap<&str, Vec<&ReplicaCounts>> {
+    let mut grouped: BTreeMap<&str, Vec<&ReplicaCounts>> = BTreeMap::new();
+    for counts in all {
+        grouped.entry(counts.namespace()).or_default().push(counts);
     }
-    of_home
+    grouped
 }
 
-/// How many replicas of a feed the Descriptions of a cluster deliver now.
+/// Returns a feed's replicas in a cluster's Descriptions, ignoring terminating ones.
 pub(crate) fn delivered(descriptions: &[Arc<Value>], feed: &Feed, path: &str) -> Option<u64> {
     let mut live = descriptions.iter().filter(|it| !meta::is_deleting(it));
-    live.find_map(|it| asked_for(it, feed, path))
+    live.find_map(|it| read_spec_replicas(it, feed, path))
 }
 
-fn asked_for(description: &Value, feed: &Feed, path: &str) -> Option<u64> {
+fn read_spec_replicas(description: &Value, feed: &Feed, path: &str) -> Option<u64> {
     crate::replicas::count(&object(description, feed)?, path)
 }
 
-/// A feed as a Description has it.
+/// Returns a feed's object in a Description.
 pub(crate) fn object(description: &Value, feed: &Feed) -> Option<Value> {
     objects(description).find(|it| Feed::from_object(it).is_same(feed))
 }
 
-/// The objects that can be read in a Description. No workload is packed otherwise.
+/// Returns the inline objects of a Description. Workloads are always inline.
 pub(crate) fn objects(description: &Value) -> impl Iterator<Item = Value> {
     entry::entries(description).filter_map(|entry| match entry {
         Entry::Object(object) => Some(object),
@@ -219,7 +220,7 @@ pub(crate) fn objects(description: &Value) -> impl Iterator<Item = Value> {
     })
 }
 
-/// Whether a Description that stays has a feed, in whatever form.
-pub(crate) fn brings(description: &Value, feed: &Feed) -> bool {
+/// Returns whether a Description is not terminating and contains a feed, in any form.
+pub(crate) fn contains_feed(description: &Value, feed: &Feed) -> bool {
     !meta::is_deleting(description) && entry::entries(description).any(|it| it.feed().is_same(feed))
 }

@@ -1,7 +1,8 @@
-//! What changes a template on its way to a cluster: Globalizations, then Localizations, then what no child needs.
+//! Renders a template for a cluster: applies Globalizations, then Localizations, then strips hub-only fields.
 //!
-//! Within each of the two, a larger priority is applied later and so wins; equal ones go by age, then by name.
-//! Every Localization is applied after every Globalization, whatever their priorities.
+//! Within each kind, a higher priority is applied later and so wins; ties are ordered by age, then by name. Every
+//! Localization is applied after every Globalization, so a Localization of priority 1 overrides a Globalization of
+//! priority 900.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,21 +20,19 @@ use crate::division::{self, Division};
 use crate::feed::Feed;
 use crate::{defaults, field, replicas};
 
-/// The priority of an object that states none.
 const DEFAULT_PRIORITY: i64 = 500;
-/// The most operations of one JSON patch.
+/// The maximum number of operations in one JSON patch.
 const OPERATIONS_LIMIT: usize = 10_000;
 
-/// What may change the templates of one cluster.
+/// The inputs for overriding one cluster's templates.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Overrides<'a> {
-    /// Every Globalization.
     pub globalizations: &'a [Arc<Value>],
-    /// The Localizations of the dedicated namespace.
+    /// The Localizations in the cluster namespace.
     pub localizations: &'a [Arc<Value>],
-    /// The ManagedClusters of the dedicated namespace.
+    /// The ManagedClusters in the cluster namespace.
     pub clusters: &'a [Arc<Value>],
-    /// How feeds are divided, `None` for not at all. It is applied last.
+    /// The cluster's share of divided feeds, if any. It is applied last.
     pub division: Option<&'a Division>,
 }
 
@@ -45,7 +44,6 @@ pub struct OverrideError {
     pub policy: String,
     /// The override's name.
     pub name: String,
-    /// What is wrong.
     pub problem: Problem,
 }
 
@@ -55,24 +53,23 @@ pub enum Problem {
     /// The value is neither YAML nor JSON.
     #[error("value is not valid YAML: {0}")]
     Value(String),
-    /// There is no such type.
     #[error("unsupported type \"{0}\"")]
     Type(String),
     /// The patch cannot be applied.
     #[error("{0}")]
     Patch(String),
-    /// Too many operations.
     #[error("too many operations: {0} (limit {OPERATIONS_LIMIT})")]
     TooMany(usize),
-    /// The field inside the object.
+    /// The embedded document cannot be patched.
     #[error(transparent)]
     Field(#[from] field::FieldError),
-    /// The selector of the Globalization.
+    /// The Globalization's selector is invalid.
     #[error("spec.clusterAffinity: {0}")]
     Affinity(String),
 }
 
-/// What was applied, in order, for people: each Globalization and Localization, with its overrides that changed nothing.
+/// A human-readable record of the applied Globalizations and Localizations, in order, with their overrides that had no
+/// effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     policies: Vec<String>,
@@ -80,10 +77,10 @@ pub struct Applied {
 }
 
 impl Applied {
-    fn note(&mut self, policy: &Value, idle: &[&str]) {
-        let mut text = title(policy);
-        if !idle.is_empty() {
-            text.push_str(&format!(" (no effect: {})", idle.join(", ")));
+    fn record(&mut self, policy: &Value, ineffective: &[&str]) {
+        let mut text = display_name(policy);
+        if !ineffective.is_empty() {
+            text.push_str(&format!(" (no effect: {})", ineffective.join(", ")));
         }
         self.policies.push(text);
     }
@@ -96,13 +93,14 @@ impl Applied {
         item: &Value,
         value: &Value,
     ) -> Result<(), OverrideError> {
-        let dropped = change(document, item, value).map_err(|problem| error(policy, item, problem))?;
-        let dropped = dropped.map(|why| error(policy, item, Problem::Patch(why)).to_string());
+        let dropped =
+            apply_override(document, item, value).map_err(|problem| error(policy, item, problem))?;
+        let dropped = dropped.map(|message| error(policy, item, Problem::Patch(message)).to_string());
         self.dropped.extend(dropped);
         Ok(())
     }
 
-    /// The JSON patches and the fields of chart overrides that were dropped, each with its policy, its name and the cause.
+    /// Returns the dropped JSON patches and chart override fields, each with its policy, its name and the cause.
     pub fn dropped(&self) -> &[String] {
         &self.dropped
     }
@@ -114,7 +112,7 @@ impl fmt::Display for Applied {
     }
 }
 
-/// The object that a Manifest becomes.
+/// Renders a Manifest's object.
 ///
 /// # Errors
 /// The first override that cannot be applied.
@@ -126,17 +124,17 @@ pub fn manifest(
 ) -> Result<Value, OverrideError> {
     let mut document = manifest["template"].clone();
     for policy in policies(overrides, feed)? {
-        let mut idle = Vec::new();
+        let mut ineffective = Vec::new();
         for item in items(policy) {
-            if let Some(value) = value_of(policy, item)? {
+            if let Some(value) = parse_value(policy, item)? {
                 let before = document.clone();
                 applied.apply(&mut document, policy, item, &value)?;
                 if document == before {
-                    idle.push(item["name"].as_str().unwrap_or_default());
+                    ineffective.push(item["name"].as_str().unwrap_or_default());
                 }
             }
         }
-        applied.note(policy, &idle);
+        applied.record(policy, &ineffective);
     }
     if let Some(share) = overrides.division.and_then(|division| division.share(feed)) {
         replicas::set(&mut document, &share.path, share.replicas);
@@ -145,7 +143,7 @@ pub fn manifest(
     Ok(document)
 }
 
-/// The values and the HelmChart that a HelmChart becomes; no values at all are the empty text.
+/// Renders a HelmChart and returns its values (empty if there are none) and the overridden HelmChart.
 ///
 /// # Errors
 /// The first override that cannot be applied.
@@ -158,7 +156,7 @@ pub fn chart(
     let (mut values, mut changes, mut last) = (Value::Null, Value::Null, None);
     for policy in policies(overrides, feed)? {
         for item in items(policy) {
-            let Some(value) = value_of(policy, item)? else {
+            let Some(value) = parse_value(policy, item)? else {
                 continue;
             };
             if item["type"] == "Helm" && !value.is_object() && !value.is_null() {
@@ -168,7 +166,7 @@ pub fn chart(
             if item["overrideChart"] == true && item["type"] == "Helm" {
                 last = Some((policy, item));
                 let ignored = ignored_fields(&value, chart).into_iter();
-                let ignored = ignored.map(|why| error(policy, item, Problem::Patch(why)).to_string());
+                let ignored = ignored.map(|message| error(policy, item, Problem::Patch(message)).to_string());
                 applied.dropped.extend(ignored);
                 if changes.is_null() {
                     changes = value;
@@ -179,9 +177,9 @@ pub fn chart(
                 applied.apply(&mut values, policy, item, &value)?;
             }
         }
-        applied.note(policy, &[]);
+        applied.record(policy, &[]);
     }
-    // The chart and its home are not open to overrides.
+    // The chart name and target namespace cannot be overridden.
     if let Some(spec) = changes.get_mut("spec").and_then(Value::as_object_mut) {
         spec.remove("chart");
         spec.remove("targetNamespace");
@@ -209,7 +207,7 @@ pub fn chart(
                 return Err(error(
                     policy,
                     item,
-                    Problem::Patch(crate::chart::resolving(feed, &range)),
+                    Problem::Patch(crate::chart::resolving_message(feed, &range)),
                 ));
             }
             if let Some(version) = crate::chart::override_version(&frozen, &range) {
@@ -227,9 +225,9 @@ pub fn chart(
     Ok((values, chart))
 }
 
-/// Why fields of an override of a HelmChart have no effect.
+/// Returns a message for each field of a HelmChart override that has no effect.
 fn ignored_fields(changes: &Value, chart: &Value) -> Vec<String> {
-    const OPEN: &str = "repo chartPullSecret plainHTTP version createNamespace timeoutSeconds wait waitForJob replace atomic \
+    const OVERRIDABLE: &str = "repo chartPullSecret plainHTTP version createNamespace timeoutSeconds wait waitForJob replace atomic \
                         upgradeAtomic skipCRDs replaceCRDs disableHooks force";
     let mut ignored = Vec::new();
     for field in changes.as_object().into_iter().flat_map(|it| it.keys()) {
@@ -243,19 +241,19 @@ fn ignored_fields(changes: &Value, chart: &Value) -> Vec<String> {
         if field == "chart" || field == "targetNamespace" {
             let differs = *value != chart["spec"][field];
             ignored.extend(differs.then(|| format!("spec.{field} cannot be overridden")));
-        } else if !OPEN.split(' ').any(|it| it == field) {
+        } else if !OVERRIDABLE.split(' ').any(|it| it == field) {
             ignored.push(format!("a HelmChart has no field \"spec.{field}\""));
         }
     }
     ignored
 }
 
-/// What only the parent's server knows about an object.
+/// Removes the fields that are meaningful only on the hub.
 pub(crate) fn strip(document: &mut Value) {
     if let Some(metadata) = document.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
         metadata.remove("uid");
-        // With whom it takes effect is nothing to the clusters: to say it anew changes nothing there.
+        // The change set is irrelevant to members, so changing it must not update them.
         if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut)
             && annotations.remove(CHANGE_SET).is_some()
             && annotations.is_empty()
@@ -268,7 +266,7 @@ pub(crate) fn strip(document: &mut Value) {
     }
 }
 
-/// What changes in a HelmChart by its use, and would make every use a change.
+/// Removes the HelmChart metadata that changes when the chart is used, which would otherwise trigger updates.
 pub(crate) fn strip_chart(chart: &mut Value) {
     let Some(metadata) = chart.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
@@ -283,17 +281,17 @@ pub(crate) fn strip_chart(chart: &mut Value) {
         metadata.remove(field);
     }
     if let Some(labels) = metadata.get_mut("labels").and_then(Value::as_object_mut) {
-        labels.retain(|key, value| !crate::labels::names_a_user(key, value));
+        labels.retain(|key, value| !crate::labels::is_reference_label(key, value));
         if labels.is_empty() {
             metadata.remove("labels");
         }
     }
 }
 
-/// The policies for a feed, in the order in which they are applied.
+/// Returns the policies for a feed, in the order in which they are applied.
 ///
 /// # Errors
-/// A Globalization whose `clusterAffinity` is invalid.
+/// A Globalization's `clusterAffinity` is invalid.
 pub fn policies<'a>(overrides: &Overrides<'a>, feed: &Feed) -> Result<Vec<&'a Arc<Value>>, OverrideError> {
     let mut chosen = Vec::new();
     for policy in sorted(overrides.globalizations, feed) {
@@ -306,12 +304,12 @@ pub fn policies<'a>(overrides: &Overrides<'a>, feed: &Feed) -> Result<Vec<&'a Ar
 }
 
 pub(crate) fn sorted<'a>(policies: &'a [Arc<Value>], feed: &Feed) -> Vec<&'a Arc<Value>> {
-    let concerns = |policy: &&Arc<Value>| {
+    let targets_feed = |policy: &&Arc<Value>| {
         !meta::is_deleting(policy)
-            && !division::is_made_here(policy)
+            && !division::is_generated(policy)
             && Feed::from_value(&policy["spec"]["feed"]).is_same(feed)
     };
-    let mut policies: Vec<_> = policies.iter().filter(concerns).collect();
+    let mut policies: Vec<_> = policies.iter().filter(targets_feed).collect();
     policies.sort_by_key(|policy| {
         let priority = policy["spec"]["priority"].as_i64().unwrap_or(DEFAULT_PRIORITY);
         (
@@ -324,7 +322,7 @@ pub(crate) fn sorted<'a>(policies: &'a [Arc<Value>], feed: &Feed) -> Vec<&'a Arc
     policies
 }
 
-/// A Globalization without affinity is for every cluster, else for those it matches.
+/// Returns whether a Globalization selects the cluster. One without `clusterAffinity` selects all.
 pub(crate) fn matches_cluster(policy: &Value, clusters: &[Arc<Value>]) -> Result<bool, OverrideError> {
     let affinity = &policy["spec"]["clusterAffinity"];
     if affinity.is_null() {
@@ -341,8 +339,8 @@ fn items(policy: &Value) -> impl Iterator<Item = &Value> {
     policy["spec"]["overrides"].as_array().into_iter().flatten()
 }
 
-/// A policy as people name it.
-pub(crate) fn title(policy: &Value) -> String {
+/// Returns a policy's kind and name for messages.
+pub(crate) fn display_name(policy: &Value) -> String {
     let (kind, namespace, name) = (meta::kind(policy), meta::namespace(policy), meta::name(policy));
     let slash = if namespace.is_empty() { "" } else { "/" };
     format!("{kind} {namespace}{slash}{name}")
@@ -350,14 +348,14 @@ pub(crate) fn title(policy: &Value) -> String {
 
 fn error(policy: &Value, item: &Value, problem: Problem) -> OverrideError {
     OverrideError {
-        policy: title(policy),
+        policy: display_name(policy),
         name: item["name"].as_str().unwrap_or_default().to_owned(),
         problem,
     }
 }
 
-/// An override's parsed value; `None` if it is blank.
-fn value_of(policy: &Value, item: &Value) -> Result<Option<Value>, OverrideError> {
+/// Parses an override's value, or returns `None` if it is blank.
+fn parse_value(policy: &Value, item: &Value) -> Result<Option<Value>, OverrideError> {
     let text = item["value"].as_str().unwrap_or_default();
     if text.trim().is_empty() {
         return Ok(None);
@@ -379,7 +377,11 @@ fn value_of(policy: &Value, item: &Value) -> Result<Option<Value>, OverrideError
 }
 
 /// Applies one override to a document, which is null while there is none yet. Returns why it was dropped, if it was.
-pub(crate) fn change(document: &mut Value, item: &Value, value: &Value) -> Result<Option<String>, Problem> {
+pub(crate) fn apply_override(
+    document: &mut Value,
+    item: &Value,
+    value: &Value,
+) -> Result<Option<String>, Problem> {
     let mut dropped = None;
     match item["type"].as_str().unwrap_or_default() {
         "Helm" => merge_tables(document, value),
@@ -387,11 +389,11 @@ pub(crate) fn change(document: &mut Value, item: &Value, value: &Value) -> Resul
         "MergePatch" => patch::merge_patch(document, value),
         "JSONPatch" | "FieldJSONPatch" | "FieldMergePatch" if document.is_null() => {}
         "JSONPatch" => dropped = json_patch(document, value)?,
-        "FieldJSONPatch" => field::change(document, item, |inner| {
+        "FieldJSONPatch" => field::patch_embedded(document, item, |inner| {
             dropped = json_patch(inner, value)?;
             Ok(())
         })?,
-        "FieldMergePatch" => field::change(document, item, |inner| {
+        "FieldMergePatch" => field::patch_embedded(document, item, |inner| {
             patch::merge_patch(inner, value);
             Ok(())
         })?,
@@ -400,8 +402,8 @@ pub(crate) fn change(document: &mut Value, item: &Value, value: &Value) -> Resul
     Ok(dropped)
 }
 
-/// A JSON patch as a unit: if any operation's path is missing nothing changes, which is no error. Returns why it was
-/// dropped, unless nothing is lost by that. A path that defaulting would create is not missing.
+/// Applies a JSON patch atomically. If any operation's path is missing, the patch is dropped without an error. Returns
+/// why it was dropped, unless it would have had no effect. A path that defaulting would create is not missing.
 fn json_patch(document: &mut Value, operations: &Value) -> Result<Option<String>, Problem> {
     let count = operations.as_array().map_or(0, Vec::len);
     if count > OPERATIONS_LIMIT {
@@ -420,7 +422,7 @@ fn json_patch(document: &mut Value, operations: &Value) -> Result<Option<String>
     }
 }
 
-/// Whether a JSON patch only removes paths that are absent already.
+/// Returns whether a JSON patch only removes paths that are already absent.
 fn removes_only_absent(document: &Value, operations: &Value) -> bool {
     operations.as_array().into_iter().flatten().all(|operation| {
         let path = operation["path"].as_str().unwrap_or_default();
@@ -428,7 +430,7 @@ fn removes_only_absent(document: &Value, operations: &Value) -> bool {
     })
 }
 
-/// What can be wrong with a patch whatever the document is: that must not pass for a missing path.
+/// Checks for errors that do not depend on the document, so that they are not mistaken for a missing path.
 fn check_operations(operations: &Value) -> Result<(), Problem> {
     const KNOWN: [&str; 6] = ["add", "remove", "replace", "move", "copy", "test"];
     let Some(operations) = operations.as_array() else {
@@ -454,7 +456,7 @@ fn is_missing(problem: &PatchError) -> bool {
     matches!(problem, PatchError::DoesNotApply(_))
 }
 
-/// Helm's way of merging values: tables are merged, everything else is replaced, null takes away.
+/// Merges values as Helm does: maps are merged, null deletes a key, and anything else replaces.
 fn merge_tables(document: &mut Value, value: &Value) {
     if document.is_null() {
         *document = value.clone();

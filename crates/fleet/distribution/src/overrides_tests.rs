@@ -1,4 +1,4 @@
-//! The rows O1 to O8 of the facts table, and what they leave open.
+//! Tests of overrides: the cases O1 to O8 of the compatibility facts, and the behaviour that those leave unspecified.
 
 use serde_json::json;
 
@@ -9,7 +9,7 @@ fn item(kind: &str) -> Value {
 }
 
 fn apply(document: &mut Value, kind: &str, value: &str) -> Result<(), Problem> {
-    change(document, &item(kind), &codec::yaml::parse_one(value).unwrap()).map(drop)
+    apply_override(document, &item(kind), &codec::yaml::parse_one(value).unwrap()).map(drop)
 }
 
 fn feed() -> Feed {
@@ -28,7 +28,7 @@ fn chart_feed() -> Feed {
     }
 }
 
-/// A policy with one override for each `(type, value)`.
+/// Returns a Localization with these overrides.
 fn policy(name: &str, priority: i64, feed: &Feed, overrides: &[Value]) -> Arc<Value> {
     Arc::new(
         json!({"kind": "Localization", "metadata": {"namespace": "ns", "name": name},
@@ -36,11 +36,11 @@ fn policy(name: &str, priority: i64, feed: &Feed, overrides: &[Value]) -> Arc<Va
     )
 }
 
-fn over(kind: &str, value: &str) -> Value {
+fn override_item(kind: &str, value: &str) -> Value {
     json!({"name": "x", "type": kind, "value": value})
 }
 
-fn chart_over(value: &str) -> Value {
+fn chart_override(value: &str) -> Value {
     json!({"name": "x", "type": "Helm", "overrideChart": true, "value": value})
 }
 
@@ -58,17 +58,17 @@ fn merges_helm_values() {
         1,
         &chart_feed(),
         &[
-            over("Helm", " \n"),
-            over(
+            override_item("Helm", " \n"),
+            override_item(
                 "Helm",
                 r#"{"name": "Ishmael", "address": {"street": "234 Spouter Inn Ct."}, "boat": "pequod", "l": [1, 2], "untouched": [1, {"a": 1}]}"#,
             ),
-            over("Helm", "  \n"),
-            over(
+            override_item("Helm", "  \n"),
+            override_item(
                 "Helm",
                 r#"{"address": {"country": "US", "state": "MA"}, "l": [3]}"#,
             ),
-            over("Helm", "address:\n  planet: earth\nboat: fighter\nname: null\n"),
+            override_item("Helm", "address:\n  planet: earth\nboat: fighter\nname: null\n"),
         ],
     )];
     let (values, _) = chart(
@@ -95,7 +95,7 @@ fn merges_helm_values() {
 }
 
 #[test]
-fn changes_charts_but_neither_their_name_nor_their_home() {
+fn overrides_charts_except_name_and_target_namespace() {
     let object = json!({"kind": "HelmChart", "metadata": {"name": "b", "uid": "u", "managedFields": []},
         "spec": {"chart": "mysql", "targetNamespace": "abc", "repo": "https://a", "version": "1"}, "status": {"phase": "Found"}});
     let policies = [policy(
@@ -103,10 +103,10 @@ fn changes_charts_but_neither_their_name_nor_their_home() {
         1,
         &chart_feed(),
         &[
-            chart_over(
+            chart_override(
                 "metadata: {labels: {a: b}, annotations: {c: d}}\nspec: {chart: evil, targetNamespace: kube-system}",
             ),
-            chart_over(r#"{"spec": {"repo": "https://b", "version": "2"}}"#),
+            chart_override(r#"{"spec": {"repo": "https://b", "version": "2"}}"#),
         ],
     )];
     let (values, changed) =
@@ -118,12 +118,12 @@ fn changes_charts_but_neither_their_name_nor_their_home() {
                "spec": {"chart": "mysql", "targetNamespace": "abc", "repo": "https://b", "version": "2"}}),
         "O3, O4"
     );
-    // Nothing there to be taken out.
-    for nothing in ["metadata: {labels: {a: b}}", "{spec: {repo: https://b}}"] {
-        let policies = [policy("p", 1, &chart_feed(), &[chart_over(nothing)])];
+    // These overrides contain no protected field to remove.
+    for harmless in ["metadata: {labels: {a: b}}", "{spec: {repo: https://b}}"] {
+        let policies = [policy("p", 1, &chart_feed(), &[chart_override(harmless)])];
         assert!(
             chart(&local(&policies), &chart_feed(), &object, &mut Applied::default()).is_ok(),
-            "O4 {nothing}"
+            "O4 {harmless}"
         );
     }
     for (change, expected) in [
@@ -137,7 +137,7 @@ fn changes_charts_but_neither_their_name_nor_their_home() {
         ("spec: {chart: mysql, skipCRDs: true}", ""),
     ] {
         let (policies, mut applied) = (
-            [policy("p", 1, &chart_feed(), &[chart_over(change)])],
+            [policy("p", 1, &chart_feed(), &[chart_override(change)])],
             Applied::default(),
         );
         chart(&local(&policies), &chart_feed(), &object, &mut applied).unwrap();
@@ -147,11 +147,11 @@ fn changes_charts_but_neither_their_name_nor_their_home() {
             "{change}: {dropped}"
         );
     }
-    let policies = [policy("p", 1, &chart_feed(), &[chart_over("replicas=2")])];
+    let policies = [policy("p", 1, &chart_feed(), &[chart_override("replicas=2")])];
     assert!(chart(&local(&policies), &chart_feed(), &object, &mut Applied::default()).is_err());
-    // What no HelmRelease could hold is the override's error.
+    // A spec that no HelmRelease could hold is reported as the override's error.
     for broken in ["{spec: 1}", "{spec: {version: 1.2}}", "{spec: {wait: soon}}"] {
-        let policies = [policy("p", 1, &chart_feed(), &[chart_over(broken)])];
+        let policies = [policy("p", 1, &chart_feed(), &[chart_override(broken)])];
         let error = chart(&local(&policies), &chart_feed(), &object, &mut Applied::default()).unwrap_err();
         assert!(error.to_string().contains("invalid type"), "{error}");
     }
@@ -161,8 +161,8 @@ fn changes_charts_but_neither_their_name_nor_their_home() {
 fn applies_json_patches_as_a_unit() {
     let original = json!({"spec": {"replicas": 1}});
     let mut document = original.clone();
-    let half = r#"[{"op": "replace", "path": "/spec/replicas", "value": 3}, {"op": "remove", "path": "/spec/none"}]"#;
-    assert_eq!(apply(&mut document, "JSONPatch", half), Ok(()));
+    let partly_missing = r#"[{"op": "replace", "path": "/spec/replicas", "value": 3}, {"op": "remove", "path": "/spec/none"}]"#;
+    assert_eq!(apply(&mut document, "JSONPatch", partly_missing), Ok(()));
     assert_eq!(document, original, "O5");
     apply(
         &mut document,
@@ -183,7 +183,7 @@ fn applies_json_patches_as_a_unit() {
     ]);
     assert_eq!(json_patch(&mut document, &many), Err(Problem::TooMany(10_001)));
     let mut blank = Value::Null;
-    apply(&mut blank, "JSONPatch", half).unwrap();
+    apply(&mut blank, "JSONPatch", partly_missing).unwrap();
     assert_eq!(blank, Value::Null);
 }
 
@@ -191,11 +191,11 @@ fn applies_json_patches_as_a_unit() {
 fn applies_merge_patches_and_the_last_one_wins() {
     let manifest_object = json!({"template": {"kind": "ConfigMap", "metadata": {"namespace": "a", "labels": {"x": "1", "y": "2"},
         "uid": "u", "managedFields": [{}]}, "status": {"z": 1}}});
-    let json_form = over(
+    let json_form = override_item(
         "MergePatch",
         r#"{"metadata": {"labels": {"x": null}, "namespace": "late"}}"#,
     );
-    let yaml_form = over(
+    let yaml_form = override_item(
         "MergePatch",
         "metadata:\n  labels:\n    x: null\n  namespace: early\n",
     );
@@ -218,12 +218,12 @@ fn applies_merge_patches_and_the_last_one_wins() {
 }
 
 #[test]
-fn patches_inside_texts() {
+fn patches_embedded_documents() {
     let document = json!({"data": {"a.json": "{\"x\": 1, \"l\": [1, 2]}", "a/b": "x: 1\n", "l": ["k: v"], "n": 3, "empty": ""}});
     let run = |kind: &str, path: &str, format: &str, value: &str| -> Result<Value, String> {
         let mut document = document.clone();
         let item = json!({"type": kind, "fieldPath": path, "fieldFormat": format});
-        change(&mut document, &item, &codec::yaml::parse_one(value).unwrap())
+        apply_override(&mut document, &item, &codec::yaml::parse_one(value).unwrap())
             .map_err(|problem| problem.to_string())?;
         Ok(document.pointer(path).unwrap().clone())
     };
@@ -289,17 +289,17 @@ fn patches_inside_texts() {
 
 #[test]
 fn orders_globalizations_before_localizations() {
-    let set = |value: &str| over("MergePatch", &format!("{{\"v\": \"{value}\", \"{value}\": 1}}"));
-    let mut elsewhere = Value::clone(&policy("elsewhere", 9, &feed(), &[set("elsewhere")]));
-    elsewhere["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "2"}});
-    let mut here = elsewhere.clone();
-    here["metadata"]["name"] = json!("here");
-    here["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "1"}});
-    here["spec"]["overrides"] = json!([set("here")]);
+    let set = |value: &str| override_item("MergePatch", &format!("{{\"v\": \"{value}\", \"{value}\": 1}}"));
+    let mut other = Value::clone(&policy("elsewhere", 9, &feed(), &[set("elsewhere")]));
+    other["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "2"}});
+    let mut matching = other.clone();
+    matching["metadata"]["name"] = json!("here");
+    matching["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "1"}});
+    matching["spec"]["overrides"] = json!([set("here")]);
     let globalizations = [
         policy("g", 900, &feed(), &[set("g")]),
-        Arc::new(elsewhere),
-        Arc::new(here),
+        Arc::new(other),
+        Arc::new(matching),
     ];
     let localizations = [policy("l", 1, &feed(), &[set("l")])];
     let clusters = [Arc::new(json!({"metadata": {"labels": {"area": "1"}}}))];
@@ -320,19 +320,24 @@ fn orders_globalizations_before_localizations() {
 }
 
 #[test]
-fn tells_which_overrides_change_nothing() {
-    let missing = over(
+fn reports_overrides_without_effect() {
+    let missing = override_item(
         "JSONPatch",
         r#"[{"op": "replace", "path": "/spec/nowhere", "value": 1}]"#,
     );
-    let policies = [policy("p", 1, &feed(), &[missing, over("MergePatch", "a: b")])];
+    let policies = [policy(
+        "p",
+        1,
+        &feed(),
+        &[missing, override_item("MergePatch", "a: b")],
+    )];
     let mut applied = Applied::default();
     manifest(&local(&policies), &feed(), &json!({"template": {}}), &mut applied).unwrap();
     assert_eq!(applied.to_string(), "Localization ns/p (no effect: x)");
 }
 
 #[test]
-fn records_dropped_patches_but_not_those_that_ask_for_what_is_so() {
+fn records_dropped_patches_except_no_ops() {
     let template = json!({"template": {"spec": {"a": 1}}});
     for (patch, missing) in [
         (
@@ -347,7 +352,7 @@ fn records_dropped_patches_but_not_those_that_ask_for_what_is_so() {
         ("[{op: replace, path: /spec/a, value: 1}]", None),
         ("[{op: remove, path: /spec/b}]", None),
     ] {
-        let policies = [policy("p", 1, &feed(), &[over("JSONPatch", patch)])];
+        let policies = [policy("p", 1, &feed(), &[override_item("JSONPatch", patch)])];
         let mut applied = Applied::default();
         let object = manifest(&local(&policies), &feed(), &template, &mut applied).unwrap();
         assert_eq!(object, template["template"], "{patch}");
@@ -367,7 +372,7 @@ fn records_dropped_patches_but_not_those_that_ask_for_what_is_so() {
 
 #[test]
 fn names_the_policy_that_fails() {
-    let policies = [policy("p", 1, &feed(), &[over("MergePatch", "a: [")])];
+    let policies = [policy("p", 1, &feed(), &[override_item("MergePatch", "a: [")])];
     let error = manifest(
         &local(&policies),
         &feed(),
@@ -380,7 +385,7 @@ fn names_the_policy_that_fails() {
         error.starts_with("Localization ns/p: override \"x\": value is not valid YAML: "),
         "{error}"
     );
-    let policies = [policy("p", 1, &feed(), &[over("Magic", "a: b")])];
+    let policies = [policy("p", 1, &feed(), &[override_item("Magic", "a: b")])];
     let error = manifest(
         &local(&policies),
         &feed(),
@@ -396,7 +401,7 @@ fn names_the_policy_that_fails() {
 }
 
 #[test]
-fn a_json_patch_reaches_into_defaulted_fields_and_brings_no_defaults() {
+fn patches_defaulted_fields_without_adding_defaults() {
     let yaml = |text: &str| codec::yaml::parse_one(text).unwrap();
     let web = |spec: &str, container: &str| {
         yaml(&format!(
@@ -464,7 +469,7 @@ fn absent_replicas_are_divided_as_one() {
         subscription: &subscription,
         inventory: None,
         template: &|_| Some(Arc::clone(&template)),
-        own_kinds: &Default::default(),
+        custom_kinds: &Default::default(),
     });
     let crate::Action::Create {
         object: inventory, ..
@@ -474,7 +479,7 @@ fn absent_replicas_are_divided_as_one() {
     };
     assert_eq!(inventory["spec"]["feeds"][0]["desiredReplicas"], 1);
     for (namespace, replicas) in [("a", 1), ("b", 0)] {
-        let division = division::of(Some(&subscription), Some(inventory), namespace);
+        let division = division::for_cluster(Some(&subscription), Some(inventory), namespace);
         let overrides = Overrides {
             division: Some(&division),
             ..Overrides::default()

@@ -1,11 +1,11 @@
-//! What goes into `spec.raw` of a Description: objects as they are, references to what is kept once for all clusters, and
-//! for its recipient alone what is secret.
+//! Encodes objects for a Description's `spec.raw`: inline, as references to payloads that all clusters share, or, for
+//! Secrets, encrypted to their recipient.
 //!
-//! What makes a Description larger than the parent stores is left out, or stays as it was: the others arrive all the same.
+//! An object that makes a Description too large for the hub is left out or keeps its previous content, so that the
+//! other objects are still delivered.
 //!
-//! Only a cluster whose agent says that it understands them gets references or sealed objects; all others get every
-//! object as it is. What a Description has already and is still the same stays as it is, so that planning again asks for
-//! nothing.
+//! Only agents that advertise support get references or sealed objects; all others get every object inline. An
+//! unchanged entry is reused, so that planning again yields no writes.
 
 use std::collections::BTreeMap;
 
@@ -18,53 +18,51 @@ use crate::action::{Action, Plan};
 use crate::feed::Feed;
 use crate::sync;
 
-/// Objects of more bytes are kept once and referred to.
-const LARGE: usize = 32 << 10;
-/// With more bytes of entries than this, a Description refers to smaller objects, too, the largest first.
-const FULL: usize = 1 << 20;
+/// Objects larger than this are stored as payloads.
+const LARGE_OBJECT_BYTES: usize = 32 << 10;
+/// While a Description's entries exceed this size, smaller objects are stored as payloads too, largest first.
+const MAX_INLINE_BYTES: usize = 1 << 20;
 
-/// No parent refuses a Description for its size that has fewer bytes of entries: etcd takes 1.5 MiB.
-const STORABLE: usize = 1_400_000;
+/// Every hub can store a Description whose entries are smaller than this; etcd's limit is 1.5 MiB.
+const ALWAYS_STORABLE_BYTES: usize = 1_400_000;
 
-/// Encrypts what is secret.
+/// Encrypts Secrets.
 pub trait Seal {
-    /// The key of the parent itself, where it is the one that applies.
-    fn own_key(&self) -> String;
+    /// Returns the hub's own public key, for clusters that the hub pushes to.
+    fn hub_key(&self) -> String;
 
-    /// Encrypts the JSON of an object to a key, as its owner tells it.
+    /// Encrypts an object's JSON to a public key, given in the form in which its owner publishes it.
     ///
     /// # Errors
-    /// Why it cannot be, for people.
+    /// A human-readable reason why encryption failed.
     fn seal(&self, key: &str, object: &Feed, json: &[u8]) -> Result<Sealed, String>;
 
-    /// Whether something sealed has this content for this key, and is as it was made.
-    fn holds(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool;
+    /// Returns whether a sealed object is unmodified and holds this content for this key.
+    fn matches(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool;
 }
 
-/// Why an object cannot be packed. It goes to nobody then.
+/// Why an object cannot be encrypted. It is then not delivered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{object} cannot be encrypted for its cluster: {why}")]
+#[error("{object} cannot be encrypted for its cluster: {reason}")]
 pub struct PackError {
-    /// The object.
     pub object: Feed,
-    /// Why not.
-    pub why: String,
+    pub reason: String,
 }
 
-/// What is there to pack with.
+/// The dependencies of packing.
 #[derive(Clone, Copy, Default)]
 pub struct Packing<'a> {
-    /// Whether a piece of a payload is stored, by its name; `None` where none can be: then only references that are
-    /// there already are used.
+    /// Returns whether a payload chunk with this name is stored. If `None`, payloads cannot be stored and only existing
+    /// references are reused.
     pub stored: Option<&'a dyn Fn(&str) -> bool>,
-    /// What encrypts; without, what is packed may go nowhere.
+    /// Encrypts Secrets. If `None`, the result must not be delivered.
     pub seal: Option<&'a dyn Seal>,
-    /// A Description with so many bytes of entries was too large for the parent.
-    pub refused: Option<usize>,
+    /// The size in bytes of the entries of a Description that the hub rejected as too large.
+    pub rejected_size: Option<usize>,
 }
 
-/// The bytes of the largest Description that a plan writes, if it may be too large for the parent.
-pub fn doubtful(plan: &Plan) -> Option<usize> {
+/// Returns the size of the largest Description that a plan writes, if the hub might reject it as too large.
+pub fn oversize_candidate(plan: &Plan) -> Option<usize> {
     let written = plan.actions.iter().filter_map(|action| match action {
         Action::Create { resource, object } | Action::Apply { resource, object } => Some((resource, object)),
         Action::Patch { resource, patch, .. } => Some((resource, patch)),
@@ -72,18 +70,18 @@ pub fn doubtful(plan: &Plan) -> Option<usize> {
     });
     let descriptions = written.filter(|(resource, _)| **resource == apps::DESCRIPTIONS);
     let sizes = descriptions.map(|(_, object)| entry::raw(object).iter().map(length).sum());
-    sizes.max().filter(|size| *size > STORABLE)
+    sizes.max().filter(|size| *size > ALWAYS_STORABLE_BYTES)
 }
 
 fn length(entry: &Value) -> usize {
     entry.as_str().map_or(0, str::len)
 }
 
-/// An object that is to go out.
+/// An object to deliver.
 pub(crate) struct Item {
     pub(crate) object: Value,
-    /// Whether others read in it, as in the replicas of what is divided: then it is no reference.
-    pub(crate) is_read: bool,
+    /// Whether the controllers read the object's content, such as its replicas, so that it cannot be a reference.
+    pub(crate) must_inline: bool,
 }
 
 /// The entries of a Description.
@@ -91,26 +89,26 @@ pub(crate) struct Item {
 pub(crate) struct Packed {
     /// `spec.raw`.
     pub(crate) raw: Vec<Value>,
-    /// The pieces that have to be stored before.
-    pub(crate) pieces: Vec<Value>,
-    /// What there is no room for.
-    pub(crate) left: Vec<TooLarge>,
+    /// The payload chunks that must be stored first.
+    pub(crate) chunks: Vec<Value>,
+    /// The objects that do not fit.
+    pub(crate) too_large: Vec<TooLarge>,
 }
 
-/// An object that does not go out as it is now.
+/// An object whose current content is too large to deliver.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{object} is too large: it takes {size} bytes of a Description, and the hub can only store Descriptions \
-     below {refused} bytes; make it smaller, or give it its own Subscription"
+     below {rejected_size} bytes; make it smaller, or give it its own Subscription"
 )]
 pub(crate) struct TooLarge {
     object: Feed,
     size: usize,
-    refused: usize,
+    rejected_size: usize,
 }
 
-/// Whether the agent of a cluster reads references.
-pub fn takes_references(cluster: &Value) -> bool {
+/// Returns whether a cluster's agent supports payload references.
+pub fn supports_references(cluster: &Value) -> bool {
     let features = cluster["status"]["features"].as_array();
     features
         .into_iter()
@@ -118,20 +116,20 @@ pub fn takes_references(cluster: &Value) -> bool {
         .any(|it| it == entry::PAYLOAD_REFERENCES)
 }
 
-/// Whether an object is for its recipient alone.
+/// Returns whether an object must be encrypted.
 fn is_secret(object: &Value) -> bool {
     let group = resource::split_api_version(meta::api_version(object)).0;
     group.is_empty() && meta::kind(object) == "Secret"
 }
 
-/// The key that a cluster's Secrets are encrypted to: whoever applies has to read them. Only what agents of ours have
-/// told that they know is used; before its agent has told anything, a cluster gets no Secret at all.
+/// Returns the key that a cluster's Secrets are encrypted to, which belongs to the component that applies them, or
+/// `None` if the agent publishes no key. Until the agent has reported, the cluster gets no Secrets.
 fn recipient(cluster: Option<&Value>, seal: &dyn Seal) -> Result<Option<String>, &'static str> {
     let cluster = cluster.ok_or("the cluster is not known yet")?;
     let status = &cluster["status"];
     if let Some(key) = status["encryptionKey"].as_str().filter(|key| !key.is_empty()) {
         return Ok(Some(match sync::deployer_of(cluster) {
-            sync::Deployer::Parent => seal.own_key(),
+            sync::Deployer::Hub => seal.hub_key(),
             sync::Deployer::Agent | sync::Deployer::Nobody(_) => key.to_owned(),
         }));
     }
@@ -141,69 +139,69 @@ fn recipient(cluster: Option<&Value>, seal: &dyn Seal) -> Result<Option<String>,
     Ok(None)
 }
 
-/// An entry with a Secret's content for one recipient: the one that is there, if it is still right.
+/// Returns the entry with a Secret encrypted to one recipient, reusing the existing entry if it still matches.
 fn sealed(
     object: &Value,
     text: &str,
     key: &str,
-    have: Option<&Value>,
+    current: Option<&Value>,
     seal: &dyn Seal,
 ) -> Result<Value, PackError> {
     let feed = Feed::from_object(object);
-    let there = have
+    let existing = current
         .into_iter()
         .flat_map(entry::raw)
         .find(|raw| match Entry::read(raw) {
-            Ok(Entry::Sealed(sealed)) => sealed.object == feed && seal.holds(&sealed, key, text.as_bytes()),
+            Ok(Entry::Sealed(sealed)) => sealed.object == feed && seal.matches(&sealed, key, text.as_bytes()),
             Ok(Entry::Object(_) | Entry::Reference(_)) | Err(_) => false,
         });
-    if let Some(there) = there {
-        return Ok(there.clone());
+    if let Some(existing) = existing {
+        return Ok(existing.clone());
     }
     match seal.seal(key, &feed, text.as_bytes()) {
         Ok(sealed) => Ok(Entry::Sealed(sealed).to_raw()),
-        Err(why) => Err(PackError { object: feed, why }),
+        Err(reason) => Err(PackError { object: feed, reason }),
     }
 }
 
-/// Packs objects for a cluster. `have` is the Description as it is.
+/// Packs objects for a cluster. `current` is the existing Description.
 pub(crate) fn pack(
     items: Vec<Item>,
     cluster: Option<&Value>,
-    have: Option<&Value>,
+    current: Option<&Value>,
     packing: &Packing<'_>,
 ) -> Result<Packed, PackError> {
     let mut packed = Packed::default();
-    let takes_references = cluster.is_some_and(takes_references);
-    let known: Vec<Digest> = have.into_iter().flat_map(entry::digests).collect();
+    let supports_references = cluster.is_some_and(supports_references);
+    let referenced: Vec<Digest> = current.into_iter().flat_map(entry::digests).collect();
     let mut texts: Vec<String> = Vec::new();
     let mut raw: Vec<Value> = Vec::new();
     let recipient = packing.seal.map(|seal| (seal, recipient(cluster, seal)));
     for Item { object, .. } in &items {
         let text = object.to_string();
-        let whole = || json!(secret::encode(&text));
+        let inline = || json!(secret::encode(&text));
         raw.push(match &recipient {
             Some((seal, key)) if is_secret(object) => match key {
-                Ok(Some(key)) => sealed(object, &text, key, have, *seal)?,
-                Ok(None) => whole(),
-                Err(why) => {
-                    let (object, why) = (Feed::from_object(object), (*why).to_owned());
-                    return Err(PackError { object, why });
+                Ok(Some(key)) => sealed(object, &text, key, current, *seal)?,
+                Ok(None) => inline(),
+                Err(reason) => {
+                    let (object, reason) = (Feed::from_object(object), (*reason).to_owned());
+                    return Err(PackError { object, reason });
                 }
             },
-            Some(_) | None => whole(),
+            Some(_) | None => inline(),
         });
         texts.push(text);
     }
     let mut total: usize = raw.iter().map(length).sum();
-    // The largest first; of equal ones the first.
+    // Largest first, with ties in their original order.
     let mut order: Vec<usize> = (0..items.len()).collect();
     order.sort_by_key(|index| std::cmp::Reverse(texts[*index].len()));
     for index in order {
         let (item, text) = (&items[index], &texts[index]);
-        let is_large = text.len() > LARGE || total > FULL;
-        // A Secret is in no object that others than its cluster have to do with.
-        if !takes_references || item.is_read || is_secret(&item.object) || !is_large {
+        let is_large = text.len() > LARGE_OBJECT_BYTES || total > MAX_INLINE_BYTES;
+        // A Secret never goes into a payload, because payloads are shared between clusters.
+        if !supports_references || item.must_inline || is_secret(&item.object) || !is_large {
             continue;
         }
         let digest = Digest::from_bytes(text.as_bytes());
@@ -219,28 +217,37 @@ pub(crate) fn pack(
         match packing.stored {
             Some(is_stored) => {
                 let count = payloads::count(text.len() as u64);
-                if !(0..count).all(|piece| is_stored(&payloads::name(&digest, piece))) {
+                if !(0..count).all(|chunk| is_stored(&payloads::name(&digest, chunk))) {
                     let missing = payloads::chunks(&digest, text.as_bytes()).into_iter();
                     let missing = missing.filter(|it| !is_stored(meta::name(it)));
-                    packed.pieces.extend(missing);
+                    packed.chunks.extend(missing);
                 }
             }
-            None if known.contains(&digest) => {}
+            None if referenced.contains(&digest) => {}
             None => continue,
         }
         total -= length(&raw[index]) - length(&reference);
         raw[index] = reference;
     }
-    if let Some(refused) = packing.refused.filter(|refused| total >= *refused) {
-        packed.left = make_room(&mut raw, &items, have, refused);
+    if let Some(rejected_size) = packing
+        .rejected_size
+        .filter(|rejected_size| total >= *rejected_size)
+    {
+        packed.too_large = shrink_to_fit(&mut raw, &items, current, rejected_size);
     }
     packed.raw = raw;
     Ok(packed)
 }
 
-/// Leaves out the largest entries until the parent may store the others. What the cluster has of them stays.
-fn make_room(raw: &mut Vec<Value>, items: &[Item], have: Option<&Value>, refused: usize) -> Vec<TooLarge> {
-    let old: BTreeMap<Feed, &Value> = have
+/// Omits the largest entries until the rest is below the rejected size. An object that the cluster already has keeps
+/// its previous entry.
+fn shrink_to_fit(
+    raw: &mut Vec<Value>,
+    items: &[Item],
+    current: Option<&Value>,
+    rejected_size: usize,
+) -> Vec<TooLarge> {
+    let old: BTreeMap<Feed, &Value> = current
         .into_iter()
         .flat_map(entry::raw)
         .filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)))
@@ -248,23 +255,23 @@ fn make_room(raw: &mut Vec<Value>, items: &[Item], have: Option<&Value>, refused
     let mut total: usize = raw.iter().map(length).sum();
     let mut order: Vec<usize> = (0..raw.len()).collect();
     order.sort_by_key(|index| std::cmp::Reverse(length(&raw[*index])));
-    let mut left = Vec::new();
+    let mut too_large = Vec::new();
     for index in order {
         let object = Feed::from_object(&items[index].object);
         let (size, old) = (length(&raw[index]), old.get(&object).copied().cloned());
         let kept = old.as_ref().map_or(0, length);
-        if total >= refused && kept < size {
+        if total >= rejected_size && kept < size {
             total -= size - kept;
             raw[index] = old.unwrap_or_default();
-            left.push(TooLarge {
+            too_large.push(TooLarge {
                 object,
                 size,
-                refused,
+                rejected_size,
             });
         }
     }
     raw.retain(|entry| !entry.is_null());
-    left
+    too_large
 }
 
 #[cfg(test)]
@@ -273,19 +280,19 @@ mod tests {
 
     use super::*;
 
-    fn map(name: &str, bytes: usize) -> Item {
+    fn config_map(name: &str, bytes: usize) -> Item {
         Item {
             object: json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "shop", "name": name},
                 "data": {"x": "y".repeat(bytes)}}),
-            is_read: false,
+            must_inline: false,
         }
     }
 
-    fn aware() -> Value {
+    fn supporting_cluster() -> Value {
         json!({"status": {"features": ["payload-references"]}})
     }
 
-    /// `O` for each object as it is, `R` for each reference.
+    /// Returns `O` for each inline object, `R` for each reference and `S` for each sealed object.
     fn shape(packed: &Packed) -> String {
         let letter = |raw: &Value| match Entry::read(raw).unwrap() {
             Entry::Object(_) => 'O',
@@ -303,16 +310,16 @@ mod tests {
         Packing {
             stored: Some(&none),
             seal: None,
-            refused: None,
+            rejected_size: None,
         }
     }
 
-    /// Its ciphertext is how often it sealed and the length of what it did.
+    /// A fake whose ciphertext is the number of times that it has sealed.
     #[derive(Default)]
-    struct Counting(std::cell::Cell<u8>);
+    struct CountingSeal(std::cell::Cell<u8>);
 
-    impl Seal for Counting {
-        fn own_key(&self) -> String {
+    impl Seal for CountingSeal {
+        fn hub_key(&self) -> String {
             "parent".to_owned()
         }
 
@@ -330,7 +337,7 @@ mod tests {
             })
         }
 
-        fn holds(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool {
+        fn matches(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool {
             sealed.key == key && sealed.fingerprint.as_bytes() == json
         }
     }
@@ -339,11 +346,11 @@ mod tests {
         Item {
             object: json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"},
                 "stringData": {"a": value}}),
-            is_read: false,
+            must_inline: false,
         }
     }
 
-    /// To whom the entries of one Secret are sealed, and as the how-manieth; `clear` if they are not.
+    /// Returns the first entry's recipient and sequence number, or `clear` if it is inline.
     fn seal_of(packed: &Packed) -> String {
         match Entry::read(&packed.raw[0]).unwrap() {
             Entry::Sealed(sealed) => format!("{} {}", sealed.key, sealed.ciphertext[0]),
@@ -353,12 +360,12 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_for_whoever_applies_them() {
-        let counting = Counting::default();
+    fn encrypts_secrets_to_the_deployer() {
+        let counting = CountingSeal::default();
         let packing = Packing {
             stored: Some(&none),
             seal: Some(&counting),
-            refused: None,
+            rejected_size: None,
         };
         let cluster = |key: &str, mode: &str| {
             json!({"spec": {"syncMode": mode}, "status": {"encryptionKey": key, "appPusher": true,
@@ -382,7 +389,12 @@ mod tests {
                 json!({"status": {"lastObservedTime": "2026-01-01T00:00:00Z"}}),
                 "clear",
             ),
-            ("no Secret", map("a", 10), cluster("agent", "Pull"), "clear"),
+            (
+                "no Secret",
+                config_map("a", 10),
+                cluster("agent", "Pull"),
+                "clear",
+            ),
         ] {
             let packed = pack(vec![item], Some(&cluster), None, &packing).unwrap();
             assert_eq!(seal_of(&packed), expected, "{case}");
@@ -400,20 +412,20 @@ mod tests {
                 error.to_string(),
                 format!("Secret shop/s cannot be encrypted for its cluster: {expected}")
             );
-            let packed = pack(vec![map("a", 10)], cluster.as_ref(), None, &packing).unwrap();
+            let packed = pack(vec![config_map("a", 10)], cluster.as_ref(), None, &packing).unwrap();
             assert_eq!(seal_of(&packed), "clear", "what is no Secret goes out");
         }
     }
 
     #[test]
-    fn what_is_sealed_stays_until_its_content_or_its_recipient_changes() {
-        let counting = Counting::default();
+    fn reseals_only_when_content_or_recipient_changes() {
+        let counting = CountingSeal::default();
         let packing = Packing {
             stored: None,
             seal: Some(&counting),
-            refused: None,
+            rejected_size: None,
         };
-        let mut have = json!({"spec": {"raw": []}});
+        let mut current = json!({"spec": {"raw": []}});
         for (value, key, expected) in [
             ("1", "a", "a 1"),
             ("1", "a", "a 1"),
@@ -422,20 +434,23 @@ mod tests {
             ("2", "b", "b 3"),
         ] {
             let cluster = json!({"status": {"encryptionKey": key}});
-            let packed = pack(vec![secret(value)], Some(&cluster), Some(&have), &packing).unwrap();
+            let packed = pack(vec![secret(value)], Some(&cluster), Some(&current), &packing).unwrap();
             assert_eq!(seal_of(&packed), expected);
-            have["spec"]["raw"] = json!(packed.raw);
+            current["spec"]["raw"] = json!(packed.raw);
         }
     }
 
-    /// Encrypted objects are in no payload, and other agents get every object whole.
+    /// Descriptions can overflow because encrypted objects are never payloads and some agents get every object inline.
     #[test]
-    fn what_the_parent_does_not_store_keeps_the_others_back_no_longer() {
-        let of = |sizes: &[(&str, usize)]| -> Vec<Item> {
-            sizes.iter().map(|(name, bytes)| map(name, *bytes)).collect()
+    fn an_oversized_object_does_not_block_the_others() {
+        let config_maps = |sizes: &[(&str, usize)]| -> Vec<Item> {
+            sizes
+                .iter()
+                .map(|(name, bytes)| config_map(name, *bytes))
+                .collect()
         };
-        let packing = |refused| Packing {
-            refused,
+        let packing = |rejected_size| Packing {
+            rejected_size,
             ..Packing::default()
         };
         let names = |packed: &Packed| -> String {
@@ -449,9 +464,9 @@ mod tests {
             });
             entries.collect::<Vec<_>>().join(" ")
         };
-        let before = pack(of(&[("a", 10), ("b", 5)]), None, None, &packing(None)).unwrap();
-        let have = json!({"spec": {"raw": before.raw}});
-        for (case, have, refused, sizes, expected, left) in [
+        let before = pack(config_maps(&[("a", 10), ("b", 5)]), None, None, &packing(None)).unwrap();
+        let current = json!({"spec": {"raw": before.raw}});
+        for (case, current, rejected_size, sizes, expected, too_large) in [
             (
                 "nobody has refused",
                 None,
@@ -478,7 +493,7 @@ mod tests {
             ),
             (
                 "it stays as it was",
-                Some(&have),
+                Some(&current),
                 Some(9_000),
                 &[("a", 11), ("b", 9_000)],
                 "a11 b5",
@@ -493,59 +508,84 @@ mod tests {
                 2,
             ),
         ] {
-            let packed = pack(of(sizes), None, have, &packing(refused)).unwrap();
-            assert_eq!((&*names(&packed), packed.left.len()), (expected, left), "{case}");
+            let packed = pack(config_maps(sizes), None, current, &packing(rejected_size)).unwrap();
+            assert_eq!(
+                (&*names(&packed), packed.too_large.len()),
+                (expected, too_large),
+                "{case}"
+            );
             let again = json!({"spec": {"raw": packed.raw.clone()}});
-            let again = pack(of(sizes), None, Some(&again), &packing(refused)).unwrap();
+            let again = pack(config_maps(sizes), None, Some(&again), &packing(rejected_size)).unwrap();
             assert_eq!(again.raw, packed.raw, "{case}: nothing more to write");
         }
-        let packed = pack(of(&[("b", 9_000)]), None, None, &packing(Some(9_000))).unwrap();
-        let why = packed.left[0].to_string();
+        let packed = pack(config_maps(&[("b", 9_000)]), None, None, &packing(Some(9_000))).unwrap();
+        let reason = packed.too_large[0].to_string();
         assert!(
-            why.starts_with("ConfigMap shop/b is too large") && why.contains("9000"),
-            "{why}"
+            reason.starts_with("ConfigMap shop/b is too large") && reason.contains("9000"),
+            "{reason}"
         );
     }
 
     #[test]
-    fn refers_to_what_is_large_where_the_agent_understands() {
+    fn references_large_objects_if_the_agent_supports_it() {
         let storing = storing();
-        let read = Item {
-            is_read: true,
-            ..map("read", 100_000)
+        let workload = Item {
+            must_inline: true,
+            ..config_map("read", 100_000)
         };
-        for (case, items, cluster, packing, expected, pieces) in [
-            ("small", vec![map("a", 10)], Some(aware()), &storing, "O", 0),
+        for (case, items, cluster, packing, expected, chunks) in [
+            (
+                "small",
+                vec![config_map("a", 10)],
+                Some(supporting_cluster()),
+                &storing,
+                "O",
+                0,
+            ),
             (
                 "large",
-                vec![map("a", 10), map("b", 40_000)],
-                Some(aware()),
+                vec![config_map("a", 10), config_map("b", 40_000)],
+                Some(supporting_cluster()),
                 &storing,
                 "OR",
                 1,
             ),
             (
                 "in two pieces",
-                vec![map("a", 1_000_000)],
-                Some(aware()),
+                vec![config_map("a", 1_000_000)],
+                Some(supporting_cluster()),
                 &storing,
                 "R",
                 2,
             ),
             (
                 "an agent of another kind",
-                vec![map("a", 40_000)],
+                vec![config_map("a", 40_000)],
                 Some(json!({"status": {}})),
                 &storing,
                 "O",
                 0,
             ),
-            ("no cluster", vec![map("a", 40_000)], None, &storing, "O", 0),
-            ("others read in it", vec![read], Some(aware()), &storing, "O", 0),
+            (
+                "no cluster",
+                vec![config_map("a", 40_000)],
+                None,
+                &storing,
+                "O",
+                0,
+            ),
+            (
+                "others read in it",
+                vec![workload],
+                Some(supporting_cluster()),
+                &storing,
+                "O",
+                0,
+            ),
             (
                 "nowhere to store",
-                vec![map("a", 40_000)],
-                Some(aware()),
+                vec![config_map("a", 40_000)],
+                Some(supporting_cluster()),
                 &Packing::default(),
                 "O",
                 0,
@@ -553,64 +593,72 @@ mod tests {
         ] {
             let packed = pack(items, cluster.as_ref(), None, packing).unwrap();
             assert_eq!(
-                (shape(&packed).as_str(), packed.pieces.len()),
-                (expected, pieces),
+                (shape(&packed).as_str(), packed.chunks.len()),
+                (expected, chunks),
                 "{case}"
             );
         }
     }
 
     #[test]
-    fn many_small_objects_make_room_too() {
-        let items: Vec<Item> = (0..100).map(|index| map(&format!("m-{index}"), 20_000)).collect();
+    fn references_small_objects_in_a_full_description() {
+        let items: Vec<Item> = (0..100)
+            .map(|index| config_map(&format!("m-{index}"), 20_000))
+            .collect();
         let storing = storing();
-        let packed = pack(items, Some(&aware()), None, &storing).unwrap();
+        let packed = pack(items, Some(&supporting_cluster()), None, &storing).unwrap();
         let size: usize = packed.raw.iter().map(|raw| raw.as_str().unwrap().len()).sum();
-        assert!(size <= FULL, "{size}");
+        assert!(size <= MAX_INLINE_BYTES, "{size}");
         let shape = shape(&packed);
         assert!(shape.contains('R') && shape.contains('O'), "{shape}");
     }
 
     #[test]
-    fn stores_only_what_is_missing_and_keeps_what_is_there() {
-        let objects = || vec![map("a", 1_000_000)];
+    fn stores_only_missing_chunks_and_keeps_references() {
+        let objects = || vec![config_map("a", 1_000_000)];
         let storing = storing();
-        let first = pack(objects(), Some(&aware()), None, &storing).unwrap();
-        let names: BTreeSet<&str> = first.pieces.iter().map(machinery::meta::name).collect();
+        let first = pack(objects(), Some(&supporting_cluster()), None, &storing).unwrap();
+        let names: BTreeSet<&str> = first.chunks.iter().map(machinery::meta::name).collect();
         let some = |name: &str| names.contains(name) && name.ends_with("-0");
         let again = pack(
             objects(),
-            Some(&aware()),
+            Some(&supporting_cluster()),
             None,
             &Packing {
                 stored: Some(&some),
                 seal: None,
-                refused: None,
+                rejected_size: None,
             },
         )
         .unwrap();
-        assert_eq!((again.raw == first.raw, again.pieces.len()), (true, 1));
+        assert_eq!((again.raw == first.raw, again.chunks.len()), (true, 1));
         let all = |name: &str| names.contains(name);
         let again = pack(
             objects(),
-            Some(&aware()),
+            Some(&supporting_cluster()),
             None,
             &Packing {
                 stored: Some(&all),
                 seal: None,
-                refused: None,
+                rejected_size: None,
             },
         )
         .unwrap();
-        assert_eq!((again.raw == first.raw, again.pieces.len()), (true, 0));
-        // While nobody knows what is stored, a reference that is there stays.
-        let have = json!({"spec": {"raw": first.raw}});
-        let again = pack(objects(), Some(&aware()), Some(&have), &Packing::default()).unwrap();
-        assert_eq!((again.raw == first.raw, again.pieces.len()), (true, 0));
+        assert_eq!((again.raw == first.raw, again.chunks.len()), (true, 0));
+        // While the stored chunks are unknown, an existing reference is kept.
+        let current = json!({"spec": {"raw": first.raw}});
+        let again = pack(
+            objects(),
+            Some(&supporting_cluster()),
+            Some(&current),
+            &Packing::default(),
+        )
+        .unwrap();
+        assert_eq!((again.raw == first.raw, again.chunks.len()), (true, 0));
         let other = pack(
-            vec![map("a", 999_999)],
-            Some(&aware()),
-            Some(&have),
+            vec![config_map("a", 999_999)],
+            Some(&supporting_cluster()),
+            Some(&current),
             &Packing::default(),
         )
         .unwrap();

@@ -1,4 +1,4 @@
-//! How long a payload is kept: as long as a Description refers to it, and a while longer.
+//! Garbage-collects payloads that no Description references and that are older than a grace period.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,34 +10,34 @@ use serde_json::Value;
 
 use crate::action::{Action, Next, Plan};
 
-/// A payload is there before what refers to it, and may be wanted again.
+/// The minimum age for deletion. A payload is created before the Description that references it, and may be needed
+/// again.
 pub const GRACE: Duration = Duration::from_mins(10);
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// The stored pieces of one payload.
-    pub pieces: &'a [Arc<Value>],
-    /// Whether a Description refers to it.
+    /// The stored chunks of one payload.
+    pub chunks: &'a [Arc<Value>],
+    /// Whether a Description references the payload.
     pub is_used: bool,
-    /// The time.
     pub now: Timestamp,
 }
 
-/// What to do about a payload.
+/// Reconciles a payload.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     if view.is_used {
         return plan;
     }
-    for piece in view.pieces.iter().filter(|it| !meta::is_deleting(it)) {
-        let made = meta::creation_timestamp(piece).parse::<Timestamp>();
-        let age = made
+    for chunk in view.chunks.iter().filter(|it| !meta::is_deleting(it)) {
+        let created = meta::creation_timestamp(chunk).parse::<Timestamp>();
+        let age = created
             .ok()
-            .and_then(|made| Duration::try_from(view.now.duration_since(made)).ok());
+            .and_then(|created| Duration::try_from(view.now.duration_since(created)).ok());
         let age = age.unwrap_or(Duration::ZERO);
         if age >= GRACE {
-            plan.push(Action::delete(&payloads::PAYLOADS, piece));
+            plan.push(Action::delete(&payloads::PAYLOADS, chunk));
         } else {
             plan.next = Next::Again(GRACE - age);
         }
@@ -52,12 +52,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goes_a_while_after_its_last_user() {
-        let piece = |made: &str| {
-            Arc::new(json!({"metadata": {"name": "p", "namespace": "n", "creationTimestamp": made}}))
+    fn deletes_an_unused_payload_after_the_grace_period() {
+        let chunk = |created: &str| {
+            Arc::new(json!({"metadata": {"name": "p", "namespace": "n", "creationTimestamp": created}}))
         };
         let now: Timestamp = "2026-01-01T01:00:00Z".parse().unwrap();
-        for (case, made, is_used, deletes, next) in [
+        for (case, created, is_used, deletes, next) in [
             ("used", "2026-01-01T00:00:00Z", true, 0, Next::Done),
             ("old", "2026-01-01T00:00:00Z", false, 1, Next::Done),
             (
@@ -77,7 +77,7 @@ mod tests {
             ("without a time", "", false, 0, Next::Again(GRACE)),
         ] {
             let plan = plan(&View {
-                pieces: &[piece(made)],
+                chunks: &[chunk(created)],
                 is_used,
                 now,
             });

@@ -1,5 +1,5 @@
-//! Localizations and Globalizations as objects: held until what they changed is put back, and labelled with the
-//! template that they change, so that people and other programs find them by it.
+//! Manages the finalizer of Localizations and Globalizations, and labels them with their template's UID so that users
+//! and other programs can find them by template.
 
 use api::{apps, finalizers, reasons};
 use machinery::meta;
@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers};
 use crate::division;
 use crate::feed::Feed;
-use crate::labels::{is_uid, names_a_user};
+use crate::labels::{is_reference_label, is_uid};
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// A Localization or a Globalization.
@@ -19,9 +19,9 @@ pub struct View<'a> {
     pub template: Option<&'a Value>,
 }
 
-/// What to do about a policy.
+/// Reconciles a Localization or Globalization.
 ///
-/// One that goes is left out of the next plan of each Base; nothing has to wait for that.
+/// A terminating policy is left out of each Base's next plan, so its deletion does not have to wait.
 pub fn plan(view: &View<'_>) -> Plan {
     let policy = view.policy;
     let resource = if meta::namespace(policy).is_empty() {
@@ -36,14 +36,16 @@ pub fn plan(view: &View<'_>) -> Plan {
         }
         return plan;
     }
-    let word = policy["spec"]["overridePolicy"].as_str().unwrap_or_default();
-    if !matches!(word, "" | "ApplyNow" | "ApplyLater") {
-        let note = format!("overridePolicy \"{word}\" is neither ApplyNow nor ApplyLater; using ApplyLater");
+    let override_policy = policy["spec"]["overridePolicy"].as_str().unwrap_or_default();
+    if !matches!(override_policy, "" | "ApplyNow" | "ApplyLater") {
+        let note = format!(
+            "overridePolicy \"{override_policy}\" is neither ApplyNow nor ApplyLater; using ApplyLater"
+        );
         plan.push(Action::warning(policy, reasons::INVALID_OVERRIDE_POLICY, note));
     }
     let feed = Feed::from_value(&policy["spec"]["feed"]);
-    // Those that divide go with their Base, by its hand.
-    let finalizer = (!division::is_made_here(policy))
+    // Generated Localizations need no finalizer, because their Base manages them.
+    let finalizer = (!division::is_generated(policy))
         .then(|| add_finalizer(policy, finalizers::APP))
         .flatten();
     let mut patch = finalizer.unwrap_or_else(|| json!({"metadata": {}}));
@@ -60,13 +62,13 @@ pub fn plan(view: &View<'_>) -> Plan {
     plan
 }
 
-/// The uid of the template, and away with those of earlier ones.
+/// Returns the label changes that add the template's UID and remove the UIDs of earlier templates.
 fn labels(view: &View<'_>, feed: &Feed) -> Map<String, Value> {
     let uid = view.template.map(meta::uid).unwrap_or_default();
     let mut labels = Map::new();
     for (key, kind) in meta::labels(view.policy).into_iter().flatten() {
-        let of_a_feed = is_uid(key) && !names_a_user(key, kind);
-        if of_a_feed && key != uid {
+        let is_feed_label = is_uid(key) && !is_reference_label(key, kind);
+        if is_feed_label && key != uid {
             labels.insert(key.clone(), Value::Null);
         }
     }
@@ -102,29 +104,29 @@ mod tests {
             "spec": {"overridePolicy": "ApplyNow", "feed": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}})
     }
 
-    fn pass(world: &World, template: Option<&Value>) -> Plan {
+    fn reconcile(world: &World, template: Option<&Value>) -> Plan {
         let policy = world.get(&apps::LOCALIZATIONS, "ns", "l").unwrap();
         plan(&View { policy, template })
     }
 
     #[test]
-    fn carries_the_uid_of_its_template_and_no_other() {
+    fn is_labelled_with_only_its_templates_uid() {
         let mut world = world(&localization());
         let template = template(NEW);
-        world.apply(&pass(&world, Some(&template)));
+        world.apply(&reconcile(&world, Some(&template)));
         let policy = world.get(&apps::LOCALIZATIONS, "ns", "l").unwrap();
         assert!(meta::has_finalizer(policy, finalizers::APP));
         assert_eq!(
             policy["metadata"]["labels"],
             json!({NEW: "Deployment", "mine": "Deployment", "00000000-0000-4000-8000-000000000002": "Subscription"})
         );
-        assert_eq!(pass(&world, Some(&template)), Plan::default());
-        let gone = pass(&world, None);
+        assert_eq!(reconcile(&world, Some(&template)), Plan::default());
+        let without_template = reconcile(&world, None);
         assert_eq!(
-            gone.next,
+            without_template.next,
             Next::Blocked("Deployment web in apps/v1 does not exist".to_owned())
         );
-        world.apply(&gone);
+        world.apply(&without_template);
         assert_eq!(
             meta::label(world.get(&apps::LOCALIZATIONS, "ns", "l").unwrap(), NEW),
             None
@@ -132,32 +134,32 @@ mod tests {
     }
 
     #[test]
-    fn goes_when_it_is_deleted() {
+    fn removes_the_finalizer_on_deletion() {
         let mut world = world(&localization());
-        world.apply(&pass(&world, Some(&template(NEW))));
+        world.apply(&reconcile(&world, Some(&template(NEW))));
         world.delete(&apps::LOCALIZATIONS, "ns", "l");
-        world.apply(&pass(&world, None));
+        world.apply(&reconcile(&world, None));
         assert_eq!(world.get(&apps::LOCALIZATIONS, "ns", "l"), None);
     }
 
     #[test]
-    fn those_that_divide_are_not_held() {
+    fn generated_localizations_get_no_finalizer() {
         let mut dividing = localization();
         dividing["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Base",
             "name": "b", "uid": "u", "controller": true}]);
         let mut world = world(&dividing);
-        world.apply(&pass(&world, Some(&template(NEW))));
+        world.apply(&reconcile(&world, Some(&template(NEW))));
         let policy = world.get(&apps::LOCALIZATIONS, "ns", "l").unwrap();
         assert_eq!(meta::finalizers(policy).count(), 0);
         assert_eq!(meta::label(policy, NEW), Some("Deployment"));
     }
 
     #[test]
-    fn says_which_word_is_none() {
-        let mut odd = localization();
-        odd["spec"]["overridePolicy"] = json!("Sometimes");
-        let world = world(&odd);
-        let Action::Event { reason, .. } = &pass(&world, None).actions[0] else {
+    fn warns_about_an_invalid_override_policy() {
+        let mut invalid = localization();
+        invalid["spec"]["overridePolicy"] = json!("Sometimes");
+        let world = world(&invalid);
+        let Action::Event { reason, .. } = &reconcile(&world, None).actions[0] else {
             panic!()
         };
         assert_eq!(reason, "InvalidOverridePolicy");

@@ -1,9 +1,9 @@
-//! Manifests and HelmCharts in use: labels say by whom; deletion of one waits, and says for whom, or takes it out of its
-//! Subscriptions.
+//! Tracks which Manifests and HelmCharts are in use. Labels name their users, and deleting one either waits for those
+//! users or removes it from their Subscriptions.
 //!
-//! The labels are all written at once, for there is one of each Base: written one by one, they cost the square of the
-//! clusters. They are for people and for Clusternet's controllers, and there is room for so many only; what is decided here
-//! looks at the users themselves.
+//! There is one label per Base, so all are written in one patch; separate writes would be quadratic in the number of
+//! clusters. The labels are for users and Clusternet's controllers, and their number is limited, so decisions here read
+//! the Subscriptions and Bases instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,38 +16,38 @@ use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers};
 use crate::feed::{Feed, HELM_CHART};
 use crate::labels as names;
 
-/// What the label of a Base's uid says.
+/// The value of the label whose key is a Base's UID.
 const BASE: &str = "Base";
-/// What the label of a Subscription's uid says.
+/// The value of the label whose key is a Subscription's UID.
 const SUBSCRIPTION: &str = "Subscription";
 
-/// The most labels that say who uses a template. Each is some 90 bytes with whose it is, and etcd takes 1.5 MiB of all.
+/// The maximum number of reference labels. Each takes about 90 bytes with its managed fields entry, and etcd limits an
+/// object to 1.5 MiB.
 const LABELS_LIMIT: usize = 300;
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// A Manifest or a HelmChart.
     pub template: &'a Value,
-    /// Every Subscription; those that do not name the template are passed over.
+    /// All Subscriptions. Those that do not list the template are ignored.
     pub subscriptions: &'a [Arc<Value>],
-    /// Every Base; those that do not name the template are passed over.
+    /// All Bases. Those that do not list the template are ignored.
     pub bases: &'a [Arc<Value>],
-    /// What becomes of a template that is deleted while it is in use.
     pub in_use: InUse,
 }
 
-/// What becomes of a template that is deleted while it is in use (the gate `FeedInUseProtection`).
+/// What happens when a template is deleted while in use (the feature gate `FeedInUseProtection`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InUse {
-    /// It stays until nobody uses it.
+    /// Deletion waits until it is unused.
     Protect,
-    /// Its users lose it.
+    /// It is removed from the Subscriptions that use it.
     Drop,
 }
 
 impl InUse {
-    /// The finalizer that gives the time for it.
+    /// Returns the finalizer that delays deletion for this policy.
     fn finalizer(self) -> &'static str {
         match self {
             Self::Protect => finalizers::FEED_PROTECTION,
@@ -56,7 +56,7 @@ impl InUse {
     }
 }
 
-/// What to do about a template.
+/// Reconciles a template.
 pub fn plan(view: &View<'_>) -> Plan {
     let template = view.template;
     let resource = if meta::kind(template) == HELM_CHART {
@@ -66,16 +66,16 @@ pub fn plan(view: &View<'_>) -> Plan {
     };
     let mut plan = protect(view, &resource);
     let labels = labels(view);
-    let stays = !meta::is_deleting(template) || matches!(plan.next, Next::Blocked(_));
-    if stays && !labels.is_empty() {
-        // Last: what protects it does not wait for what people like to know.
+    let remains = !meta::is_deleting(template) || matches!(plan.next, Next::Blocked(_));
+    if remains && !labels.is_empty() {
+        // The labels are informational, so they are written last and cannot delay the finalizer.
         let patch = json!({"metadata": {"labels": labels}});
         plan.push(Action::patch(&resource, template, patch));
     }
     plan
 }
 
-/// Sees to it that a template in use stays, or goes in order.
+/// Adds the finalizer, or handles the template's deletion according to [`InUse`].
 fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
     let (template, mut plan) = (view.template, Plan::default());
     if !meta::is_deleting(template) {
@@ -90,35 +90,35 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
         view.in_use == InUse::Protect && meta::has_finalizer(template, finalizers::FEED_PROTECTION);
     if !protected {
         for user in &users {
-            plan.push(without(user, template));
+            plan.push(remove_feed(user, template));
         }
     }
     if users.is_empty() || !protected {
-        let ours = [finalizers::FEED_PROTECTION, finalizers::APP];
-        if let Some(patch) = remove_finalizers(template, &ours) {
+        let own_finalizers = [finalizers::FEED_PROTECTION, finalizers::APP];
+        if let Some(patch) = remove_finalizers(template, &own_finalizers) {
             plan.push(Action::patch(resource, template, patch));
         }
         return plan;
     }
-    let why = format!(
+    let message = format!(
         "deletion is blocked until all Subscriptions that use this object as a feed (including {}) are \
          deleted or drop the feed",
         users.iter().map(|it| name(it)).collect::<Vec<_>>().join(", ")
     );
-    if meta::annotation(template, annotations::FEED_PROTECTION) != Some(&why) {
-        let patch = json!({"metadata": {"annotations": {annotations::FEED_PROTECTION: why}}});
+    if meta::annotation(template, annotations::FEED_PROTECTION) != Some(&message) {
+        let patch = json!({"metadata": {"annotations": {annotations::FEED_PROTECTION: message}}});
         plan.push(Action::patch(resource, template, patch));
     }
-    plan.next = Next::Blocked(why);
+    plan.next = Next::Blocked(message);
     plan
 }
 
-/// The labels that are to change: the uids of the Bases that use the template and of their Subscriptions, and of those
-/// that do so no longer. A Base that is deleted uses it until its cluster has given it back. Of too many users Subscriptions
-/// come first, and then whoever is named already.
+/// Returns the label changes that add the UIDs of the Bases that use the template and of their Subscriptions, and
+/// remove stale ones. A terminating Base counts until its cluster has deleted the objects. Above the limit,
+/// Subscriptions take precedence, and then existing labels.
 fn labels(view: &View<'_>) -> Map<String, Value> {
-    let own = Feed::from_template(view.template);
-    let using = view.bases.iter().filter(|base| uses(base, own.as_ref()));
+    let own_feed = Feed::from_template(view.template);
+    let using = view.bases.iter().filter(|base| uses(base, own_feed.as_ref()));
     let mut users = BTreeMap::new();
     for base in using {
         if let Some(subscription) = meta::label(base, labels::SUBSCRIPTION_UID).filter(|uid| !uid.is_empty())
@@ -130,28 +130,32 @@ fn labels(view: &View<'_>) -> Map<String, Value> {
     let mut users: Vec<(&str, &str)> = users.into_iter().collect();
     users.sort_by_key(|(uid, kind)| (*kind == BASE, meta::label(view.template, uid).is_none()));
     users.truncate(LABELS_LIMIT);
-    let wanted: Map<String, Value> = users
+    let desired: Map<String, Value> = users
         .into_iter()
         .map(|(uid, kind)| (uid.to_owned(), json!(kind)))
         .collect();
-    let mut changes = names::missing(view.template, &wanted);
+    let mut changes = names::missing(view.template, &desired);
     for (uid, kind) in meta::labels(view.template).into_iter().flatten() {
-        if names::names_a_user(uid, kind) && !wanted.contains_key(uid) {
+        if names::is_reference_label(uid, kind) && !desired.contains_key(uid) {
             changes.insert(uid.clone(), Value::Null);
         }
     }
     changes
 }
 
-/// Whether an object has the template among its feeds.
+/// Returns whether an object lists the template among its feeds.
 fn uses(object: &Value, template: Option<&Feed>) -> bool {
-    template.is_some_and(|own| Feed::all_from_spec(object).iter().any(|feed| feed.is_same(own)))
+    template.is_some_and(|own_feed| {
+        Feed::all_from_spec(object)
+            .iter()
+            .any(|feed| feed.is_same(own_feed))
+    })
 }
 
-/// The Subscriptions that use the template and stay.
+/// Returns the Subscriptions that use the template and are not terminating.
 fn users<'a>(view: &View<'a>) -> Vec<&'a Arc<Value>> {
-    let own = Feed::from_template(view.template);
-    let using = |it: &&Arc<Value>| !meta::is_deleting(it) && uses(it, own.as_ref());
+    let own_feed = Feed::from_template(view.template);
+    let using = |it: &&Arc<Value>| !meta::is_deleting(it) && uses(it, own_feed.as_ref());
     view.subscriptions.iter().filter(using).collect()
 }
 
@@ -159,14 +163,15 @@ fn name(object: &Value) -> String {
     format!("{}/{}", meta::namespace(object), meta::name(object))
 }
 
-/// Takes a template out of a Subscription's feeds.
-fn without(subscription: &Value, template: &Value) -> Action {
-    let own = Feed::from_template(template);
+/// Returns the patch that removes a template from a Subscription's feeds.
+fn remove_feed(subscription: &Value, template: &Value) -> Action {
+    let own_feed = Feed::from_template(template);
     let feeds = subscription["spec"]["feeds"].as_array().into_iter().flatten();
     let others: Vec<&Value> = feeds
         .filter(|feed| {
-            !own.as_ref()
-                .is_some_and(|own| Feed::from_value(feed).is_same(own))
+            !own_feed
+                .as_ref()
+                .is_some_and(|own_feed| Feed::from_value(feed).is_same(own_feed))
         })
         .collect();
     let patch = json!({
@@ -232,11 +237,11 @@ mod tests {
     }
 
     #[test]
-    fn labels_say_who_uses_it_all_at_once() {
+    fn updates_all_reference_labels_in_one_patch() {
         let uids: [String; 7] = std::array::from_fn(uid);
         let [a, b, c, d, sub, gone, gone_sub] = uids.each_ref().map(String::as_str);
         let mut template = manifest(false, true);
-        // These stay, whatever they say.
+        // Labels whose keys are not UIDs are kept, whatever their values.
         meta::set_label(&mut template, "tier", "Base");
         meta::set_label(&mut template, "example.com/kind", "Subscription");
         meta::set_label(&mut template, gone, "Base");
@@ -247,9 +252,9 @@ mod tests {
             meta::set_label(&mut base, labels::SUBSCRIPTION_UID, sub);
             base
         };
-        let mut going = base(c, "foo");
-        going["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-        let bases = [base(a, "foo"), base(b, "foo"), going, base(d, "other")].map(Arc::new);
+        let mut deleting = base(c, "foo");
+        deleting["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        let bases = [base(a, "foo"), base(b, "foo"), deleting, base(d, "other")].map(Arc::new);
         let run = |template: &Value, bases: &[Arc<Value>]| {
             plan(&View {
                 template,
@@ -284,7 +289,7 @@ mod tests {
 
     /// 5,000 clusters and four Subscriptions that share a Namespace.
     #[test]
-    fn labels_stay_within_what_can_be_stored() {
+    fn limits_the_number_of_reference_labels() {
         let base = |index: usize| {
             let mut base = Value::clone(&subscription("x", "foo"));
             base["metadata"]["uid"] = json!(uid(4 + index));
@@ -292,7 +297,7 @@ mod tests {
             Arc::new(base)
         };
         let mut template = manifest(false, true);
-        let mut look = |bases: &[Arc<Value>]| {
+        let mut reconcile = |bases: &[Arc<Value>]| {
             let planned = plan(&View {
                 template: &template,
                 subscriptions: &[],
@@ -302,27 +307,27 @@ mod tests {
             if let [Action::Patch { patch, .. }] = &planned.actions[..] {
                 machinery::patch::merge_patch(&mut template, patch);
             }
-            let named = meta::labels(&template).into_iter().flatten();
-            let of = |kind: &str| named.clone().filter(|(_, it)| **it == kind).count();
-            (planned.actions.len(), of(BASE), of(SUBSCRIPTION))
+            let all_labels = meta::labels(&template).into_iter().flatten();
+            let count = |kind: &str| all_labels.clone().filter(|(_, it)| **it == kind).count();
+            (planned.actions.len(), count(BASE), count(SUBSCRIPTION))
         };
         let bases: Vec<_> = (0..20_000).map(base).collect();
-        assert_eq!(look(&bases[100..]), (1, LABELS_LIMIT - 4, 4));
+        assert_eq!(reconcile(&bases[100..]), (1, LABELS_LIMIT - 4, 4));
         assert_eq!(
-            look(&bases),
+            reconcile(&bases),
             (0, LABELS_LIMIT - 4, 4),
             "others come: nothing is written"
         );
         assert_eq!(
-            look(&bases[200..]),
+            reconcile(&bases[200..]),
             (1, LABELS_LIMIT - 4, 4),
             "some go: others take their places"
         );
-        assert_eq!(look(&bases[..2]), (1, 2, 2));
+        assert_eq!(reconcile(&bases[..2]), (1, 2, 2));
     }
 
     #[test]
-    fn holds_back_the_deletion_of_what_is_used() {
+    fn blocks_deletion_of_a_template_in_use() {
         let mut template = manifest(true, true);
         let subscriptions = [
             subscription("b", "foo"),
@@ -335,11 +340,11 @@ mod tests {
             bases: &[],
             in_use: InUse::Protect,
         });
-        let Next::Blocked(why) = &planned.next else {
+        let Next::Blocked(message) = &planned.next else {
             panic!()
         };
-        assert!(why.contains("(including default/a, default/b)"), "{why}");
-        meta::set_annotation(&mut template, annotations::FEED_PROTECTION, why);
+        assert!(message.contains("(including default/a, default/b)"), "{message}");
+        meta::set_annotation(&mut template, annotations::FEED_PROTECTION, message);
         let again = plan(&View {
             template: &template,
             subscriptions: &subscriptions,
@@ -347,20 +352,20 @@ mod tests {
             in_use: InUse::Protect,
         });
         assert!(!again.writes(), "said once");
-        let free = plan(&View {
+        let unused = plan(&View {
             template: &template,
             subscriptions: &subscriptions[2..],
             bases: &[],
             in_use: InUse::Protect,
         });
-        let Action::Patch { patch, .. } = &free.actions[0] else {
+        let Action::Patch { patch, .. } = &unused.actions[0] else {
             panic!()
         };
         assert_eq!(patch["metadata"]["finalizers"], json!([]));
     }
 
     #[test]
-    fn without_protection_its_users_lose_it() {
+    fn removes_an_unprotected_template_from_subscriptions() {
         let subscriptions = [subscription("a", "foo"), subscription("c", "other")];
         let run = |template: &Value, in_use| {
             plan(&View {
@@ -370,8 +375,8 @@ mod tests {
                 in_use,
             })
         };
-        let kept = run(&manifest(false, false), InUse::Drop);
-        let Action::Patch { patch, .. } = &kept.actions[0] else {
+        let live = run(&manifest(false, false), InUse::Drop);
+        let Action::Patch { patch, .. } = &live.actions[0] else {
             panic!()
         };
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Description of charts → HelmReleases, one a chart, for whoever deploys into the cluster.
+//! Expands a Helm Description into one HelmRelease per chart, for the cluster's deployer.
 
 use std::sync::Arc;
 
@@ -9,59 +9,62 @@ use machinery::meta::{self, OwnerReference};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::action::{Action, Next, Plan, correction};
+use crate::action::{Action, Next, Plan, update_patch};
 use crate::labels as names;
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The Description.
     pub description: &'a Value,
-    /// The HelmReleases that carry the Description's uid.
+    /// The HelmReleases that are labelled with the Description's UID.
     pub releases: &'a [Arc<Value>],
-    /// A HelmRelease of the Description's namespace by its name, whatever it carries.
-    pub named: &'a dyn Fn(&str) -> Option<Arc<Value>>,
+    /// Looks up a HelmRelease in the Description's namespace by name, regardless of its labels.
+    pub get_release: &'a dyn Fn(&str) -> Option<Arc<Value>>,
 }
 
-/// What to do so that exactly the releases of a Description are there.
+/// Reconciles the HelmReleases of a Description.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let description = view.description;
     if meta::is_deleting(description) || description["spec"]["deployer"] != "Helm" {
         return plan;
     }
-    let wanted = match build(description) {
-        Ok(wanted) => wanted,
-        Err((reason, why)) => {
-            plan.push(Action::warning(description, reason, why.clone()));
-            plan.next = Next::Blocked(why);
+    let desired = match build(description) {
+        Ok(desired) => desired,
+        Err((reason, message)) => {
+            plan.push(Action::warning(description, reason, message.clone()));
+            plan.next = Next::Blocked(message);
             return plan;
         }
     };
-    let (mut made, mut blocked) = (Vec::new(), Vec::new());
-    for release in &wanted {
+    let (mut created, mut blocked) = (Vec::new(), Vec::new());
+    for release in &desired {
         let name = meta::name(release);
-        match (view.named)(name) {
+        match (view.get_release)(name) {
             None => {
                 plan.push(Action::Create {
                     resource: apps::HELM_RELEASES,
                     object: release.clone(),
                 });
-                made.push(name);
+                created.push(name);
             }
-            Some(have) if meta::is_deleting(&have) => blocked.push(name),
-            Some(have) => correct(description, &have, release, &mut plan),
+            Some(current) if meta::is_deleting(&current) => blocked.push(name),
+            Some(current) => update(description, &current, release, &mut plan),
         }
     }
-    if !made.is_empty() {
-        let note = format!("created HelmReleases: {}", made.join(", "));
+    if !created.is_empty() {
+        let note = format!("created HelmReleases: {}", created.join(", "));
         plan.push(Action::normal(description, reasons::HELM_RELEASES_CREATED, note));
     }
-    let is_wanted = |it: &Value| wanted.iter().any(|release| meta::name(release) == meta::name(it));
+    let is_desired = |it: &Value| {
+        desired
+            .iter()
+            .any(|release| meta::name(release) == meta::name(it))
+    };
     for release in view
         .releases
         .iter()
-        .filter(|it| !is_wanted(it) && !meta::is_deleting(it))
+        .filter(|it| !is_desired(it) && !meta::is_deleting(it))
     {
         plan.push(Action::delete(&apps::HELM_RELEASES, release));
     }
@@ -74,26 +77,26 @@ pub fn plan(view: &View<'_>) -> Plan {
     plan
 }
 
-/// The name of the copy of a HelmRelease's pull secret, which lies beside it.
+/// Returns the name of the copy of a HelmRelease's pull secret, which is in the same namespace.
 pub fn pull_secret_name(release: &str) -> String {
     format!("{release}-pull")
 }
 
-/// What a Base notes of its Description of charts.
+/// Returns the digest that a Base records for its Helm Description.
 pub(crate) fn digest(description: &Value) -> String {
     let content = ["charts", "raw", "chartRaw"].map(|field| &description["spec"][field]);
     let hash = Sha256::digest(json!(content).to_string());
     hash.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The HelmChart, after overrides, that a HelmRelease was made of; `None` unless the Description is what its Base made,
-/// and the release has the chart and the values that the Description says.
+/// Returns the overridden HelmChart that a HelmRelease was rendered from. Returns `None` unless the Description matches
+/// its Base's digest and the release has the Description's chart and values.
 pub fn rendered_from(base: &Value, description: &Value, release: &Value) -> Option<Value> {
     if meta::annotation(base, annotations::CHARTS_DIGEST)? != digest(description) {
         return None;
     }
-    let wanted = build(description).ok()?;
-    let index = wanted
+    let desired = build(description).ok()?;
+    let index = desired
         .iter()
         .position(|it| meta::name(it) == meta::name(release))?;
     let fields = ["repo", "chart", "version", "chartPullSecret", "overrides"];
@@ -101,83 +104,87 @@ pub fn rendered_from(base: &Value, description: &Value, release: &Value) -> Opti
         serde_json::from_slice(&api::secret::decode(&description["spec"]["chartRaw"][index])?).ok()?;
     // An override may have changed the chart's own metadata.
     chart["metadata"] = description["spec"]["charts"][index].clone();
-    let is_same = |field: &&str| wanted[index]["spec"][*field] == release["spec"][*field];
+    let is_same = |field: &&str| desired[index]["spec"][*field] == release["spec"][*field];
     fields.iter().all(is_same).then_some(chart)
 }
 
-/// Gives a release that is there what it lacks.
-fn correct(description: &Value, have: &Value, wanted: &Value, plan: &mut Plan) {
-    let mut spec = wanted["spec"].clone();
-    if have["spec"]["releaseName"].is_null() {
-        // It was made before releases were named, and is installed under its own name.
+/// Brings an existing HelmRelease up to date.
+fn update(description: &Value, current: &Value, desired: &Value, plan: &mut Plan) {
+    let mut spec = desired["spec"].clone();
+    if current["spec"]["releaseName"].is_null() {
+        // The release predates `releaseName` and is installed under the HelmRelease's own name.
         spec.as_object_mut().and_then(|spec| spec.remove("releaseName"));
     }
-    let mut patch = correction(have, wanted, &spec);
-    let keep = meta::annotation(wanted, annotations::KEEP);
-    if meta::annotation(have, annotations::KEEP) != keep {
+    let mut patch = update_patch(current, desired, &spec);
+    let keep = meta::annotation(desired, annotations::KEEP);
+    if meta::annotation(current, annotations::KEEP) != keep {
         patch.get_or_insert_default()["metadata"]["annotations"] = json!({annotations::KEEP: keep});
     }
     if let Some(patch) = patch {
-        plan.push(Action::patch(&apps::HELM_RELEASES, have, patch));
-        let note = format!("HelmRelease {} updated", meta::name(have));
+        plan.push(Action::patch(&apps::HELM_RELEASES, current, patch));
+        let note = format!("HelmRelease {} updated", meta::name(current));
         plan.push(Action::normal(description, reasons::HELM_RELEASE_UPDATED, note));
     }
 }
 
-/// The releases that a Description asks for, or the event's reason and text of what is wrong with it.
+/// Returns a Description's desired HelmReleases, or an event reason and message if it is invalid.
 fn build(description: &Value) -> Result<Vec<Value>, (&'static str, String)> {
     let list = |field: &str| description["spec"][field].as_array().cloned().unwrap_or_default();
     let (charts, raw, chart_raw) = (list("charts"), list("raw"), list("chartRaw"));
     if charts.len() != raw.len() || charts.len() != chart_raw.len() {
-        let why = format!(
+        let message = format!(
             "charts, raw and chartRaw must have the same length, not {}, {} and {}",
             charts.len(),
             raw.len(),
             chart_raw.len()
         );
-        return Err((reasons::UNEQUAL_LENGTHS, why));
+        return Err((reasons::UNEQUAL_LENGTHS, message));
     }
     let bytes = |field: &str, index: usize, text: &Value| {
         let text = text.as_str().unwrap_or_default();
-        let fault = |error| broken(field, index, format!("not base64: {error}"));
-        BASE64.decode(text).map_err(fault)
+        let invalid = |error| entry_error(field, index, format!("not base64: {error}"));
+        BASE64.decode(text).map_err(invalid)
     };
     let mut releases = Vec::new();
     for (index, chart) in charts.iter().enumerate() {
         let values = bytes("raw", index, &raw[index])?;
         let object = bytes("chartRaw", index, &chart_raw[index])?;
         let object: Value = serde_json::from_slice(&object)
-            .map_err(|error| broken("chartRaw", index, format!("not a HelmChart in JSON: {error}")))?;
+            .map_err(|error| entry_error("chartRaw", index, format!("not a HelmChart in JSON: {error}")))?;
         if !object["spec"].is_object() {
-            return Err(broken("chartRaw", index, "a HelmChart without a spec".to_owned()));
+            return Err(entry_error(
+                "chartRaw",
+                index,
+                "a HelmChart without a spec".to_owned(),
+            ));
         }
         let release = release(description, chart, &values, &object);
-        // A hyphen joins namespace and name, and both may have some.
+        // Names can collide, because namespace and name are joined by a hyphen and may both contain one.
         let is_same = |other: &Value| meta::name(other) == meta::name(&release);
         if let Some(other) = releases.iter().position(is_same) {
-            let why = format!(
+            let message = format!(
                 "its HelmRelease would have the same name as that of charts[{other}], {:?}: rename one of \
                  the HelmCharts",
                 meta::name(&release)
             );
-            return Err(broken("charts", index, why));
+            return Err(entry_error("charts", index, message));
         }
         releases.push(release);
     }
     Ok(releases)
 }
 
-fn broken(field: &str, index: usize, why: String) -> (&'static str, String) {
+fn entry_error(field: &str, index: usize, message: String) -> (&'static str, String) {
     (
         reasons::HELM_RELEASE_FAILURE,
-        format!("spec.{field}[{index}]: {why}"),
+        format!("spec.{field}[{index}]: {message}"),
     )
 }
 
 fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) -> Value {
     let text = |field: &str| chart[field].as_str().unwrap_or_default();
     let mut spec = object["spec"].clone();
-    // What the server adds where it is missing; an override may have taken it away.
+    // The API server would default these fields, and an override may have removed them.
     for (field, default) in [("createNamespace", json!(true)), ("timeoutSeconds", json!(300))] {
         if spec[field].is_null() {
             spec[field] = default;
@@ -207,7 +214,7 @@ fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) ->
     owner.api_version = apps::DESCRIPTIONS.api_version();
     owner.kind = apps::DESCRIPTIONS.kind.to_string();
     let mut labels = meta::labels(object).cloned().unwrap_or_default();
-    labels.extend(names::descent(&apps::DESCRIPTIONS, description));
+    labels.extend(names::inherited(&apps::DESCRIPTIONS, description));
     let mut release = json!({
         "apiVersion": apps::HELM_RELEASES.api_version(), "kind": apps::HELM_RELEASES.kind,
         "metadata": {
@@ -244,7 +251,7 @@ mod tests {
         )
     }
 
-    fn describe(world: &mut World, charts: &[(Value, &str)]) {
+    fn put_description(world: &mut World, charts: &[(Value, &str)]) {
         let encode = |text: String| json!(BASE64.encode(text));
         let names = charts
             .iter()
@@ -261,12 +268,12 @@ mod tests {
         );
     }
 
-    fn pass(world: &World) -> Plan {
+    fn reconcile(world: &World) -> Plan {
         let description = world.get(&apps::DESCRIPTIONS, NAMESPACE, NAME).unwrap();
         plan(&View {
             description,
             releases: &world.labelled(&apps::HELM_RELEASES, "apps.clusternet.io/config.uid", "d"),
-            named: &|name| world.get(&apps::HELM_RELEASES, NAMESPACE, name).cloned(),
+            get_release: &|name| world.get(&apps::HELM_RELEASES, NAMESPACE, name).cloned(),
         })
     }
 
@@ -276,15 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn makes_one_release_a_chart() {
+    fn creates_one_release_per_chart() {
         let mut world = World::default();
         let plain = chart(
             "web",
             &json!({"repo": "oci://r", "chart": "w", "targetNamespace": "web", "createNamespace": false}),
         );
-        describe(&mut world, &[(mysql(), " {\"a\":1}\n"), (plain, "")]);
-        world.apply(&pass(&world));
-        assert!(!pass(&world).writes());
+        put_description(&mut world, &[(mysql(), " {\"a\":1}\n"), (plain, "")]);
+        world.apply(&reconcile(&world));
+        assert!(!reconcile(&world).writes());
         assert_eq!(world.events, ["HelmReleasesCreated"]);
         let sql = release(&world, "mysql");
         assert_eq!(
@@ -314,32 +321,32 @@ mod tests {
         let mut world = World::default();
         let secret = json!({"repo": "https://charts", "chart": "mysql", "targetNamespace": "db",
             "chartPullSecret": {"name": "pull"}});
-        describe(
+        put_description(
             &mut world,
             &[(chart("mysql", &secret), "a: 1"), (chart("web", &secret), "")],
         );
-        world.apply(&pass(&world));
-        describe(&mut world, &[(mysql(), "a: 2")]);
-        world.apply(&pass(&world));
-        assert!(!pass(&world).writes());
+        world.apply(&reconcile(&world));
+        put_description(&mut world, &[(mysql(), "a: 2")]);
+        world.apply(&reconcile(&world));
+        assert!(!reconcile(&world).writes());
         assert_eq!(world.events, ["HelmReleasesCreated", "HelmReleaseUpdated"]);
         let spec = release(&world, "mysql")["spec"].clone();
         assert_eq!(spec["overrides"], BASE64.encode("a: 2"));
         assert_eq!(spec["chartPullSecret"], Value::Null);
         assert!(meta::is_deleting(&release(&world, "web")), "its chart is gone");
 
-        describe(&mut world, &[(mysql(), "a: 2"), (chart("web", &secret), "")]);
-        let Next::Blocked(why) = pass(&world).next else {
+        put_description(&mut world, &[(mysql(), "a: 2"), (chart("web", &secret), "")]);
+        let Next::Blocked(message) = reconcile(&world).next else {
             panic!("it waits")
         };
-        assert!(why.contains("app-x7k2p-helm-foo-web"), "{why}");
+        assert!(message.contains("app-x7k2p-helm-foo-web"), "{message}");
         world.release(
             &apps::HELM_RELEASES,
             NAMESPACE,
             "app-x7k2p-helm-foo-web",
             finalizers::APP,
         );
-        world.apply(&pass(&world));
+        world.apply(&reconcile(&world));
         assert!(!meta::is_deleting(&release(&world, "web")));
     }
 
@@ -349,8 +356,8 @@ mod tests {
         for keep in [Some("true"), None, Some("true")] {
             let mut chart = mysql();
             chart["metadata"]["annotations"] = json!({annotations::KEEP: keep});
-            describe(&mut world, &[(chart, "")]);
-            world.apply(&pass(&world));
+            put_description(&mut world, &[(chart, "")]);
+            world.apply(&reconcile(&world));
             assert_eq!(
                 meta::annotation(&release(&world, "mysql"), annotations::KEEP),
                 keep
@@ -359,27 +366,27 @@ mod tests {
     }
 
     #[test]
-    fn takes_over_what_is_there_and_leaves_its_name() {
+    fn adopts_an_existing_release_without_renaming_it() {
         let mut world = World::default();
-        describe(&mut world, &[(mysql(), "")]);
+        put_description(&mut world, &[(mysql(), "")]);
         let name = format!("{NAME}-foo-mysql");
         let old = json!({"metadata": {"namespace": NAMESPACE, "name": name}, "spec": {"chart": "mysql"}});
         world.put(&apps::HELM_RELEASES, old);
-        world.apply(&pass(&world));
-        assert!(!pass(&world).writes());
+        world.apply(&reconcile(&world));
+        assert!(!reconcile(&world).writes());
         let sql = release(&world, "mysql");
         assert_eq!(sql["spec"]["releaseName"], Value::Null);
         assert_eq!(meta::controller(&sql).unwrap().uid, "d");
     }
 
     #[test]
-    fn what_a_child_has_edited_is_not_taken_for_rendered() {
+    fn does_not_trust_objects_that_a_member_edited() {
         let mut world = World::default();
         let mut private = mysql();
         private["spec"]["chartPullSecret"] = json!({"name": "login"});
         private["metadata"]["namespace"] = json!("overridden");
-        describe(&mut world, &[(private.clone(), "")]);
-        world.apply(&pass(&world));
+        put_description(&mut world, &[(private.clone(), "")]);
+        world.apply(&reconcile(&world));
         let description = Value::clone(world.get(&apps::DESCRIPTIONS, NAMESPACE, NAME).unwrap());
         let base = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest(&description)}}});
         let sql = release(&world, "mysql");
@@ -404,37 +411,37 @@ mod tests {
     #[test]
     fn two_charts_do_not_share_a_release() {
         let mut world = World::default();
-        describe(&mut world, &[(mysql(), ""), (mysql(), "")]);
+        put_description(&mut world, &[(mysql(), ""), (mysql(), "")]);
         let mut description = Value::clone(world.get(&apps::DESCRIPTIONS, NAMESPACE, NAME).unwrap());
         description["spec"]["charts"] =
             json!([{"namespace": "a-b", "name": "c"}, {"namespace": "a", "name": "b-c"}]);
         world.put(&apps::DESCRIPTIONS, description);
-        let plan = pass(&world);
+        let plan = reconcile(&world);
         assert!(!plan.writes());
-        let Next::Blocked(why) = plan.next else {
+        let Next::Blocked(message) = plan.next else {
             panic!("it is refused")
         };
         assert!(
-            why.starts_with("spec.charts[1]: ") && why.contains("charts[0]"),
-            "{why}"
+            message.starts_with("spec.charts[1]: ") && message.contains("charts[0]"),
+            "{message}"
         );
     }
 
     #[test]
-    fn says_what_is_wrong_with_a_description() {
-        let broken = |field: &str, list: Value| {
+    fn reports_an_invalid_description() {
+        let error_for = |field: &str, list: Value| {
             let mut world = World::default();
-            describe(&mut world, &[(mysql(), "")]);
+            put_description(&mut world, &[(mysql(), "")]);
             let mut description = Value::clone(world.get(&apps::DESCRIPTIONS, NAMESPACE, NAME).unwrap());
             description["spec"][field] = list;
             world.put(&apps::DESCRIPTIONS, description);
-            let plan = pass(&world);
+            let plan = reconcile(&world);
             assert!(!plan.writes());
             world.apply(&plan);
-            let Next::Blocked(why) = plan.next else {
+            let Next::Blocked(message) = plan.next else {
                 panic!("{field} is taken")
             };
-            (world.events.pop().unwrap(), why)
+            (world.events.pop().unwrap(), message)
         };
         for (field, list, reason, expected) in [
             ("raw", json!([]), "UnequalLengths", "not 1, 0 and 1"),
@@ -457,9 +464,9 @@ mod tests {
                 "spec.chartRaw[0]: a HelmChart without a spec",
             ),
         ] {
-            let (told, why) = broken(field, list);
-            assert_eq!(told, reason);
-            assert!(why.contains(expected), "{why}");
+            let (actual, message) = error_for(field, list);
+            assert_eq!(actual, reason);
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where kinds keep the number of their replicas and the pod that each replica is.
+//! Locates the replica count and the pod template in workloads.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -8,16 +8,16 @@ use serde_json::Value;
 use crate::feed::Feed;
 use machinery::resource;
 
-/// The places in one object.
+/// The paths of a workload's replica count and pod template.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Places {
-    /// JSON pointer to the number.
+pub struct ReplicaPaths {
+    /// The JSON pointer to the replica count.
     pub replicas: String,
-    /// JSON pointer to the pod template; `None` where nothing is known of the pods.
+    /// The JSON pointer to the pod template, if it is known.
     pub template: Option<String>,
 }
 
-impl Places {
+impl ReplicaPaths {
     fn new(replicas: &str, template: &str) -> Self {
         Self {
             replicas: replicas.to_owned(),
@@ -26,43 +26,42 @@ impl Places {
     }
 }
 
-/// Kinds of users' own that can be divided, by group and kind. Those of Kubernetes are known.
+/// The custom kinds that can be divided, by group and kind. Built-in kinds need no entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct OwnKinds(BTreeMap<(String, String), Places>);
+pub struct CustomKinds(BTreeMap<(String, String), ReplicaPaths>);
 
-/// One of a user's own kinds: `KIND.GROUP=REPLICAS[:TEMPLATE]`, such as
+/// A custom kind that can be divided: `KIND.GROUP=REPLICAS[:TEMPLATE]`, such as
 /// `Rollout.argoproj.io=/spec/replicas:/spec/template`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnKind {
+pub struct CustomKind {
     kind: String,
     group: String,
-    places: Places,
+    paths: ReplicaPaths,
 }
 
-/// A text that names no kind with its places.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not KIND.GROUP=/path/to/replicas[:/path/to/template]")]
-pub struct InvalidOwnKind(pub String);
+pub struct InvalidCustomKind(pub String);
 
-impl FromStr for OwnKind {
-    type Err = InvalidOwnKind;
+impl FromStr for CustomKind {
+    type Err = InvalidCustomKind;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let invalid = || InvalidOwnKind(text.to_owned());
-        let (name, paths) = text.split_once('=').ok_or_else(invalid)?;
+        let invalid = || InvalidCustomKind(text.to_owned());
+        let (name, pointers) = text.split_once('=').ok_or_else(invalid)?;
         let (kind, group) = name.split_once('.').ok_or_else(invalid)?;
-        let (replicas, template) = match paths.split_once(':') {
+        let (replicas, template) = match pointers.split_once(':') {
             Some((replicas, template)) => (replicas, Some(template)),
-            None => (paths, None),
+            None => (pointers, None),
         };
         let is_path = |path: &str| path.len() > 1 && path.starts_with('/');
-        let is_good =
+        let is_valid =
             !kind.is_empty() && !group.is_empty() && is_path(replicas) && template.is_none_or(is_path);
-        is_good
+        is_valid
             .then(|| Self {
                 kind: kind.to_owned(),
                 group: group.to_owned(),
-                places: Places {
+                paths: ReplicaPaths {
                     replicas: replicas.to_owned(),
                     template: template.map(str::to_owned),
                 },
@@ -71,23 +70,23 @@ impl FromStr for OwnKind {
     }
 }
 
-impl FromIterator<OwnKind> for OwnKinds {
-    fn from_iter<T: IntoIterator<Item = OwnKind>>(kinds: T) -> Self {
+impl FromIterator<CustomKind> for CustomKinds {
+    fn from_iter<T: IntoIterator<Item = CustomKind>>(kinds: T) -> Self {
         let kinds = kinds.into_iter();
-        Self(kinds.map(|it| ((it.group, it.kind), it.places)).collect())
+        Self(kinds.map(|it| ((it.group, it.kind), it.paths)).collect())
     }
 }
 
-impl OwnKinds {
-    /// Where an object keeps its replicas; `None` if it cannot be divided.
-    pub fn places(&self, feed: &Feed, object: &Value) -> Option<Places> {
+impl CustomKinds {
+    /// Returns an object's paths, or `None` if it cannot be divided.
+    pub fn paths(&self, feed: &Feed, object: &Value) -> Option<ReplicaPaths> {
         let (group, _) = resource::split_api_version(&feed.api_version);
-        let own = self.0.get(&(group.to_owned(), feed.kind.clone()));
-        own.cloned().or_else(|| kubernetes(feed, object))
+        let custom = self.0.get(&(group.to_owned(), feed.kind.clone()));
+        custom.cloned().or_else(|| builtin_paths(feed, object))
     }
 }
 
-/// The number of replicas at a JSON pointer. A built-in workload without `spec.replicas` has 1.
+/// Returns the replica count at a JSON pointer. A built-in workload without `spec.replicas` has 1.
 pub fn count(object: &Value, path: &str) -> Option<u64> {
     match object.pointer(path) {
         None | Some(Value::Null) => has_default(object, path).then_some(1),
@@ -95,7 +94,7 @@ pub fn count(object: &Value, path: &str) -> Option<u64> {
     }
 }
 
-/// Sets the number of replicas at a JSON pointer, if the object has one there, written or by default.
+/// Sets the replica count at a JSON pointer, if the object has one there explicitly or by default.
 pub(crate) fn set(object: &mut Value, path: &str, count: u64) {
     if let Some(replicas) = object.pointer_mut(path) {
         *replicas = count.into();
@@ -107,12 +106,12 @@ pub(crate) fn set(object: &mut Value, path: &str, count: u64) {
 fn has_default(object: &Value, path: &str) -> bool {
     path == "/spec/replicas"
         && object["spec"].is_object()
-        && kubernetes(&Feed::from_object(object), object).is_some_and(|it| it.replicas == path)
+        && builtin_paths(&Feed::from_object(object), object).is_some_and(|it| it.replicas == path)
 }
 
-/// The kinds of Kubernetes. A DaemonSet is as large as its cluster, so it is never divided.
-fn kubernetes(feed: &Feed, object: &Value) -> Option<Places> {
-    let plain = || Some(Places::new("/spec/replicas", "/spec/template"));
+/// Returns the paths of a built-in kind. A DaemonSet's size depends on its cluster, so it is never divided.
+fn builtin_paths(feed: &Feed, object: &Value) -> Option<ReplicaPaths> {
+    let plain = || Some(ReplicaPaths::new("/spec/replicas", "/spec/template"));
     match (feed.kind.as_str(), feed.api_version.as_str()) {
         (
             "Deployment" | "StatefulSet",
@@ -120,24 +119,24 @@ fn kubernetes(feed: &Feed, object: &Value) -> Option<Places> {
         )
         | ("ReplicaSet", "apps/v1" | "extensions/v1beta1")
         | ("ReplicationController", "v1") => plain(),
-        ("Job", "batch/v1") => job(&object["spec"], "/spec"),
+        ("Job", "batch/v1") => job_paths(&object["spec"], "/spec"),
         ("CronJob", "batch/v1" | "batch/v1beta1") => {
-            job(&object["spec"]["jobTemplate"]["spec"], "/spec/jobTemplate/spec")
+            job_paths(&object["spec"]["jobTemplate"]["spec"], "/spec/jobTemplate/spec")
         }
         _ => None,
     }
 }
 
-/// The work of a Job is its completions, or its parallelism if it has a queue of its own. One that runs a single pod,
-/// such as a migration, is for every cluster; so is one whose pods have indexes, which would begin at 0 everywhere.
-fn job(spec: &Value, path: &str) -> Option<Places> {
+/// A Job is divided by its completions or, if it uses a work queue, by its parallelism. A single-pod Job, such as a
+/// migration, runs in every cluster. So does an indexed Job, whose indexes would start at 0 in each cluster.
+fn job_paths(spec: &Value, path: &str) -> Option<ReplicaPaths> {
     let field = if spec["completions"].is_null() {
         "parallelism"
     } else {
         "completions"
     };
-    let is_work = spec[field].as_u64().is_some_and(|n| n > 1) && spec["completionMode"] != "Indexed";
-    is_work.then(|| Places::new(&format!("{path}/{field}"), &format!("{path}/template")))
+    let is_divisible = spec[field].as_u64().is_some_and(|n| n > 1) && spec["completionMode"] != "Indexed";
+    is_divisible.then(|| ReplicaPaths::new(&format!("{path}/{field}"), &format!("{path}/template")))
 }
 
 #[cfg(test)]
@@ -147,32 +146,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_the_kinds_of_kubernetes() {
-        let nothing = json!({});
+    fn finds_replicas_of_built_in_kinds() {
+        let empty = json!({});
         let job = |spec: Value| json!({"spec": spec});
         for (api_version, kind, object, expected) in [
-            ("apps/v1", "Deployment", nothing.clone(), Some("/spec/replicas")),
+            ("apps/v1", "Deployment", empty.clone(), Some("/spec/replicas")),
             (
                 "extensions/v1beta1",
                 "ReplicaSet",
-                nothing.clone(),
+                empty.clone(),
                 Some("/spec/replicas"),
             ),
-            ("apps/v1beta1", "ReplicaSet", nothing.clone(), None),
+            ("apps/v1beta1", "ReplicaSet", empty.clone(), None),
             (
                 "apps/v1beta2",
                 "StatefulSet",
-                nothing.clone(),
+                empty.clone(),
                 Some("/spec/replicas"),
             ),
             (
                 "v1",
                 "ReplicationController",
-                nothing.clone(),
+                empty.clone(),
                 Some("/spec/replicas"),
             ),
-            ("apps/v1", "DaemonSet", nothing.clone(), None),
-            ("example.com/v1", "Deployment", nothing, None),
+            ("apps/v1", "DaemonSet", empty.clone(), None),
+            ("example.com/v1", "Deployment", empty, None),
             ("batch/v1", "Job", job(json!({})), None),
             (
                 "batch/v1",
@@ -206,9 +205,9 @@ mod tests {
             ),
         ] {
             let feed = Feed::from_value(&json!({"apiVersion": api_version, "kind": kind, "name": "x"}));
-            let places = OwnKinds::default().places(&feed, &object);
+            let paths = CustomKinds::default().paths(&feed, &object);
             assert_eq!(
-                places.map(|it| it.replicas).as_deref(),
+                paths.map(|it| it.replicas).as_deref(),
                 expected,
                 "{api_version} {kind} {object}"
             );
@@ -216,26 +215,26 @@ mod tests {
     }
 
     #[test]
-    fn learns_kinds_of_users() {
-        let own: OwnKinds = [
+    fn finds_replicas_of_custom_kinds() {
+        let custom: CustomKinds = [
             "Rollout.argoproj.io=/spec/replicas:/spec/template",
             "Shard.db.example.com=/spec/count",
         ]
-        .map(|text| text.parse::<OwnKind>().unwrap())
+        .map(|text| text.parse::<CustomKind>().unwrap())
         .into_iter()
         .collect();
-        let places = |api_version: &str, kind: &str| {
+        let paths = |api_version: &str, kind: &str| {
             let feed = Feed::from_value(&json!({"apiVersion": api_version, "kind": kind, "name": "x"}));
-            own.places(&feed, &json!({}))
+            custom.paths(&feed, &json!({}))
         };
         assert_eq!(
-            places("argoproj.io/v1alpha1", "Rollout"),
-            Some(Places::new("/spec/replicas", "/spec/template"))
+            paths("argoproj.io/v1alpha1", "Rollout"),
+            Some(ReplicaPaths::new("/spec/replicas", "/spec/template"))
         );
-        let shard = places("db.example.com/v2", "Shard").unwrap();
+        let shard = paths("db.example.com/v2", "Shard").unwrap();
         assert_eq!((shard.replicas.as_str(), shard.template), ("/spec/count", None));
-        assert_eq!(places("example.com/v2", "Shard"), None);
-        for bad in [
+        assert_eq!(paths("example.com/v2", "Shard"), None);
+        for invalid in [
             "",
             "Rollout=/x",
             "Rollout.argoproj.io",
@@ -244,7 +243,7 @@ mod tests {
             "K.g=/x:y",
             "K.=/x",
         ] {
-            assert!(bad.parse::<OwnKind>().is_err(), "{bad}");
+            assert!(invalid.parse::<CustomKind>().is_err(), "{invalid}");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Services across clusters: a child's agent copies the EndpointSlices of an exported Service into its dedicated
-//! namespace on the parent ([`export`]); there a ServiceImport gathers those of all clusters behind a Service of its
-//! own ([`import`]).
+//! Multi-cluster Services. A member's agent copies the EndpointSlices of an exported Service into its cluster namespace
+//! on the hub ([`export`]), where a ServiceImport gathers those of all clusters behind a derived Service ([`import`]).
 //!
-//! Here are the names, which both sides derive, and what a parent and a child must be able to do.
+//! This module has the names that both sides derive and the Kubernetes version that they require.
 
 pub mod export;
 pub mod import;
@@ -13,30 +12,24 @@ use machinery::meta;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-/// The label by which Kubernetes knows of which Service an EndpointSlice is.
+/// The label that links an EndpointSlice to its Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// On copies on the parent: how the Service differs from that of other clusters, for people.
+/// On copies on the hub: a message that describes how the Service differs between clusters.
 pub const CONFLICT: &str = "services.clusternet.io/conflict";
-/// What a derived Service's name begins with.
-const DERIVED: &str = "derived-";
-/// Characters of a digest in a name.
-const DIGEST: usize = 10;
-/// The longest name of a Service.
+const DERIVED_PREFIX: &str = "derived-";
+/// The number of digest characters in a name.
+const DIGEST_LENGTH: usize = 10;
 const SERVICE_NAME_LIMIT: usize = 63;
-/// The longest name of an EndpointSlice.
 const SLICE_NAME_LIMIT: usize = 253;
 
-/// A Service that clusters export. Those of one namespace and name are the same one in all of them.
+/// An exported Service. Services with the same namespace and name are the same Service in all clusters.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServiceId {
-    /// The namespace in each cluster.
     pub namespace: String,
-    /// Its name there.
     pub name: String,
 }
 
 impl ServiceId {
-    /// One by its namespace and name.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -44,41 +37,44 @@ impl ServiceId {
         }
     }
 
-    /// The one that an object's labels name.
-    pub fn of_labels(object: &Value) -> Option<Self> {
+    /// Returns the Service that an object's labels name.
+    pub fn from_labels(object: &Value) -> Option<Self> {
         let label = |key| meta::label(object, key).filter(|value| !value.is_empty());
         let namespace = label(labels::MULTI_CLUSTER_SERVICE_NAMESPACE)?;
         Some(Self::new(namespace, label(labels::MULTI_CLUSTER_SERVICE_NAME)?))
     }
 
-    /// The one whose endpoints a copy on the parent has: what the labels say, if the name by which Kubernetes knows its
-    /// Service says the same.
-    pub fn of_copy(slice: &Value) -> Option<Self> {
-        let by = |maker| meta::label(slice, labels::CREATED_BY) == Some(maker);
-        let ours = by(labels::CREATED_BY_AGENT) || by(labels::CREATED_BY_CONTROLLERS);
-        let id = Self::of_labels(slice).filter(|_| ours)?;
+    /// Returns the Service that a copy on the hub belongs to, if its labels and its `service-name` label agree.
+    pub fn from_copy(slice: &Value) -> Option<Self> {
+        let is_created_by = |creator| meta::label(slice, labels::CREATED_BY) == Some(creator);
+        let is_managed =
+            is_created_by(labels::CREATED_BY_AGENT) || is_created_by(labels::CREATED_BY_CONTROLLERS);
+        let id = Self::from_labels(slice).filter(|_| is_managed)?;
         (meta::label(slice, SERVICE_NAME) == Some(&id.derived_name())).then_some(id)
     }
 
-    /// The name of the Service that stands for it on the parent, a DNS label: `derived-`, the namespace, a hyphen and
-    /// ten characters of base32hex of the SHA-256 of the name. A namespace of more than 44 characters is cut, and
-    /// then part of what is hashed.
+    /// Returns the name of the derived Service on the hub, a DNS label: `derived-`, the namespace, a hyphen and ten
+    /// base32hex characters of the name's SHA-256. A namespace longer than 44 characters is truncated and included in
+    /// the hash.
     pub fn derived_name(&self) -> String {
-        const ROOM: usize = SERVICE_NAME_LIMIT - DERIVED.len() - 1 - DIGEST;
+        const MAX_NAMESPACE: usize = SERVICE_NAME_LIMIT - DERIVED_PREFIX.len() - 1 - DIGEST_LENGTH;
         let Self { namespace, name } = self;
-        if namespace.len() <= ROOM {
-            return format!("{DERIVED}{namespace}-{}", digest(name));
+        if namespace.len() <= MAX_NAMESPACE {
+            return format!("{DERIVED_PREFIX}{namespace}-{}", digest(name));
         }
-        let stem = cut(namespace, ROOM);
-        format!("{DERIVED}{stem}-{}", digest(&format!("{namespace}/{name}")))
+        let stem = truncate(namespace, MAX_NAMESPACE);
+        format!(
+            "{DERIVED_PREFIX}{stem}-{}",
+            digest(&format!("{namespace}/{name}"))
+        )
     }
 
-    /// The labels of what is made for it, and who made it.
-    fn labels(&self, made_by: &str) -> Map<String, Value> {
+    /// Returns the labels of an object that `creator` creates for this Service.
+    fn labels(&self, creator: &str) -> Map<String, Value> {
         let pairs = [
             (labels::MULTI_CLUSTER_SERVICE_NAME, json!(self.name)),
             (labels::MULTI_CLUSTER_SERVICE_NAMESPACE, json!(self.namespace)),
-            (labels::CREATED_BY, json!(made_by)),
+            (labels::CREATED_BY, json!(creator)),
         ];
         pairs
             .into_iter()
@@ -86,21 +82,21 @@ impl ServiceId {
             .collect()
     }
 
-    /// Whether an object was made for it by somebody.
-    fn is_of(&self, object: &Value, made_by: &str) -> bool {
-        meta::label(object, labels::CREATED_BY) == Some(made_by)
-            && Self::of_labels(object).as_ref() == Some(self)
+    /// Returns whether `creator` created an object for this Service.
+    fn owns(&self, object: &Value, creator: &str) -> bool {
+        meta::label(object, labels::CREATED_BY) == Some(creator)
+            && Self::from_labels(object).as_ref() == Some(self)
     }
 }
 
-/// The name of a copy of an EndpointSlice: the namespace that it comes from, a hyphen and its name. One that is too
-/// long, or that something else has (`a-b` and `c` make the same name as `a` and `b-c`), gets a digest of both.
+/// Returns the name of an EndpointSlice's copy: its source namespace, a hyphen and its name. A digest of both is
+/// appended if the result is too long or taken (`a-b` and `c` give the same name as `a` and `b-c`).
 fn copy_name(namespace: &str, slice: &str, is_taken: &dyn Fn(&str) -> bool) -> String {
     let plain = format!("{namespace}-{slice}");
     if plain.len() <= SLICE_NAME_LIMIT && !is_taken(&plain) {
         return plain;
     }
-    let stem = cut(&plain, SLICE_NAME_LIMIT - 1 - DIGEST);
+    let stem = truncate(&plain, SLICE_NAME_LIMIT - 1 - DIGEST_LENGTH);
     let salted = |salt: u32| format!("{stem}-{}", digest(&format!("{namespace}/{slice}/{salt}")));
     let mut salt = 0;
     while is_taken(&salted(salt)) && salt < u32::MAX {
@@ -109,15 +105,15 @@ fn copy_name(namespace: &str, slice: &str, is_taken: &dyn Fn(&str) -> bool) -> S
     salted(salt)
 }
 
-/// The beginning of a name, so that something can follow.
-fn cut(name: &str, limit: usize) -> &str {
+/// Truncates a name so that a suffix can be appended.
+fn truncate(name: &str, limit: usize) -> &str {
     let end = (0..=limit.min(name.len()))
         .rev()
         .find(|end| name.is_char_boundary(*end));
     name[..end.unwrap_or(0)].trim_end_matches(['-', '.'])
 }
 
-/// The first characters of the lower-case base32hex of a text's SHA-256.
+/// Returns the first characters of the lower-case base32hex encoding of a text's SHA-256.
 fn digest(text: &str) -> String {
     const ALPHABET: &[u8; 32] = b"0123456789abcdefghijklmnopqrstuv";
     let hash = Sha256::digest(text.as_bytes());
@@ -125,7 +121,7 @@ fn digest(text: &str) -> String {
         .iter()
         .take(8)
         .fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte));
-    (1..=DIGEST)
+    (1..=DIGEST_LENGTH)
         .map(|character| {
             let five = bits >> (64 - 5 * character) & 31;
             char::from(ALPHABET[usize::try_from(five).expect("below 32")])
@@ -133,8 +129,8 @@ fn digest(text: &str) -> String {
         .collect()
 }
 
-/// Whether a Kubernetes of this version (`gitVersion`) serves what is needed: 1.21.0-beta.1 and later.
-pub fn is_served_by(version: &str) -> bool {
+/// Returns whether a Kubernetes version (`gitVersion`) has the required APIs: 1.21.0-beta.1 and later.
+pub fn is_supported_version(version: &str) -> bool {
     let number = version.strip_prefix('v').unwrap_or(version);
     let number = number.split('+').next().unwrap_or_default();
     let (release, stage) = number.split_once('-').unwrap_or((number, ""));
@@ -145,7 +141,7 @@ pub fn is_served_by(version: &str) -> bool {
     match [*major, *minor, *patch].cmp(&[1, 21, 0]) {
         std::cmp::Ordering::Less => false,
         std::cmp::Ordering::Greater => true,
-        // What is neither alpha nor beta follows them, also a distribution's own word.
+        // Any other pre-release tag, including a distribution's own, sorts after alpha and beta.
         std::cmp::Ordering::Equal => !stage.starts_with("alpha") && stage != "beta.0",
     }
 }
@@ -180,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_copies_are_told_apart() {
+    fn copy_names_do_not_collide() {
         let free = |_: &str| false;
         assert_eq!(copy_name("a", "b-c", &free), "a-b-c");
         let taken = |name: &str| name == "a-b-c";
@@ -214,7 +210,7 @@ mod tests {
             ("", false),
             ("v1.34", false),
         ] {
-            assert_eq!(is_served_by(version), expected, "V2: {version}");
+            assert_eq!(is_supported_version(version), expected, "V2: {version}");
         }
     }
 }

@@ -1,6 +1,10 @@
-//! Replicas that may not run twice move the other way round than those with a floor: the cluster that gives reports
-//! fewer before the one that takes gets more, so that there are never more of them than are wanted. What the
-//! scheduler does not divide neither begins nor grows while a cluster that is bound no more may run it.
+//! Moves stateful replicas, which must not run twice, in the opposite order to `min-available`: a cluster scales up
+//! only after another has reported scaling down, so the total never exceeds the desired count.
+//!
+//! For example, 10 replicas move from 5 + 5 to 2 + 8. Cluster A is set to 2 immediately. B stays at 5 while A reports
+//! 5, gets 6 when A reports 4, and gets 8 when A reports 2.
+//!
+//! A feed that the scheduler does not divide neither starts nor grows while an unbound cluster may still be running it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,20 +15,19 @@ use serde_json::Value;
 
 use crate::division::{Division, Share};
 use crate::feed::Feed;
-use crate::moves::{self, REPLICAS, Situation, Tally, by_home, delivered};
+use crate::moves::{self, MoveContext, REPLICAS_PATH, ReplicaCounts, by_namespace, delivered};
 
-/// Why a cluster does not get its share yet.
+/// Why a cluster does not get its full share yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delayed {
-    /// Whose.
     pub feed: Feed,
-    /// The dedicated namespace of the cluster.
+    /// The cluster namespace.
     pub namespace: String,
-    /// How many it gets now.
-    pub gets: u64,
-    /// How many it is to have.
-    pub wanted: u64,
-    /// How many may still run elsewhere.
+    /// The number of replicas that the cluster gets now.
+    pub allowed: u64,
+    /// The cluster's share.
+    pub desired: u64,
+    /// The number of replicas that may still be running in other clusters.
     pub elsewhere: u64,
 }
 
@@ -33,44 +36,48 @@ impl fmt::Display for Delayed {
         let Self {
             feed,
             namespace,
-            gets,
-            wanted,
+            allowed,
+            desired,
             elsewhere,
         } = self;
         write!(
             f,
-            "the cluster of namespace {namespace} gets {gets} replica(s) of {feed} instead of {wanted}, \
+            "the cluster of namespace {namespace} gets {allowed} replica(s) of {feed} instead of {desired}, \
              while {elsewhere} may still be running elsewhere"
         )
     }
 }
 
-/// What a cluster gets while others may still run what it is to take over. `going` are the feeds with their templates;
-/// those that are delayed and have no share are not to be delivered at all.
+/// Lowers a cluster's shares of stateful feeds while other clusters may still be running those replicas. A delayed feed
+/// without a share must not be delivered at all.
 pub fn delay(
-    situation: &Situation<'_>,
-    going: &[(&Feed, &Value)],
+    situation: &MoveContext<'_>,
+    templates: &[(&Feed, &Value)],
     mut division: Division,
 ) -> (Division, Vec<Delayed>) {
     let shares: &mut [Share] = match &mut division {
         Division::Shares(shares) => shares,
-        Division::Whole => &mut [],
+        Division::Undivided => &mut [],
         Division::Unknown { .. } => return (division, Vec::new()),
     };
     let mut delayed = Vec::new();
-    for (feed, template) in going {
+    for (feed, template) in templates {
         let object = &template["template"];
         if !is_stateful(situation.inventory, feed, object) {
             continue;
         }
         if let Some(share) = shares.iter_mut().find(|it| it.feed.is_same(feed)) {
-            if let Some(delay) = of_feed(situation, share) {
-                share.replicas = delay.gets;
+            if let Some(delay) = delay_share(situation, share) {
+                share.replicas = delay.allowed;
                 delayed.push(delay);
             }
-        } else if !situation.own.iter().any(|it| moves::brings(it, feed)) {
-            let wanted = object.pointer(REPLICAS).and_then(Value::as_u64).unwrap_or(1);
-            delayed.extend(after_unbound(situation, feed, REPLICAS, (0, wanted)));
+        } else if !situation
+            .descriptions
+            .iter()
+            .any(|it| moves::contains_feed(it, feed))
+        {
+            let desired = object.pointer(REPLICAS_PATH).and_then(Value::as_u64).unwrap_or(1);
+            delayed.extend(delay_for_unbound(situation, feed, REPLICAS_PATH, (0, desired)));
         }
     }
     (division, delayed)
@@ -80,40 +87,41 @@ fn is_stateful(inventory: Option<&Value>, feed: &Feed, object: &Value) -> bool {
     stateful::is_stateful_object(object) || inventory.is_some_and(|it| stateful::is_stateful_feed(it, feed))
 }
 
-/// How many replicas of a feed a cluster may run; an object that names no number is one.
-fn copies(tally: &Tally, feed: &Feed, path: &str) -> u64 {
-    let is_one = tally.asks_for(feed, path).is_none() && moves::object(tally.description(), feed).is_some();
-    tally.may_run(feed, path).max(u64::from(is_one))
+/// Returns how many replicas of a feed a cluster may be running. An object without a replica count is one.
+fn max_running(counts: &ReplicaCounts, feed: &Feed, path: &str) -> u64 {
+    let is_one =
+        counts.spec_replicas(feed, path).is_none() && moves::object(counts.description(), feed).is_some();
+    counts.max_running(feed, path).max(u64::from(is_one))
 }
 
-/// The cluster stays at what it `gets` while one that is bound no more may run a feed.
-fn after_unbound(
-    situation: &Situation<'_>,
+/// Holds the cluster at `allowed` replicas while an unbound cluster may be running the feed.
+fn delay_for_unbound(
+    situation: &MoveContext<'_>,
     feed: &Feed,
     path: &str,
-    (gets, wanted): (u64, u64),
+    (allowed, desired): (u64, u64),
 ) -> Option<Delayed> {
     let bound: BTreeSet<&str> = situation.bound().collect();
     let all = (situation.all)();
     let unbound = all
         .iter()
-        .filter(|it| !bound.contains(it.home()) && situation.may_run(it.home()));
+        .filter(|it| !bound.contains(it.namespace()) && situation.may_run(it.namespace()));
     let elsewhere = unbound
-        .map(|it| copies(it, feed, path))
+        .map(|it| max_running(it, feed, path))
         .fold(0, u64::saturating_add);
     (elsewhere > 0).then(|| Delayed {
         feed: feed.clone(),
         namespace: situation.namespace.to_owned(),
-        gets,
-        wanted,
+        allowed,
+        desired,
         elsewhere,
     })
 }
 
-/// What a Description may still let its cluster run that others are to take over, and that may not run twice. As long as it
-/// is there, they wait.
-pub fn left(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed> {
-    let tally = Tally::of(description);
+/// Returns a stateful feed that a Description's cluster may still be running. Other clusters wait to take it over as
+/// long as the Description exists.
+pub fn possibly_running(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed> {
+    let counts = ReplicaCounts::new(description);
     let entries = inventory.and_then(|it| it["spec"]["feeds"].as_array());
     moves::objects(description).find_map(|object| {
         let feed = Feed::from_object(&object);
@@ -123,57 +131,66 @@ pub fn left(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed>
             .find(|it| Feed::from_value(it).is_same(&feed));
         let path = entry
             .and_then(|it| it["replicaJsonPath"].as_str())
-            .unwrap_or(REPLICAS);
-        (is_stateful(inventory, &feed, &object) && copies(&tally, &feed, path) > 0).then_some(feed)
+            .unwrap_or(REPLICAS_PATH);
+        (is_stateful(inventory, &feed, &object) && max_running(&counts, &feed, path) > 0).then_some(feed)
     })
 }
 
-/// Free replicas go to those that lack some, in the order of the binding: so every cluster's look comes to the same.
-fn of_feed(situation: &Situation<'_>, share: &Share) -> Option<Delayed> {
+/// Grants the free replicas to clusters below their share in binding order, so that every cluster's reconcile computes
+/// the same result. With 3 free replicas, if B lacks 2 and C lacks 4, B gets 2 and C gets 1.
+fn delay_share(situation: &MoveContext<'_>, share: &Share) -> Option<Delayed> {
     let Share {
         feed,
         path,
-        replicas: wanted,
+        replicas: target,
     } = share;
-    let has = delivered(situation.own, feed, path).unwrap_or(0);
-    if has >= *wanted {
+    let current = delivered(situation.descriptions, feed, path).unwrap_or(0);
+    if current >= *target {
         return None;
     }
     let shares = moves::shares(situation.subscription, feed).filter(|it| !it.is_empty());
     let Some((desired, shares)) = situation.desired(feed).zip(shares) else {
-        return after_unbound(situation, feed, path, (has, *wanted));
+        return delay_for_unbound(situation, feed, path, (current, *target));
     };
     let all = (situation.all)();
-    let of = by_home(&all);
-    let given = |home: &str| {
-        let mut tallies = of.get(home).into_iter().flatten();
-        tallies.find_map(|it| it.delivers(feed, path)).unwrap_or(0)
+    let by_cluster = by_namespace(&all);
+    let assigned = |namespace: &str| {
+        let mut tallies = by_cluster.get(namespace).into_iter().flatten();
+        tallies
+            .find_map(|it| it.delivered_replicas(feed, path))
+            .unwrap_or(0)
     };
-    let taken = |but: Option<&str>| {
-        let others = of.iter().filter(|(home, _)| Some(**home) != but);
-        let running = others.map(|(home, tallies)| {
-            let runs = tallies.iter().map(|it| it.may_run(feed, path)).max().unwrap_or(0);
-            if runs > 0 && situation.may_run(home) {
-                runs
+    let in_use = |except: Option<&str>| {
+        let others = by_cluster
+            .iter()
+            .filter(|(namespace, _)| Some(**namespace) != except);
+        let running = others.map(|(namespace, tallies)| {
+            let count = tallies
+                .iter()
+                .map(|it| it.max_running(feed, path))
+                .max()
+                .unwrap_or(0);
+            if count > 0 && situation.may_run(namespace) {
+                count
             } else {
                 0
             }
         });
         running.fold(0, u64::saturating_add)
     };
-    let mut free = desired.saturating_sub(taken(None));
-    for (home, wanted) in shares {
-        let has = given(home);
-        let gives = wanted.saturating_sub(has).min(free);
-        free -= gives;
-        if home == situation.namespace {
-            let gets = has + gives;
-            return (gets < wanted).then(|| Delayed {
+    let mut free = desired.saturating_sub(in_use(None));
+    for (namespace, target) in shares {
+        let current = assigned(namespace);
+        let granted = target.saturating_sub(current).min(free);
+        free -= granted;
+        if namespace == situation.namespace {
+            let allowed = current + granted;
+            return (allowed < target).then(|| Delayed {
                 feed: feed.clone(),
-                namespace: home.to_owned(),
-                gets,
-                wanted,
-                elsewhere: taken(Some(home)),
+                namespace: namespace.to_owned(),
+                allowed,
+                desired: target,
+                elsewhere: in_use(Some(namespace)),
             });
         }
     }
@@ -197,30 +214,30 @@ mod tests {
         json!({"apiVersion": "apps/v1", "kind": kind, "namespace": "shop", "name": "db"})
     }
 
-    /// What a cluster was given and says that it runs; nothing without a Description.
+    /// A cluster's assigned and reported replicas, or `None` if it has no Description.
     type State = Option<(u64, u64)>;
 
-    fn description((home, state): (&str, &State), kind: &str) -> Option<Arc<Value>> {
-        let (given, runs) = (*state)?;
+    fn description((namespace, state): (&str, &State), kind: &str) -> Option<Arc<Value>> {
+        let (assigned, count) = (*state)?;
         let mut object = feed(kind);
         object["metadata"] = json!({"namespace": "shop", "name": "db"});
-        object["spec"] = json!({"replicas": given});
+        object["spec"] = json!({"replicas": assigned});
         let mut report = feed(kind);
-        report["observedStatus"] = json!({"replicas": runs});
+        report["observedStatus"] = json!({"replicas": count});
         Some(Arc::new(
-            json!({"metadata": {"namespace": home}, "spec": {"raw": [BASE64.encode(object.to_string())]},
+            json!({"metadata": {"namespace": namespace}, "spec": {"raw": [BASE64.encode(object.to_string())]},
             "status": {"manifestStatuses": [report]}}),
         ))
     }
 
-    /// What each of three clusters gets.
-    fn gets(
+    /// Returns the replicas that each of three clusters gets.
+    fn allowed_replicas(
         kind: &str,
         listed: bool,
         desired: u64,
         shares: [u64; 3],
         states: &[State; 3],
-        lost: &str,
+        fenced_cluster: &str,
     ) -> [u64; 3] {
         let key = format!("apps/v1/{kind}/shop/db");
         let mut entry = feed(kind);
@@ -232,30 +249,35 @@ mod tests {
         }
         let subscription = json!({"spec": {"schedulingStrategy": "Dividing"}, "status":
             {"bindingClusters": ["a/a", "b/b", "c/c"], "replicas": {key: shares}}});
-        let homes = ["a", "b", "c"];
-        let descriptions: Vec<_> = homes
+        let namespaces = ["a", "b", "c"];
+        let descriptions: Vec<_> = namespaces
             .into_iter()
             .zip(states)
             .filter_map(|it| description(it, kind))
             .collect();
-        let clusters = |home: &str| {
-            let fenced = json!({FENCED: (home == lost).to_string()});
+        let clusters = |namespace: &str| {
+            let fenced = json!({FENCED: (namespace == fenced_cluster).to_string()});
             vec![Arc::new(json!({"metadata": {"labels": fenced}}))]
         };
-        homes.map(|home| {
-            let division = division::of(Some(&subscription), Some(&inventory), home);
-            let own = descriptions.iter().filter(|it| meta::namespace(it) == home);
+        namespaces.map(|namespace| {
+            let division = division::for_cluster(Some(&subscription), Some(&inventory), namespace);
+            let own = descriptions.iter().filter(|it| meta::namespace(it) == namespace);
             let own: Vec<_> = own.cloned().collect();
-            let situation = Situation {
+            let situation = MoveContext {
                 subscription: &subscription,
                 inventory: Some(&inventory),
-                namespace: home,
-                own: &own,
-                all: &|| descriptions.iter().map(|it| Arc::new(Tally::of(it))).collect(),
+                namespace,
+                descriptions: &own,
+                all: &|| {
+                    descriptions
+                        .iter()
+                        .map(|it| Arc::new(ReplicaCounts::new(it)))
+                        .collect()
+                },
                 clusters: &clusters,
             };
-            let going = [(&Feed::from_value(&feed(kind)), &Value::Null)];
-            let (Division::Shares(shares), _) = delay(&situation, &going, division) else {
+            let templates = [(&Feed::from_value(&feed(kind)), &Value::Null)];
+            let (Division::Shares(shares), _) = delay(&situation, &templates, division) else {
                 panic!("it is divided")
             };
             shares[0].replicas
@@ -263,9 +285,9 @@ mod tests {
     }
 
     #[test]
-    fn takes_what_others_no_longer_run() {
+    fn scales_up_only_as_others_scale_down() {
         let none = None;
-        for (case, shares, states, lost, expected) in [
+        for (case, shares, states, fenced_cluster, expected) in [
             ("first placement", [3, 3, 4], [none; 3], "", [3, 3, 4]),
             (
                 "nothing changes",
@@ -331,8 +353,8 @@ mod tests {
                 [0, 10, 0],
             ),
         ] {
-            let got = gets("StatefulSet", false, 10, shares, &states, lost);
-            assert_eq!(got, expected, "{case}");
+            let actual = allowed_replicas("StatefulSet", false, 10, shares, &states, fenced_cluster);
+            assert_eq!(actual, expected, "{case}");
         }
         let states = [Some((5, 5)), Some((5, 5)), None];
         for (kind, listed, expected) in [
@@ -340,12 +362,12 @@ mod tests {
             ("Deployment", true, 5),
             ("StatefulSet", false, 5),
         ] {
-            let got = gets(kind, listed, 10, [2, 8, 0], &states, "");
-            assert_eq!(got, [2, expected, 0], "{kind} {listed}");
+            let actual = allowed_replicas(kind, listed, 10, [2, 8, 0], &states, "");
+            assert_eq!(actual, [2, expected, 0], "{kind} {listed}");
         }
     }
 
-    /// However a move is carried out step by step, there are never more than are wanted, and it comes to its end.
+    /// In every step of a move, at most the desired replicas run, and the move completes.
     #[test]
     fn a_move_never_runs_anything_twice() {
         for kind in KINDS {
@@ -355,15 +377,15 @@ mod tests {
                 while states.map(|it| it.unwrap_or_default()) != target.map(|n| (n, n)) {
                     rounds += 1;
                     assert!(rounds < 100, "{states:?} never becomes {target:?}");
-                    // All look at the same, and all of them act.
-                    let wanted = gets(kind, true, 10, target, &states, "");
-                    for (state, wanted) in states.iter_mut().zip(wanted) {
-                        let (_, runs) = state.unwrap_or_default();
-                        // What is too much ends one by one, what is new begins at once.
-                        let runs = if runs > wanted { runs - 1 } else { wanted };
-                        *state = Some((wanted, runs));
+                    // All clusters reconcile from the same snapshot.
+                    let desired = allowed_replicas(kind, true, 10, target, &states, "");
+                    for (state, desired) in states.iter_mut().zip(desired) {
+                        let (_, count) = state.unwrap_or_default();
+                        // Surplus pods stop one by one, and new ones start immediately.
+                        let count = if count > desired { count - 1 } else { desired };
+                        *state = Some((desired, count));
                     }
-                    let sum: u64 = states.iter().flatten().map(|(_, runs)| runs).sum();
+                    let sum: u64 = states.iter().flatten().map(|(_, count)| count).sum();
                     assert!(sum <= 10, "{states:?} on the way to {target:?}");
                 }
             }
@@ -371,12 +393,12 @@ mod tests {
     }
 
     #[test]
-    fn says_why_a_share_is_late() {
+    fn describes_a_delay() {
         let delayed = Delayed {
             feed: Feed::from_value(&feed("StatefulSet")),
             namespace: "ns-b".into(),
-            gets: 5,
-            wanted: 8,
+            allowed: 5,
+            desired: 8,
             elsewhere: 5,
         };
         assert_eq!(
@@ -386,30 +408,36 @@ mod tests {
     }
 
     #[test]
-    fn what_the_scheduler_does_not_divide_waits_for_clusters_that_are_bound_no_more() {
-        let (set, runs) = ("StatefulSet", Some((2, 2)));
-        // How it is with a, what a and b have, b's part of a feed of an earlier version, and what b is held at.
-        for (case, kind, states, part, expected) in [
-            ("unbound", set, [runs, None], None, Some(0)),
-            ("unbound", set, [runs, runs], None, None),
-            ("unbound", set, [runs, runs], Some(4), Some(2)),
+    fn undivided_feeds_wait_for_unbound_clusters() {
+        let (set, count) = ("StatefulSet", Some((2, 2)));
+        // Each case has a's binding, the kind, the replicas in a and b, b's share of a feed of an earlier version, and
+        // the count that b is held at.
+        for (case, kind, states, share_in_b, expected) in [
+            ("unbound", set, [count, None], None, Some(0)),
+            ("unbound", set, [count, count], None, None),
+            ("unbound", set, [count, count], Some(4), Some(2)),
             ("unbound", set, [Some((0, 0)), None], None, None),
             ("unbound", set, [None, None], None, None),
-            ("unbound", "Deployment", [runs, None], None, None),
-            ("bound", set, [runs, None], None, None),
-            ("fenced", set, [runs, None], None, None),
-            ("fenced", set, [runs, runs], Some(4), None),
-            ("deleted", set, [runs, None], None, None),
+            ("unbound", "Deployment", [count, None], None, None),
+            ("bound", set, [count, None], None, None),
+            ("fenced", set, [count, None], None, None),
+            ("fenced", set, [count, count], Some(4), None),
+            ("deleted", set, [count, None], None, None),
         ] {
             let [a, b] = [("a", &states[0]), ("b", &states[1])].map(|it| description(it, kind));
             let bound = ["b/b", if case == "bound" { "a/a" } else { "c/c" }];
             let cluster = Arc::new(json!({"metadata": {"labels": {FENCED: (case == "fenced").to_string()}}}));
-            let situation = Situation {
+            let situation = MoveContext {
                 subscription: &json!({"status": {"bindingClusters": bound}}),
                 inventory: None,
                 namespace: "b",
-                own: b.as_slice(),
-                all: &|| a.iter().chain(&b).map(|it| Arc::new(Tally::of(it))).collect(),
+                descriptions: b.as_slice(),
+                all: &|| {
+                    a.iter()
+                        .chain(&b)
+                        .map(|it| Arc::new(ReplicaCounts::new(it)))
+                        .collect()
+                },
                 clusters: &|_| {
                     (case != "deleted")
                         .then(|| Arc::clone(&cluster))
@@ -420,13 +448,13 @@ mod tests {
             let (db, template) = (Feed::from_value(&feed(kind)), json!({"template": feed(kind)}));
             let share = |replicas| Share {
                 feed: db.clone(),
-                path: REPLICAS.into(),
+                path: REPLICAS_PATH.into(),
                 replicas,
             };
-            let division = part.map_or(Division::Whole, |it| Division::Shares(vec![share(it)]));
+            let division = share_in_b.map_or(Division::Undivided, |it| Division::Shares(vec![share(it)]));
             let (_, delayed) = delay(&situation, &[(&db, &template)], division);
             assert_eq!(
-                delayed.first().map(|it| it.gets),
+                delayed.first().map(|it| it.allowed),
                 expected,
                 "{case} {kind} {states:?}"
             );
@@ -434,8 +462,8 @@ mod tests {
     }
 
     #[test]
-    fn a_description_is_needed_while_it_may_run_what_may_not_run_twice() {
-        for (kind, says, replicas, expected) in [
+    fn detects_a_possibly_running_stateful_feed() {
+        for (kind, annotation, replicas, expected) in [
             ("StatefulSet", "", Some(2), true),
             ("StatefulSet", "", None, true),
             ("StatefulSet", "", Some(0), false),
@@ -443,9 +471,13 @@ mod tests {
             ("DaemonSet", "true", None, true),
         ] {
             let object = json!({"apiVersion": "apps/v1", "kind": kind,
-            "metadata": {"name": "db", "annotations": {STATEFUL: says}}, "spec": {"replicas": replicas}});
+            "metadata": {"name": "db", "annotations": {STATEFUL: annotation}}, "spec": {"replicas": replicas}});
             let description = Arc::new(json!({"spec": {"raw": [BASE64.encode(object.to_string())]}}));
-            assert_eq!(left(None, &description).is_some(), expected, "{object}");
+            assert_eq!(
+                possibly_running(None, &description).is_some(),
+                expected,
+                "{object}"
+            );
         }
     }
 }

@@ -1,17 +1,17 @@
-//! Status back from the clusters: Descriptions → `Subscription.status.aggregatedStatuses`, and the conditions `Applied`
+//! Aggregates the status of Descriptions into a Subscription's `status.aggregatedStatuses` and its conditions `Applied`
 //! and `Available`.
 //!
-//! Objects are matched by uid labels, never by name labels, which long names do not have. A cluster or an object
-//! that nobody knows is left out of the details. A cluster that is not ready, has not reported on the latest edit, or
-//! lacks part of it, is neither applied nor available. What is written is bounded, however many clusters and feeds there
-//! are: see [`shorten`].
+//! Objects are matched by UID labels, because long names do not fit in name labels. Unknown clusters and objects are
+//! omitted from the details. A cluster that is not ready, has not reported on the latest edit, or lacks part of it is
+//! neither applied nor available. The size of the status is bounded for any number of clusters and feeds; see
+//! [`shorten`].
 
+mod causes;
 mod deletion;
 mod health;
 mod observed;
 mod report;
 mod shorten;
-mod tell;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,43 +21,42 @@ use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
+use self::causes::Causes;
 pub use self::observed::observed_generation;
-use self::report::{Numbers, Report, Row};
+use self::report::{ClusterReport, FeedReport, ReplicaNumbers};
 use self::shorten::{Detail, Entry};
-use self::tell::Causes;
 use crate::action::{Action, Next, Plan, Target};
 use crate::feed::{self, Feed};
-use crate::moves::{self, Tally};
+use crate::moves::{self, ReplicaCounts};
 
-/// The largest Subscription that is written: etcd takes 1.5 MiB by default, and the server adds who manages which
+/// The maximum size of a Subscription to write. etcd's default limit is 1.5 MiB, and the API server adds managed
 /// fields.
-const STORABLE: usize = 1_400_000;
+const MAX_OBJECT_BYTES: usize = 1_400_000;
 
-/// The conditions that are only there while they are `True`.
+/// The conditions that are present only while they are `True`.
 const NOTICES: [&str; 3] = [reasons::SHORTENED, reasons::OVERRIDES_DROPPED, reasons::WARNINGS];
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The Subscription.
     pub subscription: &'a Value,
-    /// Every Description that carries its uid.
-    pub descriptions: &'a [Arc<Tally>],
-    /// Every Base that carries its uid.
+    /// The Descriptions that are labelled with the Subscription's UID.
+    pub descriptions: &'a [Arc<ReplicaCounts>],
+    /// The Bases that are labelled with the Subscription's UID.
     pub bases: &'a [Arc<Value>],
-    /// Whether a Base has edits that its Descriptions do not show yet.
+    /// Returns whether a Base has edits that are not in its Descriptions yet.
     pub is_outdated: &'a dyn Fn(&Value) -> bool,
-    /// The ManagedCluster of a binding: namespace and name.
+    /// Looks up a ManagedCluster by namespace and name.
     pub cluster: &'a dyn Fn(&str, &str) -> Option<Arc<Value>>,
-    /// The template of a feed.
+    /// Looks up a feed's template.
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
-    /// Which of its generations the Descriptions belong to: [`observed_generation`].
+    /// The Subscription's generation that the Descriptions belong to; see [`observed_generation`].
     pub generation: Option<i64>,
-    /// The time of a condition that changes.
+    /// The transition time for conditions that change.
     pub now: Timestamp,
 }
 
-/// What to write into the Subscription's status.
+/// Reconciles a Subscription's status.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let (subscription, status) = (view.subscription, &view.subscription["status"]);
@@ -67,16 +66,20 @@ pub fn plan(view: &View<'_>) -> Plan {
     if !status["bindingClusters"].is_array() {
         return plan;
     }
-    // Agents tell it of their Descriptions, but who looks at those?
-    for why in declined(view.descriptions) {
-        plan.push(Action::warning(subscription, reasons::CHARTS_NOT_EXECUTED, why));
+    // Agents report this on their Descriptions, which users rarely read.
+    for message in unexecuted(view.descriptions) {
+        plan.push(Action::warning(
+            subscription,
+            reasons::CHARTS_NOT_EXECUTED,
+            message,
+        ));
     }
-    let sum = Sum::of(view);
-    let conditions = json!(sum.merged(status, view.generation, view.now));
+    let aggregate = Aggregate::new(view);
+    let conditions = json!(aggregate.conditions_for(status, view.generation, view.now));
     let mut patch = Map::new();
     for (field, value) in [
-        ("aggregatedStatuses", sum.aggregated),
-        ("completedReleases", json!(sum.completed)),
+        ("aggregatedStatuses", aggregate.aggregated),
+        ("completedReleases", json!(aggregate.completed)),
         ("conditions", conditions),
     ] {
         if status[field] != value {
@@ -86,13 +89,13 @@ pub fn plan(view: &View<'_>) -> Plan {
     if patch.is_empty() {
         return plan;
     }
-    if let Err(why) = storable(subscription, &patch) {
+    if let Err(message) = check_size(subscription, &patch) {
         plan.push(Action::warning(
             subscription,
             reasons::FAILED_AGGREGATE_STATUS,
-            why.clone(),
+            message.clone(),
         ));
-        plan.next = Next::Blocked(why);
+        plan.next = Next::Blocked(message);
         return plan;
     }
     let progressed = patch.contains_key("completedReleases");
@@ -109,25 +112,25 @@ pub fn plan(view: &View<'_>) -> Plan {
     if progressed {
         let note = format!(
             "{} of {} cluster(s) have everything available",
-            sum.completed, sum.bound
+            aggregate.completed, aggregate.bound
         );
         plan.push(Action::normal(subscription, reasons::AGGREGATE_STATUS, note));
     }
     plan
 }
 
-/// One feed in one cluster.
+/// The state of one feed in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FeedState {
-    /// Why it is not available; `None` if it is.
+    /// Why the feed is unavailable, or `None` if it is available.
     pub cause: Option<String>,
-    /// Its ready replicas and all of them, if it is a workload.
+    /// The ready and total replicas, if the feed is a workload.
     pub replicas: Option<(i64, i64)>,
 }
 
-/// The state of each of a Subscription's `feeds` in one cluster, by the rules of [`plan`], whose output is shortened in a
-/// large fleet. `descriptions` are the Subscription's in that cluster's namespace.
-pub fn in_cluster(
+/// Returns the state of each of a Subscription's `feeds` in one cluster, by the same rules as [`plan`] but without
+/// truncation. `descriptions` are the Subscription's in that cluster's namespace.
+pub fn feed_states(
     subscription: &Value,
     feeds: &[Feed],
     cluster: &Arc<Value>,
@@ -143,40 +146,45 @@ pub fn in_cluster(
         generation: None,
         now: Timestamp::UNIX_EPOCH,
     };
-    let tallies: Vec<Tally> = descriptions.iter().map(Tally::of).collect();
-    let member = Member::of(&view, cluster.clone(), &[], tallies.iter().collect());
-    let objects = objects(feeds);
+    let counts: Vec<ReplicaCounts> = descriptions.iter().map(ReplicaCounts::new).collect();
+    let member = Member::new(&view, cluster.clone(), &[], counts.iter().collect());
+    let object_count = object_count(feeds);
     let state = |feed| {
-        let row = member.row(feed, objects);
+        let row = member.row(feed, object_count);
         let ready = row.numbers.get("readyReplicas").copied().unwrap_or(0);
         FeedState {
             replicas: row.numbers.get("replicas").map(|all| (ready, *all)),
-            cause: member.unapplied.clone().filter(|_| row.is_unseen()).or(row.why),
+            cause: member
+                .unapplied
+                .clone()
+                .filter(|_| row.is_unreported())
+                .or(row.cause),
         }
     };
     feeds.iter().map(state).collect()
 }
 
-/// Says in `Applied` and `Available` what the deletion waits for.
+/// Reports in `Applied` and `Available` what the deletion is waiting for.
 fn plan_deletion(view: &View<'_>) -> Plan {
     let (subscription, mut plan) = (view.subscription, Plan::default());
-    let Some(message) = deletion::waits_for(view) else {
+    let Some(message) = deletion::waiting_message(view) else {
         return plan;
     };
-    let have = &subscription["status"]["conditions"];
-    let mut all = have.as_array().cloned().unwrap_or_default();
+    let current = &subscription["status"]["conditions"];
+    let mut all = current.as_array().cloned().unwrap_or_default();
     for kind in [reasons::APPLIED, reasons::AVAILABLE] {
-        let mut condition = tell::condition(kind, "False", reasons::DELETING, &message, view.now);
+        let mut condition = causes::condition(kind, "False", reasons::DELETING, &message, view.now);
         condition["observedGeneration"] = json!(meta::generation(subscription));
         all = conditions::merge(&all, condition);
     }
-    if have.as_array() != Some(&all) {
+    if current.as_array() != Some(&all) {
         plan.push(status_patch(subscription, &json!({"conditions": all})));
     }
     plan
 }
 
-/// Writes fields of the status. The scheduler writes conditions too, so those go only onto the state that was read.
+/// Returns a status patch. The scheduler also writes conditions, so a patch with conditions has a resourceVersion
+/// precondition.
 fn status_patch(subscription: &Value, fields: &Value) -> Action {
     let mut patch = json!({"status": fields});
     if fields.get("conditions").is_some() && !meta::resource_version(subscription).is_empty() {
@@ -190,18 +198,18 @@ fn status_patch(subscription: &Value, fields: &Value) -> Action {
     }
 }
 
-/// Whether a Subscription with these fields in its status can be stored. If not, what is there stays.
-fn storable(subscription: &Value, fields: &Map<String, Value>) -> Result<(), String> {
-    let mut wanted = subscription.clone();
+/// Checks that the Subscription can be stored with these status fields. If not, the old status is kept.
+fn check_size(subscription: &Value, fields: &Map<String, Value>) -> Result<(), String> {
+    let mut updated = subscription.clone();
     for (field, value) in fields {
-        wanted["status"][field] = value.clone();
+        updated["status"][field] = value.clone();
     }
-    let bytes = shorten::size(&wanted);
-    if bytes <= STORABLE {
+    let bytes = shorten::size(&updated);
+    if bytes <= MAX_OBJECT_BYTES {
         return Ok(());
     }
     Err(format!(
-        "status not updated: the Subscription would have {bytes} bytes (limit {STORABLE}); split its feeds \
+        "status not updated: the Subscription would have {bytes} bytes (limit {MAX_OBJECT_BYTES}); split its feeds \
          or clusters among several Subscriptions"
     ))
 }
@@ -209,27 +217,33 @@ fn storable(subscription: &Value, fields: &Map<String, Value>) -> Result<(), Str
 /// One bound cluster.
 struct Member<'a> {
     cluster: Arc<Value>,
-    tallies: Vec<&'a Tally>,
-    report: Report,
-    /// Why its report does not count: it is not ready, or does not have the latest edit.
+    counts: Vec<&'a ReplicaCounts>,
+    report: ClusterReport,
+    /// Why the cluster's report does not count: it is not ready or lacks the latest edit.
     stale: Option<String>,
-    /// Why not everything is applied there.
+    /// Why not everything is applied in the cluster.
     unapplied: Option<String>,
 }
 
 impl<'a> Member<'a> {
-    fn of(view: &View<'_>, cluster: Arc<Value>, bases: &[&Arc<Value>], tallies: Vec<&'a Tally>) -> Self {
-        let descriptions: Vec<&Arc<Value>> = tallies.iter().map(|it| it.description()).collect();
-        let report = Report::of(&descriptions);
-        // One that has sent no heartbeat yet becomes `Unknown` after its grace period.
+    fn new(
+        view: &View<'_>,
+        cluster: Arc<Value>,
+        bases: &[&Arc<Value>],
+        counts: Vec<&'a ReplicaCounts>,
+    ) -> Self {
+        let descriptions: Vec<&Arc<Value>> = counts.iter().map(|it| it.description()).collect();
+        let report = ClusterReport::from_descriptions(&descriptions);
+        // A cluster without a heartbeat yet becomes `Unknown` after its grace period.
         let ready =
             health::condition(&cluster["status"], reasons::READY).and_then(|it| it["status"].as_str());
         let stale = if let Some(ready) = ready.filter(|ready| *ready != "True") {
             Some(format!("the cluster is not ready (Ready is {ready})"))
         } else if change_set::is_frozen(view.subscription) {
-            let why = change_set::interrupted(view.subscription);
+            let message = change_set::interrupted(view.subscription);
             Some(
-                why.unwrap_or("edits are waiting for an incomplete change set")
+                message
+                    .unwrap_or("edits are waiting for an incomplete change set")
                     .to_owned(),
             )
         } else {
@@ -243,32 +257,32 @@ impl<'a> Member<'a> {
         Self {
             unapplied: unapplied.map(str::to_owned),
             cluster,
-            tallies,
+            counts,
             report,
             stale,
         }
     }
 
-    fn row(&self, feed: &Feed, objects: usize) -> Row {
-        let mut row = self.report.row(feed, objects);
+    fn row(&self, feed: &Feed, object_count: usize) -> FeedReport {
+        let mut row = self.report.feed_report(feed, object_count);
         if self.stale.is_some() {
-            row.why.clone_from(&self.stale);
+            row.cause.clone_from(&self.stale);
         }
-        row.require_replicas(feed, &self.tallies);
+        row.require_replicas(feed, &self.counts);
         row
     }
 }
 
-/// All clusters together.
+/// The status of all clusters combined.
 #[derive(Default)]
-struct Sum {
+struct Aggregate {
     /// `aggregatedStatuses`.
     aggregated: Value,
-    /// What of the details is left out, if anything.
+    /// A description of the omitted details, if any.
     shortened: Option<String>,
-    /// In how many clusters everything is available.
+    /// The number of clusters in which everything is available.
     completed: usize,
-    /// How many clusters are bound.
+    /// The number of bound clusters.
     bound: usize,
     unapplied: Causes,
     unavailable: Causes,
@@ -276,62 +290,62 @@ struct Sum {
     warnings: Causes,
 }
 
-impl Sum {
-    fn of(view: &View<'_>) -> Self {
-        let mut sum = Self::default();
-        let members = sum.add_clusters(view);
+impl Aggregate {
+    fn new(view: &View<'_>) -> Self {
+        let mut aggregate = Self::default();
+        let members = aggregate.add_clusters(view);
         let mut completed: Vec<bool> = members.iter().map(|it| it.unapplied.is_none()).collect();
         let mut entries = Vec::new();
         let feeds = Feed::all_from_spec(view.subscription);
-        let objects = objects(&feeds);
+        let object_count = object_count(&feeds);
         for feed in feeds {
-            let rows: Vec<Row> = members.iter().map(|it| it.row(&feed, objects)).collect();
-            let trouble = if rows.iter().any(|row| row.undelivered) {
-                feed::trouble(&feed, (view.template)(&feed).as_deref())
+            let rows: Vec<FeedReport> = members.iter().map(|it| it.row(&feed, object_count)).collect();
+            let blocker = if rows.iter().any(|row| row.undelivered) {
+                feed::blocker(&feed, (view.template)(&feed).as_deref())
             } else {
                 None
             };
             for ((completed, row), member) in completed.iter_mut().zip(&rows).zip(&members) {
                 *completed &= row.is_available();
-                let Some(why) = row.why.as_ref().filter(|_| member.stale.is_none()) else {
+                let Some(message) = row.cause.as_ref().filter(|_| member.stale.is_none()) else {
                     continue;
                 };
-                let why = match &trouble {
-                    Some(trouble) if row.undelivered => trouble.note.clone(),
-                    Some(_) | None => format!("{feed} {why}"),
+                let message = match &blocker {
+                    Some(blocker) if row.undelivered => blocker.note.clone(),
+                    Some(_) | None => format!("{feed} {message}"),
                 };
-                // The cluster's own cause says it already, and one line for each object would crowd that out.
+                // The cluster's own cause already covers this, and a line per object would crowd it out.
                 if member
                     .unapplied
                     .as_ref()
-                    .is_some_and(|cause| row.is_unseen() || *cause == why)
+                    .is_some_and(|cause| row.is_unreported() || *cause == message)
                 {
                     continue;
                 }
                 if row.undelivered {
-                    sum.unapplied.add(&why, meta::name(&member.cluster));
+                    aggregate.unapplied.add(&message, meta::name(&member.cluster));
                 }
-                sum.unavailable.add(&why, meta::name(&member.cluster));
+                aggregate.unavailable.add(&message, meta::name(&member.cluster));
             }
             let mut head = feed.to_value();
             head["feedStatusSummary"] = summary(&rows);
             let details = members.iter().zip(rows).map(|(member, row)| Detail {
                 cluster: &member.cluster,
-                row,
+                report: row,
             });
             entries.push(Entry {
                 head,
                 details: details.collect(),
             });
         }
-        (sum.aggregated, sum.shortened) = shorten::fit(entries);
-        sum.completed = completed.into_iter().filter(|completed| *completed).count();
-        sum
+        (aggregate.aggregated, aggregate.shortened) = shorten::fit(entries);
+        aggregate.completed = completed.into_iter().filter(|completed| *completed).count();
+        aggregate
     }
 
-    /// Counts the bound clusters and what is wrong with each as a whole. Returns those that are known.
+    /// Counts the bound clusters and records their cluster-wide problems. Returns the clusters that exist.
     fn add_clusters<'a>(&mut self, view: &View<'a>) -> Vec<Member<'a>> {
-        let tallies = moves::by_home(view.descriptions);
+        let counts = moves::by_namespace(view.descriptions);
         let mut bases: BTreeMap<&str, Vec<&Arc<Value>>> = BTreeMap::new();
         for base in view.bases {
             bases.entry(meta::namespace(base)).or_default().push(base);
@@ -348,21 +362,21 @@ impl Sum {
                 self.unavailable.add("the cluster is not known", name);
                 continue;
             };
-            let (bases, tallies) = (bases.get(namespace), tallies.get(namespace).cloned());
-            let member = Member::of(
+            let (bases, counts) = (bases.get(namespace), counts.get(namespace).cloned());
+            let member = Member::new(
                 view,
                 cluster,
                 bases.map_or(&[], |own| own),
-                tallies.unwrap_or_default(),
+                counts.unwrap_or_default(),
             );
-            if let Some(why) = &member.unapplied {
-                self.unapplied.add(why, name);
-                self.unavailable.add(why, name);
+            if let Some(message) = &member.unapplied {
+                self.unapplied.add(message, name);
+                self.unavailable.add(message, name);
             }
             // The rest is delivered and runs, so availability and Rollouts do not wait for a dropped override.
-            for why in &member.report.dropped {
-                self.unapplied.add(&format!("dropped {why}"), name);
-                self.dropped.add(why, name);
+            for message in &member.report.dropped {
+                self.unapplied.add(&format!("dropped {message}"), name);
+                self.dropped.add(message, name);
             }
             for warning in &member.report.warnings {
                 self.warnings.add(warning, name);
@@ -372,87 +386,94 @@ impl Sum {
         members
     }
 
-    /// The conditions of a Subscription: those that are ours as they are now, and those of others as they are.
-    fn merged(&self, status: &Value, generation: Option<i64>, now: Timestamp) -> Vec<Value> {
+    /// Returns the Subscription's conditions, with this controller's updated and all others unchanged.
+    fn conditions_for(&self, status: &Value, generation: Option<i64>, now: Timestamp) -> Vec<Value> {
         let (applied, available) = (
             ("NotApplied", "have everything applied"),
             ("NotAvailable", "have everything available"),
         );
-        let mut ours = vec![
+        let mut own = vec![
             self.unapplied
                 .condition(reasons::APPLIED, applied, self.bound, now),
             self.unavailable
                 .condition(reasons::AVAILABLE, available, self.bound, now),
         ];
         if let Some(generation) = generation {
-            for condition in &mut ours {
+            for condition in &mut own {
                 condition["observedGeneration"] = json!(generation);
             }
         }
         let shortened = self.shortened.as_ref();
-        ours.extend(shortened.map(|what| tell::condition(reasons::SHORTENED, "True", "TooLarge", what, now)));
-        ours.extend(
+        own.extend(
+            shortened.map(|details| causes::condition(reasons::SHORTENED, "True", "TooLarge", details, now)),
+        );
+        own.extend(
             self.dropped
                 .notice(reasons::OVERRIDES_DROPPED, "MissingPath", self.bound, now),
         );
-        ours.extend(
+        own.extend(
             self.warnings
                 .notice(reasons::WARNINGS, "ServerWarnings", self.bound, now),
         );
-        let is_over = |kind: &Value| {
-            NOTICES.iter().any(|notice| kind == notice) && ours.iter().all(|it| it["type"] != *kind)
+        let is_cleared = |kind: &Value| {
+            NOTICES.iter().any(|notice| kind == notice) && own.iter().all(|it| it["type"] != *kind)
         };
-        let have = status["conditions"].as_array().into_iter().flatten();
-        let have: Vec<Value> = have.filter(|it| !is_over(&it["type"])).cloned().collect();
-        ours.into_iter()
-            .fold(have, |all, condition| conditions::merge(&all, condition))
+        let current = status["conditions"].as_array().into_iter().flatten();
+        let current: Vec<Value> = current.filter(|it| !is_cleared(&it["type"])).cloned().collect();
+        own.into_iter()
+            .fold(current, |all, condition| conditions::merge(&all, condition))
     }
 }
 
-/// The first of some feeds that is not available, as the Descriptions of a cluster say, and why.
+/// Returns the first feed that is unavailable according to a cluster's Descriptions, and why.
 pub(crate) fn first_unavailable(descriptions: &[Arc<Value>], feeds: &[Feed]) -> Option<String> {
     let own: Vec<&Arc<Value>> = descriptions.iter().collect();
-    let report = Report::of(&own);
-    let objects = objects(feeds);
-    let why = |feed: &Feed| report.row(feed, objects).why.map(|why| format!("{feed} {why}"));
-    feeds.iter().find_map(why)
+    let report = ClusterReport::from_descriptions(&own);
+    let object_count = object_count(feeds);
+    let message = |feed: &Feed| {
+        report
+            .feed_report(feed, object_count)
+            .cause
+            .map(|message| format!("{feed} {message}"))
+    };
+    feeds.iter().find_map(message)
 }
 
-/// How many feeds are no charts.
-fn objects(feeds: &[Feed]) -> usize {
+/// Returns the number of feeds that are not charts.
+fn object_count(feeds: &[Feed]) -> usize {
     feeds.iter().filter(|feed| !feed.is_chart()).count()
 }
 
-/// What deployers without a Helm program say about charts, each saying once.
-fn declined(descriptions: &[Arc<Tally>]) -> BTreeSet<&str> {
-    let says = |description: &Value| {
+/// Returns the distinct messages of deployers that have no `helm` binary.
+fn unexecuted(descriptions: &[Arc<ReplicaCounts>]) -> BTreeSet<&str> {
+    let is_unexecuted = |description: &Value| {
         let mut conditions = description["status"]["conditions"]
             .as_array()
             .into_iter()
             .flatten();
         conditions.any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED)
     };
-    let declined = descriptions
+    let unexecuted = descriptions
         .iter()
         .map(|it| it.description())
-        .filter(|it| says(it));
-    declined
+        .filter(|it| is_unexecuted(it));
+    unexecuted
         .filter_map(|it| it["status"]["reason"].as_str())
         .collect()
 }
 
-/// Numbers are summed, generations are not: the newest counts. Available is what is available everywhere.
-fn summary(rows: &[Row]) -> Value {
-    let mut numbers = Numbers::new();
+/// Sums the replica counts and takes the newest generation. A feed is available if it is available in every cluster.
+fn summary(rows: &[FeedReport]) -> Value {
+    let mut numbers = ReplicaNumbers::new();
     for (field, n) in rows.iter().flat_map(|row| &row.numbers) {
-        let sum = numbers.entry(field).or_insert(0);
-        *sum = if *field == "observedGeneration" {
-            (*sum).max(*n)
+        let total = numbers.entry(field).or_insert(0);
+        *total = if *field == "observedGeneration" {
+            (*total).max(*n)
         } else {
-            sum.saturating_add(*n)
+            total.saturating_add(*n)
         };
     }
-    json!({"available": !rows.is_empty() && rows.iter().all(Row::is_available), "replicaStatus": numbers})
+    json!({"available": !rows.is_empty() && rows.iter().all(FeedReport::is_available), "replicaStatus": numbers})
 }
 
 #[cfg(test)]

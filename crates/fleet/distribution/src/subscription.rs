@@ -1,4 +1,4 @@
-//! Subscription → one Base in the namespace of each bound cluster.
+//! Maintains one Base for a Subscription in the namespace of each bound cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,34 +8,32 @@ use machinery::meta;
 use serde_json::{Map, Value, json};
 
 use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers};
-use crate::change_set::Standing;
+use crate::change_set::ChangeSetState;
 use crate::feed::{self, Feed};
-use crate::floor::Floor;
 use crate::labels as names;
+use crate::min_available::MinAvailable;
 
-/// Longest name of a Subscription that Bases carry in labels: their own names are longer by six.
+/// The maximum length of a Subscription name in a Base's labels. A Base's own name is six characters longer.
 const NAME_LABEL_LIMIT: usize = names::LABEL_VALUE_LIMIT - 6;
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The Subscription.
     pub subscription: &'a Value,
-    /// A namespace of this name, at least if a bound cluster's. No Base is made where there is none.
+    /// Looks up a bound cluster's Namespace. No Base is created if it does not exist.
     pub namespace: &'a dyn Fn(&str) -> Option<Arc<Value>>,
-    /// Every Base that carries the Subscription's uid.
+    /// The Bases that are labelled with the Subscription's UID.
     pub bases: &'a [Arc<Value>],
-    /// The template of a feed.
+    /// Looks up a feed's template.
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
-    /// Why a Base of a cluster that is not bound any more is to stay for now.
-    pub stays: &'a dyn Fn(&Value) -> Option<String>,
-    /// Whether a Base of this namespace and name exists.
+    /// Returns why the Base of an unbound cluster must be kept for now.
+    pub hold_reason: &'a dyn Fn(&Value) -> Option<String>,
+    /// Returns whether a Base with this namespace and name exists.
     pub is_taken: &'a dyn Fn(&str, &str) -> bool,
-    /// How it stands to the change sets that concern it.
-    pub standing: &'a Standing,
+    pub change_sets: &'a ChangeSetState,
 }
 
-/// What to do about a Subscription.
+/// Reconciles a Subscription.
 pub fn plan(view: &View<'_>) -> Plan {
     let subscription = view.subscription;
     if meta::is_deleting(subscription) {
@@ -51,24 +49,24 @@ pub fn plan(view: &View<'_>) -> Plan {
         let patch = json!({"metadata": {"labels": {meta::uid(subscription): meta::kind(subscription)}}});
         plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
     }
-    view.standing.plan(subscription, &mut plan);
-    if let Some(fault) = settle::validation_error(subscription) {
-        plan.push(Action::warning(subscription, reasons::INVALID_SETTLE, fault));
+    view.change_sets.plan(subscription, &mut plan);
+    if let Some(error) = settle::validation_error(subscription) {
+        plan.push(Action::warning(subscription, reasons::INVALID_SETTLE, error));
     }
-    // Without any word from a scheduler there is nothing to do, and nothing to undo.
+    // Until a scheduler has written a result, there is nothing to create or delete.
     let Some(bound) = bound_namespaces(subscription) else {
         return plan;
     };
     let written = plan.actions.len();
-    if let Some(incomplete) = view.standing.incomplete.first() {
+    if let Some(incomplete) = view.change_sets.incomplete.first() {
         plan.next = Next::Blocked(incomplete.to_string());
     } else {
-        let mut homes: BTreeMap<&str, Vec<&Arc<Value>>> = BTreeMap::new();
+        let mut by_namespace: BTreeMap<&str, Vec<&Arc<Value>>> = BTreeMap::new();
         for base in view.bases {
-            homes.entry(meta::namespace(base)).or_default().push(base);
+            by_namespace.entry(meta::namespace(base)).or_default().push(base);
         }
         for namespace in &bound {
-            let bases = homes.remove(namespace.as_str()).unwrap_or_default();
+            let bases = by_namespace.remove(namespace.as_str()).unwrap_or_default();
             plan_base(view, namespace, bases, &mut plan);
         }
     }
@@ -80,25 +78,25 @@ pub fn plan(view: &View<'_>) -> Plan {
         if meta::is_deleting(base) {
             continue;
         }
-        match (view.stays)(base) {
+        match (view.hold_reason)(base) {
             None => plan.push(Action::delete(&apps::BASES, base)),
-            Some(why) => {
-                plan.push(Action::normal(subscription, reasons::MOVE_HELD, why.clone()));
-                plan.next = Next::Blocked(why);
+            Some(message) => {
+                plan.push(Action::normal(subscription, reasons::MOVE_HELD, message.clone()));
+                plan.next = Next::Blocked(message);
             }
         }
     }
-    if let Some(fault) = Floor::fault(subscription) {
+    if let Some(error) = MinAvailable::validation_error(subscription) {
         plan.push(Action::warning(
             subscription,
             reasons::MOVE_HELD,
-            fault.to_string(),
+            error.to_string(),
         ));
     }
-    // Bases tell it too, but who looks at those?
+    // Bases report this too, but users rarely read their events.
     for feed in Feed::all_from_spec(subscription) {
-        if let Some(trouble) = feed::trouble(&feed, (view.template)(&feed).as_deref()) {
-            plan.push(trouble.event(subscription));
+        if let Some(blocker) = feed::blocker(&feed, (view.template)(&feed).as_deref()) {
+            plan.push(blocker.event(subscription));
         }
     }
     if plan.actions[written..]
@@ -115,7 +113,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     plan
 }
 
-/// Bases go first, then the Subscription.
+/// Deletes the Bases and, once they are gone, removes the Subscription's finalizer.
 fn plan_deletion(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     if !view.bases.is_empty() {
@@ -131,18 +129,21 @@ fn plan_deletion(view: &View<'_>) -> Plan {
     plan
 }
 
-/// What to do about the Bases in the namespace of a bound cluster.
+/// Reconciles the Bases in the namespace of a bound cluster.
 fn plan_base(view: &View<'_>, namespace: &str, bases: Vec<&Arc<Value>>, plan: &mut Plan) {
     let subscription = view.subscription;
-    let Some(home) = (view.namespace)(namespace).filter(|home| !meta::is_deleting(home)) else {
+    let Some(cluster_namespace) =
+        (view.namespace)(namespace).filter(|cluster_namespace| !meta::is_deleting(cluster_namespace))
+    else {
         return;
     };
-    let (leaving, mut living): (Vec<_>, Vec<_>) = bases.into_iter().partition(|base| meta::is_deleting(base));
-    living.sort_by_key(|base| (meta::creation_timestamp(base), meta::name(base)));
-    let Some(base) = living.pop() else {
-        // What is still being taken away would fight with what is new.
-        if leaving.is_empty() {
-            let object = new_base(view, &home);
+    let (terminating, mut live): (Vec<_>, Vec<_>) =
+        bases.into_iter().partition(|base| meta::is_deleting(base));
+    live.sort_by_key(|base| (meta::creation_timestamp(base), meta::name(base)));
+    let Some(base) = live.pop() else {
+        // A new Base would conflict with one whose objects are still being deleted.
+        if terminating.is_empty() {
+            let object = new_base(view, &cluster_namespace);
             let name = meta::name(&object).to_owned();
             plan.push(Action::Create {
                 resource: apps::BASES,
@@ -153,22 +154,22 @@ fn plan_base(view: &View<'_>, namespace: &str, bases: Vec<&Arc<Value>>, plan: &m
         }
         return;
     };
-    if !living.is_empty() {
+    if !live.is_empty() {
         let note = format!(
             "multiple Bases in namespace {namespace}; using the newest, {}",
             meta::name(base)
         );
         plan.push(Action::warning(subscription, reasons::MULTIPLE_BASES, note));
     }
-    if let Some(patch) = base_patch(subscription, base, &home) {
+    if let Some(patch) = base_patch(subscription, base, &cluster_namespace) {
         plan.push(Action::patch(&apps::BASES, base, patch));
         let note = format!("Base {namespace}/{} updated", meta::name(base));
         plan.push(Action::normal(subscription, reasons::BASE_UPDATED, note));
     }
 }
 
-fn new_base(view: &View<'_>, home: &Value) -> Value {
-    let (subscription, namespace) = (view.subscription, meta::name(home));
+fn new_base(view: &View<'_>, cluster_namespace: &Value) -> Value {
+    let (subscription, namespace) = (view.subscription, meta::name(cluster_namespace));
     let name = (0..)
         .map(|salt| {
             let suffix = names::suffix(&[meta::uid(subscription), namespace], salt);
@@ -179,7 +180,7 @@ fn new_base(view: &View<'_>, home: &Value) -> Value {
     let mut base = json!({
         "apiVersion": apps::BASES.api_version(), "kind": apps::BASES.kind,
         "metadata": {
-            "namespace": namespace, "name": name, "labels": base_labels(subscription, home),
+            "namespace": namespace, "name": name, "labels": base_labels(subscription, cluster_namespace),
             "finalizers": [finalizers::APP],
         },
         "spec": {"feeds": feeds(subscription)},
@@ -190,7 +191,7 @@ fn new_base(view: &View<'_>, home: &Value) -> Value {
     base
 }
 
-fn base_labels(subscription: &Value, home: &Value) -> Map<String, Value> {
+fn base_labels(subscription: &Value, cluster_namespace: &Value) -> Map<String, Value> {
     let mut map = Map::from_iter([names::created_by()]);
     let (name, namespace, uid) = (
         meta::name(subscription),
@@ -206,16 +207,21 @@ fn base_labels(subscription: &Value, home: &Value) -> Map<String, Value> {
     names::set_if_fits(&mut map, labels::SUBSCRIPTION_NAMESPACE, namespace, limit);
     names::set_if_fits(&mut map, labels::SUBSCRIPTION_UID, uid, limit);
     for key in [labels::CLUSTER_ID, labels::CLUSTER_NAME] {
-        names::set_if_fits(&mut map, key, meta::label(home, key).unwrap_or_default(), limit);
+        names::set_if_fits(
+            &mut map,
+            key,
+            meta::label(cluster_namespace, key).unwrap_or_default(),
+            limit,
+        );
     }
     map.insert(uid.to_owned(), json!(apps::SUBSCRIPTIONS.kind));
     map
 }
 
-/// What a Base lacks.
-fn base_patch(subscription: &Value, base: &Value, home: &Value) -> Option<Value> {
+/// Returns the patch that brings a Base up to date.
+fn base_patch(subscription: &Value, base: &Value, cluster_namespace: &Value) -> Option<Value> {
     let mut patch = add_finalizer(base, finalizers::APP).unwrap_or_else(|| json!({"metadata": {}}));
-    let missing = names::missing(base, &base_labels(subscription, home));
+    let missing = names::missing(base, &base_labels(subscription, cluster_namespace));
     if !missing.is_empty() {
         patch["metadata"]["labels"] = Value::Object(missing);
     }
@@ -238,7 +244,7 @@ fn feeds(subscription: &Value) -> Value {
     }
 }
 
-/// The namespaces of `status.bindingClusters`; `None` if nobody has scheduled yet.
+/// Returns the namespaces in `status.bindingClusters`, or `None` if the Subscription is not scheduled yet.
 fn bound_namespaces(subscription: &Value) -> Option<BTreeSet<String>> {
     let bound = subscription["status"]["bindingClusters"].as_array()?.iter();
     Some(

@@ -1,4 +1,4 @@
-//! Subscription → Bases, carried out on the toy server.
+//! Tests of creating Bases for a Subscription, against the fake API server.
 
 use api::kubernetes::NAMESPACES;
 use proptest::prelude::*;
@@ -33,7 +33,7 @@ fn subscribe(world: &mut World, bound: &[&str]) {
         .map(|cluster| format!("ns-{cluster}/{cluster}"))
         .collect();
     let mut object = match world.get(&apps::SUBSCRIPTIONS, "default", NAME) {
-        Some(have) => Value::clone(have),
+        Some(current) => Value::clone(current),
         None => json!({"metadata": {"namespace": "default", "name": NAME},
                        "spec": {"feeds": [{"kind": "Namespace", "apiVersion": "v1", "name": "foo"}]}}),
     };
@@ -41,7 +41,7 @@ fn subscribe(world: &mut World, bound: &[&str]) {
     world.put(&apps::SUBSCRIPTIONS, object);
 }
 
-fn pass(world: &World) -> Plan {
+fn reconcile(world: &World) -> Plan {
     let subscription = world.get(&apps::SUBSCRIPTIONS, "default", NAME).unwrap();
     let uid = meta::uid(subscription);
     let mut index = crate::FeedIndex::default();
@@ -57,16 +57,16 @@ fn pass(world: &World) -> Plan {
         namespace: &|name| world.get(&NAMESPACES, "", name).cloned(),
         bases: &world.labelled(&apps::BASES, labels::CONFIG_UID, uid),
         template: &|feed| index.get(feed).cloned(),
-        stays: &|base| {
+        hold_reason: &|base| {
             let held = meta::annotation(base, "held")?;
             Some(held.to_owned())
         },
         is_taken: &|namespace, name| world.get(&apps::BASES, namespace, name).is_some(),
-        standing: &Standing::default(),
+        change_sets: &ChangeSetState::default(),
     })
 }
 
-fn homes(world: &World) -> Vec<String> {
+fn base_namespaces(world: &World) -> Vec<String> {
     world
         .list(&apps::BASES)
         .iter()
@@ -83,7 +83,7 @@ fn add_template(world: &mut World, kind: &str, name: &str) {
 }
 
 #[test]
-fn tells_which_feeds_do_not_go_out() {
+fn warns_about_missing_feeds() {
     let mut world = world(&["a"]);
     subscribe(&mut world, &["a"]);
     let mut object = Value::clone(world.get(&apps::SUBSCRIPTIONS, "default", NAME).unwrap());
@@ -97,10 +97,10 @@ fn tells_which_feeds_do_not_go_out() {
         &apps::HELM_CHARTS,
         json!({"metadata": {"namespace": "foo", "name": "mysql"}}),
     );
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     world.events.clear();
     for expected in [&["NonexistentNamespace"][..], &[]] {
-        let plan = pass(&world);
+        let plan = reconcile(&world);
         assert!(!plan.writes(), "an event is nothing to write");
         world.apply(&plan);
         assert_eq!(std::mem::take(&mut world.events), expected);
@@ -109,16 +109,16 @@ fn tells_which_feeds_do_not_go_out() {
 }
 
 #[test]
-fn makes_one_base_a_cluster() {
+fn creates_one_base_per_cluster() {
     let mut world = world(&["a", "b"]);
     subscribe(&mut world, &["a", "b", "missing"]);
-    world.apply(&pass(&world));
-    assert_eq!(homes(&world), ["ns-a", "ns-b"]);
+    world.apply(&reconcile(&world));
+    assert_eq!(base_namespaces(&world), ["ns-a", "ns-b"]);
     assert_eq!(
         world.events,
         ["FinalizerInjected", "BaseCreated", "BaseCreated", "Synced"]
     );
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
     let base = &world.list(&apps::BASES)[0];
     let uid = meta::uid(world.get(&apps::SUBSCRIPTIONS, "default", NAME).unwrap());
     assert_eq!(
@@ -137,27 +137,27 @@ fn makes_one_base_a_cluster() {
 }
 
 #[test]
-fn does_nothing_before_anybody_scheduled() {
+fn does_nothing_until_scheduled() {
     let mut world = world(&["a"]);
     subscribe(&mut world, &["a"]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     let mut object = Value::clone(world.get(&apps::SUBSCRIPTIONS, "default", NAME).unwrap());
     object["status"] = json!({});
     world.put(&apps::SUBSCRIPTIONS, object);
-    assert_eq!(pass(&world), Plan::default());
-    assert_eq!(homes(&world), ["ns-a"]);
+    assert_eq!(reconcile(&world), Plan::default());
+    assert_eq!(base_namespaces(&world), ["ns-a"]);
 }
 
 #[test]
 fn follows_changes_of_the_subscription() {
     let mut world = world(&["a"]);
     subscribe(&mut world, &["a"]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     let mut object = Value::clone(world.get(&apps::SUBSCRIPTIONS, "default", NAME).unwrap());
     object["spec"]["feeds"] = json!([{"kind": "Namespace", "apiVersion": "v1", "name": "bar"}]);
     meta::set_annotation(&mut object, annotations::IS_DEFAULT_CLUSTER_INIT, "true");
     world.put(&apps::SUBSCRIPTIONS, object);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     let base = &world.list(&apps::BASES)[0];
     assert_eq!(base["spec"]["feeds"][0]["name"], "bar");
     assert_eq!(
@@ -165,26 +165,26 @@ fn follows_changes_of_the_subscription() {
         Some("true")
     );
     assert!(world.events.contains(&reasons::BASE_UPDATED.to_owned()));
-    assert!(!pass(&world).writes());
+    assert!(!reconcile(&world).writes());
 }
 
 #[test]
 fn uses_the_newest_of_several_bases() {
     let mut world = world(&["a"]);
     subscribe(&mut world, &["a"]);
-    world.apply(&pass(&world));
-    let mut twin = Value::clone(&world.list(&apps::BASES)[0]);
+    world.apply(&reconcile(&world));
+    let mut duplicate = Value::clone(&world.list(&apps::BASES)[0]);
     for (name, created) in [
         ("app-young", "2026-02-01T00:00:01Z"),
         ("app-old", "2025-01-01T00:00:59Z"),
     ] {
-        twin["metadata"]["name"] = json!(name);
-        twin["metadata"]["uid"] = json!(name);
-        twin["metadata"]["creationTimestamp"] = json!(created);
-        twin["spec"]["feeds"] = json!([]);
-        world.put(&apps::BASES, twin.clone());
+        duplicate["metadata"]["name"] = json!(name);
+        duplicate["metadata"]["uid"] = json!(name);
+        duplicate["metadata"]["creationTimestamp"] = json!(created);
+        duplicate["spec"]["feeds"] = json!([]);
+        world.put(&apps::BASES, duplicate.clone());
     }
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert!(world.events.contains(&reasons::MULTIPLE_BASES.to_owned()));
     assert_eq!(
         world.get(&apps::BASES, "ns-a", "app-young").unwrap()["spec"]["feeds"][0]["name"],
@@ -197,28 +197,28 @@ fn uses_the_newest_of_several_bases() {
 }
 
 #[test]
-fn waits_for_a_leaving_base_before_making_another() {
+fn waits_for_a_terminating_base_before_creating_another() {
     let mut world = world(&["a"]);
     subscribe(&mut world, &["a"]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     subscribe(&mut world, &[]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     subscribe(&mut world, &["a"]);
     assert!(
-        !pass(&world).writes(),
+        !reconcile(&world).writes(),
         "the old one still holds objects in the cluster"
     );
     let name = meta::name(&world.list(&apps::BASES)[0]).to_owned();
     world.release(&apps::BASES, "ns-a", &name, finalizers::APP);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert!(!meta::is_deleting(&world.list(&apps::BASES)[0]));
 }
 
 #[test]
-fn a_base_that_is_held_stays_until_it_is_not() {
+fn keeps_a_held_base_until_it_is_released() {
     let mut world = world(&["a", "b"]);
     subscribe(&mut world, &["a", "b"]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     let mut base = Value::clone(
         world
             .list(&apps::BASES)
@@ -229,14 +229,17 @@ fn a_base_that_is_held_stays_until_it_is_not() {
     base["metadata"]["annotations"] = json!({"held": "not yet"});
     world.put(&apps::BASES, base.clone());
     subscribe(&mut world, &["b"]);
-    let plan = pass(&world);
+    let plan = reconcile(&world);
     assert_eq!(plan.next, Next::Blocked("not yet".to_owned()));
     world.events.clear();
     world.apply(&plan);
-    assert_eq!((homes(&world).len(), world.events[0].as_str()), (2, "MoveHeld"));
+    assert_eq!(
+        (base_namespaces(&world).len(), world.events[0].as_str()),
+        (2, "MoveHeld")
+    );
     base["metadata"]["annotations"] = json!({});
     world.put(&apps::BASES, base);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     let kept = world.list(&apps::BASES);
     assert_eq!(kept.iter().filter(|it| !meta::is_deleting(it)).count(), 1);
 }
@@ -245,26 +248,26 @@ fn a_base_that_is_held_stays_until_it_is_not() {
 fn takes_another_name_when_one_is_taken() {
     let mut world = world(&["a"]);
     subscribe(&mut world, &["a"]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     let name = meta::name(&world.list(&apps::BASES)[0]).to_owned();
     world.put(
         &apps::BASES,
         json!({"metadata": {"namespace": "ns-a", "name": name, "labels": {}}}),
     );
-    world.apply(&pass(&world));
-    assert_eq!(homes(&world), ["ns-a", "ns-a"]);
-    assert!(!pass(&world).writes());
+    world.apply(&reconcile(&world));
+    assert_eq!(base_namespaces(&world), ["ns-a", "ns-a"]);
+    assert!(!reconcile(&world).writes());
 }
 
 #[test]
-fn goes_after_its_bases() {
+fn is_deleted_after_its_bases() {
     let mut world = world(&["a", "b"]);
     subscribe(&mut world, &["a", "b"]);
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     world.delete(&apps::SUBSCRIPTIONS, "default", NAME);
-    world.apply(&pass(&world));
-    assert_eq!(homes(&world).len(), 2, "held by their finalizers");
-    assert!(!pass(&world).writes());
+    world.apply(&reconcile(&world));
+    assert_eq!(base_namespaces(&world).len(), 2, "held by their finalizers");
+    assert!(!reconcile(&world).writes());
     for base in world.list(&apps::BASES) {
         world.release(
             &apps::BASES,
@@ -273,24 +276,24 @@ fn goes_after_its_bases() {
             finalizers::APP,
         );
     }
-    world.apply(&pass(&world));
+    world.apply(&reconcile(&world));
     assert!(world.get(&apps::SUBSCRIPTIONS, "default", NAME).is_none());
 }
 
 #[test]
 fn leaves_long_names_out_of_labels() {
     let subscription = |length: usize| json!({"metadata": {"name": "a".repeat(length), "uid": "u"}});
-    let home = json!({"metadata": {"name": "ns-a"}});
-    assert!(base_labels(&subscription(57), &home).contains_key(labels::SUBSCRIPTION_NAME));
-    let long = base_labels(&subscription(58), &home);
+    let namespace = json!({"metadata": {"name": "ns-a"}});
+    assert!(base_labels(&subscription(57), &namespace).contains_key(labels::SUBSCRIPTION_NAME));
+    let long = base_labels(&subscription(58), &namespace);
     assert!(!long.contains_key(labels::SUBSCRIPTION_NAME) && !long.contains_key(labels::CONFIG_NAME));
     assert!(long.contains_key(labels::SUBSCRIPTION_UID));
 }
 
 proptest! {
-    /// Whatever is bound, comes and goes: after carrying a plan out there is nothing more to write.
+    /// For any sequence of bindings, executing a plan leaves nothing more to write.
     #[test]
-    fn settles_at_once(steps in proptest::collection::vec((proptest::sample::subsequence(vec!["a", "b", "c", "d"], 0..=4), 0_u8..3), 1..6)) {
+    fn converges_in_one_pass(steps in proptest::collection::vec((proptest::sample::subsequence(vec!["a", "b", "c", "d"], 0..=4), 0_u8..3), 1..6)) {
         let mut world = world(&["a", "b"]);
         for (bound, change) in steps {
             subscribe(&mut world, &bound);
@@ -303,16 +306,16 @@ proptest! {
                 }
                 _ => {}
             }
-            world.apply(&pass(&world));
-            prop_assert!(!pass(&world).writes());
-            let living: Vec<String> = world
+            world.apply(&reconcile(&world));
+            prop_assert!(!reconcile(&world).writes());
+            let live: Vec<String> = world
                 .list(&apps::BASES).iter().filter(|base| !meta::is_deleting(base))
                 .map(|base| meta::namespace(base).to_owned()).collect();
-            let wanted = bound.iter().map(|cluster| format!("ns-{cluster}"));
-            prop_assert!(living.iter().all(|home| wanted.clone().any(|it| it == *home)));
-            let mut once = living.clone();
-            once.dedup();
-            prop_assert_eq!(once, living);
+            let desired = bound.iter().map(|cluster| format!("ns-{cluster}"));
+            prop_assert!(live.iter().all(|namespace| desired.clone().any(|it| it == *namespace)));
+            let mut unique = live.clone();
+            unique.dedup();
+            prop_assert_eq!(unique, live);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Who brings a Description's objects into a child: the one place that reads the sync mode. Agent and parent ask the
-//! same function, so that it is never both.
+//! Decides which component applies a Description's objects to a member. Only this module interprets the sync mode, and
+//! both the agent and the hub use it, so they never both apply.
 
 use std::fmt;
 
@@ -7,30 +7,29 @@ use api::clusters::SyncMode;
 use api::names;
 use serde_json::Value;
 
-/// Who brings objects into a child.
+/// The component that applies objects to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deployer {
-    /// The agent in the child.
     Agent,
-    /// The controllers on the parent.
-    Parent,
-    /// Nobody, for now.
-    Nobody(Impasse),
+    /// The controllers on the hub.
+    Hub,
+    /// Neither, for now.
+    Nobody(PushBlocked),
 }
 
-/// Why nobody deploys.
+/// Why the hub cannot push to a cluster in `Push` mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Impasse {
-    /// The agent has not said yet whether the parent may.
-    Unsaid,
-    /// The agent does not let the parent.
+pub enum PushBlocked {
+    /// The agent has not yet reported whether the hub may push.
+    NotReported,
+    /// The agent does not allow the hub to push.
     Forbidden,
 }
 
-impl fmt::Display for Impasse {
+impl fmt::Display for PushBlocked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unsaid => {
+            Self::NotReported => {
                 "the cluster's sync mode is Push, but its agent has not yet reported that the hub may push"
             }
             Self::Forbidden => {
@@ -41,31 +40,31 @@ impl fmt::Display for Impasse {
     }
 }
 
-/// The matrix of sync modes. `app_pusher` is whether the agent lets the parent push (its gate, `status.appPusher`);
-/// `None` as long as it has not said.
+/// Returns the deployer for a sync mode. `app_pusher` is whether the agent allows the hub to push (its feature gate,
+/// `status.appPusher`), or `None` until it has reported.
 pub fn deployer(mode: SyncMode, app_pusher: Option<bool>) -> Deployer {
     match (mode, app_pusher) {
-        (SyncMode::Push | SyncMode::Dual, Some(true)) => Deployer::Parent,
+        (SyncMode::Push | SyncMode::Dual, Some(true)) => Deployer::Hub,
         (SyncMode::Pull, _) | (SyncMode::Dual, Some(false) | None) => Deployer::Agent,
-        (SyncMode::Push, Some(false)) => Deployer::Nobody(Impasse::Forbidden),
-        (SyncMode::Push, None) => Deployer::Nobody(Impasse::Unsaid),
+        (SyncMode::Push, Some(false)) => Deployer::Nobody(PushBlocked::Forbidden),
+        (SyncMode::Push, None) => Deployer::Nobody(PushBlocked::NotReported),
     }
 }
 
-/// The sync mode of a ManagedCluster, if it says one that is known.
+/// Returns a ManagedCluster's sync mode, if it is valid.
 pub fn mode(cluster: &Value) -> Option<SyncMode> {
     SyncMode::parse(cluster["spec"]["syncMode"].as_str()?)
 }
 
-/// Who deploys into the child of a ManagedCluster, as the parent sees it.
+/// Returns the deployer of a ManagedCluster, as the hub sees it.
 pub fn deployer_of(cluster: &Value) -> Deployer {
     let app_pusher = cluster["status"]["appPusher"].as_bool();
     deployer(mode(cluster).unwrap_or(SyncMode::Pull), app_pusher)
 }
 
-/// Whether the parent takes out of a child what its Descriptions ask for no longer, though the agent applies: agents of
-/// Clusternet never do that themselves. Ours say who they are.
-pub fn parent_prunes(cluster: &Value) -> bool {
+/// Returns whether the hub must prune obsolete objects although the agent applies. Clusternet's agent never prunes, and
+/// Tombolo's identifies itself in `status.agentVersion`.
+pub fn hub_prunes(cluster: &Value) -> bool {
     let agent = cluster["status"]["agentVersion"].as_str().unwrap_or_default();
     deployer_of(cluster) == Deployer::Agent
         && !agent.is_empty()
@@ -79,17 +78,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_matrix_of_sync_modes() {
-        use Deployer::{Agent, Nobody, Parent};
-        use Impasse::{Forbidden, Unsaid};
+    fn selects_the_deployer_for_each_sync_mode() {
+        use Deployer::{Agent, Hub, Nobody};
+        use PushBlocked::{Forbidden, NotReported};
         for (mode, pusher, expected) in [
             (json!("Pull"), json!(true), Agent),
             (json!("Pull"), json!(false), Agent),
             (json!("Pull"), json!(null), Agent),
-            (json!("Push"), json!(true), Parent),
+            (json!("Push"), json!(true), Hub),
             (json!("Push"), json!(false), Nobody(Forbidden)),
-            (json!("Push"), json!(null), Nobody(Unsaid)),
-            (json!("Dual"), json!(true), Parent),
+            (json!("Push"), json!(null), Nobody(NotReported)),
+            (json!("Dual"), json!(true), Hub),
             (json!("Dual"), json!(false), Agent),
             (json!("Dual"), json!(null), Agent),
             (json!(null), json!(true), Agent),
@@ -101,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parent_prunes_for_agents_that_do_not() {
+    fn the_hub_prunes_for_clusternet_agents() {
         for (mode, agent, expected) in [
             ("Pull", "v0.18.0", true),
             ("Pull", "tombolo/0.1.0", false),
@@ -111,7 +110,7 @@ mod tests {
         ] {
             let status = json!({"appPusher": mode == "Push", "agentVersion": agent});
             let cluster = json!({"spec": {"syncMode": mode}, "status": status});
-            assert_eq!(parent_prunes(&cluster), expected, "{cluster}");
+            assert_eq!(hub_prunes(&cluster), expected, "{cluster}");
         }
     }
 }

@@ -1,22 +1,24 @@
-//! Feeds that are divided, and of which the present division says nothing.
+//! Computes fallback shares for divisible feeds that the scheduler's division does not cover.
 //!
-//! A Subscription that drops a feed has no share of it any more, while clusters go on with it that wait for their wave of
-//! a Rollout or went back; and a scheduler may give no answer about a new one. None of them may run its full count: a
-//! cluster keeps what it has, and what no bound cluster has goes in equal parts to those that have nothing, or else to
-//! those that have less than an equal part.
+//! A feed that a Subscription drops has no shares, but clusters that wait for their wave or rolled back still run it. A
+//! scheduler may also not have divided a new feed. No cluster may run the full count, so each keeps what it has. The
+//! unassigned replicas go in equal parts to the clusters that lack the feed or, if there are none, to those below an
+//! equal part.
+//!
+//! For example, with 10 replicas, 2 + none + none becomes 2 + 4 + 4, and 0 + 6 + 1 becomes 3 + 6 + 1.
 
 use serde_json::Value;
 
 use crate::division::{Division, Share};
 use crate::feed::Feed;
-use crate::moves::{Situation, by_home, delivered};
-use crate::replicas::OwnKinds;
+use crate::moves::{MoveContext, by_namespace, delivered};
+use crate::replicas::CustomKinds;
 
-/// The division with a share of whatever goes to the cluster and is divided. `going` are the feeds with their templates.
-pub fn complete(
-    situation: &Situation<'_>,
-    going: &[(&Feed, &Value)],
-    own_kinds: &OwnKinds,
+/// Adds a share for each divisible feed in `templates` that the division lacks.
+pub fn fill_missing_shares(
+    situation: &MoveContext<'_>,
+    templates: &[(&Feed, &Value)],
+    custom_kinds: &CustomKinds,
     division: Division,
 ) -> Division {
     let entries = situation.inventory.and_then(|it| it["spec"]["feeds"].as_array());
@@ -28,11 +30,11 @@ pub fn complete(
     let is_divided = |entry: &Value| !entry["desiredReplicas"].is_null();
     let mut shares = match division {
         Division::Shares(shares) => shares,
-        // Not for want of weights, but of something to divide.
-        Division::Whole if !entries.iter().any(is_divided) => Vec::new(),
-        Division::Whole | Division::Unknown { .. } => return division,
+        // The division is empty because no feed is divisible, rather than because no cluster has a weight.
+        Division::Undivided if !entries.iter().any(is_divided) => Vec::new(),
+        Division::Undivided | Division::Unknown { .. } => return division,
     };
-    for (feed, template) in going {
+    for (feed, template) in templates {
         if shares.iter().any(|share| share.feed.is_same(feed)) {
             continue;
         }
@@ -40,13 +42,13 @@ pub fn complete(
         let path = match entries.iter().find(|it| Feed::from_value(it).is_same(feed)) {
             Some(entry) if is_divided(entry) => entry["replicaJsonPath"].as_str().map(str::to_owned),
             Some(_) => None,
-            None => own_kinds.places(feed, object).map(|it| it.replicas),
+            None => custom_kinds.paths(feed, object).map(|it| it.replicas),
         };
-        let wanted = path.and_then(|path| Some((crate::replicas::count(object, &path)?, path)));
-        if let Some((wanted, path)) = wanted {
+        let desired = path.and_then(|path| Some((crate::replicas::count(object, &path)?, path)));
+        if let Some((desired, path)) = desired {
             shares.push(Share {
                 feed: (*feed).clone(),
-                replicas: part(situation, feed, &path, wanted),
+                replicas: fallback_share(situation, feed, &path, desired),
                 path,
             });
         }
@@ -54,36 +56,39 @@ pub fn complete(
     Division::Shares(shares)
 }
 
-/// What the cluster has of a feed, and its part of what no bound cluster has. All come to the same, in whatever order they
-/// are looked at.
-fn part(situation: &Situation<'_>, feed: &Feed, path: &str, wanted: u64) -> u64 {
-    let has = delivered(situation.own, feed, path);
+/// Returns the cluster's current replicas plus its part of the unassigned ones. The result does not depend on the order
+/// in which clusters are reconciled.
+fn fallback_share(situation: &MoveContext<'_>, feed: &Feed, path: &str, desired: u64) -> u64 {
+    let current = delivered(situation.descriptions, feed, path);
     let all = (situation.all)();
-    let homes = by_home(&all);
-    let given = |home: &str| {
-        let mut tallies = homes.get(home).into_iter().flatten();
-        tallies.find_map(|it| it.delivers(feed, path))
+    let by_cluster = by_namespace(&all);
+    let assigned = |namespace: &str| {
+        let mut counts = by_cluster.get(namespace).into_iter().flatten();
+        counts.find_map(|it| it.delivered_replicas(feed, path))
     };
-    let lacking: Vec<&str> = situation.bound().filter(|home| given(home).is_none()).collect();
-    let placed = situation.bound().filter_map(given);
-    let mut left = wanted.saturating_sub(placed.fold(0, u64::saturating_add));
-    let (takers, total) = match has {
-        _ if lacking.is_empty() => (situation.bound().collect(), wanted),
-        // Those that lack it are about to take the rest, or run what has replaced it.
-        Some(has) => return has,
-        None => (lacking, left),
+    let lacking: Vec<&str> = situation
+        .bound()
+        .filter(|namespace| assigned(namespace).is_none())
+        .collect();
+    let placed = situation.bound().filter_map(assigned);
+    let mut unassigned = desired.saturating_sub(placed.fold(0, u64::saturating_add));
+    let (receivers, total) = match current {
+        _ if lacking.is_empty() => (situation.bound().collect(), desired),
+        // The clusters that lack the feed are about to take the rest, or run its replacement.
+        Some(current) => return current,
+        None => (lacking, unassigned),
     };
-    let count = takers.len() as u64;
-    for (index, home) in (0..).zip(takers) {
-        let has = given(home).unwrap_or(0);
+    let count = receivers.len() as u64;
+    for (index, namespace) in (0..).zip(receivers) {
+        let current = assigned(namespace).unwrap_or(0);
         let equal = total / count + u64::from(index < total % count);
-        let more = equal.saturating_sub(has).min(left);
-        if home == situation.namespace {
-            return has + more;
+        let extra = equal.saturating_sub(current).min(unassigned);
+        if namespace == situation.namespace {
+            return current + extra;
         }
-        left -= more;
+        unassigned -= extra;
     }
-    has.unwrap_or(0)
+    current.unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -97,33 +102,41 @@ mod tests {
 
     use super::*;
     use crate::division;
-    use crate::moves::Tally;
+    use crate::moves::ReplicaCounts;
 
-    const HOMES: [&str; 3] = ["ns-a", "ns-b", "ns-c"];
+    const NAMESPACES: [&str; 3] = ["ns-a", "ns-b", "ns-c"];
 
     fn feed(kind: &str, name: &str) -> Value {
         let api_version = if kind == "Deployment" { "apps/v1" } else { "v1" };
         json!({"apiVersion": api_version, "kind": kind, "namespace": "shop", "name": name})
     }
 
-    /// What each of three clusters gets of `api` (10 replicas), given what they have of it, what the FeedInventory lists and
-    /// what the scheduler has divided; none where it is whole.
-    fn gets(strategy: &str, has: [Option<u64>; 3], listed: &[Value], replicas: &Value) -> [Option<u64>; 3] {
+    /// Returns each of three clusters' share of `api` (10 replicas), or `None` if it is undivided, given their current
+    /// replicas, the FeedInventory's feeds and the scheduler's division.
+    fn shares_for(
+        strategy: &str,
+        current: [Option<u64>; 3],
+        listed: &[Value],
+        replicas: &Value,
+    ) -> [Option<u64>; 3] {
         let subscription = json!({"spec": {"schedulingStrategy": strategy},
             "status": {"bindingClusters": ["ns-a/a", "ns-b/b", "ns-c/c"], "replicas": replicas}});
         let inventory = json!({"spec": {"feeds": listed}});
-        let description = |home: &str, has: u64| {
+        let description = |namespace: &str, current: u64| {
             let mut api = feed("Deployment", "api");
             api["metadata"] = json!({"namespace": "shop", "name": "api"});
-            api["spec"] = json!({"replicas": has});
+            api["spec"] = json!({"replicas": current});
             Arc::new(
-                json!({"metadata": {"namespace": home}, "spec": {"raw": [BASE64.encode(api.to_string())]}}),
+                json!({"metadata": {"namespace": namespace}, "spec": {"raw": [BASE64.encode(api.to_string())]}}),
             )
         };
-        // What a cluster has that is bound no more is to go, and never counts.
-        let there = HOMES.into_iter().zip(has).chain([("ns-unbound", Some(2))]);
-        let there: Vec<_> = there
-            .filter_map(|(home, has)| Some(description(home, has?)))
+        // The replicas of an unbound cluster are about to be removed and never count.
+        let descriptions = NAMESPACES
+            .into_iter()
+            .zip(current)
+            .chain([("ns-unbound", Some(2))]);
+        let descriptions: Vec<_> = descriptions
+            .filter_map(|(namespace, current)| Some(description(namespace, current?)))
             .collect();
         let (api, map) = (
             Feed::from_value(&feed("Deployment", "api")),
@@ -133,25 +146,30 @@ mod tests {
             json!({"template": {"spec": {"replicas": 10}}}),
             json!({"template": {}}),
         );
-        HOMES.map(|home| {
-            let own: Vec<_> = there
+        NAMESPACES.map(|namespace| {
+            let own: Vec<_> = descriptions
                 .iter()
-                .filter(|it| meta::namespace(it) == home)
+                .filter(|it| meta::namespace(it) == namespace)
                 .cloned()
                 .collect();
-            let situation = Situation {
+            let situation = MoveContext {
                 subscription: &subscription,
                 inventory: Some(&inventory),
-                namespace: home,
-                own: &own,
-                all: &|| there.iter().map(|it| Arc::new(Tally::of(it))).collect(),
+                namespace,
+                descriptions: &own,
+                all: &|| {
+                    descriptions
+                        .iter()
+                        .map(|it| Arc::new(ReplicaCounts::new(it)))
+                        .collect()
+                },
                 clusters: &|_| Vec::new(),
             };
-            let division = division::of(Some(&subscription), Some(&inventory), home);
-            let division = complete(
+            let division = division::for_cluster(Some(&subscription), Some(&inventory), namespace);
+            let division = fill_missing_shares(
                 &situation,
                 &[(&api, &template), (&map, &plain)],
-                &OwnKinds::default(),
+                &CustomKinds::default(),
                 division,
             );
             assert!(division.share(&map).is_none(), "it has no replicas");
@@ -160,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_divides_runs_its_full_count_nowhere() {
+    fn no_cluster_runs_the_full_count_of_a_feed_without_shares() {
         let divided = |name: &str| {
             let mut entry = feed("Deployment", name);
             entry["desiredReplicas"] = json!(10);
@@ -171,7 +189,7 @@ mod tests {
         let web_key = "apps/v1/Deployment/shop/web";
         let shares = json!({web_key: [4, 3, 3]});
         let none = json!({});
-        for (case, strategy, has, listed, replicas, expected) in [
+        for (case, strategy, current, listed, replicas, expected) in [
             (
                 "dropped while they wait",
                 "Dividing",
@@ -237,13 +255,17 @@ mod tests {
                 [None; 3],
             ),
         ] {
-            assert_eq!(gets(strategy, has, &listed, replicas), expected, "{case}");
+            assert_eq!(
+                shares_for(strategy, current, &listed, replicas),
+                expected,
+                "{case}"
+            );
         }
     }
 
     #[test]
-    fn what_other_clusters_had_is_taken_over_in_any_order() {
-        for (has, expected) in [
+    fn fallback_shares_do_not_depend_on_reconcile_order() {
+        for (current, expected) in [
             ([Some(2), Some(2), Some(2)], [4, 3, 3]),
             ([Some(0), Some(6), Some(1)], [3, 6, 1]),
             ([Some(2), None, None], [2, 4, 4]),
@@ -251,14 +273,18 @@ mod tests {
         ] {
             let expected = expected.map(Some);
             for done in 0..8 {
-                let has = [0, 1, 2].map(|at| {
-                    if done & (1 << at) == 0 {
-                        has[at]
+                let current = [0, 1, 2].map(|index| {
+                    if done & (1 << index) == 0 {
+                        current[index]
                     } else {
-                        expected[at]
+                        expected[index]
                     }
                 });
-                assert_eq!(gets("Dividing", has, &[], &json!({})), expected, "{has:?}");
+                assert_eq!(
+                    shares_for("Dividing", current, &[], &json!({})),
+                    expected,
+                    "{current:?}"
+                );
             }
         }
     }

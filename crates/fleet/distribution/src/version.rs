@@ -1,11 +1,12 @@
-//! Versions: what a Subscription distributes at one time, and how older ones are kept.
+//! Versions: snapshots of the content that a Subscription delivers, and their storage.
 //!
-//! A version is the Subscription's feeds in their order, their templates, and the Globalizations that change them. Its
-//! name is the hash of that, so that equal content is the same version whoever makes it, and whenever. What is no part of
-//! it acts at once: where the objects go, in how many replicas, and Localizations.
+//! A version consists of the Subscription's ordered feeds, their templates and their Globalizations. Its name is a hash
+//! of these, so equal content is always the same version. Everything else takes effect immediately: the target
+//! clusters, their replica shares, and Localizations.
 //!
-//! Versions are kept as Secrets, as Helm keeps its releases: what is distributed may be secret itself. Each piece is one,
-//! immutable, named after its content and its Subscription; two versions share the pieces that are equal.
+//! Versions are stored in Secrets, like Helm releases, because the content may be secret. Each piece (a template, a
+//! Globalization or the index) is one immutable Secret named after its content and its Subscription, so versions share
+//! equal pieces.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -23,66 +24,61 @@ use crate::feed::{self, Feed};
 use crate::labels as names;
 use crate::{chart, overrides};
 
-/// The most bytes that a piece may have, compressed. A Secret may have a little more.
-pub const PIECE_LIMIT: usize = 1_000_000;
-/// The most bytes that a piece is unpacked to: what is larger was not made here.
+/// The maximum compressed size of a piece, slightly below the limit of a Secret.
+pub const MAX_PIECE_BYTES: usize = 1_000_000;
+/// The maximum decompressed size of a piece. Tombolo never writes a larger one.
 const UNPACKED_LIMIT: u64 = 64 << 20;
 /// The prefix of the Secrets' names.
 pub(crate) const PREFIX: &str = "revision-";
 /// The key of the Secrets' data.
 const KEY: &str = "revision";
-/// How many hex digits name a version or a piece: 128 bits.
+/// The number of hex digits in the name of a version or piece (128 bits).
 const DIGITS: usize = 32;
 
-/// What a Subscription distributes at one time.
+/// A snapshot of the content that a Subscription delivers.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Version {
-    /// Its name.
     name: String,
     index: Index,
     templates: Vec<Arc<Value>>,
     globalizations: Vec<Arc<Value>>,
 }
 
-/// What a version consists of, by name.
+/// The names of a version's pieces.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Index {
-    /// The feeds, in their order.
     pub feeds: Vec<Feed>,
-    /// The pieces that are their templates, in the same order.
+    /// The pieces that hold the templates, in feed order.
     templates: Vec<String>,
-    /// The pieces that are Globalizations, in the order in which they are applied.
+    /// The pieces that hold the Globalizations, in the order in which they are applied.
     globalizations: Vec<String>,
 }
 
-/// Why a version cannot be kept.
+/// The error for a piece that is too large to store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{what} has {size} bytes when compressed, more than a Secret can hold (limit {PIECE_LIMIT}); make it smaller"
+    "{piece_name} has {size} bytes when compressed, more than a Secret can hold (limit {MAX_PIECE_BYTES}); make it smaller"
 )]
 pub struct TooLarge {
-    /// Which piece.
-    what: String,
+    piece_name: String,
     size: usize,
 }
 
-/// Why a version that was kept cannot be read.
+/// Why a stored version cannot be loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
-    /// A Secret is not there.
+pub enum LoadError {
     #[error("Secret {0} does not exist")]
     Missing(String),
-    /// A Secret is not what it was made as.
     #[error("the content of Secret {0} does not match the digest in its name")]
-    Forged(String),
+    Corrupt(String),
 }
 
 impl Version {
-    /// What a Subscription distributes now.
+    /// Returns the version of a Subscription's current content.
     ///
     /// # Errors
-    /// Each template that is not there.
-    pub fn of(
+    /// A message that lists each missing template and unresolved version range.
+    pub fn current(
         subscription: &Value,
         template: &dyn Fn(&Feed) -> Option<Arc<Value>>,
         globalizations: &[Arc<Value>],
@@ -91,16 +87,16 @@ impl Version {
         let (mut templates, mut problems) = (Vec::new(), Vec::new());
         for feed in &feeds {
             let found = template(feed);
-            match (feed::trouble(feed, found.as_deref()), found) {
+            match (feed::blocker(feed, found.as_deref()), found) {
                 (None, Some(found)) => {
                     if feed.is_chart() {
                         let ranges = chart::override_ranges(globalizations, feed);
                         let pending = ranges.iter().filter(|it| chart::is_override_pending(&found, it));
-                        problems.extend(pending.map(|it| chart::resolving(feed, it)));
+                        problems.extend(pending.map(|it| chart::resolving_message(feed, it)));
                     }
                     templates.push((feed.clone(), content_of(&found)));
                 }
-                (trouble, _) => problems.extend(trouble.map(|it| it.note)),
+                (blocker, _) => problems.extend(blocker.map(|it| it.note)),
             }
         }
         if !problems.is_empty() {
@@ -119,16 +115,16 @@ impl Version {
                 "apiVersion": apps::GLOBALIZATIONS.api_version(), "kind": apps::GLOBALIZATIONS.kind,
                 "metadata": {"name": meta::name(policy)}, "spec": spec,
             });
-            // A feed may be named twice.
+            // A feed may be listed twice.
             if !applied.iter().any(|it| **it == content) {
                 applied.push(Arc::new(content));
             }
         }
-        Ok(Self::made_of(subscription, templates, applied))
+        Ok(Self::from_parts(subscription, templates, applied))
     }
 
-    /// The version of a Subscription that consists of these templates and Globalizations, in this order.
-    pub(crate) fn made_of(
+    /// Builds a Subscription's version from these templates and Globalizations, in this order.
+    pub(crate) fn from_parts(
         subscription: &Value,
         templates: Vec<(Feed, Value)>,
         globalizations: Vec<Arc<Value>>,
@@ -138,7 +134,7 @@ impl Version {
             templates: templates.iter().map(|(_, it)| digest(uid, it)).collect(),
             globalizations: globalizations
                 .iter()
-                .map(|it| digest(uid, &ageless(it)))
+                .map(|it| digest(uid, &without_order(it)))
                 .collect(),
             feeds: templates.iter().map(|(feed, _)| feed.clone()).collect(),
         };
@@ -146,62 +142,60 @@ impl Version {
             name: digest(uid, &index.to_value()),
             index,
             templates: templates.into_iter().map(|(_, it)| Arc::new(it)).collect(),
-            globalizations: aged(globalizations),
+            globalizations: with_order(globalizations),
         }
     }
 
-    /// A version that was kept; `secret` gives a Secret by its name.
+    /// Loads a stored version. `secret` looks up a Secret by name.
     ///
     /// # Errors
-    /// A piece is not there, or is not what it was made as.
+    /// A piece is missing or does not match its digest.
     pub fn load(
         name: &str,
         subscription: &Value,
         secret: &dyn Fn(&str) -> Option<Arc<Value>>,
-    ) -> Result<Self, Unreadable> {
+    ) -> Result<Self, LoadError> {
         let uid = meta::uid(subscription);
         let index = Index::load(name, subscription, secret)?;
-        let read = |pieces: &[String]| -> Result<Vec<Arc<Value>>, Unreadable> {
-            let read = |piece: &String| unpack(piece, uid, secret).map(Arc::new);
-            pieces.iter().map(read).collect()
+        let load_all = |pieces: &[String]| -> Result<Vec<Arc<Value>>, LoadError> {
+            let load_all = |piece: &String| unpack(piece, uid, secret).map(Arc::new);
+            pieces.iter().map(load_all).collect()
         };
         Ok(Self {
             name: name.to_owned(),
-            templates: read(&index.templates)?,
-            globalizations: aged(read(&index.globalizations)?),
+            templates: load_all(&index.templates)?,
+            globalizations: with_order(load_all(&index.globalizations)?),
             index,
         })
     }
 
-    /// Its name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What it consists of.
     pub fn index(&self) -> &Index {
         &self.index
     }
 
-    /// Its feeds and their templates, in their order.
+    /// Returns the feeds and their templates, in order.
     pub fn templates(&self) -> impl Iterator<Item = (&Feed, &Value)> {
         self.index.feeds.iter().zip(self.templates.iter().map(|it| &**it))
     }
 
-    /// The Globalizations.
     pub fn globalizations(&self) -> &[Arc<Value>] {
         &self.globalizations
     }
 
-    /// The Secrets that keep it, in the order in which they are to be made: nothing names one that is not there.
+    /// Returns the missing Secrets that store this version, in creation order: the index follows the pieces that it
+    /// names.
     ///
     /// # Errors
-    /// A piece that is too large for one.
+    /// A piece is too large for a Secret.
     pub fn secrets(
         &self,
         namespace: &str,
         subscription: &Value,
-        is_there: &dyn Fn(&str) -> bool,
+        exists: &dyn Fn(&str) -> bool,
     ) -> Result<Vec<Value>, TooLarge> {
         let templates = self.templates().zip(&self.index.templates);
         let globalizations = self.globalizations.iter().zip(&self.index.globalizations);
@@ -217,28 +211,28 @@ impl Version {
                 )
             }))
             .chain([("index", "the list of feeds".to_owned(), &index, &self.name)]);
-        let (mut made, mut secrets) = (BTreeSet::new(), Vec::new());
-        for (piece, what, content, name) in pieces {
-            if is_there(&secret_name(name)) || !made.insert(name) {
+        let (mut seen, mut secrets) = (BTreeSet::new(), Vec::new());
+        for (piece, piece_name, content, name) in pieces {
+            if exists(&secret_name(name)) || !seen.insert(name) {
                 continue;
             }
-            let secret = secret(namespace, subscription, piece, name, &ageless(content));
-            secrets.push(secret.map_err(|size| TooLarge { what, size })?);
+            let secret = secret(namespace, subscription, piece, name, &without_order(content));
+            secrets.push(secret.map_err(|size| TooLarge { piece_name, size })?);
         }
         Ok(secrets)
     }
 }
 
 impl Index {
-    /// What a version that was kept consists of.
+    /// Loads the index of a stored version.
     ///
     /// # Errors
-    /// It is not there, or is not what it was made as.
+    /// The index is missing or does not match its digest.
     pub fn load(
         name: &str,
         subscription: &Value,
         secret: &dyn Fn(&str) -> Option<Arc<Value>>,
-    ) -> Result<Self, Unreadable> {
+    ) -> Result<Self, LoadError> {
         let value = unpack(name, meta::uid(subscription), secret)?;
         let pieces = |field: &str| {
             let pieces = value[field].as_array().into_iter().flatten();
@@ -252,7 +246,7 @@ impl Index {
         })
     }
 
-    /// The names of the Secrets that the version of this name is kept in.
+    /// Returns the names of the Secrets that store the version of this name.
     pub fn secret_names(&self, version: &str) -> impl Iterator<Item = String> {
         let pieces = self.templates.iter().chain(&self.globalizations);
         let own = secret_name(version);
@@ -265,7 +259,7 @@ impl Index {
     }
 }
 
-/// The Secret that holds a piece of a kind, or the piece's compressed size if that is too large.
+/// Returns the Secret that stores a piece, or the piece's compressed size if it is too large.
 pub(crate) fn secret(
     namespace: &str,
     subscription: &Value,
@@ -274,29 +268,30 @@ pub(crate) fn secret(
     content: &Value,
 ) -> Result<Value, usize> {
     let packed = pack(content);
-    if packed.len() > PIECE_LIMIT {
+    if packed.len() > MAX_PIECE_BYTES {
         return Err(packed.len());
     }
-    let (created_by, by) = names::created_by();
-    let of = format!("{}/{}", meta::namespace(subscription), meta::name(subscription));
+    let (created_by, creator) = names::created_by();
+    let owner = format!("{}/{}", meta::namespace(subscription), meta::name(subscription));
     Ok(json!({
         "apiVersion": kubernetes::SECRETS.api_version(), "kind": kubernetes::SECRETS.kind,
         "type": rollouts::REVISION_TYPE, "immutable": true,
         "metadata": {
             "namespace": namespace, "name": secret_name(piece),
-            "labels": {created_by: by, labels::REVISION: kind, labels::SUBSCRIPTION_UID: meta::uid(subscription)},
-            "annotations": {annotations::REVISION_OF: of},
+            "labels": {created_by: creator, labels::REVISION: kind, labels::SUBSCRIPTION_UID: meta::uid(subscription)},
+            "annotations": {annotations::REVISION_OF: owner},
         },
         "data": {KEY: secret::encode(packed)},
     }))
 }
 
-/// The name of the Secret that holds a piece.
+/// Returns the name of the Secret that stores a piece.
 pub fn secret_name(piece: &str) -> String {
     format!("{PREFIX}{piece}")
 }
 
-/// What of a template is distributed: of a Manifest what it wraps, of a chart all but what its use changes.
+/// Returns the delivered part of a template: a Manifest's object, or a chart without the fields that change when it is
+/// used.
 fn content_of(template: &Value) -> Value {
     if meta::kind(template) == feed::HELM_CHART {
         let frozen = chart::frozen(template);
@@ -312,16 +307,17 @@ fn content_of(template: &Value) -> Value {
     })
 }
 
-/// The Globalizations of a version, with an age that keeps them in their order: their own says nothing about content.
-fn aged(mut globalizations: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
+/// Gives Globalizations synthetic creation timestamps that preserve their order. The real ones are not part of the
+/// content.
+fn with_order(mut globalizations: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
     for (index, it) in globalizations.iter_mut().enumerate() {
         Arc::make_mut(it)["metadata"]["creationTimestamp"] = json!(format!("{index:06}"));
     }
     globalizations
 }
 
-/// The same without that age.
-fn ageless(content: &Value) -> Value {
+/// Removes the synthetic creation timestamp.
+fn without_order(content: &Value) -> Value {
     let mut content = content.clone();
     if meta::kind(&content) == apps::GLOBALIZATIONS.kind {
         meta::ensure_metadata(&mut content).remove("creationTimestamp");
@@ -329,7 +325,7 @@ fn ageless(content: &Value) -> Value {
     content
 }
 
-/// The name of a piece of a Subscription's. Maps are in the order of their keys, so equal content is equal text.
+/// Returns the name of a Subscription's piece. Map keys are sorted, so equal content serializes equally.
 pub(crate) fn digest(uid: &str, content: &Value) -> String {
     let mut hash = Sha256::new();
     hash.update(uid);
@@ -352,20 +348,20 @@ pub(crate) fn unpack(
     piece: &str,
     uid: &str,
     get: &dyn Fn(&str) -> Option<Arc<Value>>,
-) -> Result<Value, Unreadable> {
+) -> Result<Value, LoadError> {
     let name = secret_name(piece);
     let Some(found) = get(&name) else {
-        return Err(Unreadable::Missing(name));
+        return Err(LoadError::Missing(name));
     };
-    let read = || -> Option<Value> {
+    let decode = || -> Option<Value> {
         let mut text = String::new();
         let packed = secret::bytes(&found, KEY)?;
         let mut decoder = GzDecoder::new(packed.as_slice()).take(UNPACKED_LIMIT);
         decoder.read_to_string(&mut text).ok()?;
         serde_json::from_str(&text).ok()
     };
-    let content = read().filter(|content| digest(uid, content) == piece);
-    content.ok_or(Unreadable::Forged(name))
+    let content = decode().filter(|content| digest(uid, content) == piece);
+    content.ok_or(LoadError::Corrupt(name))
 }
 
 #[cfg(test)]

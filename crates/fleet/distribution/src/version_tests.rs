@@ -1,4 +1,4 @@
-//! Versions, kept and read again.
+//! Tests of storing and loading versions.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -43,26 +43,26 @@ fn globalization(name: &str, age: u32, value: &str) -> Arc<Value> {
     }))
 }
 
-/// Of the feeds, with the text in each template.
+/// Returns the version of a Subscription whose templates all contain `text`.
 fn version(subscription: &Value, text: &str, globalizations: &[Arc<Value>]) -> Version {
     let template = |feed: &Feed| {
         let chart = if feed.is_chart() { "chart-" } else { "" };
         Some(Arc::new(template(&format!("{chart}{}", feed.name), text)))
     };
-    Version::of(subscription, &template, globalizations).unwrap()
+    Version::current(subscription, &template, globalizations).unwrap()
 }
 
 /// Secrets by their names.
 #[derive(Default)]
-struct Kept(RefCell<BTreeMap<String, Arc<Value>>>);
+struct Store(RefCell<BTreeMap<String, Arc<Value>>>);
 
-impl Kept {
+impl Store {
     fn get(&self, name: &str) -> Option<Arc<Value>> {
         self.0.borrow().get(name).cloned()
     }
 
-    /// Keeps a version; answers how many Secrets were new.
-    fn keep(&self, subscription: &Value, version: &Version) -> usize {
+    /// Stores a version and returns the number of new Secrets.
+    fn save(&self, subscription: &Value, version: &Version) -> usize {
         let secrets = version.secrets("reserved", subscription, &|name| self.get(name).is_some());
         let secrets = secrets.unwrap();
         for secret in &secrets {
@@ -79,36 +79,36 @@ impl Kept {
 }
 
 #[test]
-fn what_is_kept_is_what_is_read() {
+fn versions_round_trip() {
     let subscription = subscription("u", &["a", "chart-b", "a"]);
     let globalizations = [
         globalization("late", 9, "{data: {y: 1}}"),
         globalization("early", 1, "{data: {y: 2}}"),
     ];
-    let kept = Kept::default();
+    let store = Store::default();
     let one = version(&subscription, "1", &globalizations);
     assert_eq!(
-        kept.keep(&subscription, &one),
+        store.save(&subscription, &one),
         5,
         "two templates, two policies, the index"
     );
-    assert_eq!(kept.keep(&subscription, &one), 0);
-    let read = Version::load(one.name(), &subscription, &|name| kept.get(name)).unwrap();
-    assert_eq!(read, one);
-    let names: Vec<&str> = read.globalizations().iter().map(|it| meta::name(it)).collect();
+    assert_eq!(store.save(&subscription, &one), 0);
+    let loaded = Version::load(one.name(), &subscription, &|name| store.get(name)).unwrap();
+    assert_eq!(loaded, one);
+    let names: Vec<&str> = loaded.globalizations().iter().map(|it| meta::name(it)).collect();
     assert_eq!(names, ["early", "late"], "in the order in which they are applied");
-    let index = Index::load(one.name(), &subscription, &|name| kept.get(name)).unwrap();
-    let named: BTreeSet<String> = index.secret_names(one.name()).collect();
-    assert!(named.iter().eq(kept.0.borrow().keys()), "{named:?}");
-    // What did not change is shared.
+    let index = Index::load(one.name(), &subscription, &|name| store.get(name)).unwrap();
+    let referenced: BTreeSet<String> = index.secret_names(one.name()).collect();
+    assert!(referenced.iter().eq(store.0.borrow().keys()), "{referenced:?}");
+    // Unchanged pieces are shared.
     let changed = globalization("late", 9, "{data: {y: 3}}");
     let two = version(&subscription, "1", &[changed, Arc::clone(&globalizations[1])]);
     assert_ne!(two.name(), one.name());
-    assert_eq!(kept.keep(&subscription, &two), 2, "a policy and the index");
+    assert_eq!(store.save(&subscription, &two), 2, "a policy and the index");
 }
 
 #[test]
-fn a_version_is_its_content_and_nothing_else() {
+fn the_name_depends_only_on_the_content() {
     let app = subscription("u", &["a", "chart-b"]);
     let policy = globalization("g", 1, "{}");
     let name = |subscription: &Value, text: &str, policies: &[Arc<Value>]| {
@@ -135,7 +135,7 @@ fn a_version_is_its_content_and_nothing_else() {
         base,
         "a policy of another feed"
     );
-    for (what, other) in [
+    for (case, other) in [
         ("a template", name(&app, "2", &[Arc::clone(&policy)])),
         (
             "the feeds' order",
@@ -151,14 +151,14 @@ fn a_version_is_its_content_and_nothing_else() {
             name(&subscription("v", &["a", "chart-b"]), "1", &[policy]),
         ),
     ] {
-        assert_ne!(other, base, "{what}");
+        assert_ne!(other, base, "{case}");
     }
 }
 
 #[test]
-fn what_is_missing_is_said() {
+fn reports_missing_templates() {
     let app = subscription("u", &["a", "b"]);
-    let problem = Version::of(&app, &|_| None, &[]).unwrap_err();
+    let problem = Version::current(&app, &|_| None, &[]).unwrap_err();
     assert_eq!(
         problem,
         "ConfigMap foo/a in v1 does not exist; ConfigMap foo/b in v1 does not exist"
@@ -166,58 +166,58 @@ fn what_is_missing_is_said() {
 }
 
 #[test]
-fn nothing_false_is_read() {
+fn rejects_missing_or_corrupt_pieces() {
     let app = subscription("u", &["a"]);
     let one = version(&app, "1", &[]);
-    let kept = Kept::default();
-    kept.keep(&app, &one);
-    let missing = |name: &str| Unreadable::Missing(secret_name(name));
-    let get = |name: &str| kept.get(name);
+    let store = Store::default();
+    store.save(&app, &one);
+    let missing = |name: &str| LoadError::Missing(secret_name(name));
+    let get = |name: &str| store.get(name);
     assert_eq!(Version::load("no-such", &app, &get), Err(missing("no-such")));
     let own = secret_name(one.name());
     assert_eq!(
         Version::load(one.name(), &subscription("v", &["a"]), &get),
-        Err(Unreadable::Forged(own.clone())),
+        Err(LoadError::Corrupt(own.clone())),
         "another Subscription's is not given out"
     );
-    for (what, data) in [
+    for (case, data) in [
         ("other content", secret::encode(pack(&json!({"feeds": []})))),
         ("no gzip", secret::encode("x")),
         ("no base64", "?".to_owned()),
     ] {
-        let mut forged = Value::clone(&kept.get(&own).unwrap());
-        forged["data"] = json!({KEY: data});
-        let forged = Arc::new(forged);
+        let mut corrupt = Value::clone(&store.get(&own).unwrap());
+        corrupt["data"] = json!({KEY: data});
+        let corrupt = Arc::new(corrupt);
         let get = |name: &str| {
             if name == own {
-                Some(Arc::clone(&forged))
+                Some(Arc::clone(&corrupt))
             } else {
-                kept.get(name)
+                store.get(name)
             }
         };
         assert_eq!(
             Version::load(one.name(), &app, &get),
-            Err(Unreadable::Forged(own.clone())),
-            "{what}"
+            Err(LoadError::Corrupt(own.clone())),
+            "{case}"
         );
     }
-    let piece = kept.0.borrow().keys().find(|it| **it != own).unwrap().clone();
-    kept.0.borrow_mut().remove(&piece);
+    let piece = store.0.borrow().keys().find(|it| **it != own).unwrap().clone();
+    store.0.borrow_mut().remove(&piece);
     assert_eq!(
-        Version::load(one.name(), &app, &|name| kept.get(name)),
-        Err(Unreadable::Missing(piece))
+        Version::load(one.name(), &app, &|name| store.get(name)),
+        Err(LoadError::Missing(piece))
     );
 }
 
 #[test]
-fn what_no_secret_can_hold_is_said() {
+fn rejects_a_piece_that_is_too_large() {
     let app = subscription("u", &["a"]);
     // Text that does not compress: hashes of numbers.
     let text: String = (0..80_000_u32).map(|n| digest("x", &json!(n))).collect();
     let too_large = version(&app, &text, &[]).secrets("reserved", &app, &|_| false);
-    let said = too_large.err().map(|error| error.to_string()).unwrap_or_default();
+    let message = too_large.err().map(|error| error.to_string()).unwrap_or_default();
     assert!(
-        said.starts_with("the template of ConfigMap foo/a has ") && said.contains("(limit 1000000)"),
-        "{said}"
+        message.starts_with("the template of ConfigMap foo/a has ") && message.contains("(limit 1000000)"),
+        "{message}"
     );
 }

@@ -1,4 +1,4 @@
-//! A toy API server for tests: carries plans out on a map of objects.
+//! A fake API server for tests, which executes plans against a map of objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use serde_json::{Value, json};
 use crate::action::{Action, Plan};
 
 /// Plural, namespace, name.
-type Place = (String, String, String);
+type Key = (String, String, String);
 
-/// Objects with uids, resource versions and finalizers, and the events that were told.
+/// Objects with UIDs, resource versions and finalizers, and the reasons of the emitted events.
 #[derive(Debug, Default)]
 pub(crate) struct World {
-    objects: BTreeMap<Place, Arc<Value>>,
+    objects: BTreeMap<Key, Arc<Value>>,
     pub(crate) events: Vec<String>,
     version: u64,
 }
 
 impl World {
-    /// Adds or replaces an object as it is, with a uid and a creation time if it has none.
+    /// Adds or replaces an object, setting a UID and a creation timestamp if it has none.
     pub(crate) fn put(&mut self, resource: &ApiResource, mut object: Value) {
         self.version += 1;
         let version = self.version;
@@ -34,15 +34,15 @@ impl World {
         metadata.insert("resourceVersion".into(), json!(version.to_string()));
         object["kind"] = json!(resource.kind);
         object["apiVersion"] = json!(resource.api_version());
-        let place = (
+        let key = (
             resource.plural.to_string(),
             meta::namespace(&object).into(),
             meta::name(&object).into(),
         );
         if meta::is_deleting(&object) && meta::finalizers(&object).next().is_none() {
-            self.objects.remove(&place);
+            self.objects.remove(&key);
         } else {
-            self.objects.insert(place, Arc::new(object));
+            self.objects.insert(key, Arc::new(object));
         }
     }
 
@@ -59,14 +59,14 @@ impl World {
         all.map(|(_, object)| Arc::clone(object)).collect()
     }
 
-    /// Those that carry a label.
+    /// Returns the objects that have a label with this value.
     pub(crate) fn labelled(&self, resource: &ApiResource, key: &str, value: &str) -> Vec<Arc<Value>> {
         let all = self.list(resource).into_iter();
         all.filter(|object| meta::label(object, key) == Some(value))
             .collect()
     }
 
-    /// Marks an object for deletion, or removes it if nothing holds it.
+    /// Marks an object for deletion, or removes it if it has no finalizers.
     pub(crate) fn delete(&mut self, resource: &ApiResource, namespace: &str, name: &str) {
         let mut object = Value::clone(
             self.get(resource, namespace, name)
@@ -76,7 +76,7 @@ impl World {
         self.put(resource, object);
     }
 
-    /// Takes a finalizer off, as its owner would.
+    /// Removes a finalizer, as its controller would.
     pub(crate) fn release(&mut self, resource: &ApiResource, namespace: &str, name: &str, finalizer: &str) {
         let mut object = Value::clone(
             self.get(resource, namespace, name)
@@ -86,13 +86,13 @@ impl World {
         self.put(resource, object);
     }
 
-    /// Carries a plan out; every precondition must hold.
+    /// Executes a plan and asserts its preconditions.
     pub(crate) fn apply(&mut self, plan: &Plan) {
         for action in &plan.actions {
             match action {
                 Action::Create { resource, object } => {
-                    let taken = self.get(resource, meta::namespace(object), meta::name(object));
-                    assert!(taken.is_none(), "{} is created twice", meta::name(object));
+                    let existing = self.get(resource, meta::namespace(object), meta::name(object));
+                    assert!(existing.is_none(), "{} is created twice", meta::name(object));
                     self.put(resource, object.clone());
                 }
                 Action::Patch {
@@ -101,16 +101,20 @@ impl World {
                     patch,
                     ..
                 } => {
-                    let have = self
+                    let current = self
                         .get(resource, &target.namespace, &target.name)
                         .expect("what is patched exists");
                     if let Some(version) = patch["metadata"]["resourceVersion"].as_str() {
-                        assert_eq!(version, meta::resource_version(have), "planned from an old state");
+                        assert_eq!(
+                            version,
+                            meta::resource_version(current),
+                            "planned from an old state"
+                        );
                     }
-                    let mut object = Value::clone(have);
+                    let mut object = Value::clone(current);
                     patch::merge_patch(&mut object, patch);
-                    if object["spec"] != have["spec"] {
-                        object["metadata"]["generation"] = json!(meta::generation(have) + 1);
+                    if object["spec"] != current["spec"] {
+                        object["metadata"]["generation"] = json!(meta::generation(current) + 1);
                     }
                     self.put(resource, object);
                 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use api::entry::{self, Entry};
 use api::{annotations, apps, clusters, labels};
-use distribution::deferred::{self, InForce};
+use distribution::deferred::{self, EffectiveOverrides};
 use distribution::overrides::Overrides;
 use distribution::pack::Packing;
-use distribution::replicas::{OwnKind, OwnKinds};
+use distribution::replicas::{CustomKind, CustomKinds};
 use distribution::{
     Action, Feed, FeedIndex, Next, Target, base, change_set, division, inventory, subscription,
 };
@@ -77,7 +77,7 @@ impl LiveState {
 /// How the hub's scheduler and controllers are configured.
 pub(super) struct SimulationConfig<'a> {
     pub(super) placement: &'a Config,
-    pub(super) own_kinds: &'a [OwnKind],
+    pub(super) own_kinds: &'a [CustomKind],
     /// The time at which the scheduler decides.
     pub(super) now: Option<Timestamp>,
 }
@@ -183,7 +183,7 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<String> {
             .flat_map(|it| api::change_set::completed(it));
         taken.any(|it| it == set)
     };
-    let sets = change_set::standing(after, &related, &carriers, &was_complete).incomplete;
+    let sets = change_set::state(after, &related, &carriers, &was_complete).incomplete;
     sets.iter()
         .map(|set| format!("These changes would be held: {set}."))
         .collect()
@@ -198,12 +198,12 @@ fn inventory_after(
     notes: &mut Vec<String>,
 ) -> Option<Value> {
     let inferred = live.inventory.as_ref().into_iter().flat_map(inferred_kinds);
-    let own_kinds: OwnKinds = inferred.chain(config.own_kinds.iter().cloned()).collect();
+    let own_kinds: CustomKinds = inferred.chain(config.own_kinds.iter().cloned()).collect();
     let plan = inventory::plan(&inventory::View {
         subscription: after,
         inventory: live.inventory.as_ref(),
         template: &|feed| hub_objects.templates.get(feed).cloned(),
-        own_kinds: &own_kinds,
+        custom_kinds: &own_kinds,
     });
     if let Next::Blocked(reason) = &plan.next {
         notes.push(format!("The division of replicas does not change: {reason}."));
@@ -214,7 +214,7 @@ fn inventory_after(
 }
 
 /// Returns the custom kinds that the controllers already divide, according to an inventory.
-fn inferred_kinds(inventory: &Value) -> Vec<OwnKind> {
+fn inferred_kinds(inventory: &Value) -> Vec<CustomKind> {
     let feeds = inventory["spec"]["feeds"].as_array().into_iter().flatten();
     feeds
         .filter_map(|entry| {
@@ -441,9 +441,9 @@ fn bases_after(after: &Value, live: &LiveState, hub_objects: &HubObjects) -> Vec
         bases: &live.bases,
         template: &|feed| hub_objects.templates.get(feed).cloned(),
         // Show the final state, however long a move is held.
-        stays: &|_| None,
+        hold_reason: &|_| None,
         is_taken: &|_, _| false,
-        standing: &change_set::Standing::default(),
+        change_sets: &change_set::ChangeSetState::default(),
     });
     apply_actions(live.bases.clone(), &apps::BASES, plan.actions)
 }
@@ -473,7 +473,7 @@ fn descriptions_after(
         let current = by_base
             .remove(&(namespace, meta::uid(object)))
             .unwrap_or_default();
-        let division = division::of(Some(after), inventory, namespace);
+        let division = division::for_cluster(Some(after), inventory, namespace);
         let none = Vec::new();
         let mut overrides = Overrides {
             globalizations: &hub_objects.globalizations,
@@ -516,7 +516,7 @@ fn in_force(
     overrides: &Overrides<'_>,
     live: &LiveState,
     hub_objects: &HubObjects,
-) -> InForce {
+) -> EffectiveOverrides {
     let feeds = Feed::all_from_spec(base);
     let templates = feeds
         .iter()
@@ -531,7 +531,7 @@ fn in_force(
         // These two are used only for a feed that the Base has no record of, and such a feed has no waiting override
         // edit.
         descriptions: &Vec::new,
-        changes: &|_| BTreeSet::new(),
+        changed_feeds: &|_| BTreeSet::new(),
         secret: &|name| {
             live.stored_overrides
                 .iter()

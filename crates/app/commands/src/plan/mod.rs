@@ -20,7 +20,7 @@ use api::apps::{
 use api::clusters::MANAGED_CLUSTERS;
 use api::{annotations, finalizers, kubernetes, labels, names};
 use distribution::protection::{self, InUse};
-use distribution::replicas::OwnKind;
+use distribution::replicas::CustomKind;
 use distribution::{Feed, FeedIndex, Next, deferred};
 use kubeio::{DeleteOptions, DryRun, ListOptions};
 use machinery::{ApiResource, meta};
@@ -49,7 +49,7 @@ pub struct PlanOptions {
     /// The scheduler's configuration.
     pub placement: Config,
     /// Custom kinds that can be divided. Those that are already divided are inferred.
-    pub own_kinds: Vec<OwnKind>,
+    pub own_kinds: Vec<CustomKind>,
     /// The time at which the scheduler decides. If `None`, every cluster that is not ready counts as lost.
     pub now: Option<jiff::Timestamp>,
     /// The Subscription that `apply --subscription` or `delete --subscription` would write too.
@@ -557,7 +557,7 @@ async fn read_live_state(hub: &Hub, subscription: &Value) -> Result<LiveState, E
         ..LiveState::default()
     };
     if read_live_state.has_waiting_overrides() {
-        let selector = format!("{selector},{}={}", labels::REVISION, deferred::PIECE);
+        let selector = format!("{selector},{}={}", labels::REVISION, deferred::REVISION_KIND);
         match list(hub, &kubernetes::SECRETS, None, &selector).await {
             Ok(secrets) => read_live_state.stored_overrides = secrets,
             Err(error) => hub.warn(&format!(

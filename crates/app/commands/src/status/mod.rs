@@ -255,7 +255,7 @@ fn nothing_to_read_error(hub: &Hub, skipped: &[String]) -> Error {
 async fn read_overrides(reader: &mut Reader<'_>, snapshot: &mut Snapshot) -> Result<(), Error> {
     snapshot.globalizations = reader.all(&GLOBALIZATIONS).await?;
     snapshot.localizations = reader.all(&LOCALIZATIONS).await?;
-    snapshot.localizations.retain(|it| !division::is_made_here(it));
+    snapshot.localizations.retain(|it| !division::is_generated(it));
     if snapshot.globalizations.is_empty() && snapshot.localizations.is_empty() {
         return Ok(());
     }

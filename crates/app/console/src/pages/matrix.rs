@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::feed::Feed;
-use distribution::status::{FeedState, in_cluster};
+use distribution::status::{FeedState, feed_states};
 use machinery::meta;
 use overview::FeedStatus;
 use serde_json::Value;
@@ -24,7 +24,7 @@ pub(super) fn states(
     cluster: &Arc<Value>,
     descriptions: &[Arc<Value>],
 ) -> Vec<FeedState> {
-    let mut states = in_cluster(subscription, feeds, cluster, descriptions);
+    let mut states = feed_states(subscription, feeds, cluster, descriptions);
     for (feed, state) in feeds.iter().zip(&mut states) {
         state.cause = state.cause.take().map(|it| own_cause(feed, &it));
     }

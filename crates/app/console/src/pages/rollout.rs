@@ -54,7 +54,7 @@ fn wave(wave: &Value, phase: Option<RolloutPhase>) -> Wave {
 
 pub(super) fn section(subscription: &Value, rollout: &Value) -> Section {
     let status = &rollout["status"];
-    let version = |field: &str| distribution::rollout::short(text(&status[field]));
+    let version = |field: &str| distribution::rollout::short_version(text(&status[field]));
     let versions = [
         ("target", "targetVersion"),
         ("stable", "stableVersion"),

@@ -345,7 +345,7 @@ pub(crate) struct PlanArgs {
     /// A custom kind whose replicas can be divided, as given to the controllers: `KIND.GROUP=REPLICAS[:TEMPLATE]`. Not
     /// needed for kinds that the Subscription already divides. May be repeated.
     #[arg(long, value_name = "KIND")]
-    pub(crate) replica_path: Vec<controllers::OwnKind>,
+    pub(crate) replica_path: Vec<controllers::CustomKind>,
     #[command(flatten)]
     pub(crate) validate: ValidateArgs,
     #[command(flatten)]

@@ -109,7 +109,7 @@ pub(crate) struct ControllersArgs {
     /// A custom kind whose replicas can be divided, as `KIND.GROUP=REPLICAS[:TEMPLATE]` with JSON pointers to the
     /// replica count and the pod template, such as Rollout.argoproj.io=/spec/replicas:/spec/template. May be repeated.
     #[arg(long, value_name = "KIND")]
-    pub(crate) replica_path: Vec<controllers::OwnKind>,
+    pub(crate) replica_path: Vec<controllers::CustomKind>,
     /// The kubeconfig of a Cluster API management cluster. Its workload clusters join automatically, as configured in
     /// its Secret capi-system/clusternet-cluster-api (see docs/cluster-api.md).
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CLUSTER_API_KUBECONFIG")]

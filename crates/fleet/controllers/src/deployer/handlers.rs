@@ -178,7 +178,7 @@ impl Deployer {
                 self.queue.add(Job::Base(key));
             }
             // The member can remove its labels and owner references, so also find the Base by name.
-            if let Some(base) = distribution::base::name_of_base(&change.key.name) {
+            if let Some(base) = distribution::base::base_name(&change.key.name) {
                 self.queue
                     .add(Job::Base(ObjectKey::new(&*change.key.namespace, base)));
             }
@@ -285,7 +285,7 @@ impl Deployer {
             self.queue.add(Job::Policy(change.key.clone()));
         }
         self.handle_change_sets(change);
-        let is_generated = distribution::division::is_made_here(change.object());
+        let is_generated = distribution::division::is_generated(change.object());
         if is_generated && let Some(owner) = meta::controller(change.object()) {
             self.queue
                 .add(Job::Base(ObjectKey::new(&*change.key.namespace, owner.name)));
@@ -422,7 +422,7 @@ impl Deployer {
                 .descriptions
                 .keys(&[IndexKey::Payload(digest.clone())]);
             for user in users {
-                if let Some(base) = distribution::base::name_of_base(&user.name) {
+                if let Some(base) = distribution::base::base_name(&user.name) {
                     self.queue.add(Job::Base(ObjectKey::new(&*user.namespace, base)));
                 }
             }
@@ -497,7 +497,7 @@ impl Deployer {
         };
         let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get(Some(namespace), name);
         let is_override =
-            meta::label(change.object(), labels::REVISION) == Some(distribution::deferred::PIECE);
+            meta::label(change.object(), labels::REVISION) == Some(distribution::deferred::REVISION_KIND);
         match subscription {
             // A Base stores its overrides itself, and does so again if one is deleted.
             Some(subscription) if is_override => {
@@ -507,7 +507,7 @@ impl Deployer {
                     let bases = self.indexes().bases.find(&uid);
                     for base in bases
                         .iter()
-                        .filter(|it| distribution::deferred::needs(it, &change.key.name))
+                        .filter(|it| distribution::deferred::needs_secret(it, &change.key.name))
                     {
                         self.queue.add(Job::Base(ObjectKey::of(base)));
                     }
@@ -586,7 +586,7 @@ fn uid_key(object: &Value, key: &str) -> IndexKey {
 fn delivered_metadata(template: &Value) -> Option<[Value; 2]> {
     (meta::kind(template) == distribution::feed::HELM_CHART).then(|| {
         let mut labels = meta::labels(template).cloned().unwrap_or_default();
-        labels.retain(|key, value| !distribution::labels::names_a_user(key, value));
+        labels.retain(|key, value| !distribution::labels::is_reference_label(key, value));
         [labels.into(), template["metadata"]["annotations"].clone()]
     })
 }

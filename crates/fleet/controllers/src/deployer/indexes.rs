@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::{annotations, apps, entry, kubernetes, labels, payloads, rollouts};
-use distribution::moves::Tally;
+use distribution::moves::ReplicaCounts;
 use distribution::{Feed, FeedIndex};
 use kubeio::{Changes, ObjectKey};
 use machinery::meta;
@@ -20,7 +20,7 @@ pub(crate) struct Indexes {
     /// By their own UID, their Subscription's UID and feed.
     pub(crate) bases: Index,
     /// By referenced payload, and by the Base and Subscription UID labels, which the member can modify.
-    pub(crate) descriptions: Index<Arc<Tally>>,
+    pub(crate) descriptions: Index<Arc<ReplicaCounts>>,
     /// By the Description's uid.
     pub(crate) releases: Index,
     /// By feed.
@@ -47,7 +47,7 @@ impl Indexes {
             subscriptions: Index::new(shared.cache(&apps::SUBSCRIPTIONS), subscription_keys),
             bases: Index::new(shared.cache(&apps::BASES), base_keys),
             descriptions: Index::keeping(shared.cache(&apps::DESCRIPTIONS), description_keys, |it| {
-                Arc::new(Tally::of(it))
+                Arc::new(ReplicaCounts::new(it))
             }),
             releases: Index::new(shared.cache(&apps::HELM_RELEASES), release_keys),
             localizations: Index::new(shared.cache(&apps::LOCALIZATIONS), policy_keys),
@@ -107,7 +107,7 @@ impl Indexes {
 
     /// Returns the tallies of a Subscription's Descriptions in the namespaces of its Bases. Descriptions elsewhere only
     /// claim to belong to it.
-    pub(crate) fn tallies(&self, subscription: &Value) -> Vec<Arc<Tally>> {
+    pub(crate) fn tallies(&self, subscription: &Value) -> Vec<Arc<ReplicaCounts>> {
         let uid = IndexKey::Uid(meta::uid(subscription).to_owned());
         let bases = self.bases.find(&uid);
         let namespaces: BTreeSet<&str> = bases.iter().map(|base| meta::namespace(base)).collect();

@@ -19,7 +19,7 @@ use std::time::Duration;
 use api::entry::Digest;
 use api::{apps, clusters, kubernetes, payloads, rollouts};
 use distribution::protection::InUse;
-use distribution::replicas::OwnKinds;
+use distribution::replicas::CustomKinds;
 use distribution::version::Version;
 use kubeio::{Changes, ObjectKey, Queue, QueueOptions};
 use machinery::ApiResource;
@@ -65,7 +65,7 @@ pub(crate) struct Deployer {
     queue: Queue<Job>,
     /// Whether this controller creates FeedInventories.
     feed_inventory: bool,
-    own_kinds: OwnKinds,
+    own_kinds: CustomKinds,
     in_use: InUse,
     settle: Settle,
     waits: Waits,

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use api::entry::Digest;
 use api::{apps, clusters, kubernetes, labels, payloads, reasons};
-use distribution::change_set::Standing;
-use distribution::deferred::InForce;
+use distribution::change_set::ChangeSetState;
+use distribution::deferred::EffectiveOverrides;
 use distribution::division::Division;
-use distribution::moves::Situation;
+use distribution::moves::MoveContext;
 use distribution::overrides::Overrides;
 use distribution::pack::{self, Packing};
 use distribution::{
-    EventKind, Feed, Next, base, deferred, description, division, floor, inventory, payload, policy,
+    EventKind, Feed, Next, base, deferred, description, division, inventory, min_available, payload, policy,
     protection, release, stateful, status, subscription, undivided,
 };
 use jiff::Timestamp;
@@ -55,7 +55,7 @@ impl Deployer {
             }
         }
         let job = Job::Subscription(key.clone());
-        if floor::Floor::of(&object).is_some() {
+        if min_available::MinAvailable::from_subscription(&object).is_some() {
             self.waits.begin(uid, &job);
         }
         let (bases, templates) = {
@@ -69,11 +69,11 @@ impl Deployer {
         let is_retained = Cell::new(false);
         let mut plan = subscription::plan(&subscription::View {
             subscription: &object,
-            standing: &change_sets,
+            change_sets: &change_sets,
             namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_leaving(name)),
             bases: &bases,
             template: &|feed| lookup(&templates, feed),
-            stays: &|base| {
+            hold_reason: &|base| {
                 let reason = self.retain_reason(&object, &change_sets, base);
                 is_retained.set(is_retained.get() || reason.is_some());
                 reason
@@ -132,7 +132,12 @@ impl Deployer {
 
     /// Returns the reason to keep the Base of a cluster that is no longer bound, if any. The Base of a cluster that is
     /// being deleted is never kept.
-    fn retain_reason(&self, subscription: &Value, change_sets: &Standing, base: &Value) -> Option<String> {
+    fn retain_reason(
+        &self,
+        subscription: &Value,
+        change_sets: &ChangeSetState,
+        base: &Value,
+    ) -> Option<String> {
         let cluster_namespace = meta::namespace(base);
         let namespace = self
             .shared
@@ -152,16 +157,16 @@ impl Deployer {
             return Some(incomplete.to_string());
         }
         let inventory = self.inventory_of(subscription);
-        let situation = Situation {
+        let situation = MoveContext {
             subscription,
             inventory: inventory.as_deref(),
             namespace: cluster_namespace,
-            own: &self.descriptions_of(base),
+            descriptions: &self.descriptions_of(base),
             all: &|| self.indexes().tallies(subscription),
             clusters: &|cluster_namespace| self.clusters_of(cluster_namespace),
         };
         let source = self.base_source(base, Some(subscription));
-        let held = floor::stays(&situation, &source.templates(&[]), &self.own_kinds);
+        let held = min_available::holds_for_unbound(&situation, &source.templates(&[]), &self.own_kinds);
         held.first().map(ToString::to_string)
     }
 
@@ -193,22 +198,23 @@ impl Deployer {
         }
         // A Base without a Subscription, such as a hand-made one, is not divided.
         let division = match owner {
-            Some(_) => division::of(subscription.as_deref(), inventory.as_deref(), &key.namespace),
-            None => Division::Whole,
+            Some(_) => division::for_cluster(subscription.as_deref(), inventory.as_deref(), &key.namespace),
+            None => Division::Undivided,
         };
         let source = self.base_source(&object, subscription.as_deref());
         let mut rendered = source.templates(&templates);
         let (division, withheld) = match subscription.as_deref() {
             Some(subscription) => {
-                let situation = Situation {
+                let situation = MoveContext {
                     subscription,
                     inventory: inventory.as_deref(),
                     namespace: &key.namespace,
-                    own: &descriptions,
+                    descriptions: &descriptions,
                     all: &|| self.indexes().tallies(subscription),
                     clusters: &|namespace| self.clusters_of(namespace),
                 };
-                let division = undivided::complete(&situation, &rendered, &self.own_kinds, division);
+                let division =
+                    undivided::fill_missing_shares(&situation, &rendered, &self.own_kinds, division);
                 self.delay_moves(&situation, &rendered, Job::Base(key.clone()), division)
             }
             None => (division, Vec::new()),
@@ -216,7 +222,7 @@ impl Deployer {
         rendered.retain(|(feed, _)| !withheld.contains(feed));
         let in_force = match subscription.as_deref() {
             Some(subscription) => self.in_force(&object, subscription, &rendered, source.version()),
-            None => InForce {
+            None => EffectiveOverrides {
                 globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
                 localizations: self
                     .shared
@@ -243,7 +249,7 @@ impl Deployer {
                 packing: &Packing {
                     stored: payloads.has_synced().then_some(&is_stored),
                     seal: Some(&*self.sealer),
-                    refused: self.rejected_size(),
+                    rejected_size: self.rejected_size(),
                 },
             },
             &withheld,
@@ -273,7 +279,7 @@ impl Deployer {
     /// division for now, and the undivided feeds to withhold.
     fn delay_moves(
         &self,
-        situation: &Situation<'_>,
+        situation: &MoveContext<'_>,
         rendered: &[(&Feed, &Value)],
         job: Job,
         division: Division,
@@ -281,7 +287,7 @@ impl Deployer {
         let subscription = situation.subscription;
         self.waits.begin(meta::uid(subscription), &job);
         let (division, delayed) = stateful::delay(situation, rendered, division);
-        let (division, held) = floor::hold(situation, division);
+        let (division, held) = min_available::hold(situation, division);
         if delayed.is_empty() && held.is_empty() {
             self.waits.end(meta::uid(subscription), &job);
         }
@@ -304,8 +310,8 @@ impl Deployer {
         self.waits.begin(uid, &job);
         let mut found = self.indexes().subscriptions.find(&IndexKey::Uid(uid.to_owned()));
         let subscription = found.pop().filter(|it| !meta::is_deleting(it));
-        let remaining =
-            subscription.and_then(|it| stateful::left(self.inventory_of(&it).as_deref(), description));
+        let remaining = subscription
+            .and_then(|it| stateful::possibly_running(self.inventory_of(&it).as_deref(), description));
         if remaining.is_none() {
             self.waits.end(uid, &job);
         }
@@ -343,7 +349,7 @@ impl Deployer {
             unready_for: clusters
                 .first()
                 .map_or(Duration::ZERO, |it| unready_for(it, self.shared.env.now())),
-            left: remaining.as_ref(),
+            stateful_feed: remaining.as_ref(),
         };
         if meta::is_deleting(&object) {
             let plan = description::plan(&view);
@@ -354,7 +360,7 @@ impl Deployer {
         let plan = release::plan(&release::View {
             description: &object,
             releases: &releases,
-            named: &|name| {
+            get_release: &|name| {
                 let all = self.shared.cache(&apps::HELM_RELEASES);
                 all.get(Some(&*key.namespace), name)
             },
@@ -375,7 +381,7 @@ impl Deployer {
             return Outcome::Done;
         };
         let plan = payload::plan(&payload::View {
-            pieces: &chunks,
+            chunks: &chunks,
             is_used,
             now: self.shared.env.now(),
         });
@@ -427,7 +433,7 @@ impl Deployer {
             subscription: &object,
             inventory: current.as_deref(),
             template: &|feed| lookup(&templates, feed),
-            own_kinds: &self.own_kinds,
+            custom_kinds: &self.own_kinds,
         });
         self.execute(&object, reasons::FEED_INVENTORY_NOT_SYNCED, plan)
             .await
@@ -481,7 +487,7 @@ impl Deployer {
     }
 
     pub(super) async fn execute(&self, object: &Value, reason: &str, plan: distribution::Plan) -> Outcome {
-        let (next, size) = (plan.next.clone(), pack::doubtful(&plan));
+        let (next, size) = (plan.next.clone(), pack::oversize_candidate(&plan));
         if let Err(failed) = self.shared.context.execute_actions(plan.actions).await {
             let (failure_reason, error) = (
                 distribution::action::failure_reason(&failed.action, object),

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use api::{apps, clusters, kubernetes, reasons, rollouts};
 use distribution::base::{self, Content};
-use distribution::deferred::{self, InForce};
+use distribution::deferred::{self, EffectiveOverrides};
 use distribution::division::Division;
-use distribution::moves::Situation;
+use distribution::moves::MoveContext;
 use distribution::overrides::Overrides;
 use distribution::pack::Packing;
-use distribution::rollout::{self, Told};
+use distribution::rollout::{self, Assignment};
 use distribution::version::Version;
 use distribution::{Feed, undivided};
 use kubeio::{ObjectKey, Outcome};
@@ -113,7 +113,7 @@ impl Deployer {
             },
             template: &|feed| lookup(&templates, feed),
             globalizations: &self.shared.cache(&apps::GLOBALIZATIONS).list(),
-            changes: &|base, version| {
+            changed_feeds: &|base, version| {
                 let Some(subscription) = subscription.as_deref() else {
                     return BTreeSet::new();
                 };
@@ -125,7 +125,7 @@ impl Deployer {
             reserved_namespace: &self.reserved_namespace,
             now: self.shared.env.now(),
         });
-        let event_object = rollout::in_charge(&rollouts).map_or_else(
+        let event_object = rollout::active(&rollouts).map_or_else(
             || json!({"kind": kubernetes::SECRETS.kind, "metadata": {"namespace": self.reserved_namespace}}),
             |it| Value::clone(it),
         );
@@ -140,7 +140,7 @@ impl Deployer {
         subscription: &Value,
         rendered: &[(&Feed, &Value)],
         version: Option<&Version>,
-    ) -> InForce {
+    ) -> EffectiveOverrides {
         let key = ObjectKey::of(base);
         let globalizations = version.map_or_else(
             || {
@@ -169,7 +169,7 @@ impl Deployer {
             },
             is_versioned: version.is_some(),
             descriptions: &|| self.descriptions_of(base),
-            changes: &|in_force| self.changes(base, subscription, rendered, in_force),
+            changed_feeds: &|in_force| self.changes(base, subscription, rendered, in_force),
             secret: &|name| self.revision_secret(name),
             reserved_namespace: &self.reserved_namespace,
         })
@@ -187,21 +187,21 @@ impl Deployer {
         base: &Value,
         subscription: &Value,
         rendered: &[(&Feed, &Value)],
-        in_force: &InForce,
+        in_force: &EffectiveOverrides,
     ) -> BTreeSet<Feed> {
         let namespace = meta::namespace(base);
         let (inventory, descriptions) = (self.inventory_of(subscription), self.descriptions_of(base));
-        let situation = Situation {
+        let situation = MoveContext {
             subscription,
             inventory: inventory.as_deref(),
             namespace,
-            own: &descriptions,
+            descriptions: &descriptions,
             // Without other clusters in view, it takes over no replicas.
             all: &Vec::new,
             clusters: &|namespace| self.clusters_of(namespace),
         };
         let undivided = Division::Shares(Vec::new());
-        let division = undivided::complete(&situation, rendered, &self.own_kinds, undivided);
+        let division = undivided::fill_missing_shares(&situation, rendered, &self.own_kinds, undivided);
         let view = base::View {
             base,
             content: Content::Current,
@@ -216,10 +216,10 @@ impl Deployer {
             packing: &Packing {
                 stored: None,
                 seal: Some(&*self.sealer),
-                refused: self.rejected_size(),
+                rejected_size: self.rejected_size(),
             },
         };
-        base::changes(&view, rendered)
+        base::changed_feeds(&view, rendered)
     }
 
     /// Returns what a Base must be rendered from now.
@@ -231,10 +231,10 @@ impl Deployer {
         let index_key = subscription_key(&key.namespace, &key.name);
         let rollouts = self.indexes().rollouts.find(&index_key);
         let has_synced = self.shared.cache(&rollouts::ROLLOUTS).has_synced();
-        match rollout::told(base, has_synced.then_some(&rollouts)) {
-            Told::Current => BaseSource::Current,
-            Told::Wait(reason) => BaseSource::Held(reason),
-            Told::Version(name) => match self.version(&name, subscription) {
+        match rollout::assignment(base, has_synced.then_some(&rollouts)) {
+            Assignment::Current => BaseSource::Current,
+            Assignment::Wait(reason) => BaseSource::Held(reason),
+            Assignment::Version(name) => match self.version(&name, subscription) {
                 Ok(version) => BaseSource::Version(version),
                 Err(reason) => BaseSource::Held(reason),
             },

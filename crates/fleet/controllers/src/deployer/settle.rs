@@ -8,8 +8,8 @@ use api::apps;
 use api::change_set::{completed, count};
 use clock::settle::{Settling, Window};
 use distribution::Feed;
-use distribution::change_set::{self, Standing};
-use distribution::settled::{Lookup, View, Waiting};
+use distribution::change_set::{self, ChangeSetState};
+use distribution::scheduler_wait::{Lookup, SchedulerWaits, View};
 use kubeio::{Change, ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
@@ -25,7 +25,7 @@ pub(super) struct Settle {
     window: Duration,
     started: Instant,
     edits: Mutex<Settling<String>>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<SchedulerWaits>,
 }
 
 impl Settle {
@@ -46,7 +46,7 @@ impl Settle {
         self.edits.lock().expect("no holder panics")
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, SchedulerWaits> {
         self.waiting.lock().expect("no holder panics")
     }
 
@@ -99,7 +99,7 @@ impl Deployer {
         };
         let now = self.settle.now();
         let is_placed = || self.indexes().descriptions.has(&IndexKey::Uid(uid.to_owned()));
-        let waits = self.settle.waiting().look(uid, &view, is_placed, now);
+        let waits = self.settle.waiting().check(uid, &view, is_placed, now);
         let hold = |reason: &str, outcome: Outcome| {
             let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
             tracing::debug!(
@@ -121,7 +121,7 @@ impl Deployer {
             return hold("the Base does not have the new feeds yet", Outcome::Done);
         }
         if let Some((unsettled, remaining)) = waits {
-            return hold(unsettled.why(), Outcome::After(remaining));
+            return hold(unsettled.message(), Outcome::After(remaining));
         }
         let remaining = self.settle.edits().left(&uid.to_owned(), now)?;
         if is_placed() {
@@ -131,7 +131,7 @@ impl Deployer {
     }
 
     /// Returns the state of the change sets that affect a Subscription.
-    pub(super) fn change_set_state(&self, subscription: &Value) -> Standing {
+    pub(super) fn change_set_state(&self, subscription: &Value) -> ChangeSetState {
         let mut indexes = self.indexes();
         let mut related = Vec::new();
         for feed in Feed::all_from_spec(subscription) {
@@ -139,7 +139,7 @@ impl Deployer {
             related.extend(indexes.policies_in_sets(&feed));
         }
         let indexes = std::cell::RefCell::new(indexes);
-        change_set::standing(
+        change_set::state(
             subscription,
             &related,
             &|set| indexes.borrow_mut().change_set_members(set),

@@ -29,6 +29,6 @@ pub(crate) fn rendered_from(shared: &Shared, helm_release: &Value) -> Option<Val
             .get(Some(meta::namespace(helm_release)), name)
     };
     let description = get(&apps::DESCRIPTIONS, &meta::controller(helm_release)?.name)?;
-    let base = get(&apps::BASES, base::name_of_base(meta::name(&description))?)?;
+    let base = get(&apps::BASES, base::base_name(meta::name(&description))?)?;
     release::rendered_from(&base, &description, helm_release)
 }

@@ -219,7 +219,11 @@ fn expel(view: &View, plan: &mut Plan) {
             && meta::has_finalizer(object, finalizers::APP)
             && let Some(subscription) = view.subscriptions.iter().find(|it| Some(meta::uid(it)) == owner)
         {
-            plan.push(description::left_behind(subscription, object, "it is expelled"));
+            plan.push(description::left_behind_event(
+                subscription,
+                object,
+                "it is expelled",
+            ));
         }
         if meta::finalizers(object).next().is_some() {
             plan.push(Action::patch(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ::deployer::outcome::{self, Problem, Progress};
 use api::{apps, clusters, finalizers, reasons};
-use distribution::sync::{self, Impasse};
+use distribution::sync::{self, PushBlocked};
 use distribution::{Action, Plan, Target};
 use jiff::Timestamp;
 use kubeio::{ObjectKey, Outcome, Queue, QueueOptions};
@@ -109,9 +109,9 @@ fn delivery_error(deployer: sync::Deployer, error: Option<String>, deleting: boo
     match deployer {
         sync::Deployer::Agent => None,
         // The agent finalizes deleted Descriptions itself.
-        sync::Deployer::Nobody(Impasse::Forbidden) if deleting => None,
+        sync::Deployer::Nobody(PushBlocked::Forbidden) if deleting => None,
         sync::Deployer::Nobody(impasse) => Some(impasse.to_string()),
-        sync::Deployer::Parent => error.map(|error| {
+        sync::Deployer::Hub => error.map(|error| {
             let rest = if deleting {
                 "; the applied objects remain in the cluster"
             } else {
@@ -168,20 +168,25 @@ mod tests {
 
     #[test]
     fn explains_why_no_deployer_applies() {
-        use sync::Deployer::{Agent, Nobody, Parent};
+        use sync::Deployer::{Agent, Hub, Nobody};
         for (deployer, error, deleting, expected) in [
             (Agent, Some("no token"), false, None),
-            (Parent, None, false, None),
+            (Hub, None, false, None),
             (
-                Parent,
+                Hub,
                 Some("no token"),
                 false,
                 Some("cannot push to the cluster: no token; until"),
             ),
-            (Parent, Some("no token"), true, Some("remain in the cluster")),
-            (Nobody(Impasse::Forbidden), None, false, Some("AppPusher")),
-            (Nobody(Impasse::Forbidden), None, true, None),
-            (Nobody(Impasse::Unsaid), None, true, Some("has not yet reported")),
+            (Hub, Some("no token"), true, Some("remain in the cluster")),
+            (Nobody(PushBlocked::Forbidden), None, false, Some("AppPusher")),
+            (Nobody(PushBlocked::Forbidden), None, true, None),
+            (
+                Nobody(PushBlocked::NotReported),
+                None,
+                true,
+                Some("has not yet reported"),
+            ),
         ] {
             let message = delivery_error(deployer, error.map(str::to_owned), deleting);
             assert_eq!(

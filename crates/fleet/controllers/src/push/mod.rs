@@ -193,8 +193,8 @@ impl Pusher {
 /// Returns the mode in which the hub deploys to a cluster, if it does.
 fn push_mode(cluster: &Value) -> Option<Mode> {
     match sync::deployer_of(cluster) {
-        sync::Deployer::Parent => Some(Mode::Deploy),
-        sync::Deployer::Agent => sync::parent_prunes(cluster).then_some(Mode::Prune),
+        sync::Deployer::Hub => Some(Mode::Deploy),
+        sync::Deployer::Agent => sync::hub_prunes(cluster).then_some(Mode::Prune),
         sync::Deployer::Nobody(_) => None,
     }
 }

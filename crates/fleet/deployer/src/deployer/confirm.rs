@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::{apps, clusters};
 use charts::spec::Target;
-use distribution::base::{description_names, name_of_base};
+use distribution::base::{base_name, description_names};
 use futures::FutureExt as _;
 use kubeio::{ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
@@ -71,9 +71,8 @@ impl Deployer {
     ) -> Vec<(ObjectId, RemovalResult)> {
         // The cache may not show yet that the application's other Description is being deleted too.
         let mut descriptions = self.descriptions.list();
-        descriptions.retain(|it| {
-            meta::name(it) == key.name || name_of_base(meta::name(it)) != name_of_base(&key.name)
-        });
+        descriptions
+            .retain(|it| meta::name(it) == key.name || base_name(meta::name(it)) != base_name(&key.name));
         let cached = HubState {
             owner: key,
             ids,
@@ -159,7 +158,7 @@ impl Deployer {
 
     /// Requeues the removals that may have waited for a Description's objects or releases.
     pub(super) fn wake_waiting(&self, changed: &ObjectKey) {
-        let base = name_of_base(&changed.name);
+        let base = base_name(&changed.name);
         let siblings = base.into_iter().flat_map(description_names);
         let siblings = siblings.map(|name| ObjectKey::new(&*changed.namespace, name));
         let waiting = siblings

@@ -1,4 +1,4 @@
-//! One bound cluster, and how far it is with a version.
+//! A bound cluster and its progress with a version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,30 +17,29 @@ pub(super) struct Member {
     pub(super) cluster: Arc<Value>,
     pub(super) base: Option<Arc<Value>>,
     pub(super) descriptions: Vec<Arc<Value>>,
-    /// The version that its Base names.
-    pub(super) has: Option<String>,
-    /// Since when it has been waited for.
-    pub(super) waiting: Option<Timestamp>,
-    /// Its last heartbeat at the end of its wave's success time.
+    /// The version in the Base's annotation.
+    pub(super) version: Option<String>,
+    /// When the Rollout started waiting for the cluster to become available.
+    pub(super) waiting_since: Option<Timestamp>,
+    /// The cluster's last heartbeat at the end of its wave's success time.
     pub(super) last_heartbeat: Option<String>,
     pub(super) is_reachable: bool,
-    /// Of how many divided feeds it is to have no replica.
-    pub(super) idle: usize,
+    /// The number of divided feeds of which the cluster has no replicas.
+    pub(super) idle_feeds: usize,
 }
 
-/// How far a cluster is with a version.
+/// A cluster's progress with a version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Not taken in yet, and why if something is wrong.
-    Coming(String),
-    /// Taken in, but this is not available.
+    /// The version is not applied yet, with the reason if there is one.
+    Pending(String),
+    /// The version is applied, but this feed is not available.
     Unavailable(String),
-    /// All is well.
     Available,
 }
 
 impl Member {
-    /// The clusters that a Subscription is bound to, by their names.
+    /// Returns the clusters that a Subscription is bound to, sorted by name.
     pub(super) fn all(
         subscription: &Value,
         all_bases: &[Arc<Value>],
@@ -49,12 +48,12 @@ impl Member {
     ) -> Vec<Self> {
         let mut descriptions: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
         for description in all_descriptions.iter().filter(|it| !meta::is_deleting(it)) {
-            let home = descriptions.entry(meta::namespace(description)).or_default();
-            home.push(Arc::clone(description));
+            let in_namespace = descriptions.entry(meta::namespace(description)).or_default();
+            in_namespace.push(Arc::clone(description));
         }
         let mut bases: BTreeMap<&str, &Arc<Value>> = BTreeMap::new();
         for base in all_bases.iter().filter(|it| !meta::is_deleting(it)) {
-            // Of several, which nobody should make, the newest counts, as for their Subscription.
+            // If there are several Bases, which should not happen, the newest wins, as in the Subscription's plan.
             let age = |it: &Value| (meta::creation_timestamp(it).to_owned(), meta::name(it).to_owned());
             let newest = bases.entry(meta::namespace(base)).or_insert(base);
             if age(newest) < age(base) {
@@ -67,28 +66,28 @@ impl Member {
             .into_iter()
             .flatten()
             .enumerate()
-            .filter_map(|(place, key)| {
+            .filter_map(|(index, key)| {
                 let (namespace, name) = key.as_str()?.split_once('/')?;
                 let cluster = cluster(namespace, name)?;
                 let base = bases.get(namespace).copied().cloned();
-                let noted = |key: &str| base.as_deref().and_then(|it| meta::annotation(it, key));
+                let annotation = |key: &str| base.as_deref().and_then(|it| meta::annotation(it, key));
                 Some(Self {
                     descriptions: descriptions.get(namespace).cloned().unwrap_or_default(),
-                    has: noted(annotations::VERSION).map(str::to_owned),
-                    waiting: noted(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
-                    last_heartbeat: noted(annotations::LAST_HEARTBEAT).map(str::to_owned),
+                    version: annotation(annotations::VERSION).map(str::to_owned),
+                    waiting_since: annotation(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
+                    last_heartbeat: annotation(annotations::LAST_HEARTBEAT).map(str::to_owned),
                     is_reachable: clusters::is_ready(&cluster),
-                    idle: shares.map_or(0, |all| all.values().filter(|it| it[place] == 0).count()),
+                    idle_feeds: shares.map_or(0, |all| all.values().filter(|it| it[index] == 0).count()),
                     base,
                     cluster,
                 })
             })
             .collect();
-        members.sort_by(|a, b| a.place().cmp(&b.place()));
+        members.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         members
     }
 
-    fn place(&self) -> (&str, &str) {
+    fn sort_key(&self) -> (&str, &str) {
         (meta::name(&self.cluster), meta::namespace(&self.cluster))
     }
 
@@ -96,34 +95,34 @@ impl Member {
         meta::name(&self.cluster)
     }
 
-    pub(super) fn is_at(&self, version: &str) -> bool {
-        self.has.as_deref() == Some(version)
+    pub(super) fn is_at(&self, expected: &str) -> bool {
+        self.version.as_deref() == Some(expected)
     }
 
-    /// Whether its cluster has seen its Descriptions as they are.
+    /// Returns whether the cluster has observed its current Descriptions.
     pub(super) fn has_observed(&self) -> bool {
         !self.descriptions.is_empty() && self.descriptions.iter().all(|it| is_observed(it))
     }
 
-    /// Whether it has sent a heartbeat since the first time this was asked. The times are by the cluster's clock, so they
-    /// are only compared with each other.
+    /// Returns whether the cluster has sent a heartbeat since the first call. The timestamps come from the cluster's
+    /// clock, so they are only compared with each other.
     pub(super) fn has_new_heartbeat(&mut self) -> bool {
         let latest = self.cluster["status"]["lastObservedTime"].as_str();
         latest.is_none_or(|latest| self.last_heartbeat.get_or_insert_with(|| latest.to_owned()) != latest)
     }
 
-    /// How far its Descriptions are with a version.
-    pub(super) fn stage(&self, version: &str, index: &Index) -> Stage {
-        // One for the charts, one for the others.
-        let wanted = [true, false]
+    /// Returns the progress of the cluster's Descriptions with a version.
+    pub(super) fn stage(&self, expected: &str, index: &Index) -> Stage {
+        // There is one Description for charts and one for all other feeds.
+        let deployers = [true, false]
             .into_iter()
             .filter(|chart| index.feeds.iter().any(|feed| feed.is_chart() == *chart));
-        if self.descriptions.len() < wanted.count() {
-            return Stage::Coming("its Description does not exist yet".to_owned());
+        if self.descriptions.len() < deployers.count() {
+            return Stage::Pending("its Description does not exist yet".to_owned());
         }
         for description in &self.descriptions {
-            if meta::annotation(description, annotations::VERSION) != Some(version) {
-                return Stage::Coming("its Description has another version".to_owned());
+            if meta::annotation(description, annotations::VERSION) != Some(expected) {
+                return Stage::Pending("its Description has another version".to_owned());
             }
             let status = &description["status"];
             let is_current = is_observed(description);
@@ -131,21 +130,21 @@ impl Member {
                 let reason = status["reason"]
                     .as_str()
                     .filter(|it| is_current && !it.is_empty());
-                return Stage::Coming(reason.unwrap_or("the cluster has not applied it").to_owned());
+                return Stage::Pending(reason.unwrap_or("the cluster has not applied it").to_owned());
             }
         }
         status::first_unavailable(&self.descriptions, &index.feeds)
             .map_or(Stage::Available, Stage::Unavailable)
     }
 
-    /// What its Base is to say in place of what it says.
-    pub(super) fn correction(&self) -> Option<Action> {
+    /// Returns the patch that updates the Base's rollout annotations, if they differ.
+    pub(super) fn base_patch(&self) -> Option<Action> {
         let base = self.base.as_deref()?;
-        let waiting = self.waiting.map(machinery::conditions::time);
+        let waiting_since = self.waiting_since.map(machinery::conditions::time);
         let mut changed = serde_json::Map::new();
         for (key, value) in [
-            (annotations::VERSION, self.has.as_deref()),
-            (annotations::WAITING_SINCE, waiting.as_deref()),
+            (annotations::VERSION, self.version.as_deref()),
+            (annotations::WAITING_SINCE, waiting_since.as_deref()),
             (annotations::LAST_HEARTBEAT, self.last_heartbeat.as_deref()),
         ] {
             if meta::annotation(base, key) != value {
@@ -160,8 +159,8 @@ impl Member {
     }
 }
 
-/// Whether a Description's status is about its current spec. A Clusternet agent does not say which generation it saw.
+/// Returns whether a Description's status is for its current spec. A Clusternet agent reports no generation.
 fn is_observed(description: &Value) -> bool {
-    let seen = &description["status"]["observedGeneration"];
-    seen.is_null() || seen.as_i64() == Some(meta::generation(description))
+    let observed = &description["status"]["observedGeneration"];
+    observed.is_null() || observed.as_i64() == Some(meta::generation(description))
 }

@@ -1,19 +1,19 @@
-//! Rollouts: new content goes through a Subscription's clusters wave by wave, and back if it fails.
+//! Rollouts: new content reaches a Subscription's clusters wave by wave, and is rolled back if it fails.
 //!
-//! What a cluster gets is the version that its Base names in an annotation ([`crate::version`]); a Base that names none
-//! waits. Moving a cluster is changing that annotation. How far all is, is in the Rollout's status and in the Bases: a plan
-//! may be cut off after any of its writes, and the next one goes on from there.
+//! A cluster gets the version in its Base's annotation ([`crate::version`]), and a Base without one waits. Updating a
+//! cluster means changing that annotation. All progress is stored in the Rollout's status and in the Bases, so a plan
+//! can be interrupted after any write and the next one resumes.
 //!
-//! The order of the writes: first the Secrets that keep a version, then the status that names it, then the Bases, and last
-//! goes what nothing names any more.
+//! Writes are ordered: first the Secrets that store a version, then the status that names it, then the Bases, and last
+//! the deletion of unreferenced Secrets.
 
-mod found;
+mod baseline;
+mod conditions;
 mod member;
-mod pass;
+mod reconciler;
 mod spec;
 mod state;
 mod waves;
-mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,34 +28,32 @@ use crate::feed::Feed;
 use crate::version::{Index, Version};
 
 use self::member::Member;
-pub use self::pass::is_final;
-pub use self::spec::Fault;
+pub use self::reconciler::is_final;
+pub use self::spec::SpecError;
 use self::state::State;
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The Subscription, if it is there.
+    /// The Subscription, if it exists.
     pub subscription: Option<&'a Value>,
-    /// Every Rollout that names it.
+    /// All Rollouts that target the Subscription.
     pub rollouts: &'a [Arc<Value>],
-    /// Its Bases.
     pub bases: &'a [Arc<Value>],
-    /// Every Description that carries its uid.
+    /// The Descriptions that are labelled with the Subscription's UID.
     pub descriptions: &'a [Arc<Value>],
-    /// The ManagedCluster of a binding: namespace and name.
+    /// Looks up a ManagedCluster by namespace and name.
     pub cluster: &'a dyn Fn(&str, &str) -> Option<Arc<Value>>,
-    /// The template of a feed.
+    /// Looks up a feed's template.
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
-    /// Every Globalization.
     pub globalizations: &'a [Arc<Value>],
-    /// What a cluster would get anew, otherwise or no more, were its Base made of a version with the replicas that it has.
-    pub changes: &'a dyn Fn(&Value, &Version) -> BTreeSet<Feed>,
-    /// The Secrets that keep versions of it.
+    /// Returns the feeds that would be added, changed or removed if a Base were rendered from a version, keeping its
+    /// current replicas.
+    pub changed_feeds: &'a dyn Fn(&Value, &Version) -> BTreeSet<Feed>,
+    /// The Secrets that store the Subscription's versions.
     pub revisions: &'a [Arc<Value>],
-    /// The namespace of those.
+    /// The namespace of those Secrets.
     pub reserved_namespace: &'a str,
-    /// The time.
     pub now: Timestamp,
 }
 
@@ -66,71 +64,74 @@ impl View<'_> {
     }
 }
 
-/// The Rollout that counts, of all that name one Subscription: the oldest.
-pub fn in_charge(rollouts: &[Arc<Value>]) -> Option<&Arc<Value>> {
+/// Returns the active one of a Subscription's Rollouts, which is the oldest.
+pub fn active(rollouts: &[Arc<Value>]) -> Option<&Arc<Value>> {
     let alive = rollouts.iter().filter(|it| !meta::is_deleting(it));
     alive.min_by_key(|it| (meta::creation_timestamp(it), meta::name(it)))
 }
 
-/// Which wave each bound cluster is in, by its dedicated namespace, as the Rollout in charge has it; nothing without one,
-/// or if that makes no sense.
+/// Returns each bound cluster's wave in the active Rollout, by cluster namespace. The map is empty if there is no
+/// Rollout or it is invalid.
 pub fn waves(
     rollouts: &[Arc<Value>],
     subscription: &Value,
     bases: &[Arc<Value>],
     cluster: &dyn Fn(&str, &str) -> Option<Arc<Value>>,
 ) -> BTreeMap<String, String> {
-    let Some(rollout) = in_charge(rollouts) else {
+    let Some(rollout) = active(rollouts) else {
         return BTreeMap::new();
     };
-    let Ok(spec) = spec::Spec::of(rollout) else {
+    let Ok(spec) = spec::Spec::from_rollout(rollout) else {
         return BTreeMap::new();
     };
     let members = Member::all(subscription, bases, &[], cluster);
-    let target = State::of(rollout).target.unwrap_or_default();
+    let target = State::from_rollout(rollout).target.unwrap_or_default();
     let waves = waves::memberships(&spec.waves, &members, &target);
-    let home = |member: &usize| meta::namespace(&members[*member].cluster).to_owned();
+    let namespace_of = |member: &usize| meta::namespace(&members[*member].cluster).to_owned();
     let members = |(name, members): &(String, Vec<usize>)| -> Vec<(String, String)> {
-        members.iter().map(|it| (home(it), name.clone())).collect()
+        members
+            .iter()
+            .map(|it| (namespace_of(it), name.clone()))
+            .collect()
     };
     waves.iter().flat_map(members).collect()
 }
 
-/// The short form of a version's name, for people.
-pub fn short(version: &str) -> &str {
+/// Returns a version's abbreviated name for display.
+pub fn short_version(version: &str) -> &str {
     version.get(..8).unwrap_or(version)
 }
 
-/// What to do about the Rollouts of a Subscription, and what it is kept for them.
+/// Reconciles a Subscription's Rollouts and the Secrets that store its versions.
 pub fn plan(view: &View<'_>) -> Plan {
-    // Times on the wire are whole seconds.
+    // API timestamps have a resolution of one second.
     let now = Timestamp::from_second(view.now.as_second()).unwrap_or(view.now);
     let view = &View { now, ..*view };
     let mut plan = Plan::default();
-    let chosen = in_charge(view.rollouts);
+    let active_rollout = active(view.rollouts);
     for other in view.rollouts.iter().filter(|it| !meta::is_deleting(it)) {
-        if let Some(chosen) = chosen.filter(|it| meta::uid(it) != meta::uid(other)) {
-            let why = format!(
+        if let Some(active_rollout) = active_rollout.filter(|it| meta::uid(it) != meta::uid(other)) {
+            let message = format!(
                 "ignored: the older Rollout {} controls this Subscription",
-                meta::name(chosen)
+                meta::name(active_rollout)
             );
-            let state = State::of(other).forgotten();
-            report(view, other, state, reasons::ANOTHER_ROLLOUT, why, &mut plan);
+            let state = State::from_rollout(other).reset();
+            report_blocked(view, other, state, reasons::ANOTHER_ROLLOUT, message, &mut plan);
         }
     }
-    let mut kept = Kept::default();
-    match (chosen, view.subscription) {
+    let mut retained = Retained::default();
+    match (active_rollout, view.subscription) {
         (Some(rollout), None) => {
             let subscription = rollout["spec"]["subscription"].as_str().unwrap_or_default();
-            let why = format!("Subscription {subscription} does not exist");
-            // A later one of that name is another.
-            let state = State::of(rollout).forgotten();
-            report(
+            let message = format!("Subscription {subscription} does not exist");
+            // A later Subscription of the same name must start from scratch.
+            let state = State::from_rollout(rollout).reset();
+            report_blocked(
                 view,
                 rollout,
                 state,
                 reasons::SUBSCRIPTION_NOT_FOUND,
-                why,
+                message,
                 &mut plan,
             );
         }
@@ -138,47 +139,47 @@ pub fn plan(view: &View<'_>) -> Plan {
             if meta::is_deleting(subscription) {
                 return plan;
             }
-            match spec::Spec::of(rollout) {
-                Err(fault) => {
-                    let state = State::of(rollout);
-                    let why = fault.to_string();
-                    report(view, rollout, state, reasons::INVALID_ROLLOUT, why, &mut plan);
-                    // What it was about stays as it is.
+            match spec::Spec::from_rollout(rollout) {
+                Err(error) => {
+                    let state = State::from_rollout(rollout);
+                    let message = error.to_string();
+                    report_blocked(view, rollout, state, reasons::INVALID_ROLLOUT, message, &mut plan);
+                    // The stored versions and the Bases are left unchanged.
                     return plan;
                 }
-                Ok(spec) => kept = pass::run(view, rollout, subscription, &spec, &mut plan),
+                Ok(spec) => retained = reconciler::reconcile(view, rollout, subscription, &spec, &mut plan),
             }
         }
         (None, Some(_)) => {
-            let named = view
+            let in_use = view
                 .bases
                 .iter()
                 .filter_map(|it| meta::annotation(it, annotations::VERSION));
-            kept.versions.extend(named.map(str::to_owned));
+            retained.versions.extend(in_use.map(str::to_owned));
         }
         (None, None) => {}
     }
-    collect(view, kept, &mut plan);
+    collect_garbage(view, retained, &mut plan);
     plan
 }
 
-/// What is not to be thrown away.
+/// The versions and Secrets that must not be garbage-collected.
 #[derive(Default)]
-struct Kept {
+struct Retained {
     versions: BTreeSet<String>,
-    /// The Secrets of a version that this plan may only be about to keep.
+    /// The Secrets of versions that this plan may be about to store.
     secrets: BTreeSet<String>,
 }
 
-/// Deletes the Secrets that store neither one of these versions nor an override that is in force.
-fn collect(view: &View<'_>, kept: Kept, plan: &mut Plan) {
-    let Kept {
+/// Deletes the Secrets that store neither a retained version nor an effective override.
+fn collect_garbage(view: &View<'_>, retained: Retained, plan: &mut Plan) {
+    let Retained {
         versions,
         secrets: mut needed,
-    } = kept;
+    } = retained;
     if let Some(subscription) = view.subscription {
         for version in &versions {
-            // One that cannot be read can be of no use any more.
+            // An unreadable version is useless, so its Secrets are not retained.
             if let Ok(index) = Index::load(version, subscription, &|name| view.secret(name)) {
                 needed.extend(index.secret_names(version));
             }
@@ -192,37 +193,45 @@ fn collect(view: &View<'_>, kept: Kept, plan: &mut Plan) {
     }
 }
 
-/// A Rollout that nothing is done for says why.
-fn report(view: &View<'_>, rollout: &Value, mut state: State, reason: &str, why: String, plan: &mut Plan) {
-    state.condition(view, rollout, reasons::PROGRESSING, false, reason, &why);
-    if let Some(write) = state.write(rollout) {
+/// Reports why a Rollout is not acted on.
+fn report_blocked(
+    view: &View<'_>,
+    rollout: &Value,
+    mut state: State,
+    reason: &str,
+    message: String,
+    plan: &mut Plan,
+) {
+    state.set_condition(view, rollout, reasons::PROGRESSING, false, reason, &message);
+    if let Some(write) = state.status_patch(rollout) {
         plan.push(write);
-        plan.push(Action::warning(rollout, reason, why.clone()));
+        plan.push(Action::warning(rollout, reason, message.clone()));
     }
-    plan.next = Next::Blocked(why);
+    plan.next = Next::Blocked(message);
 }
 
-/// What the Rollouts of its Subscription have a Base made of.
+/// The content that a Subscription's Rollouts assign to a Base.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
-    /// What the templates say now.
+pub enum Assignment {
+    /// The current templates.
     Current,
-    /// A version of this name.
+    /// The version of this name.
     Version(String),
-    /// Nothing new for the time being; why.
+    /// No new content for now, for this reason.
     Wait(String),
 }
 
-/// What a Base is to be made of. `rollouts`: all that name its Subscription, or `None` if nobody can tell.
-pub fn told(base: &Value, rollouts: Option<&[Arc<Value>]>) -> Told {
+/// Returns the content to render a Base from. `rollouts` are those that target its Subscription, or `None` if they are
+/// unknown.
+pub fn assignment(base: &Value, rollouts: Option<&[Arc<Value>]>) -> Assignment {
     let version = meta::annotation(base, annotations::VERSION);
-    match (rollouts.map(in_charge), version) {
-        (Some(Some(_)), Some(version)) => Told::Version(version.to_owned()),
+    match (rollouts.map(active), version) {
+        (Some(Some(_)), Some(version)) => Assignment::Version(version.to_owned()),
         (Some(Some(rollout)), None) => {
-            Told::Wait(format!("waiting for its wave of Rollout {}", meta::name(rollout)))
+            Assignment::Wait(format!("waiting for its wave of Rollout {}", meta::name(rollout)))
         }
-        (None, Some(_)) => Told::Wait("cannot determine whether a Rollout exists".to_owned()),
-        (Some(None), _) | (None, None) => Told::Current,
+        (None, Some(_)) => Assignment::Wait("cannot determine whether a Rollout exists".to_owned()),
+        (Some(None), _) | (None, None) => Assignment::Current,
     }
 }
 

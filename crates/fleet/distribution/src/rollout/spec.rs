@@ -1,4 +1,4 @@
-//! What a Rollout asks for, checked.
+//! A Rollout's parsed and validated spec.
 
 use std::time::Duration;
 
@@ -7,18 +7,17 @@ use machinery::cel;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
-/// How long a cluster has to become available, if nothing is said.
-const PROGRESS_DEADLINE: Duration = Duration::from_mins(10);
+const DEFAULT_PROGRESS_DEADLINE: Duration = Duration::from_mins(10);
 
-/// What is wrong with a Rollout.
+/// A validation error in a Rollout's spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("spec.{field}: {problem}")]
-pub struct Fault {
+pub struct SpecError {
     field: String,
     problem: String,
 }
 
-/// A number, or a share of a hundred.
+/// A number or a percentage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Amount {
     Count(usize),
@@ -26,78 +25,76 @@ pub(crate) enum Amount {
 }
 
 impl Amount {
-    /// How many that is of so many, a share being rounded up.
-    pub(crate) fn of(self, all: usize) -> usize {
+    /// Returns the amount out of `total`, rounding a percentage up: 25% of 10 is 3.
+    pub(crate) fn resolve(self, total: usize) -> usize {
         match self {
             Self::Count(count) => count,
-            Self::Percent(share) => all.saturating_mul(share).div_ceil(100),
+            Self::Percent(percent) => total.saturating_mul(percent).div_ceil(100),
         }
     }
 
-    /// Whether so many of so many are more than this.
-    pub(crate) fn is_less_than(self, some: usize, all: usize) -> bool {
+    /// Returns whether `actual` out of `total` exceeds this amount. 20% is exceeded by 1 of 4 but not by 1 of 5.
+    pub(crate) fn is_exceeded_by(self, actual: usize, total: usize) -> bool {
         match self {
-            Self::Count(count) => some > count,
-            Self::Percent(share) => some.saturating_mul(100) > all.saturating_mul(share),
+            Self::Count(count) => actual > count,
+            Self::Percent(percent) => actual.saturating_mul(100) > total.saturating_mul(percent),
         }
     }
 
-    fn parse(value: &Value, field: &str) -> Result<Option<Self>, Fault> {
+    fn parse(value: &Value, field: &str) -> Result<Option<Self>, SpecError> {
         if value.is_null() {
             return Ok(None);
         }
-        let read = || match value.as_str() {
+        let parsed = || match value.as_str() {
             None => Some(Self::Count(usize::try_from(value.as_u64()?).ok()?)),
             Some(text) => match text.strip_suffix('%') {
                 None => text.parse().ok().map(Self::Count),
-                Some(share) => share
+                Some(percent) => percent
                     .parse()
                     .ok()
-                    .filter(|share| *share <= 100)
+                    .filter(|percent| *percent <= 100)
                     .map(Self::Percent),
             },
         };
-        let fault = || Fault {
+        let invalid = || SpecError {
             field: field.to_owned(),
             problem: format!("{value} is neither a number, such as 3, nor a percentage, such as 25%"),
         };
-        read().map(Some).ok_or_else(fault)
+        parsed().map(Some).ok_or_else(invalid)
     }
 }
 
-/// Which clusters a wave takes.
+/// How a wave selects its clusters.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Choice {
+pub(crate) enum Selection {
     Selector(LabelSelector),
     Amount(Amount),
-    /// All that are left.
+    /// All remaining clusters.
     Rest,
 }
 
-/// One wave.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Wave {
     pub(crate) name: String,
-    pub(crate) choice: Choice,
-    /// Whether the rollout goes on when no cluster of the wave can try the version.
+    pub(crate) selection: Selection,
+    /// Whether the rollout continues when no cluster of the wave can run the version.
     pub(crate) is_optional: bool,
 }
 
 impl Wave {
-    pub(crate) fn takes(&self, cluster: &Value) -> bool {
-        match &self.choice {
-            Choice::Selector(selector) => selector.matches(|key| clusters::label(cluster, key)),
-            Choice::Amount(_) | Choice::Rest => true,
+    pub(crate) fn matches(&self, cluster: &Value) -> bool {
+        match &self.selection {
+            Selection::Selector(selector) => selector.matches(|key| clusters::label(cluster, key)),
+            Selection::Amount(_) | Selection::Rest => true,
         }
     }
 }
 
-/// What is asked for.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Spec {
-    /// With the implicit last one.
+    /// The waves, including the implicit last one.
     pub(crate) waves: Vec<Wave>,
-    /// None: all at a time.
+    /// `None` means no limit.
     pub(crate) max_concurrent: Option<Amount>,
     pub(crate) success_time: Duration,
     pub(crate) progress_deadline: Duration,
@@ -107,7 +104,7 @@ pub(crate) struct Spec {
 }
 
 impl Spec {
-    pub(crate) fn of(rollout: &Value) -> Result<Self, Fault> {
+    pub(crate) fn from_rollout(rollout: &Value) -> Result<Self, SpecError> {
         let spec = &rollout["spec"];
         let mut waves = Vec::new();
         for (index, wave) in spec["waves"].as_array().into_iter().flatten().enumerate() {
@@ -115,26 +112,26 @@ impl Spec {
                 Some(name) if !name.is_empty() => name.to_owned(),
                 Some(_) | None => format!("wave-{}", index + 1),
             };
-            let fault = |problem: String| Fault {
+            let invalid = |problem: String| SpecError {
                 field: format!("waves[{index}]"),
                 problem,
             };
             if waves.iter().any(|earlier: &Wave| earlier.name == name) {
-                return Err(fault(format!("duplicate wave name {name:?}")));
+                return Err(invalid(format!("duplicate wave name {name:?}")));
             }
             let count = Amount::parse(&wave["count"], &format!("waves[{index}].count"))?;
-            let choice = match (&wave["clusterSelector"], count) {
-                (Value::Null, Some(count)) => Choice::Amount(count),
-                (selector, None) if !selector.is_null() => Choice::Selector(
+            let selection = match (&wave["clusterSelector"], count) {
+                (Value::Null, Some(count)) => Selection::Amount(count),
+                (selector, None) if !selector.is_null() => Selection::Selector(
                     LabelSelector::from_value(selector)
-                        .map_err(|error| fault(format!("clusterSelector: {error}")))?,
+                        .map_err(|error| invalid(format!("clusterSelector: {error}")))?,
                 ),
-                (_, _) => return Err(fault("set either clusterSelector or count".to_owned())),
+                (_, _) => return Err(invalid("set either clusterSelector or count".to_owned())),
             };
             let is_optional = wave["optional"] == true;
             waves.push(Wave {
                 name,
-                choice,
+                selection,
                 is_optional,
             });
         }
@@ -150,12 +147,12 @@ impl Spec {
             .expect("names never run out");
         waves.push(Wave {
             name,
-            choice: Choice::Rest,
+            selection: Selection::Rest,
             is_optional: false,
         });
         let max_concurrent = Amount::parse(&spec["maxConcurrent"], "maxConcurrent")?;
         if matches!(max_concurrent, Some(Amount::Count(0) | Amount::Percent(0))) {
-            return Err(Fault {
+            return Err(SpecError {
                 field: "maxConcurrent".to_owned(),
                 problem: "must be greater than 0; to pause a rollout, set paused".to_owned(),
             });
@@ -165,13 +162,13 @@ impl Spec {
             waves,
             max_concurrent,
             success_time: duration(spec, "successTime")?.unwrap_or(Duration::ZERO),
-            progress_deadline: duration(spec, "progressDeadline")?.unwrap_or(PROGRESS_DEADLINE),
+            progress_deadline: duration(spec, "progressDeadline")?.unwrap_or(DEFAULT_PROGRESS_DEADLINE),
             failure_threshold: threshold.unwrap_or(Amount::Count(0)),
             rolls_back: match spec["onFailure"].as_str() {
                 None | Some("RollBack") => true,
                 Some("Pause") => false,
                 Some(other) => {
-                    return Err(Fault {
+                    return Err(SpecError {
                         field: "onFailure".to_owned(),
                         problem: format!("{other:?} is neither RollBack nor Pause"),
                     });
@@ -182,18 +179,19 @@ impl Spec {
     }
 }
 
-fn duration(spec: &Value, field: &str) -> Result<Option<Duration>, Fault> {
+fn duration(spec: &Value, field: &str) -> Result<Option<Duration>, SpecError> {
     if spec[field].is_null() {
         return Ok(None);
     }
-    let read = spec[field].as_str().and_then(cel::duration);
-    let fault = || Fault {
+    let parsed = spec[field].as_str().and_then(cel::duration);
+    let invalid = || SpecError {
         field: field.to_owned(),
         problem: format!("{} is not a duration such as 90s, 2m or 1h30m", spec[field]),
     };
-    read.and_then(|it| Duration::try_from(it).ok())
+    parsed
+        .and_then(|it| Duration::try_from(it).ok())
         .map(Some)
-        .ok_or_else(fault)
+        .ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -203,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_amounts() {
+    fn parses_amounts() {
         for (value, of_ten, expected) in [
             (json!(3), 3, Some(Amount::Count(3))),
             (json!("3"), 3, Some(Amount::Count(3))),
@@ -216,19 +214,19 @@ mod tests {
             (json!("many"), 0, None),
             (json!(""), 0, None),
         ] {
-            let read = Amount::parse(&value, "x");
-            assert_eq!(read.clone().ok().flatten(), expected, "{value}");
+            let parsed = Amount::parse(&value, "x");
+            assert_eq!(parsed.clone().ok().flatten(), expected, "{value}");
             match expected {
-                Some(amount) => assert_eq!(amount.of(10), of_ten, "{value}"),
-                None => assert!(read.unwrap_err().to_string().contains(&value.to_string())),
+                Some(amount) => assert_eq!(amount.resolve(10), of_ten, "{value}"),
+                None => assert!(parsed.unwrap_err().to_string().contains(&value.to_string())),
             }
         }
         assert_eq!(Amount::parse(&Value::Null, "x"), Ok(None));
     }
 
     #[test]
-    fn a_threshold_is_what_may_fail() {
-        for (amount, failed, of, expected) in [
+    fn a_threshold_is_inclusive() {
+        for (amount, failed, total, expected) in [
             (Amount::Count(0), 0, 5, false),
             (Amount::Count(0), 1, 5, true),
             (Amount::Count(1), 1, 5, false),
@@ -239,15 +237,15 @@ mod tests {
             (Amount::Percent(0), 1, 400, true),
         ] {
             assert_eq!(
-                amount.is_less_than(failed, of),
+                amount.is_exceeded_by(failed, total),
                 expected,
-                "{amount:?} {failed}/{of}"
+                "{amount:?} {failed}/{total}"
             );
         }
     }
 
     #[test]
-    fn says_what_is_wrong() {
+    fn rejects_invalid_specs() {
         for (spec, expected) in [
             (
                 json!({"waves": [{}]}),
@@ -282,21 +280,27 @@ mod tests {
                 "spec.onFailure: \"Cry\" is neither RollBack nor Pause",
             ),
         ] {
-            let fault = Spec::of(&json!({"spec": spec})).unwrap_err().to_string();
-            assert!(fault.starts_with(expected), "{fault}");
+            let invalid = Spec::from_rollout(&json!({"spec": spec}))
+                .unwrap_err()
+                .to_string();
+            assert!(invalid.starts_with(expected), "{invalid}");
         }
         let bad = json!({"matchExpressions": [{"key": "a", "operator": "Maybe"}]});
-        let fault = Spec::of(&json!({"spec": {"waves": [{"clusterSelector": bad}]}})).unwrap_err();
+        let invalid =
+            Spec::from_rollout(&json!({"spec": {"waves": [{"clusterSelector": bad}]}})).unwrap_err();
         assert!(
-            fault.to_string().starts_with("spec.waves[0]: clusterSelector: "),
-            "{fault}"
+            invalid
+                .to_string()
+                .starts_with("spec.waves[0]: clusterSelector: "),
+            "{invalid}"
         );
     }
 
     #[test]
-    fn what_is_not_said_has_its_default() {
-        let spec =
-            Spec::of(&json!({"spec": {"subscription": "app", "waves": [{"count": 1, "name": "rest"}]}}));
+    fn applies_defaults() {
+        let spec = Spec::from_rollout(
+            &json!({"spec": {"subscription": "app", "waves": [{"count": 1, "name": "rest"}]}}),
+        );
         let spec = spec.unwrap();
         let names: Vec<&str> = spec.waves.iter().map(|it| it.name.as_str()).collect();
         assert_eq!(names, ["rest", "rest-2"]);

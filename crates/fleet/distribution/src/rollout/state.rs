@@ -1,4 +1,4 @@
-//! How far a Rollout is, as its status says.
+//! A Rollout's progress, as stored in its status.
 
 use api::rollouts::{ROLLOUTS, RolloutPhase};
 use jiff::Timestamp;
@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::View;
 use crate::action::{Action, replacing};
 
-/// How far one wave is.
+/// The progress of one wave.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct WaveState {
     pub(super) name: String,
@@ -18,7 +18,7 @@ pub(super) struct WaveState {
     pub(super) counts: Counts,
 }
 
-/// Numbers of clusters.
+/// The cluster counts of a wave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Counts {
     pub(super) clusters: usize,
@@ -38,16 +38,16 @@ pub(super) struct State {
     pub(super) failed: Option<String>,
     pub(super) started: Option<Timestamp>,
     pub(super) waves: Vec<WaveState>,
-    /// The number of the wave that is on, from 1.
+    /// The number of the current wave, starting at 1.
     pub(super) current_wave: Option<usize>,
-    /// Those with the target version, and all.
+    /// The number of clusters with the target version, and of all clusters.
     pub(super) updated: Option<(usize, usize)>,
     pub(super) failures: Vec<Value>,
     conditions: Vec<Value>,
 }
 
 impl State {
-    pub(super) fn of(rollout: &Value) -> Self {
+    pub(super) fn from_rollout(rollout: &Value) -> Self {
         let status = &rollout["status"];
         let text = |field: &str| status[field].as_str().map(str::to_owned);
         let waves = status["waves"].as_array().into_iter().flatten();
@@ -65,22 +65,22 @@ impl State {
                     started: time(&wave["startedAt"]),
                     available_since: time(&wave["availableSince"]),
                     completed: time(&wave["completedAt"]),
-                    counts: Counts::of(wave),
+                    counts: Counts::from_wave(wave),
                 })
                 .collect(),
             current_wave: status["currentWave"]
                 .as_u64()
                 .and_then(|it| usize::try_from(it).ok()),
             updated: text("updated").and_then(|it| {
-                let (some, all) = it.split_once('/')?;
-                Some((some.parse().ok()?, all.parse().ok()?))
+                let (updated, total) = it.split_once('/')?;
+                Some((updated.parse().ok()?, total.parse().ok()?))
             }),
             failures: list("failures"),
             conditions: list("conditions"),
         }
     }
 
-    /// Begins with the first wave.
+    /// Restarts from the first wave.
     pub(super) fn begin(&mut self, now: Timestamp) {
         self.started = Some(now);
         self.waves.clear();
@@ -88,47 +88,46 @@ impl State {
         self.current_wave = None;
     }
 
-    /// Nothing but the conditions.
-    pub(super) fn forgotten(self) -> Self {
+    /// Clears everything except the conditions.
+    pub(super) fn reset(self) -> Self {
         Self {
             conditions: self.conditions,
             ..Self::default()
         }
     }
 
-    /// Puts a condition in.
-    pub(super) fn condition(
+    pub(super) fn set_condition(
         &mut self,
         view: &View<'_>,
         rollout: &Value,
         kind: &str,
-        holds: bool,
+        status: bool,
         reason: &str,
         message: &str,
     ) {
         let new = json!({
-            "type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": message,
+            "type": kind, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
             "observedGeneration": meta::generation(rollout), "lastTransitionTime": conditions::time(view.now),
         });
         self.conditions = conditions::merge(&self.conditions, new);
     }
 
-    /// What a condition says.
+    /// Returns a condition's message.
     pub(super) fn message(&self, kind: &str) -> &str {
         let found = self.conditions.iter().find(|it| it["type"] == kind);
         found.and_then(|it| it["message"].as_str()).unwrap_or_default()
     }
 
-    /// The write that makes this a Rollout's status; `None` if it is.
-    pub(super) fn write(&self, rollout: &Value) -> Option<Action> {
-        let wanted = self.to_value(rollout);
-        let have = &rollout["status"];
-        if *have == wanted {
+    /// Returns the patch that writes this state to the Rollout's status, or `None` if it is up to date.
+    pub(super) fn status_patch(&self, rollout: &Value) -> Option<Action> {
+        let desired = self.to_value(rollout);
+        let current = &rollout["status"];
+        if *current == desired {
             return None;
         }
         let patch = json!({
             "metadata": {"resourceVersion": meta::resource_version(rollout)},
-            "status": replacing(have, &wanted),
+            "status": replacing(current, &desired),
         });
         match Action::patch(&ROLLOUTS, rollout, patch) {
             Action::Patch {
@@ -164,7 +163,7 @@ impl State {
             conditions,
         } = self;
         let waves: Vec<Value> = waves.iter().map(WaveState::to_value).collect();
-        let several = |list: &[Value]| (!list.is_empty()).then(|| json!(list));
+        let non_empty = |list: &[Value]| (!list.is_empty()).then(|| json!(list));
         let fields = [
             ("observedGeneration", Some(json!(meta::generation(rollout)))),
             ("phase", phase.map(|it| json!(it.as_str()))),
@@ -180,13 +179,13 @@ impl State {
             ),
             (
                 "updated",
-                updated.map(|(some, all)| json!(format!("{some}/{all}"))),
+                updated.map(|(count, total)| json!(format!("{count}/{total}"))),
             ),
-            ("waves", several(&waves)),
-            ("failures", several(failures)),
-            ("conditions", several(conditions)),
+            ("waves", non_empty(&waves)),
+            ("failures", non_empty(failures)),
+            ("conditions", non_empty(conditions)),
         ];
-        Value::Object(some_of(fields))
+        Value::Object(present_fields(fields))
     }
 }
 
@@ -206,23 +205,23 @@ impl WaveState {
             failed,
             unreachable,
         } = counts;
-        let at = |time: &Option<Timestamp>| time.map(|it| json!(conditions::time(it)));
-        Value::Object(some_of([
+        let timestamp = |time: &Option<Timestamp>| time.map(|it| json!(conditions::time(it)));
+        Value::Object(present_fields([
             ("name", Some(json!(name))),
             ("clusters", Some(json!(clusters))),
             ("updated", Some(json!(updated))),
             ("available", Some(json!(available))),
             ("failed", Some(json!(failed))),
             ("unreachable", Some(json!(unreachable))),
-            ("startedAt", at(started)),
-            ("availableSince", at(available_since)),
-            ("completedAt", at(completed)),
+            ("startedAt", timestamp(started)),
+            ("availableSince", timestamp(available_since)),
+            ("completedAt", timestamp(completed)),
         ]))
     }
 }
 
 impl Counts {
-    fn of(wave: &Value) -> Self {
+    fn from_wave(wave: &Value) -> Self {
         let number = |field: &str| {
             wave[field]
                 .as_u64()
@@ -239,11 +238,11 @@ impl Counts {
     }
 }
 
-fn some_of<const N: usize>(fields: [(&str, Option<Value>); N]) -> Map<String, Value> {
-    let some = fields
+fn present_fields<const N: usize>(fields: [(&str, Option<Value>); N]) -> Map<String, Value> {
+    let present = fields
         .into_iter()
         .filter_map(|(key, value)| Some((key.to_owned(), value?)));
-    some.collect()
+    present.collect()
 }
 
 fn time(value: &Value) -> Option<Timestamp> {

@@ -1,4 +1,5 @@
-//! Whole rollouts on the toy server: the plans of the Rollout and of the Bases, agents that obey, and time.
+//! Tests of complete rollouts against the fake API server, with the Rollout and Base plans, fake agents and a fake
+//! clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,12 +18,12 @@ use crate::version::Version;
 use crate::world::World;
 
 mod assignment;
-mod proof;
+mod completion;
 mod properties;
 
-const HOME: &str = "reserved";
+const RESERVED: &str = "reserved";
 
-/// A fleet whose clusters are called by letters. What it distributes is one Deployment with an image.
+/// A fleet whose clusters are named by letters and which runs one Deployment with an image.
 struct Fleet {
     world: World,
     now: Timestamp,
@@ -32,7 +33,7 @@ fn image_of(object: &Value) -> String {
     object["spec"]["image"].as_str().unwrap_or_default().to_owned()
 }
 
-/// What a plan writes, a line each.
+/// Returns a plan's writes, one per line.
 fn writes_of(plan: &Plan) -> String {
     let lines = plan.actions.iter().filter_map(|action| match action {
         Action::Create { object, .. } => Some(format!("create {}", meta::name(object))),
@@ -45,7 +46,7 @@ fn writes_of(plan: &Plan) -> String {
 }
 
 impl Fleet {
-    /// With so many clusters, a Rollout of this spec, and the image `1`.
+    /// Creates a fleet with these clusters, a Rollout with this spec, and the image `1`.
     fn new(names: &str, spec: &Value) -> Self {
         let mut fleet = Self {
             world: World::default(),
@@ -62,7 +63,7 @@ impl Fleet {
 
     fn set_rollout(&mut self, name: &str, spec: &Value) {
         let mut rollout = match self.world.get(&rollouts::ROLLOUTS, "default", name) {
-            Some(have) => Value::clone(have),
+            Some(current) => Value::clone(current),
             None => json!({"metadata": {"namespace": "default", "name": name}}),
         };
         rollout["spec"] = spec.clone();
@@ -83,11 +84,11 @@ impl Fleet {
 
     fn set_ready(&mut self, name: char, ready: bool) {
         let key = (format!("ns-{name}"), name.to_string());
-        let have = self
+        let current = self
             .world
             .get(&clusters::MANAGED_CLUSTERS, &key.0, &key.1)
             .unwrap();
-        let mut cluster = Value::clone(have);
+        let mut cluster = Value::clone(current);
         cluster["status"]["conditions"][0]["status"] = json!(if ready { "True" } else { "Unknown" });
         self.world.put(&clusters::MANAGED_CLUSTERS, cluster);
     }
@@ -97,7 +98,7 @@ impl Fleet {
         self.world.put(
             &apps::MANIFESTS,
             json!({
-                "metadata": {"namespace": HOME, "name": "web", "uid": "m", "labels": {
+                "metadata": {"namespace": RESERVED, "name": "web", "uid": "m", "labels": {
                     labels::CONFIG_GROUP: "apps", labels::CONFIG_VERSION: "v1", labels::CONFIG_KIND: "Deployment",
                     labels::CONFIG_NAMESPACE: "shop", labels::CONFIG_NAME: "web"}},
                 "template": {"apiVersion": "apps/v1", "kind": "Deployment",
@@ -111,7 +112,7 @@ impl Fleet {
 
     fn subscription(&self) -> Value {
         match self.world.get(&apps::SUBSCRIPTIONS, "default", "app") {
-            Some(have) => Value::clone(have),
+            Some(current) => Value::clone(current),
             None => json!({"metadata": {"namespace": "default", "name": "app", "uid": "u"}}),
         }
     }
@@ -123,29 +124,29 @@ impl Fleet {
         subscription["status"]["bindingClusters"] = json!(bound);
         self.world.put(&apps::SUBSCRIPTIONS, subscription);
         for base in self.world.list(&apps::BASES) {
-            let home = meta::namespace(&base);
-            if !bound.iter().any(|it| it.starts_with(&format!("{home}/"))) {
-                self.world.delete(&apps::BASES, home, "app-x");
+            let namespace = meta::namespace(&base);
+            if !bound.iter().any(|it| it.starts_with(&format!("{namespace}/"))) {
+                self.world.delete(&apps::BASES, namespace, "app-x");
                 for description in self.world.list(&apps::DESCRIPTIONS) {
-                    if meta::namespace(&description) == home {
+                    if meta::namespace(&description) == namespace {
                         self.world
-                            .delete(&apps::DESCRIPTIONS, home, meta::name(&description));
+                            .delete(&apps::DESCRIPTIONS, namespace, meta::name(&description));
                         let name = meta::name(&description);
                         self.world
-                            .release(&apps::DESCRIPTIONS, home, name, api::finalizers::APP);
+                            .release(&apps::DESCRIPTIONS, namespace, name, api::finalizers::APP);
                     }
                 }
                 self.world
-                    .release(&apps::BASES, home, "app-x", api::finalizers::APP);
+                    .release(&apps::BASES, namespace, "app-x", api::finalizers::APP);
             }
         }
         for name in names.chars() {
-            let home = format!("ns-{name}");
-            if self.world.get(&apps::BASES, &home, "app-x").is_none() {
+            let namespace = format!("ns-{name}");
+            if self.world.get(&apps::BASES, &namespace, "app-x").is_none() {
                 let feeds = self.subscription()["spec"]["feeds"].clone();
                 self.world.put(
                     &apps::BASES,
-                    json!({"metadata": {"namespace": home, "name": "app-x", "finalizers": [api::finalizers::APP],
+                    json!({"metadata": {"namespace": namespace, "name": "app-x", "finalizers": [api::finalizers::APP],
                         "labels": {labels::SUBSCRIPTION_UID: "u"}}, "spec": {"feeds": feeds}}),
                 );
             }
@@ -153,7 +154,7 @@ impl Fleet {
     }
 
     fn secret(&self, name: &str) -> Option<Arc<Value>> {
-        self.world.get(&kubernetes::SECRETS, HOME, name).cloned()
+        self.world.get(&kubernetes::SECRETS, RESERVED, name).cloned()
     }
 
     fn templates(&self) -> FeedIndex {
@@ -180,7 +181,7 @@ impl Fleet {
             },
             template: &|feed| templates.get(feed).cloned(),
             globalizations: &self.world.list(&apps::GLOBALIZATIONS),
-            changes: &|base, version| {
+            changed_feeds: &|base, version| {
                 let mut descriptions = self.world.list(&apps::DESCRIPTIONS);
                 descriptions.retain(|it| meta::namespace(it) == meta::namespace(base));
                 let view = base::View {
@@ -191,35 +192,36 @@ impl Fleet {
                     overrides: &Overrides::default(),
                     packing: &Packing::default(),
                 };
-                base::changes(&view, &version.templates().collect::<Vec<_>>())
+                base::changed_feeds(&view, &version.templates().collect::<Vec<_>>())
             },
             revisions: &self.world.list(&kubernetes::SECRETS),
-            reserved_namespace: HOME,
+            reserved_namespace: RESERVED,
             now: self.now,
         })
     }
 
-    /// Carries out what the Rollout asks for; that is all then.
-    fn roll(&mut self) {
+    /// Executes the Rollout's plan and checks that planning again yields no writes.
+    fn reconcile_rollout(&mut self) {
         let plan = self.plan();
         self.world.apply(&plan);
         let again = self.plan();
         assert!(!again.writes(), "{}", writes_of(&again));
     }
 
-    /// Every Base's plan.
-    fn describe(&mut self) {
+    /// Executes every Base's plan.
+    fn reconcile_bases(&mut self) {
         for base in self.world.list(&apps::BASES) {
             let templates = self.templates();
             let rollouts = self.world.list(&rollouts::ROLLOUTS);
             let subscription = self.subscription();
             let version;
-            let content = match told(&base, Some(&rollouts)) {
-                Told::Current => base::Content::Current,
-                Told::Wait(why) => base::Content::Held(why),
-                Told::Version(name) => match Version::load(&name, &subscription, &|it| self.secret(it)) {
-                    Ok(read) => {
-                        version = read;
+            let content = match assignment(&base, Some(&rollouts)) {
+                Assignment::Current => base::Content::Current,
+                Assignment::Wait(reason) => base::Content::Held(reason),
+                Assignment::Version(name) => match Version::load(&name, &subscription, &|it| self.secret(it))
+                {
+                    Ok(loaded) => {
+                        version = loaded;
                         base::Content::Version(&version)
                     }
                     Err(error) => panic!(
@@ -237,7 +239,7 @@ impl Fleet {
                 descriptions: &descriptions,
                 overrides: &Overrides {
                     globalizations: &self.world.list(&apps::GLOBALIZATIONS),
-                    division: Some(&Division::Whole),
+                    division: Some(&Division::Undivided),
                     ..Overrides::default()
                 },
                 packing: &Packing::default(),
@@ -246,17 +248,20 @@ impl Fleet {
         }
     }
 
-    /// What a Description delivers.
+    /// Returns the object that a Description delivers.
     fn delivered(description: &Value) -> Option<Value> {
         serde_json::from_slice(&api::secret::decode(&description["spec"]["raw"][0])?).ok()
     }
 
-    /// Agents of clusters that are ready report; images that start with `bad` do not come up where they are bad.
+    /// Reports status from the ready clusters. The image `bad` is unavailable everywhere, and `bad-ab` in a and b.
     fn report(&mut self) {
         for description in self.world.list(&apps::DESCRIPTIONS) {
-            let home = meta::namespace(&description).to_owned();
-            let name = home.trim_start_matches("ns-");
-            let cluster = self.world.get(&clusters::MANAGED_CLUSTERS, &home, name).unwrap();
+            let namespace = meta::namespace(&description).to_owned();
+            let name = namespace.trim_start_matches("ns-");
+            let cluster = self
+                .world
+                .get(&clusters::MANAGED_CLUSTERS, &namespace, name)
+                .unwrap();
             if cluster["status"]["conditions"][0]["status"] != "True" {
                 continue;
             }
@@ -265,14 +270,14 @@ impl Fleet {
                 .unwrap_or_default();
             let is_bad = image
                 .strip_prefix("bad")
-                .is_some_and(|on| on.is_empty() || on.contains(name));
-            let up = i64::from(!is_bad);
+                .is_some_and(|clusters_hit| clusters_hit.is_empty() || clusters_hit.contains(name));
+            let available = i64::from(!is_bad);
             let status = json!({
                 "phase": "Success", "observedGeneration": meta::generation(&description),
                 "manifestStatuses": [{
                     "apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web",
                     "observedStatus": {"observedGeneration": 1, "replicas": 1, "updatedReplicas": 1,
-                        "availableReplicas": up, "unavailableReplicas": 1 - up},
+                        "availableReplicas": available, "unavailableReplicas": 1 - available},
                 }],
             });
             if description["status"] != status {
@@ -283,23 +288,23 @@ impl Fleet {
         }
     }
 
-    /// One round of everybody.
-    fn turn(&mut self) {
-        self.roll();
-        self.describe();
+    /// Runs the controllers and agents once.
+    fn step(&mut self) {
+        self.reconcile_rollout();
+        self.reconcile_bases();
         self.report();
     }
 
-    /// Rounds until nothing changes any more.
-    fn settle(&mut self) {
+    /// Steps until nothing changes.
+    fn converge(&mut self) {
         for _ in 0..100 {
-            let before = self.shown();
-            self.turn();
-            if self.shown() == before && !self.plan().writes() {
+            let before = self.summary();
+            self.step();
+            if self.summary() == before && !self.plan().writes() {
                 return;
             }
         }
-        panic!("it never settles: {}", self.shown());
+        panic!("it never settles: {}", self.summary());
     }
 
     fn pass_time(&mut self, seconds: u64) {
@@ -310,9 +315,9 @@ impl Fleet {
         Arc::clone(self.world.get(&rollouts::ROLLOUTS, "default", "ro").unwrap())
     }
 
-    /// Phase, wave, number of updated, and what each cluster is delivered.
-    fn shown(&self) -> String {
-        let mut words = match self.world.get(&rollouts::ROLLOUTS, "default", "ro") {
+    /// Returns the phase, the wave, the updated count and each cluster's image.
+    fn summary(&self) -> String {
+        let mut parts = match self.world.get(&rollouts::ROLLOUTS, "default", "ro") {
             Some(rollout) => ["phase", "wave", "updated"]
                 .map(|field| rollout["status"][field].as_str().unwrap_or("-").to_owned())
                 .to_vec(),
@@ -329,18 +334,18 @@ impl Fleet {
                 delivered.unwrap_or_default(),
             );
         }
-        words.extend(
+        parts.extend(
             images
                 .into_iter()
-                .map(|(home, image)| format!("{}={image}", &home[3..])),
+                .map(|(namespace, image)| format!("{}={image}", &namespace[3..])),
         );
-        words.join(" ")
+        parts.join(" ")
     }
 
     #[track_caller]
     fn check(&mut self, expected: &str) {
-        self.settle();
-        assert_eq!(self.shown(), expected);
+        self.converge();
+        assert_eq!(self.summary(), expected);
     }
 
     fn annotate(&mut self, key: &str) {
@@ -359,8 +364,8 @@ impl Fleet {
     }
 }
 
-/// The canary, then one, then the rest; a minute each.
-fn careful() -> Value {
+/// Returns a spec with a canary wave, a wave of one cluster and the rest, each with a success time of one minute.
+fn three_waves() -> Value {
     json!({
         "waves": [
             {"name": "canary", "clusterSelector": {"matchLabels": {"stage": "canary"}}},
@@ -372,7 +377,7 @@ fn careful() -> Value {
 
 #[test]
 fn the_first_version_goes_wave_by_wave() {
-    let mut fleet = Fleet::new("abcd", &careful());
+    let mut fleet = Fleet::new("abcd", &three_waves());
     fleet.check("Progressing 1/3 1/4 a=- b=- c=1 d=-");
     fleet.pass_time(59);
     fleet.check("Progressing 1/3 1/4 a=- b=- c=1 d=-");
@@ -403,19 +408,19 @@ fn the_first_version_goes_wave_by_wave() {
     );
 }
 
-/// A fleet in which version `1` is everywhere.
+/// Returns a fleet in which all clusters run version `1`.
 fn stable(names: &str, spec: &Value) -> Fleet {
     let mut fleet = Fleet::new(names, &json!({}));
-    fleet.settle();
+    fleet.converge();
     fleet.set_rollout("ro", spec);
-    fleet.settle();
-    assert!(fleet.shown().starts_with("Complete"), "{}", fleet.shown());
+    fleet.converge();
+    assert!(fleet.summary().starts_with("Complete"), "{}", fleet.summary());
     fleet
 }
 
 #[test]
 fn new_content_waits_for_its_wave() {
-    let mut fleet = stable("abcd", &careful());
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_image("2");
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
     fleet.pass_time(60);
@@ -433,8 +438,8 @@ fn new_content_waits_for_its_wave() {
 }
 
 #[test]
-fn a_failing_canary_takes_all_back_and_nobody_else_saw_it() {
-    let mut fleet = stable("abcd", &careful());
+fn a_failing_canary_rolls_back_before_other_waves() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_image("bad");
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=bad d=1");
     fleet.pass_time(299);
@@ -452,7 +457,7 @@ fn a_failing_canary_takes_all_back_and_nobody_else_saw_it() {
         fleet.condition("Healthy"),
         "False ClustersFailed: 1 cluster(s) failed (threshold 0): c: Deployment shop/web has 0 of 1 replicas ready"
     );
-    // It is not tried again by itself.
+    // The failed version is not retried automatically.
     fleet.pass_time(100_000);
     fleet.check("RolledBack 1/3 0/4 a=1 b=1 c=1 d=1");
     fleet.set_image("3");
@@ -463,11 +468,11 @@ fn a_failing_canary_takes_all_back_and_nobody_else_saw_it() {
 }
 
 #[test]
-fn a_later_wave_that_fails_takes_the_earlier_ones_back_too() {
-    let mut fleet = stable("abcd", &careful());
+fn a_failing_later_wave_rolls_back_earlier_ones() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_image("bad-b");
     for _ in 0..2 {
-        fleet.settle();
+        fleet.converge();
         fleet.pass_time(60);
     }
     fleet.check("Progressing 3/3 4/4 a=bad-b b=bad-b c=bad-b d=bad-b");
@@ -482,53 +487,54 @@ fn a_relapse_counts_once_it_has_lasted_for_the_deadline() {
         &json!({"waves": [{"count": 1}], "successTime": "1h", "progressDeadline": "5m"}),
     );
     fleet.set_image("2");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(1_800);
-    fleet.settle();
-    let break_down = |fleet: &mut Fleet, up: i64| {
+    fleet.converge();
+    let set_available = |fleet: &mut Fleet, available: i64| {
         let found = fleet.world.list(&apps::DESCRIPTIONS);
         let mut description = Value::clone(found.iter().find(|it| meta::namespace(it) == "ns-a").unwrap());
-        description["status"]["manifestStatuses"][0]["observedStatus"]["availableReplicas"] = json!(up);
+        description["status"]["manifestStatuses"][0]["observedStatus"]["availableReplicas"] =
+            json!(available);
         fleet.world.put(&apps::DESCRIPTIONS, description);
-        fleet.roll();
+        fleet.reconcile_rollout();
     };
-    break_down(&mut fleet, 0);
+    set_available(&mut fleet, 0);
     fleet.pass_time(299);
-    fleet.roll();
+    fleet.reconcile_rollout();
     assert!(
-        fleet.shown().starts_with("Progressing"),
+        fleet.summary().starts_with("Progressing"),
         "a moment is no failure: {}",
-        fleet.shown()
+        fleet.summary()
     );
-    break_down(&mut fleet, 1);
+    set_available(&mut fleet, 1);
     fleet.pass_time(299);
-    break_down(&mut fleet, 0);
+    set_available(&mut fleet, 0);
     fleet.pass_time(299);
-    fleet.roll();
-    assert!(fleet.shown().starts_with("Progressing"), "{}", fleet.shown());
+    fleet.reconcile_rollout();
+    assert!(fleet.summary().starts_with("Progressing"), "{}", fleet.summary());
     fleet.pass_time(1);
-    fleet.roll();
-    assert!(fleet.shown().starts_with("RollingBack"), "{}", fleet.shown());
+    fleet.reconcile_rollout();
+    assert!(fleet.summary().starts_with("RollingBack"), "{}", fleet.summary());
 }
 
 #[test]
-fn some_may_fail() {
-    let mut spec = careful();
+fn tolerates_failures_within_the_threshold() {
+    let mut spec = three_waves();
     spec["failureThreshold"] = json!("25%");
     let mut fleet = stable("abcd", &spec);
     fleet.set_image("bad-a");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(60);
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(300);
     fleet.check("RolledBack 2/3 0/4 a=1 b=1 c=1 d=1");
     spec["failureThreshold"] = json!(1);
     spec["waves"][1]["optional"] = json!(true);
     fleet.set_rollout("ro", &spec);
     fleet.set_image("bad-ab");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(60);
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(300);
     fleet.check("Progressing 2/3 2/4 a=bad-ab b=1 c=bad-ab d=1");
     fleet.pass_time(60);
@@ -538,10 +544,10 @@ fn some_may_fail() {
 }
 
 #[test]
-fn what_has_nothing_to_go_back_to_stays() {
-    let mut fleet = Fleet::new("abcd", &careful());
+fn fails_in_place_without_a_stable_version() {
+    let mut fleet = Fleet::new("abcd", &three_waves());
     fleet.set_image("bad");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(300);
     fleet.check("Failed 1/3 1/4 a=- b=- c=bad d=-");
     fleet.set_image("2");
@@ -549,12 +555,12 @@ fn what_has_nothing_to_go_back_to_stays() {
 }
 
 #[test]
-fn a_failure_may_stop_instead_and_people_decide() {
-    let mut spec = careful();
+fn pauses_on_failure_until_retry_or_undo() {
+    let mut spec = three_waves();
     spec["onFailure"] = json!("Pause");
     let mut fleet = stable("abcd", &spec);
     fleet.set_image("bad");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(300);
     fleet.check("Failed 1/3 1/4 a=1 b=1 c=bad d=1");
     fleet.annotate(annotations::RETRY);
@@ -571,7 +577,7 @@ fn a_failure_may_stop_instead_and_people_decide() {
 }
 
 #[test]
-fn what_is_through_can_be_undone_once() {
+fn a_completed_rollout_can_be_undone_once() {
     let mut fleet = stable("abcd", &json!({}));
     fleet.annotate(annotations::UNDO);
     fleet.check("Complete 1/1 4/4 a=1 b=1 c=1 d=1");
@@ -585,20 +591,20 @@ fn what_is_through_can_be_undone_once() {
 }
 
 #[test]
-fn what_was_distributed_before_is_taken_over_as_it_is() {
-    let mut fleet = Fleet::new("abcd", &careful());
+fn adopts_content_delivered_before_the_rollout() {
+    let mut fleet = Fleet::new("abcd", &three_waves());
     fleet.world.delete(&rollouts::ROLLOUTS, "default", "ro");
     fleet.check("gone a=1 b=1 c=1 d=1");
-    fleet.set_rollout("ro", &careful());
+    fleet.set_rollout("ro", &three_waves());
     fleet.check("Complete 3/3 4/4 a=1 b=1 c=1 d=1");
     fleet.set_image("2");
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
 }
 
-/// One edit may bring the first Rollout and new content: what runs is what to go back to.
+/// If one edit adds the first Rollout and new content, the running version is the rollback target.
 #[test]
-fn what_clusters_have_is_what_they_go_back_to() {
-    for (edit, at_d, expected, back) in [
+fn rolls_back_to_the_running_version() {
+    for (edit, image_in_d, expected, outcome) in [
         (
             "2",
             "1",
@@ -611,7 +617,7 @@ fn what_clusters_have_is_what_they_go_back_to() {
             "Progressing 1/3 1/4 a=1 b=1 c=bad d=1",
             "RolledBack 1/3 0/4 a=1 b=1 c=1 d=1",
         ),
-        // No version is what all of them have.
+        // The clusters do not share one version.
         (
             "bad",
             "0",
@@ -619,36 +625,36 @@ fn what_clusters_have_is_what_they_go_back_to() {
             "Failed 1/3 1/4 a=1 b=1 c=bad d=0",
         ),
     ] {
-        let mut fleet = Fleet::new("abcd", &careful());
+        let mut fleet = Fleet::new("abcd", &three_waves());
         fleet.world.delete(&rollouts::ROLLOUTS, "default", "ro");
         fleet.check("gone a=1 b=1 c=1 d=1");
-        let mut at = Value::clone(
+        let mut description = Value::clone(
             fleet
                 .world
                 .get(&apps::DESCRIPTIONS, "ns-d", "app-x-generic")
                 .unwrap(),
         );
-        let mut object = Fleet::delivered(&at).unwrap();
-        object["spec"]["image"] = json!(at_d);
-        at["spec"]["raw"] = json!([api::secret::encode(object.to_string())]);
-        fleet.world.put(&apps::DESCRIPTIONS, at);
+        let mut object = Fleet::delivered(&description).unwrap();
+        object["spec"]["image"] = json!(image_in_d);
+        description["spec"]["raw"] = json!([api::secret::encode(object.to_string())]);
+        fleet.world.put(&apps::DESCRIPTIONS, description);
         fleet.set_image(edit);
-        fleet.set_rollout("ro", &careful());
+        fleet.set_rollout("ro", &three_waves());
         fleet.check(expected);
         for _ in 0..6 {
             fleet.pass_time(60);
-            fleet.settle();
+            fleet.converge();
         }
-        assert_eq!(fleet.shown(), back);
+        assert_eq!(fleet.summary(), outcome);
     }
 }
 
 #[test]
-fn what_it_did_for_another_subscription_is_forgotten() {
-    let mut fleet = Fleet::new("abcd", &careful());
+fn discards_status_from_another_subscription() {
+    let mut fleet = Fleet::new("abcd", &three_waves());
     fleet.world.delete(&rollouts::ROLLOUTS, "default", "ro");
     fleet.check("gone a=1 b=1 c=1 d=1");
-    fleet.set_rollout("ro", &careful());
+    fleet.set_rollout("ro", &three_waves());
     let mut rollout = Value::clone(&fleet.rollout());
     rollout["status"] =
         json!({"phase": "Complete", "targetVersion": "x", "stableVersion": "x", "wave": "1/1"});
@@ -657,10 +663,10 @@ fn what_it_did_for_another_subscription_is_forgotten() {
 }
 
 #[test]
-fn without_its_rollout_all_get_what_is_new_and_nothing_is_kept() {
-    let mut fleet = stable("abcd", &careful());
+fn deleting_the_rollout_updates_all_clusters_and_deletes_versions() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_image("2");
-    fleet.settle();
+    fleet.converge();
     assert_eq!(fleet.world.list(&kubernetes::SECRETS).len(), 4);
     fleet.world.delete(&rollouts::ROLLOUTS, "default", "ro");
     fleet.check("gone a=2 b=2 c=2 d=2");
@@ -676,10 +682,10 @@ fn without_its_rollout_all_get_what_is_new_and_nothing_is_kept() {
 }
 
 #[test]
-fn content_that_is_put_back_goes_back_at_once() {
-    let mut fleet = stable("abcd", &careful());
+fn reverted_content_is_delivered_without_waves() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_image("2");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(60);
     fleet.check("Progressing 2/3 2/4 a=2 b=1 c=2 d=1");
     fleet.set_image("1");
@@ -692,10 +698,10 @@ fn content_that_is_put_back_goes_back_at_once() {
 }
 
 #[test]
-fn content_that_changes_again_begins_again() {
-    let mut fleet = stable("abcd", &careful());
+fn new_content_restarts_the_rollout() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_image("2");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(60);
     fleet.check("Progressing 2/3 2/4 a=2 b=1 c=2 d=1");
     fleet.set_image("bad");
@@ -705,14 +711,14 @@ fn content_that_changes_again_begins_again() {
 }
 
 #[test]
-fn a_failed_version_stays_nowhere_while_the_next_comes() {
+fn removes_a_failed_version_when_the_next_starts() {
     let mut fleet = stable(
         "abcd",
         &json!({"waves": [{"count": 1}, {"count": 1}], "progressDeadline": "5m",
         "onFailure": "Pause"}),
     );
     fleet.set_image("bad-b");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(300);
     fleet.check("Failed 2/3 2/4 a=bad-b b=bad-b c=1 d=1");
     fleet.set_image("bad");
@@ -720,7 +726,7 @@ fn a_failed_version_stays_nowhere_while_the_next_comes() {
 }
 
 #[test]
-fn no_more_are_on_their_way_than_may_be() {
+fn respects_max_concurrent() {
     let mut fleet = stable("abcdefgh", &json!({"maxConcurrent": "25%"}));
     fleet.set_image("2");
     for expected in [
@@ -730,31 +736,31 @@ fn no_more_are_on_their_way_than_may_be() {
         "Progressing 1/1 6/8 a=2 b=2 c=2 d=2 e=2 f=2 g=2 h=2",
         "Complete 1/1 8/8 a=2 b=2 c=2 d=2 e=2 f=2 g=2 h=2",
     ] {
-        fleet.turn();
-        assert_eq!(fleet.shown(), expected);
+        fleet.step();
+        assert_eq!(fleet.summary(), expected);
     }
 }
 
 #[test]
 fn nothing_moves_while_it_is_paused() {
-    let mut fleet = stable("abcd", &careful());
-    let mut paused = careful();
+    let mut fleet = stable("abcd", &three_waves());
+    let mut paused = three_waves();
     paused["paused"] = json!(true);
     fleet.set_rollout("ro", &paused);
     fleet.set_image("bad");
     fleet.check("Paused 1/3 0/4 a=1 b=1 c=1 d=1");
-    fleet.set_rollout("ro", &careful());
+    fleet.set_rollout("ro", &three_waves());
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=bad d=1");
     fleet.set_rollout("ro", &paused);
     fleet.pass_time(1_000);
     fleet.check("Paused 1/3 1/4 a=1 b=1 c=bad d=1");
-    fleet.set_rollout("ro", &careful());
+    fleet.set_rollout("ro", &three_waves());
     fleet.check("RolledBack 1/3 0/4 a=1 b=1 c=1 d=1");
 }
 
 #[test]
-fn of_two_the_older_counts() {
-    let mut fleet = stable("abcd", &careful());
+fn the_older_of_two_rollouts_is_active() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_rollout("another", &json!({}));
     fleet.set_image("2");
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
@@ -773,8 +779,8 @@ fn of_two_the_older_counts() {
 }
 
 #[test]
-fn what_makes_no_sense_or_is_missing_moves_nothing() {
-    let mut fleet = stable("abcd", &careful());
+fn an_invalid_spec_or_missing_feed_updates_nothing() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_rollout("ro", &json!({"waves": [{}]}));
     fleet.set_image("2");
     fleet.check("Complete 3/3 4/4 a=1 b=1 c=1 d=1");
@@ -782,9 +788,9 @@ fn what_makes_no_sense_or_is_missing_moves_nothing() {
         fleet.condition("Progressing"),
         "False InvalidRollout: spec.waves[0]: set either clusterSelector or count"
     );
-    fleet.set_rollout("ro", &careful());
+    fleet.set_rollout("ro", &three_waves());
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
-    fleet.world.delete(&apps::MANIFESTS, HOME, "web");
+    fleet.world.delete(&apps::MANIFESTS, RESERVED, "web");
     fleet.pass_time(60);
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
     assert_eq!(
@@ -797,11 +803,11 @@ fn what_makes_no_sense_or_is_missing_moves_nothing() {
 }
 
 #[test]
-fn a_subscription_that_comes_again_begins_from_nothing() {
-    let mut fleet = stable("abcd", &careful());
+fn a_recreated_subscription_starts_from_scratch() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.bind("");
     fleet.world.delete(&apps::SUBSCRIPTIONS, "default", "app");
-    fleet.settle();
+    fleet.converge();
     assert_eq!(
         fleet.condition("Progressing"),
         "False SubscriptionNotFound: Subscription app does not exist"
@@ -814,54 +820,58 @@ fn a_subscription_that_comes_again_begins_from_nothing() {
 }
 
 #[test]
-fn what_somebody_took_away_is_made_again_or_forgotten() {
-    let mut fleet = stable("abcd", &careful());
+fn recreates_or_forgets_deleted_versions() {
+    let mut fleet = stable("abcd", &three_waves());
     let all = |fleet: &Fleet| fleet.world.list(&kubernetes::SECRETS);
-    let take = |fleet: &mut Fleet| {
+    let delete_secrets = |fleet: &mut Fleet| {
         for secret in all(fleet) {
             fleet
                 .world
-                .delete(&kubernetes::SECRETS, HOME, meta::name(&secret));
+                .delete(&kubernetes::SECRETS, RESERVED, meta::name(&secret));
         }
     };
-    take(&mut fleet);
-    fleet.roll();
+    delete_secrets(&mut fleet);
+    fleet.reconcile_rollout();
     assert_eq!(all(&fleet).len(), 2);
-    take(&mut fleet);
+    delete_secrets(&mut fleet);
     fleet.set_image("bad");
-    fleet.roll();
+    fleet.reconcile_rollout();
     let status = fleet.rollout()["status"].clone();
     assert!(status["stableVersion"].is_null(), "{status}");
     assert_eq!(all(&fleet).len(), 2);
 }
 
 #[test]
-fn a_base_does_what_it_is_told() {
+fn determines_a_bases_assignment() {
     let bare = json!({"metadata": {"name": "b"}});
-    let told_before = json!({"metadata": {"name": "b", "annotations": {annotations::VERSION: "v"}}});
+    let assigned = json!({"metadata": {"name": "b", "annotations": {annotations::VERSION: "v"}}});
     let rollout = Arc::new(json!({"metadata": {"name": "ro"}}));
-    let leaving = Arc::new(json!({"metadata": {"name": "ro", "deletionTimestamp": "x"}}));
+    let deleting = Arc::new(json!({"metadata": {"name": "ro", "deletionTimestamp": "x"}}));
     for (base, rollouts, expected) in [
-        (&bare, Some(vec![]), Told::Current),
-        (&told_before, Some(vec![]), Told::Current),
-        (&bare, None, Told::Current),
+        (&bare, Some(vec![]), Assignment::Current),
+        (&assigned, Some(vec![]), Assignment::Current),
+        (&bare, None, Assignment::Current),
         (
-            &told_before,
+            &assigned,
             None,
-            Told::Wait("cannot determine whether a Rollout exists".into()),
+            Assignment::Wait("cannot determine whether a Rollout exists".into()),
         ),
         (
             &bare,
             Some(vec![Arc::clone(&rollout)]),
-            Told::Wait("waiting for its wave of Rollout ro".into()),
+            Assignment::Wait("waiting for its wave of Rollout ro".into()),
         ),
         (
-            &told_before,
+            &assigned,
             Some(vec![Arc::clone(&rollout)]),
-            Told::Version("v".into()),
+            Assignment::Version("v".into()),
         ),
-        (&told_before, Some(vec![leaving]), Told::Current),
+        (&assigned, Some(vec![deleting]), Assignment::Current),
     ] {
-        assert_eq!(told(base, rollouts.as_deref()), expected, "{base} {rollouts:?}");
+        assert_eq!(
+            assignment(base, rollouts.as_deref()),
+            expected,
+            "{base} {rollouts:?}"
+        );
     }
 }

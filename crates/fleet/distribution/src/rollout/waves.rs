@@ -1,4 +1,4 @@
-//! The waves of a pass: who is in which, who moves, and what came of it.
+//! Assigns clusters to waves, updates them, and evaluates each wave.
 
 use std::collections::BTreeMap;
 
@@ -8,120 +8,124 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::member::{Member, Stage};
-use super::pass::Pass;
-use super::short;
-use super::spec::{Choice, Wave};
+use super::reconciler::Reconciler;
+use super::short_version;
+use super::spec::{Selection, Wave};
 use super::state::{Counts, WaveState};
 
-/// How many clusters that failed are named.
-const EXAMPLES: usize = 10;
-/// The problem of a cluster that went silent.
-const SILENT: &str = "the cluster stopped being ready after it got the new version";
+/// The maximum number of failed clusters that the status lists.
+const MAX_FAILURES: usize = 10;
+const UNREACHABLE_MESSAGE: &str = "the cluster stopped being ready after it got the new version";
 
-/// Which members are in which wave. One without members is left out if it is the implicit last.
+/// Returns each wave's name and member indexes. The implicit last wave is omitted if it is empty.
 pub(super) fn memberships(waves: &[Wave], members: &[Member], target: &str) -> Vec<(String, Vec<usize>)> {
-    // Who runs no replica proves nothing, and comes last. Among equals those that have the target already come first, so
-    // that nobody who joins takes their places, and then those that can be reached.
-    let mut left: Vec<usize> = (0..members.len()).collect();
-    left.sort_by_key(|place| {
-        let member = &members[*place];
+    // A cluster without replicas does not test the version, so it sorts last. Among the rest, clusters that already
+    // have the target come first, so that a new cluster cannot displace them, and then reachable ones.
+    let mut remaining: Vec<usize> = (0..members.len()).collect();
+    remaining.sort_by_key(|index| {
+        let member = &members[*index];
         let is_updated = member.is_at(target);
-        (member.idle, !is_updated, !is_updated && !member.is_reachable)
+        (
+            member.idle_feeds,
+            !is_updated,
+            !is_updated && !member.is_reachable,
+        )
     });
-    let mut found = Vec::new();
+    let mut assigned = Vec::new();
     for wave in waves {
-        let (mut taken, rest): (Vec<usize>, Vec<usize>) = left
+        let (mut taken, rest): (Vec<usize>, Vec<usize>) = remaining
             .iter()
-            .partition(|place| wave.takes(&members[**place].cluster));
-        left = rest;
-        match wave.choice {
-            Choice::Amount(amount) => {
-                let many = amount.of(members.len()).min(taken.len());
-                left.splice(0..0, taken.split_off(many));
+            .partition(|index| wave.matches(&members[**index].cluster));
+        remaining = rest;
+        match wave.selection {
+            Selection::Amount(amount) => {
+                let count = amount.resolve(members.len()).min(taken.len());
+                remaining.splice(0..0, taken.split_off(count));
             }
-            Choice::Rest if taken.is_empty() && !found.is_empty() => continue,
-            Choice::Selector(_) | Choice::Rest => {}
+            Selection::Rest if taken.is_empty() && !assigned.is_empty() => continue,
+            Selection::Selector(_) | Selection::Rest => {}
         }
         taken.sort_unstable();
-        found.push((wave.name.clone(), taken));
+        assigned.push((wave.name.clone(), taken));
     }
-    found
+    assigned
 }
 
-impl Pass<'_> {
+impl Reconciler<'_> {
     pub(super) fn memberships(&self) -> Vec<(String, Vec<usize>)> {
         let target = self.state.target.as_deref().unwrap_or_default();
         memberships(&self.spec.waves, &self.members, target)
     }
 
-    /// How far a member is with a version.
+    /// Returns a member's progress with a version.
     pub(super) fn stage(&self, member: usize, version: &str) -> Stage {
         if !self.members[member].is_at(version) {
-            return Stage::Coming(String::new());
+            return Stage::Pending(String::new());
         }
-        let known = self.judged.get(version).map(|stages| stages[member].clone());
-        known.unwrap_or_else(|| Stage::Coming("the version cannot be read".to_owned()))
+        let known = self.stages.get(version).map(|stages| stages[member].clone());
+        known.unwrap_or_else(|| Stage::Pending("the version cannot be read".to_owned()))
     }
 
-    /// From when a member counts as failed; `None` if it is not waited for.
+    /// Returns when a member counts as failed, or `None` if it is not being waited for.
     fn deadline(&self, member: usize) -> Option<Timestamp> {
-        let waiting = self.members[member].waiting?;
+        let waiting = self.members[member].waiting_since?;
         let since = self.state.started.map_or(waiting, |started| started.max(waiting));
         since.checked_add(self.spec.progress_deadline).ok()
     }
 
-    /// Moves a member to a version, in the plan's eyes.
+    /// Assigns a version to a member in memory. Its Base is patched when the plan is finished.
     pub(super) fn move_to(&mut self, member: usize, version: &str) {
-        self.members[member].has = Some(version.to_owned());
-        self.members[member].waiting = None;
+        self.members[member].version = Some(version.to_owned());
+        self.members[member].waiting_since = None;
         self.members[member].last_heartbeat = None;
-        self.wait_for(member, version);
+        self.track_waiting(member, version);
     }
 
     pub(super) fn is_available(&self, member: usize, version: &str) -> bool {
         self.members[member].is_reachable && self.stage(member, version) == Stage::Available
     }
 
-    /// Notes since when a member is waited for, and that it is not.
-    fn wait_for(&mut self, member: usize, version: &str) {
-        let (waits, now) = (!self.is_available(member, version), self.now());
-        let waiting = &mut self.members[member].waiting;
-        *waiting = waits.then(|| waiting.unwrap_or(now));
+    /// Records when the wait for a member started, or clears that once it is available.
+    fn track_waiting(&mut self, member: usize, version: &str) {
+        let (is_waiting, now) = (!self.is_available(member, version), self.now());
+        let waiting = &mut self.members[member].waiting_since;
+        *waiting = is_waiting.then(|| waiting.unwrap_or(now));
     }
 
-    /// Why a member is not available with a version.
+    /// Returns why a member is not available with a version.
     pub(super) fn problem(&self, member: usize, version: &str) -> Option<String> {
         match self.stage(member, version) {
-            _ if !self.members[member].is_reachable => Some(SILENT.to_owned()),
+            _ if !self.members[member].is_reachable => Some(UNREACHABLE_MESSAGE.to_owned()),
             Stage::Available => None,
-            Stage::Coming(why) | Stage::Unavailable(why) => Some(why),
+            Stage::Pending(reason) | Stage::Unavailable(reason) => Some(reason),
         }
     }
 
-    /// The members that failed with a version, and why.
+    /// Returns the members that failed with a version, and why.
     pub(super) fn failed(&self, version: &str) -> BTreeMap<usize, String> {
-        let late = |member: &usize| {
+        let is_overdue = |member: &usize| {
             self.members[*member].is_at(version)
                 && self
                     .deadline(*member)
                     .is_some_and(|deadline| deadline <= self.now())
         };
         (0..self.members.len())
-            .filter(late)
+            .filter(is_overdue)
             .filter_map(|member| Some((member, self.problem(member, version)?)))
             .collect()
     }
 
-    /// Only a reachable cluster is given the target, so one that has it and is unreachable went silent afterwards. That
-    /// counts against the version until the cluster's wave is complete.
-    pub(super) fn wait_for_all(&mut self, version: &str) {
+    /// Tracks the progress deadlines of the members that have a version. Only a reachable cluster is given the target,
+    /// so one that has it and is unreachable was lost afterwards. That counts against the version until the cluster's
+    /// wave is complete.
+    pub(super) fn track_all_waiting(&mut self, version: &str) {
         for (name, members) in self.waves.clone() {
             let mut states = self.state.waves.iter();
             let is_complete = states.any(|it| it.name == name && it.completed.is_some());
             for member in members {
                 let it = &self.members[member];
                 if it.is_at(version) && (it.is_reachable || !is_complete) {
-                    self.wait_for(member, version);
+                    self.track_waiting(member, version);
                 }
             }
         }
@@ -130,13 +134,13 @@ impl Pass<'_> {
             .filter_map(|member| self.deadline(member))
             .filter(|deadline| *deadline > self.now())
             .collect();
-        deadlines.into_iter().for_each(|it| self.look_at(it));
+        deadlines.into_iter().for_each(|it| self.requeue_by(it));
     }
 
-    pub(super) fn note_failures(&mut self, failed: &BTreeMap<usize, String>) {
-        let examples = failed.iter().take(EXAMPLES);
+    pub(super) fn record_failures(&mut self, failed: &BTreeMap<usize, String>) {
+        let examples = failed.iter().take(MAX_FAILURES);
         self.state.failures = examples
-            .map(|(member, why)| json!({"cluster": self.members[*member].name(), "reason": why}))
+            .map(|(member, reason)| json!({"cluster": self.members[*member].name(), "reason": reason}))
             .collect();
         for (name, members) in &self.waves {
             if let Some(wave) = self.state.waves.iter_mut().find(|it| it.name == *name) {
@@ -145,8 +149,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Wave by wave.
-    pub(super) fn go_on(&mut self, target: &str, failed: &BTreeMap<usize, String>) {
+    /// Runs the waves in order, up to the first that is not complete.
+    pub(super) fn advance_waves(&mut self, target: &str, failed: &BTreeMap<usize, String>) {
         let waves = std::mem::take(&mut self.waves);
         self.state.waves = waves
             .iter()
@@ -158,27 +162,27 @@ impl Pass<'_> {
                 })
             })
             .collect();
-        let mut is_through = true;
-        for (place, (name, members)) in waves.iter().enumerate() {
-            self.state.current_wave = Some(place + 1);
-            if self.state.waves[place].started.is_none() {
-                self.state.waves[place].started = Some(self.now());
-                self.state.waves[place].completed = None;
+        let mut all_completed = true;
+        for (index, (name, members)) in waves.iter().enumerate() {
+            self.state.current_wave = Some(index + 1);
+            if self.state.waves[index].started.is_none() {
+                self.state.waves[index].started = Some(self.now());
+                self.state.waves[index].completed = None;
                 let note = format!("wave {name}: {} cluster(s)", members.len());
-                self.note(reasons::WAVE_STARTED, note);
+                self.emit(reasons::WAVE_STARTED, note);
             }
             self.move_wave(members, target, failed);
-            if self.state.waves[place].completed.is_some() {
+            if self.state.waves[index].completed.is_some() {
                 continue;
             }
-            if !self.is_completed(place, members, target, failed) {
-                is_through = false;
+            if !self.is_completed(index, members, target, failed) {
+                all_completed = false;
                 break;
             }
-            self.state.waves[place].completed = Some(self.now());
-            self.note(reasons::WAVE_COMPLETED, format!("wave {name} is complete"));
+            self.state.waves[index].completed = Some(self.now());
+            self.emit(reasons::WAVE_COMPLETED, format!("wave {name} is complete"));
         }
-        if is_through {
+        if all_completed {
             let state = &mut self.state;
             let before = state.stable.replace(target.to_owned());
             if before.is_some() {
@@ -186,47 +190,52 @@ impl Pass<'_> {
             }
             state.failed = None;
             state.phase = Some(Complete);
-            let note = format!("version {} completed all waves", short(target));
-            self.note(reasons::ROLLOUT_COMPLETE, note);
+            let note = format!("version {} completed all waves", short_version(target));
+            self.emit(reasons::ROLLOUT_COMPLETE, note);
         }
         self.waves = waves;
     }
 
-    /// Moves as many members of a wave as may be on their way at a time.
+    /// Updates a wave's members, up to `maxConcurrent` at a time.
     fn move_wave(&mut self, members: &[usize], target: &str, failed: &BTreeMap<usize, String>) {
         let limit = self
             .spec
             .max_concurrent
-            .map_or(usize::MAX, |it| it.of(members.len()));
-        let on_the_way = |member: &&usize| {
+            .map_or(usize::MAX, |it| it.resolve(members.len()));
+        let in_flight = |member: &&usize| {
             self.members[**member].is_at(target)
-                && self.members[**member].waiting.is_some()
+                && self.members[**member].waiting_since.is_some()
                 && !failed.contains_key(*member)
         };
-        let mut on_the_way = members.iter().filter(on_the_way).count();
+        let mut in_flight = members.iter().filter(in_flight).count();
         for member in members {
             let it = &self.members[*member];
             if it.is_at(target) || !it.is_reachable || it.base.is_none() {
                 continue;
             }
-            if on_the_way >= limit {
+            if in_flight >= limit {
                 break;
             }
             self.move_to(*member, target);
             if self.stage(*member, target) != Stage::Available {
-                on_the_way += 1;
+                in_flight += 1;
             }
         }
     }
 
-    /// Why a wave that is not optional holds: no cluster of it can try the version.
-    fn hold(&self, place: usize, members: &[usize], failed: &BTreeMap<usize, String>) -> Option<String> {
-        let wave = self.spec.waves.get(place).filter(|it| !it.is_optional)?;
+    /// Returns why a required wave is blocked: none of its clusters can run the version.
+    fn blocked_reason(
+        &self,
+        index: usize,
+        members: &[usize],
+        failed: &BTreeMap<usize, String>,
+    ) -> Option<String> {
+        let wave = self.spec.waves.get(index).filter(|it| !it.is_optional)?;
         let name = &wave.name;
         if members.is_empty() {
-            // Clusters that it matches but an earlier wave took have tried the version there.
-            let is_unmatched = matches!(wave.choice, Choice::Selector(_))
-                && !self.members.iter().any(|it| wave.takes(&it.cluster));
+            // Matching clusters that are in an earlier wave have already run the version.
+            let is_unmatched = matches!(wave.selection, Selection::Selector(_))
+                && !self.members.iter().any(|it| wave.matches(&it.cluster));
             return is_unmatched.then(|| {
                 format!(
                     "the clusterSelector of wave {name} matches none of the Subscription's {} cluster(s); correct it, or \
@@ -236,14 +245,14 @@ impl Pass<'_> {
             });
         }
         let target = self.state.target.as_deref().unwrap_or_default();
-        let is_out = |member: &usize| {
+        let is_excluded = |member: &usize| {
             let it = &self.members[*member];
             failed.contains_key(member) || !(it.is_reachable || it.is_at(target))
         };
-        members.iter().all(is_out).then(|| {
-            let remedy = match wave.choice {
-                Choice::Rest => "add a last wave with `count: 100%` and `optional: true`",
-                Choice::Selector(_) | Choice::Amount(_) => "set `optional: true` on the wave",
+        members.iter().all(is_excluded).then(|| {
+            let remedy = match wave.selection {
+                Selection::Rest => "add a last wave with `count: 100%` and `optional: true`",
+                Selection::Selector(_) | Selection::Amount(_) => "set `optional: true` on the wave",
             };
             format!(
                 "no cluster of wave {name} is available ({}); to go on without them, {remedy}",
@@ -252,44 +261,47 @@ impl Pass<'_> {
         })
     }
 
-    /// Whether a wave is through: all of it available for long enough, but for what failed and may, and for what was
-    /// offline before and was waited for.
+    /// Returns whether a wave is complete: all its clusters have been available for the success time. Tolerated
+    /// failures are ignored, and so are clusters that were already offline, once the progress deadline has passed.
+    ///
+    /// For example, with `progressDeadline: 5m` and `successTime: 1m`, a wave with one offline cluster completes no
+    /// sooner than 6 minutes after it started.
     fn is_completed(
         &mut self,
-        place: usize,
+        index: usize,
         members: &[usize],
         target: &str,
         failed: &BTreeMap<usize, String>,
     ) -> bool {
-        self.held = self.hold(place, members, failed);
-        if self.held.is_some() {
-            self.state.waves[place].available_since = None;
+        self.hold_reason = self.blocked_reason(index, members, failed);
+        if self.hold_reason.is_some() {
+            self.state.waves[index].available_since = None;
             return false;
         }
         if members.is_empty() {
             return true;
         }
-        let started = self.state.waves[place].started.unwrap_or(self.now());
-        let patience = started
+        let started = self.state.waves[index].started.unwrap_or(self.now());
+        let offline_deadline = started
             .checked_add(self.spec.progress_deadline)
             .unwrap_or(Timestamp::MAX);
-        let (mut tried, mut lost) = (Vec::new(), false);
+        let (mut updated_members, mut has_offline) = (Vec::new(), false);
         for member in members {
             let it = &self.members[*member];
             if !it.is_reachable && !it.is_at(target) {
-                lost = true;
+                has_offline = true;
             } else if !failed.contains_key(member) {
-                tried.push(*member);
+                updated_members.push(*member);
             }
         }
-        let mut settled = tried.iter().all(|it| self.is_available(*it, target));
-        if lost && patience > self.now() {
-            self.look_at(patience);
-            settled = false;
+        let mut all_available = updated_members.iter().all(|it| self.is_available(*it, target));
+        if has_offline && offline_deadline > self.now() {
+            self.requeue_by(offline_deadline);
+            all_available = false;
         }
         let now = self.now();
-        let since = &mut self.state.waves[place].available_since;
-        if !settled {
+        let since = &mut self.state.waves[index].available_since;
+        if !all_available {
             *since = None;
             return false;
         }
@@ -298,8 +310,8 @@ impl Pass<'_> {
             .checked_add(self.spec.success_time)
             .unwrap_or(Timestamp::MAX);
         if until > now {
-            self.look_at(until);
-            for member in tried {
+            self.requeue_by(until);
+            for member in updated_members {
                 self.members[member].last_heartbeat = None;
             }
             return false;
@@ -307,16 +319,17 @@ impl Pass<'_> {
         if self.spec.success_time.is_zero() {
             return true;
         }
-        // A silent cluster stays `Ready` for three heartbeats: only a new one proves that it outlived the success time.
-        tried.retain(|it| !self.members[*it].has_new_heartbeat());
-        if !tried.is_empty() {
-            self.waits_for = Some(format!("the next heartbeat of {}", self.names(&tried)));
+        // A cluster stays `Ready` for three missed heartbeats, so only a new one proves that it survived the success
+        // time.
+        updated_members.retain(|it| !self.members[*it].has_new_heartbeat());
+        if !updated_members.is_empty() {
+            self.waiting_for = Some(format!("the next heartbeat of {}", self.names(&updated_members)));
         }
-        tried.is_empty()
+        updated_members.is_empty()
     }
 
-    /// The numbers of the status.
-    pub(super) fn count(&mut self, target: &str) {
+    /// Updates the cluster counts in the status.
+    pub(super) fn update_counts(&mut self, target: &str) {
         let stages: Vec<Option<Stage>> = (0..self.members.len())
             .map(|member| {
                 self.members[member]
@@ -325,14 +338,14 @@ impl Pass<'_> {
             })
             .collect();
         let phase = self.state.phase;
-        let is_judged = matches!(phase, Some(Progressing | Paused));
-        let failed = if is_judged {
+        let is_evaluated = matches!(phase, Some(Progressing | Paused));
+        let failed = if is_evaluated {
             self.failed(target)
         } else {
             BTreeMap::new()
         };
         let old = std::mem::take(&mut self.state.waves);
-        // Whoever was moved may have changed places.
+        // Updating members may have changed the assignment to waves.
         self.waves = self.memberships();
         let mut updated = 0;
         self.state.waves = self
@@ -347,8 +360,8 @@ impl Pass<'_> {
                 let before = wave.counts.failed;
                 wave.counts = Counts {
                     clusters: members.len(),
-                    // How many failed stays as it was when that was judged.
-                    failed: if is_judged { 0 } else { before },
+                    // Outside evaluation, the failed count keeps its last value.
+                    failed: if is_evaluated { 0 } else { before },
                     ..Counts::default()
                 };
                 for member in members {
@@ -361,7 +374,7 @@ impl Pass<'_> {
                             counts.available += 1;
                         }
                         Some(Stage::Unavailable(_)) => counts.updated += 1,
-                        Some(Stage::Coming(_)) | None => {}
+                        Some(Stage::Pending(_)) | None => {}
                     }
                 }
                 updated += wave.counts.updated;
@@ -369,12 +382,12 @@ impl Pass<'_> {
             })
             .collect();
         self.state.updated = Some((updated, self.members.len()));
-        let all = self.waves.len();
-        let is_everyone = self.state.stable.as_deref() == Some(target);
-        self.state.current_wave = if is_everyone {
-            Some(all)
+        let total = self.waves.len();
+        let is_stable = self.state.stable.as_deref() == Some(target);
+        self.state.current_wave = if is_stable {
+            Some(total)
         } else {
-            Some(self.state.current_wave.unwrap_or(1).min(all))
+            Some(self.state.current_wave.unwrap_or(1).min(total))
         };
     }
 }

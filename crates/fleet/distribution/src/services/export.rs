@@ -1,6 +1,7 @@
-//! A child's ServiceExports: which copies its agent keeps on the parent, and what becomes of the export.
+//! Reconciles a member's ServiceExports: the EndpointSlice copies that its agent keeps on the hub, and the export's
+//! status.
 //!
-//! What the plan names of ServiceExports is the child's, what it names of EndpointSlices the parent's.
+//! A plan's ServiceExport actions apply to the member, and its EndpointSlice actions to the hub.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,65 +11,59 @@ use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use super::slice::{self, Wanted, settle};
+use super::slice::{self, DesiredSlice, sync};
 use super::{CONFLICT, SERVICE_NAME, ServiceId, copy_name};
 use crate::action::{Action, Plan, Target, add_finalizer, remove_finalizers};
 
-/// Whether exports are served (the gate `MultiClusterService`).
+/// The state of the feature gate `MultiClusterService`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Service {
-    /// They are.
+pub enum FeatureGate {
     On,
-    /// Not any more: what was exported is taken back.
+    /// Existing exports are withdrawn.
     Off,
 }
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 pub struct View<'a> {
-    /// The Service.
     pub id: &'a ServiceId,
-    /// Whether exports are served.
-    pub service: Service,
-    /// The ServiceExport.
+    pub gate: FeatureGate,
     pub export: Option<&'a Value>,
     /// The Service of the same name.
     pub exported: Option<&'a Value>,
-    /// EndpointSlices of the child; those of other Services are passed over.
+    /// The member's EndpointSlices. Those of other Services are ignored.
     pub slices: &'a [Arc<Value>],
-    /// The child's dedicated namespace on the parent.
-    pub home: &'a str,
-    /// EndpointSlices in it, with all that are the Service's.
+    pub cluster_namespace: &'a str,
+    /// EndpointSlices in the cluster namespace on the hub, including all of the Service's copies.
     pub copies: &'a [Arc<Value>],
-    /// Now.
     pub now: Timestamp,
 }
 
-/// What to do about an export, or about what is left of one.
+/// Reconciles a ServiceExport, or cleans up after a deleted one.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let Some(export) = view.export else {
-        plan.actions = keep(view, &BTreeMap::new());
+        plan.actions = sync_copies(view, &BTreeMap::new());
         return plan;
     };
     let exports = &mcs::SERVICE_EXPORTS;
     if meta::is_deleting(export) {
-        plan.actions = keep(view, &BTreeMap::new());
+        plan.actions = sync_copies(view, &BTreeMap::new());
         let release = remove_finalizers(export, &[finalizers::APP]);
         plan.actions
             .extend(release.map(|patch| Action::patch(exports, export, patch)));
         return plan;
     }
-    if view.service == Service::Off {
-        // Not another system's export.
+    if view.gate == FeatureGate::Off {
+        // An export without the finalizer belongs to another system.
         if meta::has_finalizer(export, finalizers::APP) {
-            plan.actions = keep(view, &BTreeMap::new());
-            let why = "the agent of this cluster runs without the feature gate MultiClusterService";
-            let verdict = Verdict {
-                holds: false,
+            plan.actions = sync_copies(view, &BTreeMap::new());
+            let message = "the agent of this cluster runs without the feature gate MultiClusterService";
+            let outcome = Condition {
+                status: false,
                 reason: reasons::EXPORT_NOT_SERVED,
-                message: why.to_owned(),
+                message: message.to_owned(),
             };
-            let last = say(view, export, verdict).or_else(|| {
+            let last = status_patch(view, export, outcome).or_else(|| {
                 remove_finalizers(export, &[finalizers::APP])
                     .map(|patch| Action::patch(exports, export, patch))
             });
@@ -77,31 +72,33 @@ pub fn plan(view: &View<'_>) -> Plan {
         return plan;
     }
     if let Some(patch) = add_finalizer(export, finalizers::APP) {
-        // The rest follows once that is there: nothing may stay on the parent without it.
+        // Copies are created only after the finalizer is set, so that none can leak on the hub.
         plan.push(Action::patch(exports, export, patch));
         return plan;
     }
-    let mut left_out = BTreeSet::new();
+    let mut omitted = BTreeSet::new();
     let copies = match view.exported {
-        Some(service) if service["spec"]["type"] != "ExternalName" => wanted(view, export, &mut left_out),
+        Some(service) if service["spec"]["type"] != "ExternalName" => {
+            desired_copies(view, export, &mut omitted)
+        }
         Some(_) | None => BTreeMap::new(),
     };
-    plan.actions = keep(view, &copies);
+    plan.actions = sync_copies(view, &copies);
     plan.actions
-        .extend(say(view, export, Verdict::of(view, &left_out)));
+        .extend(status_patch(view, export, Condition::valid(view, &omitted)));
     plan
 }
 
-/// What an export is told.
-struct Verdict {
-    holds: bool,
+/// A condition to set on an export.
+struct Condition {
+    status: bool,
     reason: &'static str,
     message: String,
 }
 
-impl Verdict {
-    fn of(view: &View<'_>, left_out: &BTreeSet<String>) -> Self {
-        let (reason, message) = match (view.exported, slice::tell(left_out)) {
+impl Condition {
+    fn valid(view: &View<'_>, omitted: &BTreeSet<String>) -> Self {
+        let (reason, message) = match (view.exported, slice::omitted_message(omitted)) {
             (None, _) => (
                 reasons::SERVICE_NOT_FOUND,
                 format!("Service \"{}\" does not exist in this namespace", view.id.name),
@@ -119,23 +116,27 @@ impl Verdict {
                 format!("its endpoints are exported to the hub without {addresses}"),
             ),
         };
-        let holds = [reasons::EXPORTED, reasons::ADDRESSES_LEFT_OUT].contains(&reason);
+        let status = [reasons::EXPORTED, reasons::ADDRESSES_LEFT_OUT].contains(&reason);
         Self {
-            holds,
+            status,
             reason,
             message,
         }
     }
 }
 
-/// The copies that an export is to have.
-fn wanted(view: &View<'_>, export: &Value, left_out: &mut BTreeSet<String>) -> BTreeMap<String, Wanted> {
+/// Returns an export's desired copies, by name.
+fn desired_copies(
+    view: &View<'_>,
+    export: &Value,
+    omitted: &mut BTreeSet<String>,
+) -> BTreeMap<String, DesiredSlice> {
     let id = view.id;
     let is_taken = |name: &str| {
         let mut others = view.copies.iter().filter(|it| meta::name(it) == name);
-        others.any(|it| !id.is_of(it, labels::CREATED_BY_AGENT))
+        others.any(|it| !id.owns(it, labels::CREATED_BY_AGENT))
     };
-    let mut wanted = BTreeMap::new();
+    let mut desired_copies = BTreeMap::new();
     for slice in view.slices {
         if meta::namespace(slice) != id.namespace
             || meta::label(slice, SERVICE_NAME) != Some(&id.name)
@@ -143,77 +144,77 @@ fn wanted(view: &View<'_>, export: &Value, left_out: &mut BTreeSet<String>) -> B
         {
             continue;
         }
-        let Some(content) = slice::read(slice, left_out) else {
+        let Some(content) = slice::read(slice, omitted) else {
             continue;
         };
-        let mut marks = id.labels(labels::CREATED_BY_AGENT);
-        marks.insert(SERVICE_NAME.to_owned(), json!(id.derived_name()));
+        let mut copy_labels = id.labels(labels::CREATED_BY_AGENT);
+        copy_labels.insert(SERVICE_NAME.to_owned(), json!(id.derived_name()));
         if let Some(namespace) = meta::label(export, labels::SUBSCRIPTION_NAMESPACE) {
-            marks.insert(labels::SUBSCRIPTION_NAMESPACE.to_owned(), json!(namespace));
+            copy_labels.insert(labels::SUBSCRIPTION_NAMESPACE.to_owned(), json!(namespace));
         }
         let name = copy_name(&id.namespace, meta::name(slice), &is_taken);
-        let copy = Wanted {
-            labels: marks,
+        let copy = DesiredSlice {
+            labels: copy_labels,
             owner: None,
             content,
         };
-        wanted.insert(name, copy);
+        desired_copies.insert(name, copy);
     }
-    wanted
+    desired_copies
 }
 
-/// Brings the Service's copies to what is wanted.
-fn keep(view: &View<'_>, wanted: &BTreeMap<String, Wanted>) -> Vec<Action> {
+/// Creates, updates and deletes the Service's copies.
+fn sync_copies(view: &View<'_>, desired: &BTreeMap<String, DesiredSlice>) -> Vec<Action> {
     let own = view
         .copies
         .iter()
-        .filter(|it| view.id.is_of(it, labels::CREATED_BY_AGENT));
-    settle(view.home, wanted, &own.collect::<Vec<_>>())
+        .filter(|it| view.id.owns(it, labels::CREATED_BY_AGENT));
+    sync(view.cluster_namespace, desired, &own.collect::<Vec<_>>())
 }
 
-/// Says on the export what became of it, unless it is said. Of conflicts with other clusters only what the parent told
-/// is known.
-fn say(view: &View<'_>, export: &Value, valid: Verdict) -> Option<Action> {
-    let have: Vec<Value> = slice::items(&export["status"], "conditions").cloned().collect();
-    let mut wanted = have.clone();
-    let mut merge = |kind: &str, verdict: &Verdict| {
-        let status = if verdict.holds { "True" } else { "False" };
+/// Returns the patch that updates the export's conditions, if they differ. Conflicts with other clusters are known only
+/// from the hub's annotation.
+fn status_patch(view: &View<'_>, export: &Value, valid: Condition) -> Option<Action> {
+    let current: Vec<Value> = slice::items(&export["status"], "conditions").cloned().collect();
+    let mut desired = current.clone();
+    let mut merge = |kind: &str, outcome: &Condition| {
+        let status_text = if outcome.status { "True" } else { "False" };
         let condition = json!({
-            "type": kind, "status": status, "reason": verdict.reason, "message": verdict.message,
+            "type": kind, "status": status_text, "reason": outcome.reason, "message": outcome.message,
             "lastTransitionTime": conditions::time(view.now),
         });
-        wanted = conditions::merge(&wanted, condition);
+        desired = conditions::merge(&desired, condition);
     };
     merge(reasons::VALID, &valid);
     let mut own = view
         .copies
         .iter()
-        .filter(|it| view.id.is_of(it, labels::CREATED_BY_AGENT));
-    let told = own.find_map(|it| meta::annotation(it, CONFLICT));
-    let was_told = have.iter().any(|it| it["type"] == reasons::CONFLICT);
-    match told.filter(|_| valid.holds) {
+        .filter(|it| view.id.owns(it, labels::CREATED_BY_AGENT));
+    let conflict_message = own.find_map(|it| meta::annotation(it, CONFLICT));
+    let had_conflict = current.iter().any(|it| it["type"] == reasons::CONFLICT);
+    match conflict_message.filter(|_| valid.status) {
         Some(conflict) => merge(
             reasons::CONFLICT,
-            &Verdict {
-                holds: true,
+            &Condition {
+                status: true,
                 reason: reasons::PORTS_DIFFER,
                 message: conflict.to_owned(),
             },
         ),
-        None if was_told => merge(
+        None if had_conflict => merge(
             reasons::CONFLICT,
-            &Verdict {
-                holds: false,
+            &Condition {
+                status: false,
                 reason: reasons::NO_CONFLICT,
                 message: "the exporting clusters do not conflict".to_owned(),
             },
         ),
         None => {}
     }
-    if wanted == have {
+    if desired == current {
         return None;
     }
-    let mut patch = json!({"status": {"conditions": wanted}});
+    let mut patch = json!({"status": {"conditions": desired}});
     if !meta::resource_version(export).is_empty() {
         patch["metadata"]["resourceVersion"] = json!(meta::resource_version(export));
     }
@@ -232,26 +233,26 @@ mod tests {
     use super::*;
     use crate::world::World;
 
-    const HOME: &str = "clusternet-abcde";
+    const CLUSTER_NAMESPACE: &str = "clusternet-abcde";
 
     fn id() -> ServiceId {
         ServiceId::new("test", "my-service")
     }
 
-    /// A child and its namespace on the parent; copies and originals are told apart by their namespaces.
-    struct Both {
+    /// A member and its namespace on the hub, in one store. Copies and originals are in different namespaces.
+    struct Fixture {
         world: World,
-        service: Service,
+        gate: FeatureGate,
     }
 
-    impl Both {
+    impl Fixture {
         fn new() -> Self {
-            let (world, service) = (World::default(), Service::On);
-            let mut both = Self { world, service };
-            both.export(json!({"labels": {labels::SUBSCRIPTION_NAMESPACE: "shop"}}));
-            both.serve("ClusterIP");
-            both.slice("my-service-x7k", &["10.0.0.1", "10.0.0.2"]);
-            both
+            let (world, service) = (World::default(), FeatureGate::On);
+            let mut fixture = Self { world, gate: service };
+            fixture.export(json!({"labels": {labels::SUBSCRIPTION_NAMESPACE: "shop"}}));
+            fixture.put_service("ClusterIP");
+            fixture.slice("my-service-x7k", &["10.0.0.1", "10.0.0.2"]);
+            fixture
         }
 
         fn export(&mut self, metadata: Value) {
@@ -261,7 +262,7 @@ mod tests {
             self.world.put(&mcs::SERVICE_EXPORTS, object);
         }
 
-        fn serve(&mut self, kind: &str) {
+        fn put_service(&mut self, kind: &str) {
             let service =
                 json!({"metadata": {"namespace": "test", "name": "my-service"}, "spec": {"type": kind}});
             self.world.put(&kubernetes::SERVICES, service);
@@ -293,29 +294,30 @@ mod tests {
             self.world.put(&kubernetes::ENDPOINT_SLICES, slice);
         }
 
-        fn export_now(&self) -> Option<&Arc<Value>> {
+        fn current_export(&self) -> Option<&Arc<Value>> {
             self.world.get(&mcs::SERVICE_EXPORTS, "test", "my-service")
         }
 
         fn plan(&self) -> Plan {
             let all = self.world.list(&kubernetes::ENDPOINT_SLICES);
-            let (copies, slices): (Vec<_>, Vec<_>) =
-                all.into_iter().partition(|it| meta::namespace(it) == HOME);
+            let (copies, slices): (Vec<_>, Vec<_>) = all
+                .into_iter()
+                .partition(|it| meta::namespace(it) == CLUSTER_NAMESPACE);
             let exported = self.world.get(&kubernetes::SERVICES, "test", "my-service");
             plan(&View {
                 id: &id(),
-                service: self.service,
-                export: self.export_now().map(|it| &**it),
+                gate: self.gate,
+                export: self.current_export().map(|it| &**it),
                 exported: exported.map(|it| &**it),
                 slices: &slices,
-                home: HOME,
+                cluster_namespace: CLUSTER_NAMESPACE,
                 copies: &copies,
                 now: Timestamp::UNIX_EPOCH,
             })
         }
 
-        /// Plans and carries out until there is nothing left, soon.
-        fn settle(&mut self) -> &mut Self {
+        /// Plans and executes three times, and asserts that nothing is left to do.
+        fn converge(&mut self) -> &mut Self {
             for _ in 0..3 {
                 let plan = self.plan();
                 self.world.apply(&plan);
@@ -325,36 +327,40 @@ mod tests {
             self
         }
 
-        /// Copies with their addresses, and what the export says.
-        fn seen(&self) -> (Vec<String>, String) {
+        /// Returns the copies with their addresses, and the export's first condition.
+        fn summary(&self) -> (Vec<String>, String) {
             let copies = self.world.list(&kubernetes::ENDPOINT_SLICES);
-            let copies = copies.iter().filter(|it| meta::namespace(it) == HOME);
-            let said = self.export_now().map(|it| &it["status"]["conditions"][0]);
-            let said = said.map_or_else(String::new, |it| {
+            let copies = copies
+                .iter()
+                .filter(|it| meta::namespace(it) == CLUSTER_NAMESPACE);
+            let condition = self.current_export().map(|it| &it["status"]["conditions"][0]);
+            let condition = condition.map_or_else(String::new, |it| {
                 format!(
                     "{} {}",
                     it["status"].as_str().unwrap_or_default(),
                     it["reason"].as_str().unwrap_or_default()
                 )
             });
-            let told = copies.map(|it| {
+            let lines = copies.map(|it| {
                 let addresses: Vec<&str> = slice::items(it, "endpoints")
                     .flat_map(|endpoint| slice::items(endpoint, "addresses"))
                     .filter_map(Value::as_str)
                     .collect();
                 format!("{} {}", meta::name(it), addresses.join(","))
             });
-            (told.collect(), said)
+            (lines.collect(), condition)
         }
     }
 
     #[test]
-    fn copies_what_the_service_has() {
-        let mut both = Both::new();
-        both.settle();
-        let copy = both
-            .world
-            .get(&kubernetes::ENDPOINT_SLICES, HOME, "test-my-service-x7k");
+    fn copies_the_services_endpoint_slices() {
+        let mut fixture = Fixture::new();
+        fixture.converge();
+        let copy = fixture.world.get(
+            &kubernetes::ENDPOINT_SLICES,
+            CLUSTER_NAMESPACE,
+            "test-my-service-x7k",
+        );
         let copy = copy.unwrap();
         assert_eq!(
             copy["metadata"]["labels"],
@@ -372,12 +378,15 @@ mod tests {
             copy["endpoints"][0],
             json!({"addresses": ["10.0.0.1"], "conditions": {"ready": true}})
         );
-        assert!(meta::has_finalizer(both.export_now().unwrap(), finalizers::APP));
+        assert!(meta::has_finalizer(
+            fixture.current_export().unwrap(),
+            finalizers::APP
+        ));
     }
 
     #[test]
     fn follows_every_change() {
-        type Change = fn(&mut Both);
+        type Change = fn(&mut Fixture);
         let before = "test-my-service-x7k 10.0.0.1,10.0.0.2";
         let steps: [(&str, Change, &[&str], &str); 12] = [
             ("nothing", |_| {}, &[before], "True Exported"),
@@ -441,7 +450,7 @@ mod tests {
             ),
             (
                 "the Service becomes a name",
-                |it| it.serve("ExternalName"),
+                |it| it.put_service("ExternalName"),
                 &[],
                 "False InvalidServiceType",
             ),
@@ -453,60 +462,73 @@ mod tests {
             ),
             (
                 "the gate is closed",
-                |it| it.service = Service::Off,
+                |it| it.gate = FeatureGate::Off,
                 &[],
                 "False NotServed",
             ),
         ];
-        for (what, change, copies, said) in steps {
-            let mut both = Both::new();
-            both.settle();
-            change(&mut both);
-            let (have, told) = both.settle().seen();
+        for (case, change, copies, condition) in steps {
+            let mut fixture = Fixture::new();
+            fixture.converge();
+            change(&mut fixture);
+            let (current, actual) = fixture.converge().summary();
             assert_eq!(
-                (have, told.as_str()),
-                (copies.iter().map(|it| (*it).to_owned()).collect(), said),
-                "{what}"
+                (current, actual.as_str()),
+                (copies.iter().map(|it| (*it).to_owned()).collect(), condition),
+                "{case}"
             );
-            let held = both
-                .export_now()
+            let has_finalizer = fixture
+                .current_export()
                 .is_some_and(|it| meta::has_finalizer(it, finalizers::APP));
-            assert_eq!(held, both.service == Service::On && !told.is_empty(), "{what}");
+            assert_eq!(
+                has_finalizer,
+                fixture.gate == FeatureGate::On && !actual.is_empty(),
+                "{case}"
+            );
         }
     }
 
     #[test]
-    fn a_vanished_export_leaves_no_copy_and_others_are_spared() {
-        let mut both = Both::new();
-        both.settle();
-        both.export(json!({}));
-        both.world.delete(&mcs::SERVICE_EXPORTS, "test", "my-service");
+    fn deletes_only_the_copies_of_a_deleted_export() {
+        let mut fixture = Fixture::new();
+        fixture.converge();
+        fixture.export(json!({}));
+        fixture.world.delete(&mcs::SERVICE_EXPORTS, "test", "my-service");
         let mut others = ServiceId::new("test", "other").labels(labels::CREATED_BY_AGENT);
-        both.put(HOME, "test-other", &["10.0.0.3"], &json!(others));
+        fixture.put(CLUSTER_NAMESPACE, "test-other", &["10.0.0.3"], &json!(others));
         others = id().labels(labels::CREATED_BY_CONTROLLERS);
-        both.put(HOME, "derived", &["10.0.0.4"], &json!(others));
-        let (copies, _) = both.settle().seen();
+        fixture.put(CLUSTER_NAMESPACE, "derived", &["10.0.0.4"], &json!(others));
+        let (copies, _) = fixture.converge().summary();
         assert_eq!(copies, ["derived 10.0.0.4", "test-other 10.0.0.3"]);
     }
 
     #[test]
-    fn puts_back_what_others_change_on_the_parent() {
-        let mut both = Both::new();
-        let before = both.settle().seen();
+    fn reverts_edits_to_copies() {
+        let mut fixture = Fixture::new();
+        let before = fixture.converge().summary();
         let mut copy = Value::clone(
-            both.world
-                .get(&kubernetes::ENDPOINT_SLICES, HOME, "test-my-service-x7k")
+            fixture
+                .world
+                .get(
+                    &kubernetes::ENDPOINT_SLICES,
+                    CLUSTER_NAMESPACE,
+                    "test-my-service-x7k",
+                )
                 .unwrap(),
         );
         copy["endpoints"] = json!(null);
         meta::set_label(&mut copy, SERVICE_NAME, "mine");
         meta::set_label(&mut copy, "theirs", "stays");
-        both.world.put(&kubernetes::ENDPOINT_SLICES, copy);
-        both.export(json!({"finalizers": [finalizers::APP]}));
-        assert_eq!(both.settle().seen(), before);
-        let copy = both
+        fixture.world.put(&kubernetes::ENDPOINT_SLICES, copy);
+        fixture.export(json!({"finalizers": [finalizers::APP]}));
+        assert_eq!(fixture.converge().summary(), before);
+        let copy = fixture
             .world
-            .get(&kubernetes::ENDPOINT_SLICES, HOME, "test-my-service-x7k")
+            .get(
+                &kubernetes::ENDPOINT_SLICES,
+                CLUSTER_NAMESPACE,
+                "test-my-service-x7k",
+            )
             .unwrap();
         assert_eq!(meta::label(copy, "theirs"), Some("stays"));
         assert_eq!(
@@ -517,12 +539,17 @@ mod tests {
     }
 
     #[test]
-    fn two_slices_of_one_copys_name_live_side_by_side() {
-        let mut both = Both::new();
+    fn resolves_copy_name_collisions() {
+        let mut fixture = Fixture::new();
         let theirs = ServiceId::new("test-my", "service").labels(labels::CREATED_BY_AGENT);
-        both.put(HOME, "test-my-service-x7k", &["10.0.0.9"], &json!(theirs));
-        let (copies, said) = both.settle().seen();
-        assert_eq!((copies.len(), said.as_str()), (2, "True Exported"));
+        fixture.put(
+            CLUSTER_NAMESPACE,
+            "test-my-service-x7k",
+            &["10.0.0.9"],
+            &json!(theirs),
+        );
+        let (copies, condition) = fixture.converge().summary();
+        assert_eq!((copies.len(), condition.as_str()), (2, "True Exported"));
         assert_eq!(copies[0], "test-my-service-x7k 10.0.0.9");
         assert!(
             copies[1].starts_with("test-my-service-x7k-") && copies[1].ends_with(" 10.0.0.1,10.0.0.2"),
@@ -531,37 +558,42 @@ mod tests {
     }
 
     #[test]
-    fn passes_on_what_the_parent_says_of_conflicts() {
-        let mut both = Both::new();
-        both.settle();
-        let conflicts = |both: &Both| {
-            let conditions = &both.export_now().unwrap()["status"]["conditions"];
+    fn reports_conflicts_from_the_hub() {
+        let mut fixture = Fixture::new();
+        fixture.converge();
+        let conflicts = |fixture: &Fixture| {
+            let conditions = &fixture.current_export().unwrap()["status"]["conditions"];
             let all = conditions.as_array().unwrap().iter();
             let it = all.filter(|it| it["type"] == "Conflict");
             it.map(|it| (it["status"].clone(), it["reason"].clone(), it["message"].clone()))
                 .collect::<Vec<_>>()
         };
-        assert!(conflicts(&both).is_empty(), "nothing is known");
-        let say = |both: &mut Both, what: &Value| {
+        assert!(conflicts(&fixture).is_empty(), "nothing is known");
+        let annotate = |fixture: &mut Fixture, annotations: &Value| {
             let slices = &kubernetes::ENDPOINT_SLICES;
-            let mut copy = Value::clone(both.world.get(slices, HOME, "test-my-service-x7k").unwrap());
-            copy["metadata"]["annotations"] = what.clone();
-            both.world.put(slices, copy);
-            both.settle();
+            let mut copy = Value::clone(
+                fixture
+                    .world
+                    .get(slices, CLUSTER_NAMESPACE, "test-my-service-x7k")
+                    .unwrap(),
+            );
+            copy["metadata"]["annotations"] = annotations.clone();
+            fixture.world.put(slices, copy);
+            fixture.converge();
         };
-        say(&mut both, &json!({CONFLICT: "they differ"}));
+        annotate(&mut fixture, &json!({CONFLICT: "they differ"}));
         assert_eq!(
-            conflicts(&both),
+            conflicts(&fixture),
             [(json!("True"), json!("PortsDiffer"), json!("they differ"))]
         );
-        say(&mut both, &json!({}));
-        assert_eq!(conflicts(&both)[0].0, "False");
+        annotate(&mut fixture, &json!({}));
+        assert_eq!(conflicts(&fixture)[0].0, "False");
     }
 
     #[test]
     fn another_systems_export_is_not_touched_without_the_gate() {
-        let mut both = Both::new();
-        both.service = Service::Off;
-        assert_eq!(both.plan(), Plan::default());
+        let mut fixture = Fixture::new();
+        fixture.gate = FeatureGate::Off;
+        assert_eq!(fixture.plan(), Plan::default());
     }
 }

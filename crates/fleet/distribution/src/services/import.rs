@@ -1,7 +1,7 @@
-//! ServiceImports on the parent: each gets a Service and the EndpointSlices of all clusters that export it.
+//! Reconciles ServiceImports on the hub. Each gets a derived Service and the EndpointSlices of all exporting clusters.
 //!
-//! Slices count as the cluster's whose dedicated namespace they lie in, which no child chooses; what they say of
-//! themselves is only of which Service they are.
+//! A slice is attributed to the cluster whose namespace it is in, which a member cannot choose. Its labels are trusted
+//! only to identify its Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,110 +10,115 @@ use api::{annotations, kubernetes, labels, mcs, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::slice::{self, Wanted, described, settle};
+use super::slice::{self, DesiredSlice, sync, with_metadata};
 use super::{SERVICE_NAME, ServiceId, copy_name};
 use crate::action::{Action, Next, Plan, Target};
 use crate::labels::{LABEL_VALUE_LIMIT, set_if_fits};
 
-/// A cluster, as its dedicated namespace tells.
+/// The cluster that owns a cluster namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Home {
-    /// Its name.
+pub struct SourceCluster {
+    /// The cluster's name.
     pub cluster: String,
-    /// Its id.
     pub id: String,
 }
 
-/// Whose slices lie in a namespace: those of the ManagedCluster in it that the namespace was made for, as long as both
-/// stay.
-pub fn home(namespace: Option<&Value>, members: &[Arc<Value>]) -> Option<Home> {
+/// Returns the ManagedCluster that a namespace was created for, unless either is terminating.
+pub fn source_cluster(namespace: Option<&Value>, members: &[Arc<Value>]) -> Option<SourceCluster> {
     let namespace = namespace.filter(|it| {
         meta::label(it, labels::CREATED_BY) == Some(labels::CREATED_BY_AGENT) && !meta::is_deleting(it)
     })?;
     let id = meta::label(namespace, labels::CLUSTER_ID).filter(|id| !id.is_empty())?;
-    let is_it = |it: &&Arc<Value>| {
+    let matches_namespace = |it: &&Arc<Value>| {
         meta::namespace(it) == meta::name(namespace)
             && it["spec"]["clusterId"] == id
             && !meta::is_deleting(it)
     };
-    let cluster = members.iter().filter(is_it).min_by_key(|it| age(it))?;
-    Some(Home {
+    let cluster = members
+        .iter()
+        .filter(matches_namespace)
+        .min_by_key(|it| creation_order(it))?;
+    Some(SourceCluster {
         cluster: meta::name(cluster).to_owned(),
         id: id.to_owned(),
     })
 }
 
-/// What one plan may look at.
+/// The inputs of [`plan`].
 pub struct View<'a> {
-    /// The Service of the clusters.
+    /// The exported Service.
     pub id: &'a ServiceId,
     /// The namespace that it is imported into.
     pub namespace: &'a str,
-    /// The ServiceImports in it.
+    /// The ServiceImports in that namespace.
     pub imports: &'a [Arc<Value>],
-    /// EndpointSlices of any namespace, with all copies of the Service's.
+    /// EndpointSlices in any namespace, including all copies of the Service's.
     pub slices: &'a [Arc<Value>],
-    /// Whose dedicated namespace that is.
-    pub home: &'a dyn Fn(&str) -> Option<Home>,
-    /// The Service of the derived name in the namespace, whoever's it is.
+    /// Looks up the cluster that owns a namespace.
+    pub source_cluster: &'a dyn Fn(&str) -> Option<SourceCluster>,
+    /// The Service with the derived name in the namespace, regardless of its owner.
     pub service: Option<&'a Value>,
 }
 
-/// What to do about the imports of a Service into a namespace.
+/// Reconciles the imports of a Service into a namespace.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
-    let import = acting(view, &mut plan);
-    let ours = |it: &&Value| view.id.is_of(it, labels::CREATED_BY_CONTROLLERS);
-    let foreign = view.service.filter(|it| !ours(it));
+    let import = active_import(view, &mut plan);
+    let is_owned = |it: &&Value| view.id.owns(it, labels::CREATED_BY_CONTROLLERS);
+    let foreign = view.service.filter(|it| !is_owned(it));
     let services = &kubernetes::SERVICES;
     let (Some(import), None) = (import, foreign) else {
-        plan.actions.extend(keep(view, &BTreeMap::new()));
-        let service = view.service.filter(ours).filter(|it| !meta::is_deleting(it));
+        plan.actions.extend(sync_slices(view, &BTreeMap::new()));
+        let service = view.service.filter(is_owned).filter(|it| !meta::is_deleting(it));
         plan.actions
             .extend(service.map(|service| Action::delete(services, service)));
         if let (Some(import), Some(_)) = (import, foreign) {
             let name = view.id.derived_name();
-            let why = format!(
+            let message = format!(
                 "the Service \"{name}\" in this namespace does not belong to the import: delete it, so that \
                  the derived Service can be created"
             );
-            plan.actions.extend(report(import, &BTreeSet::new()));
-            plan.push(Action::warning(import, reasons::DERIVED_NAME_TAKEN, why.clone()));
-            plan.next = Next::Blocked(why);
+            plan.actions.extend(status_patch(import, &BTreeSet::new()));
+            plan.push(Action::warning(
+                import,
+                reasons::DERIVED_NAME_TAKEN,
+                message.clone(),
+            ));
+            plan.next = Next::Blocked(message);
         }
         return plan;
     };
     match view.service {
         None => plan.push(create(view, import)),
-        Some(service) => plan
-            .actions
-            .extend(difference(view, import, service).map(|patch| Action::patch(services, service, patch))),
+        Some(service) => plan.actions.extend(
+            service_patch(view, import, service).map(|patch| Action::patch(services, service, patch)),
+        ),
     }
     let mut gathered = gather(view, import);
-    let slices = keep(view, &gathered.wanted);
-    let told = !slices.is_empty();
+    let slices = sync_slices(view, &gathered.desired);
+    let has_changes = !slices.is_empty();
     plan.actions.extend(slices);
-    let clusters: BTreeSet<String> = gathered.offers.keys().cloned().collect();
-    plan.actions.extend(report(import, &clusters));
-    if told {
-        gathered.tell(import, &mut plan);
+    let clusters: BTreeSet<String> = gathered.port_sets.keys().cloned().collect();
+    plan.actions.extend(status_patch(import, &clusters));
+    if has_changes {
+        gathered.emit_warnings(import, &mut plan);
     }
     plan
 }
 
-/// The import that counts: the oldest that can be served. The others are told why they do not.
-fn acting<'a>(view: &View<'a>, plan: &mut Plan) -> Option<&'a Value> {
+/// Returns the oldest supported import, and emits a warning for each of the others.
+fn active_import<'a>(view: &View<'a>, plan: &mut Plan) -> Option<&'a Value> {
     let mut own: Vec<&Value> = view
         .imports
         .iter()
         .map(|it| &**it)
         .filter(|it| {
-            meta::namespace(it) == view.namespace && ServiceId::of_labels(it).as_ref() == Some(view.id)
+            meta::namespace(it) == view.namespace && ServiceId::from_labels(it).as_ref() == Some(view.id)
         })
         .filter(|it| !meta::is_deleting(it))
         .collect();
-    own.sort_by_key(|it| age(it));
-    let mut acting: Option<&Value> = None;
+    own.sort_by_key(|it| creation_order(it));
+    let mut active_import: Option<&Value> = None;
     for import in own {
         if import["spec"]["type"] != "ClusterSetIP" {
             plan.push(Action::warning(
@@ -124,7 +129,7 @@ fn acting<'a>(view: &View<'a>, plan: &mut Plan) -> Option<&'a Value> {
                     import["spec"]["type"]
                 ),
             ));
-        } else if let Some(first) = acting {
+        } else if let Some(first) = active_import {
             plan.push(Action::warning(
                 import,
                 reasons::IMPORTED_TWICE,
@@ -134,39 +139,38 @@ fn acting<'a>(view: &View<'a>, plan: &mut Plan) -> Option<&'a Value> {
                 ),
             ));
         } else {
-            acting = Some(import);
+            active_import = Some(import);
         }
     }
-    acting
+    active_import
 }
 
-/// What puts objects in the order in which they were made.
-fn age(object: &Value) -> (&str, &str) {
+/// Returns a key that sorts objects by creation.
+fn creation_order(object: &Value) -> (&str, &str) {
     (meta::creation_timestamp(object), meta::name(object))
 }
 
 /// Port names with their protocols.
-type Offer = BTreeSet<(String, String)>;
+type PortSet = BTreeSet<(String, String)>;
 
-/// What the clusters have.
+/// The slices and ports of the exporting clusters.
 struct Gathered {
-    wanted: BTreeMap<String, Wanted>,
-    /// By cluster; empty for one that says nothing of ports, having no endpoints.
-    offers: BTreeMap<String, Offer>,
-    left_out: BTreeMap<String, BTreeSet<String>>,
+    desired: BTreeMap<String, DesiredSlice>,
+    /// The ports by cluster. They are empty for a cluster without endpoints, which reports no ports.
+    port_sets: BTreeMap<String, PortSet>,
+    omitted: BTreeMap<String, BTreeSet<String>>,
 }
 
 fn gather(view: &View<'_>, import: &Value) -> Gathered {
     let mut gathered = Gathered {
-        wanted: BTreeMap::new(),
-        offers: BTreeMap::new(),
-        left_out: BTreeMap::new(),
+        desired: BTreeMap::new(),
+        port_sets: BTreeMap::new(),
+        omitted: BTreeMap::new(),
     };
     let id = view.id;
     let is_taken = |name: &str| {
         let mut others = view.slices.iter().filter(|it| meta::name(it) == name);
-        others
-            .any(|it| meta::namespace(it) == view.namespace && !id.is_of(it, labels::CREATED_BY_CONTROLLERS))
+        others.any(|it| meta::namespace(it) == view.namespace && !id.owns(it, labels::CREATED_BY_CONTROLLERS))
     };
     let mut sources: Vec<&Arc<Value>> = view
         .slices
@@ -175,60 +179,66 @@ fn gather(view: &View<'_>, import: &Value) -> Gathered {
         .collect();
     sources.sort_by_key(|it| (meta::namespace(it), meta::name(it)));
     for slice in sources {
-        let Some(home) = (view.home)(meta::namespace(slice)).filter(|home| is_wanted(import, &home.cluster))
+        let Some(source) = (view.source_cluster)(meta::namespace(slice))
+            .filter(|source| imports_from(import, &source.cluster))
         else {
             continue;
         };
-        let left_out = gathered.left_out.entry(home.cluster.clone()).or_default();
-        let Some(content) = slice::read(slice, left_out) else {
+        let omitted = gathered.omitted.entry(source.cluster.clone()).or_default();
+        let Some(content) = slice::read(slice, omitted) else {
             continue;
         };
-        let offer = gathered.offers.entry(home.cluster.clone()).or_default();
-        offer.extend(content.ports.iter().map(port_id));
-        let mut marks = id.labels(labels::CREATED_BY_CONTROLLERS);
-        marks.insert(SERVICE_NAME.to_owned(), json!(id.derived_name()));
-        set_if_fits(&mut marks, labels::CLUSTER_ID, &home.id, LABEL_VALUE_LIMIT);
-        set_if_fits(&mut marks, labels::CLUSTER_NAME, &home.cluster, LABEL_VALUE_LIMIT);
-        let taken = |name: &str| is_taken(name) || gathered.wanted.contains_key(name);
+        let port_set = gathered.port_sets.entry(source.cluster.clone()).or_default();
+        port_set.extend(content.ports.iter().map(port_id));
+        let mut own_labels = id.labels(labels::CREATED_BY_CONTROLLERS);
+        own_labels.insert(SERVICE_NAME.to_owned(), json!(id.derived_name()));
+        set_if_fits(&mut own_labels, labels::CLUSTER_ID, &source.id, LABEL_VALUE_LIMIT);
+        set_if_fits(
+            &mut own_labels,
+            labels::CLUSTER_NAME,
+            &source.cluster,
+            LABEL_VALUE_LIMIT,
+        );
+        let taken = |name: &str| is_taken(name) || gathered.desired.contains_key(name);
         let name = copy_name(meta::namespace(slice), meta::name(slice), &taken);
-        let copy = Wanted {
-            labels: marks,
+        let copy = DesiredSlice {
+            labels: own_labels,
             owner: Some(owner(import)),
             content,
         };
-        gathered.wanted.insert(name, copy);
+        gathered.desired.insert(name, copy);
     }
     gathered
 }
 
-/// Whether an import takes what a cluster exports.
-fn is_wanted(import: &Value, cluster: &str) -> bool {
-    let named = meta::annotation(import, annotations::EXPORTING_CLUSTERS);
-    named.is_none_or(|names| names.split(',').any(|name| name.trim() == cluster))
+/// Returns whether an import accepts a cluster's exports.
+fn imports_from(import: &Value, cluster: &str) -> bool {
+    let listed = meta::annotation(import, annotations::EXPORTING_CLUSTERS);
+    listed.is_none_or(|names| names.split(',').any(|name| name.trim() == cluster))
 }
 
-/// Whether a slice is an agent's copy for a Service.
+/// Returns whether a slice is an agent's copy for a Service.
 fn is_source(id: &ServiceId, slice: &Value) -> bool {
-    id.is_of(slice, labels::CREATED_BY_AGENT) && meta::label(slice, SERVICE_NAME) == Some(&id.derived_name())
+    id.owns(slice, labels::CREATED_BY_AGENT) && meta::label(slice, SERVICE_NAME) == Some(&id.derived_name())
 }
 
 impl Gathered {
-    /// Tells of addresses that do not count, and of ports that a cluster does not have.
-    fn tell(&mut self, import: &Value, plan: &mut Plan) {
-        for (cluster, left_out) in &self.left_out {
-            if let Some(addresses) = slice::tell(left_out) {
+    /// Warns about omitted addresses, and about imported ports that a cluster lacks.
+    fn emit_warnings(&mut self, import: &Value, plan: &mut Plan) {
+        for (cluster, omitted) in &self.omitted {
+            if let Some(addresses) = slice::omitted_message(omitted) {
                 let note = format!("cluster \"{cluster}\" is imported without {addresses}");
                 plan.push(Action::warning(import, reasons::ADDRESSES_LEFT_OUT, note));
             }
         }
-        let imported: Offer = ports(import).iter().map(port_id).collect();
-        for (cluster, offer) in self.offers.iter().filter(|(_, offer)| !offer.is_empty()) {
-            let missing: Vec<String> = imported.difference(offer).map(port_name).collect();
+        let imported: PortSet = ports(import).iter().map(port_id).collect();
+        for (cluster, port_set) in self.port_sets.iter().filter(|(_, port_set)| !port_set.is_empty()) {
+            let missing: Vec<String> = imported.difference(port_set).map(port_name).collect();
             if !missing.is_empty() {
                 let note = format!(
                     "cluster \"{cluster}\" gets no traffic for {}: its Service has {}",
                     missing.join(", "),
-                    offer.iter().map(port_name).collect::<Vec<_>>().join(", ")
+                    port_set.iter().map(port_name).collect::<Vec<_>>().join(", ")
                 );
                 plan.push(Action::warning(import, reasons::PORTS_NOT_OFFERED, note));
             }
@@ -236,7 +246,7 @@ impl Gathered {
     }
 }
 
-/// Ports are the same by name and protocol; their numbers behind the Service may differ.
+/// Identifies a port by name and protocol, because target port numbers may differ between clusters.
 fn port_id(port: &Value) -> (String, String) {
     let text = |field: &str| port[field].as_str().unwrap_or_default().to_owned();
     (text("name"), text("protocol"))
@@ -250,20 +260,20 @@ fn port_name((name, protocol): &(String, String)) -> String {
     }
 }
 
-/// The ports of an import, or of a Service.
+/// Returns the ports of an import or a Service.
 fn ports(object: &Value) -> Vec<Value> {
     slice::items(&object["spec"], "ports").map(slice::port).collect()
 }
 
-/// Brings the Service's slices in the namespace to what is wanted.
-fn keep(view: &View<'_>, wanted: &BTreeMap<String, Wanted>) -> Vec<Action> {
+/// Creates, updates and deletes the Service's slices in the namespace.
+fn sync_slices(view: &View<'_>, desired: &BTreeMap<String, DesiredSlice>) -> Vec<Action> {
     let own = view.slices.iter().filter(|it| {
-        meta::namespace(it) == view.namespace && view.id.is_of(it, labels::CREATED_BY_CONTROLLERS)
+        meta::namespace(it) == view.namespace && view.id.owns(it, labels::CREATED_BY_CONTROLLERS)
     });
-    settle(view.namespace, wanted, &own.collect::<Vec<_>>())
+    sync(view.namespace, desired, &own.collect::<Vec<_>>())
 }
 
-/// So that what is derived also goes while no controllers run.
+/// Returns the owner references that let derived objects be garbage-collected while the controllers are down.
 fn owner(import: &Value) -> Value {
     let imports = mcs::SERVICE_IMPORTS;
     json!([{
@@ -291,7 +301,7 @@ fn create(view: &View<'_>, import: &Value) -> Action {
     }
 }
 
-/// The session affinity that an import asks for, and its details: null without.
+/// Returns an import's session affinity and its configuration, which may be null.
 fn affinity(import: &Value) -> (&str, &Value) {
     match import["spec"]["sessionAffinity"].as_str() {
         Some("ClientIP") => ("ClientIP", &import["spec"]["sessionAffinityConfig"]),
@@ -299,35 +309,35 @@ fn affinity(import: &Value) -> (&str, &Value) {
     }
 }
 
-/// The patch that makes the derived Service what the import says.
-fn difference(view: &View<'_>, import: &Value, service: &Value) -> Option<Value> {
-    let have = &service["spec"];
+/// Returns the patch that makes the derived Service match the import.
+fn service_patch(view: &View<'_>, import: &Value, service: &Value) -> Option<Value> {
+    let current = &service["spec"];
     let mut patch = json!({});
-    let wanted = ports(import);
-    if ports(service) != wanted {
-        patch["spec"]["ports"] = json!(wanted);
+    let desired = ports(import);
+    if ports(service) != desired {
+        patch["spec"]["ports"] = json!(desired);
     }
     let (affinity, affinity_config) = affinity(import);
-    if have["sessionAffinity"].as_str().unwrap_or("None") != affinity {
+    if current["sessionAffinity"].as_str().unwrap_or("None") != affinity {
         patch["spec"]["sessionAffinity"] = json!(affinity);
         patch["spec"]["sessionAffinityConfig"] = affinity_config.clone();
-    } else if !affinity_config.is_null() && have["sessionAffinityConfig"] != *affinity_config {
+    } else if !affinity_config.is_null() && current["sessionAffinityConfig"] != *affinity_config {
         patch["spec"]["sessionAffinityConfig"] = affinity_config.clone();
     }
-    if have["type"].as_str().unwrap_or("ClusterIP") != "ClusterIP" {
+    if current["type"].as_str().unwrap_or("ClusterIP") != "ClusterIP" {
         patch["spec"]["type"] = json!("ClusterIP");
     }
-    if have["selector"].as_object().is_some_and(|it| !it.is_empty()) {
+    if current["selector"].as_object().is_some_and(|it| !it.is_empty()) {
         patch["spec"]["selector"] = Value::Null;
     }
-    let marks = view.id.labels(labels::CREATED_BY_CONTROLLERS);
-    described(service, &marks, Some(&owner(import)), patch)
+    let own_labels = view.id.labels(labels::CREATED_BY_CONTROLLERS);
+    with_metadata(service, &own_labels, Some(&owner(import)), patch)
 }
 
-/// Names the exporting clusters in the import's status, unless they are there.
-fn report(import: &Value, clusters: &BTreeSet<String>) -> Option<Action> {
-    let have = slice::items(&import["status"], "clusters").map(|it| &it["cluster"]);
-    if have.eq(clusters.iter()) {
+/// Returns the patch that lists the exporting clusters in the import's status, if they differ.
+fn status_patch(import: &Value, clusters: &BTreeSet<String>) -> Option<Action> {
+    let current = slice::items(&import["status"], "clusters").map(|it| &it["cluster"]);
+    if current.eq(clusters.iter()) {
         return None;
     }
     let clusters: Vec<Value> = clusters.iter().map(|it| json!({"cluster": it})).collect();
@@ -343,33 +353,37 @@ fn report(import: &Value, clusters: &BTreeSet<String>) -> Option<Action> {
     })
 }
 
-/// Says, on the copies of a Service, that its clusters do not offer the same ports; their agents pass it on to the
-/// exports. The cluster that exports longest is the one that the others are compared with.
-pub fn compare(id: &ServiceId, slices: &[Arc<Value>], home: &dyn Fn(&str) -> Option<Home>) -> Plan {
-    let mut offers: BTreeMap<String, (&str, Offer)> = BTreeMap::new();
+/// Annotates a Service's copies if its clusters export different ports, which the agents then report on their exports.
+/// The cluster with the oldest export is the reference.
+pub fn plan_conflicts(
+    id: &ServiceId,
+    slices: &[Arc<Value>],
+    source: &dyn Fn(&str) -> Option<SourceCluster>,
+) -> Plan {
+    let mut port_sets: BTreeMap<String, (&str, PortSet)> = BTreeMap::new();
     let mut own = Vec::new();
     for slice in slices
         .iter()
         .filter(|it| is_source(id, it) && !meta::is_deleting(it))
     {
-        let Some(home) = home(meta::namespace(slice)) else {
+        let Some(source) = source(meta::namespace(slice)) else {
             continue;
         };
         own.push(slice);
-        let offer: Offer = slice::items(slice, "ports")
+        let port_set: PortSet = slice::items(slice, "ports")
             .map(slice::port)
             .map(|port| port_id(&port))
             .collect();
-        if !offer.is_empty() {
+        if !port_set.is_empty() {
             let since = meta::creation_timestamp(slice);
-            let (first, offers) = offers
-                .entry(home.cluster)
-                .or_insert_with(|| (since, Offer::new()));
+            let (first, port_sets) = port_sets
+                .entry(source.cluster)
+                .or_insert_with(|| (since, PortSet::new()));
             *first = since.min(*first);
-            offers.extend(offer);
+            port_sets.extend(port_set);
         }
     }
-    let conflict = conflict(&offers);
+    let conflict = conflict(&port_sets);
     let mut plan = Plan::default();
     for slice in own {
         if meta::annotation(slice, super::CONFLICT) != conflict.as_deref() {
@@ -380,17 +394,19 @@ pub fn compare(id: &ServiceId, slices: &[Arc<Value>], home: &dyn Fn(&str) -> Opt
     plan
 }
 
-/// How the clusters differ; they are named, as the API wants it.
-fn conflict(offers: &BTreeMap<String, (&str, Offer)>) -> Option<String> {
-    let (first, (_, norm)) = offers
+/// Describes how the clusters differ, naming them as the Multi-Cluster Services API requires.
+fn conflict(port_sets: &BTreeMap<String, (&str, PortSet)>) -> Option<String> {
+    let (first, (_, reference)) = port_sets
         .iter()
         .min_by_key(|(cluster, (since, _))| (*since, *cluster))?;
-    let (other, (_, offer)) = offers.iter().find(|(_, (_, offer))| offer != norm)?;
-    let list = |offer: &Offer| offer.iter().map(port_name).collect::<Vec<_>>().join(", ");
+    let (other, (_, port_set)) = port_sets
+        .iter()
+        .find(|(_, (_, port_set))| port_set != reference)?;
+    let list = |port_set: &PortSet| port_set.iter().map(port_name).collect::<Vec<_>>().join(", ");
     Some(format!(
         "cluster \"{first}\", which has the oldest export, has {}, but cluster \"{other}\" has {}",
-        list(norm),
-        list(offer)
+        list(reference),
+        list(port_set)
     ))
 }
 

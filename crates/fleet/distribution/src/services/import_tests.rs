@@ -1,4 +1,4 @@
-//! Imports of two clusters that come, change and go.
+//! Tests of importing a Service from clusters that join, change and leave.
 
 use api::clusters;
 use proptest::prelude::*;
@@ -13,44 +13,45 @@ fn id() -> ServiceId {
     ServiceId::new("test", "my-service")
 }
 
-/// A parent with the clusters `north` and `south` in `home-north` and `home-south`, both exporting, and an import.
-struct Parent(World);
+/// A hub with an import and the exporting clusters `north` and `south`, in `home-north` and `home-south`.
+struct Hub(World);
 
-impl Parent {
+impl Hub {
     fn new() -> Self {
-        let mut parent = Self(World::default());
+        let mut hub = Self(World::default());
         for (cluster, address) in [("north", "10.1.0.1"), ("south", "10.2.0.1")] {
-            parent.join(cluster);
-            parent.slice(
+            hub.join(cluster);
+            hub.slice(
                 &format!("home-{cluster}"),
                 "test-my-service-x7k",
                 &[address],
                 "http",
             );
         }
-        parent.import("mine", &json!({}));
-        parent
+        hub.import("mine", &json!({}));
+        hub
     }
 
     fn join(&mut self, cluster: &str) {
-        let (home, id) = (format!("home-{cluster}"), format!("id-{cluster}"));
+        let (namespace, id) = (format!("home-{cluster}"), format!("id-{cluster}"));
         let labels = json!({labels::CREATED_BY: labels::CREATED_BY_AGENT, labels::CLUSTER_ID: id});
         self.0.put(
             &kubernetes::NAMESPACES,
-            json!({"metadata": {"name": home, "labels": labels}}),
+            json!({"metadata": {"name": namespace, "labels": labels}}),
         );
-        let cluster = json!({"metadata": {"namespace": home, "name": cluster}, "spec": {"clusterId": id}});
+        let cluster =
+            json!({"metadata": {"namespace": namespace, "name": cluster}, "spec": {"clusterId": id}});
         self.0.put(&clusters::MANAGED_CLUSTERS, cluster);
     }
 
-    fn slice(&mut self, home: &str, name: &str, addresses: &[&str], port: &str) {
+    fn slice(&mut self, namespace: &str, name: &str, addresses: &[&str], port: &str) {
         let mut labels = id().labels(labels::CREATED_BY_AGENT);
         labels.insert(SERVICE_NAME.to_owned(), json!(DERIVED));
-        self.slice_as(home, name, addresses, port, &json!(labels));
+        self.slice_as(namespace, name, addresses, port, &json!(labels));
     }
 
-    fn slice_as(&mut self, home: &str, name: &str, addresses: &[&str], port: &str, labels: &Value) {
-        let slice = json!({"metadata": {"namespace": home, "name": name, "labels": labels}, "addressType": "IPv4",
+    fn slice_as(&mut self, namespace: &str, name: &str, addresses: &[&str], port: &str, labels: &Value) {
+        let slice = json!({"metadata": {"namespace": namespace, "name": name, "labels": labels}, "addressType": "IPv4",
             "endpoints": [{"addresses": addresses, "conditions": {"ready": true}, "nodeName": "node-of-the-parent"}],
             "ports": [{"name": port, "protocol": "TCP", "port": 8080}]});
         self.0.put(&kubernetes::ENDPOINT_SLICES, slice);
@@ -66,10 +67,10 @@ impl Parent {
         self.0.put(&mcs::SERVICE_IMPORTS, import);
     }
 
-    fn home(&self, namespace: &str) -> Option<Home> {
+    fn source_cluster(&self, namespace: &str) -> Option<SourceCluster> {
         let members = self.0.list(&clusters::MANAGED_CLUSTERS);
         let namespace = self.0.get(&kubernetes::NAMESPACES, "", namespace);
-        home(namespace.map(|it| &**it), &members)
+        source_cluster(namespace.map(|it| &**it), &members)
     }
 
     fn plan(&self) -> Plan {
@@ -79,17 +80,17 @@ impl Parent {
             namespace: "shop",
             imports: &self.0.list(&mcs::SERVICE_IMPORTS),
             slices: &self.0.list(&kubernetes::ENDPOINT_SLICES),
-            home: &|namespace| self.home(namespace),
+            source_cluster: &|namespace| self.source_cluster(namespace),
             service: service.map(|it| &**it),
         })
     }
 
     fn compare(&self) -> Plan {
         let slices = self.0.list(&kubernetes::ENDPOINT_SLICES);
-        compare(&id(), &slices, &|namespace| self.home(namespace))
+        plan_conflicts(&id(), &slices, &|namespace| self.source_cluster(namespace))
     }
 
-    fn settle(&mut self) -> &mut Self {
+    fn reconcile(&mut self) -> &mut Self {
         let plan = self.plan();
         self.0.apply(&plan);
         let again = self.plan();
@@ -97,12 +98,12 @@ impl Parent {
         self
     }
 
-    /// The derived slices with their clusters and addresses, the clusters that the first import names, and the
-    /// events that were told.
-    fn seen(&self) -> (Vec<String>, String, Vec<String>) {
+    /// Returns the derived slices with their clusters and addresses, the clusters in the first import's status, and the
+    /// emitted events.
+    fn summary(&self) -> (Vec<String>, String, Vec<String>) {
         let slices = self.0.list(&kubernetes::ENDPOINT_SLICES);
         let slices = slices.iter().filter(|it| meta::namespace(it) == "shop");
-        let told = slices.map(|it| {
+        let lines = slices.map(|it| {
             let cluster = meta::label(it, labels::CLUSTER_NAME).unwrap_or_default();
             format!("{cluster} {}", it["endpoints"][0]["addresses"])
         });
@@ -114,7 +115,7 @@ impl Parent {
                 .join(",")
         });
         (
-            told.collect(),
+            lines.collect(),
             clusters.unwrap_or_default(),
             self.0.events.clone(),
         )
@@ -127,15 +128,15 @@ impl Parent {
 
 #[test]
 fn gathers_the_slices_of_all_clusters_behind_a_service() {
-    let mut parent = Parent::new();
-    parent.settle();
-    let service = parent.service().unwrap();
+    let mut hub = Hub::new();
+    hub.reconcile();
+    let service = hub.service().unwrap();
     assert_eq!(
         service["spec"],
         json!({"type": "ClusterIP", "sessionAffinity": "None",
             "ports": [{"name": "http", "protocol": "TCP", "port": 80}]})
     );
-    let slice = parent.0.get(
+    let slice = hub.0.get(
         &kubernetes::ENDPOINT_SLICES,
         "shop",
         "home-north-test-my-service-x7k",
@@ -158,20 +159,20 @@ fn gathers_the_slices_of_all_clusters_behind_a_service() {
     }
 }
 
-/// What happens; then: the derived slices, the clusters that are named, the events.
-type Step<'a> = (&'a str, fn(&mut Parent), &'a [&'a str], &'a str, &'a [&'a str]);
+/// A case name and a change, then the expected slices, clusters and events.
+type Step<'a> = (&'a str, fn(&mut Hub), &'a [&'a str], &'a str, &'a [&'a str]);
 
 fn check(steps: &[Step<'_>]) {
-    for (what, change, slices, clusters, events) in steps {
-        let mut parent = Parent::new();
-        parent.settle();
-        change(&mut parent);
-        let (have, named, told) = parent.settle().seen();
-        assert_eq!((have, told), (strings(slices), strings(events)), "{what}");
+    for (case, change, slices, clusters, events) in steps {
+        let mut hub = Hub::new();
+        hub.reconcile();
+        change(&mut hub);
+        let (actual, listed, emitted) = hub.reconcile().summary();
+        assert_eq!((actual, emitted), (strings(slices), strings(events)), "{case}");
         let served = !slices.is_empty();
-        assert_eq!(parent.service().is_some(), served, "{what}");
+        assert_eq!(hub.service().is_some(), served, "{case}");
         if served {
-            assert_eq!(named, *clusters, "{what}");
+            assert_eq!(listed, *clusters, "{case}");
         }
     }
 }
@@ -181,7 +182,7 @@ const SOUTH: &str = r#"south ["10.2.0.1"]"#;
 const BOTH: &str = "north,south";
 
 #[test]
-fn follows_what_clusters_do() {
+fn follows_changes_in_clusters() {
     check(&[
         ("nothing", |_| {}, &[NORTH, SOUTH], BOTH, &[]),
         (
@@ -284,8 +285,8 @@ fn follows_what_clusters_do() {
 }
 
 #[test]
-fn an_import_says_whose_exports_count() {
-    for (named, expected) in [
+fn an_import_can_select_its_clusters() {
+    for (listed, expected) in [
         (None, "north,south"),
         (Some("south"), "south"),
         (Some("east, south"), "south"),
@@ -293,21 +294,25 @@ fn an_import_says_whose_exports_count() {
         (Some("sou"), ""),
         (Some(""), ""),
     ] {
-        let mut parent = Parent::new();
-        parent.settle();
-        parent.import(
+        let mut hub = Hub::new();
+        hub.reconcile();
+        hub.import(
             "mine",
-            &json!({"metadata": {"annotations": {annotations::EXPORTING_CLUSTERS: named}}}),
+            &json!({"metadata": {"annotations": {annotations::EXPORTING_CLUSTERS: listed}}}),
         );
-        let (slices, clusters, _) = parent.settle().seen();
-        assert_eq!(clusters, expected, "{named:?}");
-        let of = |cluster: &&str| !cluster.is_empty();
-        assert_eq!(slices.len(), expected.split(',').filter(of).count(), "{named:?}");
+        let (slices, clusters, _) = hub.reconcile().summary();
+        assert_eq!(clusters, expected, "{listed:?}");
+        let is_named = |cluster: &&str| !cluster.is_empty();
+        assert_eq!(
+            slices.len(),
+            expected.split(',').filter(is_named).count(),
+            "{listed:?}"
+        );
     }
 }
 
 #[test]
-fn follows_what_becomes_of_imports() {
+fn follows_changes_to_imports() {
     check(&[
         (
             "a second import of the same",
@@ -351,51 +356,51 @@ fn strings(texts: &[&str]) -> Vec<String> {
 
 #[test]
 fn the_next_import_takes_over() {
-    let mut parent = Parent::new();
-    parent.import("second", &json!({}));
-    parent.settle();
-    parent.0.delete(&mcs::SERVICE_IMPORTS, "shop", "mine");
-    parent.settle();
+    let mut hub = Hub::new();
+    hub.import("second", &json!({}));
+    hub.reconcile();
+    hub.0.delete(&mcs::SERVICE_IMPORTS, "shop", "mine");
+    hub.reconcile();
     let owner = |object: &Value| object["metadata"]["ownerReferences"][0]["name"].clone();
-    assert_eq!(owner(parent.service().unwrap()), "second");
-    assert_eq!(parent.seen().0.len(), 2);
+    assert_eq!(owner(hub.service().unwrap()), "second");
+    assert_eq!(hub.summary().0.len(), 2);
 }
 
 #[test]
-fn the_derived_service_is_as_the_import_says() {
+fn the_derived_service_matches_the_import() {
     for change in [
         json!({"spec": {"ports": [{"name": "a", "protocol": "UDP", "port": 53}, {"name": "b", "port": 1, "appProtocol": "h2c"}]}}),
         json!({"spec": {"sessionAffinity": "ClientIP"}}),
         json!({"spec": {"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 9}}}}),
     ] {
-        let mut fresh = Parent::new();
+        let mut fresh = Hub::new();
         fresh.import("mine", &change);
-        fresh.settle();
+        fresh.reconcile();
         let expected = fresh.service().unwrap()["spec"].clone();
-        let mut parent = Parent::new();
-        parent.settle();
-        parent.import("mine", &change);
-        parent.settle();
-        assert_eq!(parent.service().unwrap()["spec"], expected, "{change}");
-        parent.import("mine", &json!({}));
-        parent.settle();
-        let plain = &parent.service().unwrap()["spec"];
+        let mut hub = Hub::new();
+        hub.reconcile();
+        hub.import("mine", &change);
+        hub.reconcile();
+        assert_eq!(hub.service().unwrap()["spec"], expected, "{change}");
+        hub.import("mine", &json!({}));
+        hub.reconcile();
+        let plain = &hub.service().unwrap()["spec"];
         assert_eq!(
             (plain["sessionAffinity"].as_str(), &plain["sessionAffinityConfig"]),
             (Some("None"), &Value::Null),
             "{change}"
         );
     }
-    let mut parent = Parent::new();
-    parent.settle();
-    let mut service = Value::clone(parent.service().unwrap());
+    let mut hub = Hub::new();
+    hub.reconcile();
+    let mut service = Value::clone(hub.service().unwrap());
     service["spec"]["selector"] = json!({"app": "mine"});
     service["spec"]["type"] = json!("LoadBalancer");
     service["spec"]["clusterIP"] = json!("10.96.0.7");
     service["spec"]["ports"][0]["targetPort"] = json!(80);
-    parent.0.put(&kubernetes::SERVICES, service);
-    parent.settle();
-    let spec = &parent.service().unwrap()["spec"];
+    hub.0.put(&kubernetes::SERVICES, service);
+    hub.reconcile();
+    let spec = &hub.service().unwrap()["spec"];
     assert_eq!(
         (
             &spec["selector"],
@@ -408,29 +413,29 @@ fn the_derived_service_is_as_the_import_says() {
 }
 
 #[test]
-fn a_service_that_is_not_ours_is_left_alone_and_told_of() {
-    let mut parent = Parent::new();
+fn reports_a_foreign_service_without_changing_it() {
+    let mut hub = Hub::new();
     let theirs =
         json!({"metadata": {"namespace": "shop", "name": DERIVED}, "spec": {"selector": {"app": "x"}}});
-    parent.0.put(&kubernetes::SERVICES, theirs.clone());
-    let Next::Blocked(why) = parent.plan().next else {
+    hub.0.put(&kubernetes::SERVICES, theirs.clone());
+    let Next::Blocked(message) = hub.plan().next else {
         panic!("it is blocked")
     };
-    assert!(why.contains(DERIVED), "{why}");
-    let (slices, clusters, events) = parent.settle().seen();
+    assert!(message.contains(DERIVED), "{message}");
+    let (slices, clusters, events) = hub.reconcile().summary();
     assert_eq!((slices.len(), clusters.as_str()), (0, ""));
     assert_eq!(events, ["DerivedNameTaken"]);
-    assert_eq!(parent.service().unwrap()["spec"], theirs["spec"]);
+    assert_eq!(hub.service().unwrap()["spec"], theirs["spec"]);
 }
 
 #[test]
-fn clusters_that_differ_are_told() {
-    let mut parent = Parent::new();
-    let told = |parent: &mut Parent| {
-        let plan = parent.compare();
-        parent.0.apply(&plan);
-        assert_eq!(parent.compare(), Plan::default());
-        let slices = parent.0.list(&kubernetes::ENDPOINT_SLICES);
+fn reports_port_conflicts() {
+    let mut hub = Hub::new();
+    let conflict = |hub: &mut Hub| {
+        let plan = hub.compare();
+        hub.0.apply(&plan);
+        assert_eq!(hub.compare(), Plan::default());
+        let slices = hub.0.list(&kubernetes::ENDPOINT_SLICES);
         let all: Vec<Option<String>> = slices
             .iter()
             .map(|it| meta::annotation(it, CONFLICT).map(str::to_owned))
@@ -438,81 +443,80 @@ fn clusters_that_differ_are_told() {
         assert!(all.iter().all(|it| *it == all[0]), "{all:?}");
         all[0].clone()
     };
-    assert_eq!(told(&mut parent), None);
-    parent.slice("home-south", "test-my-service-x7k", &["10.2.0.1"], "web");
-    let why = told(&mut parent).unwrap();
+    assert_eq!(conflict(&mut hub), None);
+    hub.slice("home-south", "test-my-service-x7k", &["10.2.0.1"], "web");
+    let message = conflict(&mut hub).unwrap();
     let expected = r#"cluster "north", which has the oldest export, has "http" (TCP), but cluster "south" has "web" (TCP)"#;
-    assert_eq!(why, expected);
-    parent
-        .0
+    assert_eq!(message, expected);
+    hub.0
         .delete(&kubernetes::ENDPOINT_SLICES, "home-north", "test-my-service-x7k");
-    assert_eq!(told(&mut parent), None);
+    assert_eq!(conflict(&mut hub), None);
 }
 
-/// What happens to one of three clusters or two imports, or what somebody does to what was derived.
+/// A change to one of three clusters, to one of two imports, or to the derived objects.
 #[derive(Debug, Clone)]
-enum Happening {
-    Exports(usize, u8),
-    Withdraws(usize),
-    Leaves(usize),
-    Imports(usize),
-    Forgets(usize),
-    Meddles,
+enum Event {
+    Export(usize, u8),
+    Unexport(usize),
+    Leave(usize),
+    Import(usize),
+    DeleteImport(usize),
+    Tamper,
 }
 
-fn happenings() -> impl Strategy<Value = Vec<Happening>> {
+fn events() -> impl Strategy<Value = Vec<Event>> {
     let one = prop_oneof![
-        3 => (0..3_usize, 1..4_u8).prop_map(|(cluster, address)| Happening::Exports(cluster, address)),
-        1 => (0..3_usize).prop_map(Happening::Withdraws),
-        1 => (0..3_usize).prop_map(Happening::Leaves),
-        2 => (0..2_usize).prop_map(Happening::Imports),
-        1 => (0..2_usize).prop_map(Happening::Forgets),
-        1 => Just(Happening::Meddles),
+        3 => (0..3_usize, 1..4_u8).prop_map(|(cluster, address)| Event::Export(cluster, address)),
+        1 => (0..3_usize).prop_map(Event::Unexport),
+        1 => (0..3_usize).prop_map(Event::Leave),
+        2 => (0..2_usize).prop_map(Event::Import),
+        1 => (0..2_usize).prop_map(Event::DeleteImport),
+        1 => Just(Event::Tamper),
     ];
     prop::collection::vec(one, 1..24)
 }
 
 proptest! {
-    /// Whatever happens, one plan brings what is derived to what the clusters export and the imports ask for.
+    /// After any change, one plan makes the derived objects match the exports and imports.
     #[test]
-    fn one_plan_is_enough(all in happenings()) {
+    fn converges_in_one_pass(all in events()) {
         const CLUSTERS: [&str; 3] = ["east", "north", "south"];
         const IMPORTS: [&str; 2] = ["mine", "second"];
-        let mut parent = Parent::new();
+        let mut hub = Hub::new();
         let mut exports = BTreeMap::from([("north", "10.1.0.1".to_owned()), ("south", "10.2.0.1".to_owned())]);
         let mut imports = BTreeSet::from(["mine"]);
-        for happening in all {
+        for event in all {
             let slices = &kubernetes::ENDPOINT_SLICES;
-            match happening {
-                Happening::Exports(cluster, address) => {
+            match event {
+                Event::Export(cluster, address) => {
                     let (cluster, address) = (CLUSTERS[cluster], format!("10.9.0.{address}"));
-                    parent.join(cluster);
-                    parent.slice(&format!("home-{cluster}"), "test-my-service-x7k", &[&address], "http");
+                    hub.join(cluster);
+                    hub.slice(&format!("home-{cluster}"), "test-my-service-x7k", &[&address], "http");
                     exports.insert(cluster, address);
                 }
-                Happening::Withdraws(cluster) => if exports.remove(CLUSTERS[cluster]).is_some() {
-                    parent.0.delete(slices, &format!("home-{}", CLUSTERS[cluster]), "test-my-service-x7k");
+                Event::Unexport(cluster) => if exports.remove(CLUSTERS[cluster]).is_some() {
+                    hub.0.delete(slices, &format!("home-{}", CLUSTERS[cluster]), "test-my-service-x7k");
                 },
-                Happening::Leaves(cluster) => if exports.remove(CLUSTERS[cluster]).is_some() {
-                    parent.0.delete(&clusters::MANAGED_CLUSTERS, &format!("home-{}", CLUSTERS[cluster]), CLUSTERS[cluster]);
-                    parent.0.delete(slices, &format!("home-{}", CLUSTERS[cluster]), "test-my-service-x7k");
+                Event::Leave(cluster) => if exports.remove(CLUSTERS[cluster]).is_some() {
+                    hub.0.delete(&clusters::MANAGED_CLUSTERS, &format!("home-{}", CLUSTERS[cluster]), CLUSTERS[cluster]);
+                    hub.0.delete(slices, &format!("home-{}", CLUSTERS[cluster]), "test-my-service-x7k");
                 },
-                Happening::Imports(import) => {
-                    parent.import(IMPORTS[import], &json!({}));
+                Event::Import(import) => {
+                    hub.import(IMPORTS[import], &json!({}));
                     imports.insert(IMPORTS[import]);
                 }
-                Happening::Forgets(import) => if imports.remove(IMPORTS[import]) {
-                    parent.0.delete(&mcs::SERVICE_IMPORTS, "shop", IMPORTS[import]);
+                Event::DeleteImport(import) => if imports.remove(IMPORTS[import]) {
+                    hub.0.delete(&mcs::SERVICE_IMPORTS, "shop", IMPORTS[import]);
                 },
-                Happening::Meddles => for slice in parent.0.list(slices) {
+                Event::Tamper => for slice in hub.0.list(slices) {
                     if meta::namespace(&slice) == "shop" {
                         let mut slice = Value::clone(&slice);
                         slice["endpoints"] = json!([]);
-                        parent.0.put(slices, slice);
+                        hub.0.put(slices, slice);
                     }
                 },
             }
-            let (have, ..) = parent.settle().seen();
+            let (actual, ..) = hub.reconcile().summary();
             let mut expected: Vec<String> = exports
                 .iter()
                 .map(|(cluster, address)| format!("{cluster} [\"{address}\"]"))
@@ -520,8 +524,8 @@ proptest! {
             if imports.is_empty() {
                 expected.clear();
             }
-            prop_assert_eq!(have, expected);
-            prop_assert_eq!(parent.service().is_some(), !imports.is_empty());
+            prop_assert_eq!(actual, expected);
+            prop_assert_eq!(hub.service().is_some(), !imports.is_empty());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What another cluster may know of an EndpointSlice, and how copies are brought to that.
+//! Extracts the part of an EndpointSlice that is shared with other clusters, and keeps copies in sync with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,31 +10,31 @@ use serde_json::{Map, Value, json};
 
 use crate::action::Action;
 
-/// How many addresses a message names.
-const NAMED: usize = 5;
-/// The longest of what somebody wrote that a message repeats.
-const WORD_LIMIT: usize = 45;
-/// Labels of copies that are taken off where they are not wanted.
-const OPTIONAL: [&str; 3] = [
+/// The maximum number of addresses that a message lists.
+const MAX_LISTED: usize = 5;
+/// The maximum length of an untrusted address in a message.
+const MAX_ADDRESS_LENGTH: usize = 45;
+/// The labels that are removed from a copy if they are not desired.
+const OPTIONAL_LABELS: [&str; 3] = [
     labels::SUBSCRIPTION_NAMESPACE,
     labels::CLUSTER_ID,
     labels::CLUSTER_NAME,
 ];
 
-/// Addresses and ports, without what means something in their own cluster only: nodes, pods, hints.
+/// A slice's addresses and ports, without cluster-local fields such as nodes, pods and hints.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Content {
     /// `IPv4` or `IPv6`.
     pub(super) address_type: &'static str,
-    /// Each with at least one address.
+    /// Each endpoint has at least one address.
     pub(super) endpoints: Vec<Value>,
-    /// With the server's defaults.
+    /// The ports, with the API server's defaults applied.
     pub(super) ports: Vec<Value>,
 }
 
-/// Reads a slice; `None` for one that has names instead of addresses. Addresses that mean another thing to each who
-/// uses them, or nothing, go to `left_out`.
-pub(super) fn read(slice: &Value, left_out: &mut BTreeSet<String>) -> Option<Content> {
+/// Reads a slice, or returns `None` if it holds names instead of IP addresses. Invalid and host-local addresses are
+/// added to `omitted`.
+pub(super) fn read(slice: &Value, omitted: &mut BTreeSet<String>) -> Option<Content> {
     let address_type = match slice["addressType"].as_str() {
         Some("IPv4") => Some("IPv4"),
         Some("IPv6") => Some("IPv6"),
@@ -42,20 +42,21 @@ pub(super) fn read(slice: &Value, left_out: &mut BTreeSet<String>) -> Option<Con
     };
     let mut endpoints = Vec::new();
     for endpoint in items(slice, "endpoints") {
-        let said = items(endpoint, "addresses").filter_map(Value::as_str);
-        let (kept, left): (Vec<&str>, Vec<&str>) =
-            said.partition(|address| address_type.is_some_and(|kind| is_reachable(address, kind)));
-        left_out.extend(
-            left.iter()
-                .map(|address| super::cut(address, WORD_LIMIT).to_owned()),
+        let addresses = items(endpoint, "addresses").filter_map(Value::as_str);
+        let (kept, rejected): (Vec<&str>, Vec<&str>) =
+            addresses.partition(|address| address_type.is_some_and(|kind| is_reachable(address, kind)));
+        omitted.extend(
+            rejected
+                .iter()
+                .map(|address| super::truncate(address, MAX_ADDRESS_LENGTH).to_owned()),
         );
         if kept.is_empty() {
             continue;
         }
         let mut copy = json!({"addresses": kept, "conditions": {}});
         for condition in ["ready", "serving", "terminating"] {
-            if let Some(holds) = endpoint["conditions"][condition].as_bool() {
-                copy["conditions"][condition] = json!(holds);
+            if let Some(value) = endpoint["conditions"][condition].as_bool() {
+                copy["conditions"][condition] = json!(value);
             }
         }
         for field in ["hostname", "zone"] {
@@ -72,7 +73,7 @@ pub(super) fn read(slice: &Value, left_out: &mut BTreeSet<String>) -> Option<Con
     })
 }
 
-/// A port with the server's defaults and nothing that this build does not know.
+/// Returns a port with the API server's defaults applied and unknown fields removed.
 pub(super) fn port(port: &Value) -> Value {
     let text = |field: &str| port[field].as_str().filter(|text| !text.is_empty());
     let mut copy = json!({
@@ -87,12 +88,12 @@ pub(super) fn port(port: &Value) -> Value {
     copy
 }
 
-/// The entries of a list that may be null or absent.
+/// Returns the items of a list that may be null or absent.
 pub(super) fn items<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     object[field].as_array().into_iter().flatten()
 }
 
-/// Whether an address is one of its family that can mean the same in two clusters.
+/// Returns whether an address is of the given family and can refer to the same host in two clusters.
 fn is_reachable(address: &str, address_type: &str) -> bool {
     match (address.parse::<IpAddr>(), address_type) {
         (Ok(address @ IpAddr::V4(_)), "IPv4") | (Ok(address @ IpAddr::V6(_)), "IPv6") => {
@@ -102,60 +103,60 @@ fn is_reachable(address: &str, address_type: &str) -> bool {
     }
 }
 
-/// What a message says of addresses that were left out; nothing if there are none.
-pub(super) fn tell(left_out: &BTreeSet<String>) -> Option<String> {
-    let named: Vec<&str> = left_out.iter().take(NAMED).map(String::as_str).collect();
-    let more = match left_out.len().saturating_sub(NAMED) {
+/// Returns the message about omitted addresses, or `None` if there are none.
+pub(super) fn omitted_message(omitted: &BTreeSet<String>) -> Option<String> {
+    let listed: Vec<&str> = omitted.iter().take(MAX_LISTED).map(String::as_str).collect();
+    let more = match omitted.len().saturating_sub(MAX_LISTED) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    (!named.is_empty()).then(|| {
+    (!listed.is_empty()).then(|| {
         format!(
             "{}{more}: only IP addresses that are not loopback, link-local, multicast or unspecified are used",
-            named.join(", ")
+            listed.join(", ")
         )
     })
 }
 
-/// A copy as it should be.
+/// The desired state of a copy.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct DesiredSlice {
     pub(super) labels: Map<String, Value>,
-    /// Owner references; left as they are if `None`.
+    /// The owner references, or `None` to leave them unchanged.
     pub(super) owner: Option<Value>,
     pub(super) content: Content,
 }
 
-/// What brings the copies of a namespace to what is wanted there, by name: first what is new, last what goes.
-pub(super) fn settle(
+/// Returns the actions that make a namespace's copies match the desired ones, by name. Stale copies are deleted last.
+pub(super) fn sync(
     namespace: &str,
-    wanted: &BTreeMap<String, Wanted>,
-    have: &[&Arc<Value>],
+    desired: &BTreeMap<String, DesiredSlice>,
+    current: &[&Arc<Value>],
 ) -> Vec<Action> {
     let slices = &kubernetes::ENDPOINT_SLICES;
     let mut actions = Vec::new();
-    for (name, copy) in wanted {
-        match have.iter().find(|it| meta::name(it) == name) {
-            Some(have) if have["addressType"] == copy.content.address_type => {
-                let patch = difference(have, copy);
-                actions.extend(patch.map(|patch| Action::patch(slices, have, patch)));
+    for (name, copy) in desired {
+        match current.iter().find(|it| meta::name(it) == name) {
+            Some(current) if current["addressType"] == copy.content.address_type => {
+                let patch = slice_patch(current, copy);
+                actions.extend(patch.map(|patch| Action::patch(slices, current, patch)));
             }
-            // Nobody may change the type.
-            Some(have) => {
-                actions.push(Action::delete(slices, have));
+            // `addressType` is immutable.
+            Some(current) => {
+                actions.push(Action::delete(slices, current));
                 actions.push(create(namespace, name, copy));
             }
             None => actions.push(create(namespace, name, copy)),
         }
     }
-    let stale = have
+    let stale = current
         .iter()
-        .filter(|it| !wanted.contains_key(meta::name(it)) && !meta::is_deleting(it));
+        .filter(|it| !desired.contains_key(meta::name(it)) && !meta::is_deleting(it));
     actions.extend(stale.map(|it| Action::delete(slices, it)));
     actions
 }
 
-fn create(namespace: &str, name: &str, copy: &Wanted) -> Action {
+fn create(namespace: &str, name: &str, copy: &DesiredSlice) -> Action {
     let slices = kubernetes::ENDPOINT_SLICES;
     let Content {
         address_type,
@@ -176,31 +177,31 @@ fn create(namespace: &str, name: &str, copy: &Wanted) -> Action {
     }
 }
 
-/// The patch that makes a copy what it should be.
-fn difference(have: &Value, copy: &Wanted) -> Option<Value> {
+/// Returns the patch that brings a copy up to date.
+fn slice_patch(current: &Value, copy: &DesiredSlice) -> Option<Value> {
     let mut patch = json!({});
     let lists = [
         ("endpoints", &copy.content.endpoints),
         ("ports", &copy.content.ports),
     ];
-    for (field, wanted) in lists {
-        if !items(have, field).eq(wanted) {
-            patch[field] = json!(wanted);
+    for (field, desired) in lists {
+        if !items(current, field).eq(desired) {
+            patch[field] = json!(desired);
         }
     }
-    described(have, &copy.labels, copy.owner.as_ref(), patch)
+    with_metadata(current, &copy.labels, copy.owner.as_ref(), patch)
 }
 
-/// Adds to a patch what an object's labels and owners lack; `None` if it lacks nothing and the patch is empty.
-pub(super) fn described(
-    have: &Value,
-    wanted: &Map<String, Value>,
+/// Adds the label and owner changes to a patch. Returns `None` if the result is empty.
+pub(super) fn with_metadata(
+    current: &Value,
+    desired: &Map<String, Value>,
     owner: Option<&Value>,
     mut patch: Value,
 ) -> Option<Value> {
-    let mut changed = crate::labels::missing(have, wanted);
-    for key in OPTIONAL {
-        if !wanted.contains_key(key) && meta::label(have, key).is_some() {
+    let mut changed = crate::labels::missing(current, desired);
+    for key in OPTIONAL_LABELS {
+        if !desired.contains_key(key) && meta::label(current, key).is_some() {
             changed.insert(key.to_owned(), Value::Null);
         }
     }
@@ -208,15 +209,15 @@ pub(super) fn described(
         patch["metadata"]["labels"] = json!(changed);
     }
     if let Some(owner) = owner
-        && have["metadata"]["ownerReferences"] != *owner
+        && current["metadata"]["ownerReferences"] != *owner
     {
         patch["metadata"]["ownerReferences"] = owner.clone();
     }
     if patch == json!({}) {
         return None;
     }
-    if !meta::resource_version(have).is_empty() {
-        patch["metadata"]["resourceVersion"] = json!(meta::resource_version(have));
+    if !meta::resource_version(current).is_empty() {
+        patch["metadata"]["resourceVersion"] = json!(meta::resource_version(current));
     }
     Some(patch)
 }
@@ -226,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_addresses_that_mean_the_same_everywhere() {
+    fn accepts_only_routable_addresses() {
         for (kind, address, expected) in [
             ("IPv4", "10.0.0.1", true),
             ("IPv4", "203.0.113.7", true),
@@ -253,23 +254,23 @@ mod tests {
             ("FQDN", "example.org", false),
         ] {
             let slice = json!({"addressType": kind, "endpoints": [{"addresses": [address]}]});
-            let mut left_out = BTreeSet::new();
-            let endpoints = read(&slice, &mut left_out).map_or(0, |content| content.endpoints.len());
+            let mut omitted = BTreeSet::new();
+            let endpoints = read(&slice, &mut omitted).map_or(0, |content| content.endpoints.len());
             assert_eq!(endpoints == 1, expected, "{kind} {address}");
-            assert_eq!(left_out.is_empty(), expected, "{kind} {address}: told");
+            assert_eq!(omitted.is_empty(), expected, "{kind} {address}: told");
         }
     }
 
     #[test]
-    fn leaves_what_only_its_own_cluster_knows() {
+    fn strips_cluster_local_fields() {
         let slice = json!({"addressType": "IPv4", "ports": [{"port": 80}, {"name": "m", "protocol": "UDP", "port": 53, "appProtocol": "x", "y": 1}],
             "endpoints": [{
                 "addresses": ["10.0.0.1", "127.0.0.1"], "conditions": {"ready": true, "terminating": false, "x": 1},
                 "hostname": "web-0", "zone": "z", "nodeName": "n", "hints": {"forZones": []},
                 "targetRef": {"kind": "Pod", "name": "web-0"},
             }, {"addresses": ["127.0.0.1"]}, {"addresses": null}]});
-        let mut left_out = BTreeSet::new();
-        let content = read(&slice, &mut left_out).unwrap();
+        let mut omitted = BTreeSet::new();
+        let content = read(&slice, &mut omitted).unwrap();
         let expected = [
             json!({"addresses": ["10.0.0.1"], "conditions": {"ready": true, "terminating": false}, "hostname": "web-0", "zone": "z"}),
         ];
@@ -279,14 +280,15 @@ mod tests {
             json!({"name": "m", "protocol": "UDP", "port": 53, "appProtocol": "x"}),
         ];
         assert_eq!(content.ports, expected);
-        assert_eq!(left_out.into_iter().collect::<Vec<_>>(), ["127.0.0.1"]);
+        assert_eq!(omitted.into_iter().collect::<Vec<_>>(), ["127.0.0.1"]);
     }
 
     #[test]
-    fn names_a_few_of_what_was_left_out() {
-        let of = |count: u32| tell(&(0..count).map(|number| format!("127.0.0.{number}")).collect());
-        assert_eq!(of(0), None);
-        assert!(of(1).unwrap().starts_with("127.0.0.0: only"));
-        assert!(of(7).unwrap().contains("127.0.0.4 and 2 more: "));
+    fn lists_the_first_omitted_addresses() {
+        let message_for =
+            |count: u32| omitted_message(&(0..count).map(|number| format!("127.0.0.{number}")).collect());
+        assert_eq!(message_for(0), None);
+        assert!(message_for(1).unwrap().starts_with("127.0.0.0: only"));
+        assert!(message_for(7).unwrap().contains("127.0.0.4 and 2 more: "));
     }
 }

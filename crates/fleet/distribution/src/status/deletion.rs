@@ -1,4 +1,4 @@
-//! What a Subscription that is being deleted waits for.
+//! Explains what a terminating Subscription is waiting for.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,37 +7,37 @@ use api::{finalizers, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
 
-use super::tell::Causes;
+use super::causes::Causes;
 use super::{View, health, report};
-use crate::moves::{self, Tally};
+use crate::moves::{self, ReplicaCounts};
 
-/// The message of its conditions; `None` if nothing holds it.
-pub(super) fn waits_for(view: &View<'_>) -> Option<String> {
-    let tallies = moves::by_home(view.descriptions);
+/// Returns the message for its conditions, or `None` if nothing blocks the deletion.
+pub(super) fn waiting_message(view: &View<'_>) -> Option<String> {
+    let counts = moves::by_namespace(view.descriptions);
     let bases: BTreeMap<&str, &Arc<Value>> = view.bases.iter().map(|it| (meta::namespace(it), it)).collect();
     if bases.is_empty() {
-        return foreign_finalizers(view.subscription).map(|why| format!("waiting for deletion: {why}"));
+        return foreign_finalizers(view.subscription).map(|cause| format!("waiting for deletion: {cause}"));
     }
     let mut causes = Causes::default();
     for (namespace, base) in &bases {
-        let own = tallies.get(namespace).into_iter().flatten();
-        let why = own
+        let own = counts.get(namespace).into_iter().flatten();
+        let cause = own
             .copied()
-            .map(Tally::description)
-            .map(|it| of_description(it))
+            .map(ReplicaCounts::description)
+            .map(|it| description_cause(it))
             .next();
-        let why = why.or_else(|| foreign_finalizers(base));
+        let cause = cause.or_else(|| foreign_finalizers(base));
         let cluster = meta::label(base, labels::CLUSTER_NAME).unwrap_or(namespace);
-        causes.add(why.as_deref().unwrap_or("its Base is not deleted yet"), cluster);
+        causes.add(cause.as_deref().unwrap_or("its Base is not deleted yet"), cluster);
     }
     Some(format!("waiting for deletion in {}", causes.to_text(bases.len())))
 }
 
-fn of_description(description: &Value) -> String {
+fn description_cause(description: &Value) -> String {
     if !meta::has_finalizer(description, finalizers::APP)
-        && let Some(why) = foreign_finalizers(description)
+        && let Some(cause) = foreign_finalizers(description)
     {
-        return why;
+        return cause;
     }
     let status = &description["status"];
     // In any other phase the message is about applying.

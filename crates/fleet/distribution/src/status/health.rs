@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::feed::Feed;
 
-/// Why an object is not available; `None` if it is, or if its status does not tell.
+/// Returns why an object is unavailable, or `None` if it is available or its status is inconclusive.
 pub(super) fn problem(feed: &Feed, status: &Value) -> Option<String> {
     let phase = status["phase"].as_str().unwrap_or_default();
     let (group, _) = resource::split_api_version(&feed.api_version);
@@ -18,15 +18,17 @@ pub(super) fn problem(feed: &Feed, status: &Value) -> Option<String> {
         ("", "Pod", "" | "Succeeded") => None,
         ("", "Pod", _) => pod(status),
         ("batch", "Job", _) => job(status),
-        ("apiregistration.k8s.io", "APIService", _) => unless_true(status, "Available"),
+        ("apiregistration.k8s.io", "APIService", _) => require_true(status, "Available"),
         ("apiextensions.k8s.io", "CustomResourceDefinition", _) => {
-            if_not_true(status, "NamesAccepted").or_else(|| unless_true(status, "Established"))
+            require_true_if_present(status, "NamesAccepted").or_else(|| require_true(status, "Established"))
         }
-        _ => if_not_true(status, "Ready").or_else(|| if_not_true(status, "Available")),
+        _ => {
+            require_true_if_present(status, "Ready").or_else(|| require_true_if_present(status, "Available"))
+        }
     }
 }
 
-/// What a workload's conditions say about why it lacks replicas, with a leading colon; empty if nothing.
+/// Returns the cause of missing replicas from a workload's conditions, with a leading colon, or an empty string.
 pub(super) fn workload_cause(status: &Value) -> String {
     let failure = with_status(status, "ReplicaFailure", "True");
     let failure = failure.or_else(|| with_status(status, "Progressing", "False"));
@@ -34,7 +36,7 @@ pub(super) fn workload_cause(status: &Value) -> String {
 }
 
 fn pod(status: &Value) -> Option<String> {
-    let unready = unless_true(status, "Ready")?;
+    let unready = require_true(status, "Ready")?;
     let lists = ["initContainerStatuses", "containerStatuses"].map(|list| status[list].as_array());
     let waiting = lists.into_iter().flatten().flatten().find_map(|container| {
         let (name, reason) = (
@@ -45,12 +47,12 @@ fn pod(status: &Value) -> Option<String> {
     });
     Some(
         waiting
-            .or_else(|| if_not_true(status, "PodScheduled"))
+            .or_else(|| require_true_if_present(status, "PodScheduled"))
             .unwrap_or(unready),
     )
 }
 
-/// A Job is available from its first pod on, unless it fails. A suspended one is as it was asked to be.
+/// A Job is available from its first pod on, unless it fails. A suspended Job is in its desired state.
 fn job(status: &Value) -> Option<String> {
     let is_true = |kind: &str| with_status(status, kind, "True");
     if let Some(failed) = is_true("Failed").or_else(|| is_true("FailureTarget")) {
@@ -70,27 +72,26 @@ fn job(status: &Value) -> Option<String> {
     )
 }
 
-/// A problem unless the condition is there and `True`.
-fn unless_true(status: &Value, kind: &str) -> Option<String> {
+/// Returns a problem unless the condition is present and `True`.
+fn require_true(status: &Value, kind: &str) -> Option<String> {
     match condition(status, kind) {
-        Some(_) => if_not_true(status, kind),
+        Some(_) => require_true_if_present(status, kind),
         None => Some(format!("is not {kind} yet")),
     }
 }
 
-/// A problem if the condition is there and not `True`.
-fn if_not_true(status: &Value, kind: &str) -> Option<String> {
+/// Returns a problem if the condition is present and not `True`.
+fn require_true_if_present(status: &Value, kind: &str) -> Option<String> {
     let condition = condition(status, kind)?;
     let value = condition["status"].as_str().filter(|value| *value != "True")?;
     Some(format!("has {kind}={value}{}", cause(condition)))
 }
 
-/// The condition of a type, if it has this status.
+/// Returns the condition of a type if it has this status.
 pub(super) fn with_status<'a>(status: &'a Value, kind: &str, value: &str) -> Option<&'a Value> {
     condition(status, kind).filter(|condition| condition["status"] == value)
 }
 
-/// The condition of a type.
 pub(super) fn condition<'a>(status: &'a Value, kind: &str) -> Option<&'a Value> {
     status["conditions"]
         .as_array()?
@@ -98,9 +99,9 @@ pub(super) fn condition<'a>(status: &'a Value, kind: &str) -> Option<&'a Value> 
         .find(|it| it["type"] == kind)
 }
 
-/// The reason and the message of a condition or a status, each with a leading colon.
-fn cause(of: &Value) -> String {
-    let texts = ["reason", "message"].map(|field| of[field].as_str().filter(|text| !text.is_empty()));
+/// Returns the reason and message of a condition or status, each with a leading colon.
+fn cause(source: &Value) -> String {
+    let texts = ["reason", "message"].map(|field| source[field].as_str().filter(|text| !text.is_empty()));
     texts
         .into_iter()
         .flatten()
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_what_is_wrong_with_each_kind() {
+    fn describes_the_problem_of_each_kind() {
         let has = |kind: &str, status: &str| json!({"conditions": [{"type": kind, "status": status, "reason": "Why"}]});
         let phase = |phase: &str| json!({"phase": phase});
         let running =

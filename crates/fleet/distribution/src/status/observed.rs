@@ -1,7 +1,8 @@
-//! Which generation of a Subscription its conditions speak of: `kubectl wait` believes none that is about an earlier one.
+//! Determines the generation that a Subscription's conditions refer to, because `kubectl wait` ignores conditions of an
+//! earlier one.
 //!
-//! Just after an edit all clusters still have what they had, and say that all is well. A new feed or a new cluster shows in
-//! the conditions by itself; that the scheduler has not answered, or that replicas have not moved yet, does not.
+//! Right after an edit, all clusters still run the old content and report that it is healthy. A new feed or cluster
+//! changes the conditions anyway, but a pending scheduling decision or replica move does not.
 
 use std::sync::Arc;
 
@@ -10,40 +11,43 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::feed::Feed;
-use crate::moves::{self, Tally};
+use crate::moves::{self, ReplicaCounts};
 
-/// The `observedGeneration` of `Applied` and `Available`: the present one once the scheduler has bound the present spec and
-/// the Descriptions (`tallies`) have their shares, until then the one that they have. `None` beside a scheduler that does
-/// not say whether it could bind.
+/// Returns the `observedGeneration` of `Applied` and `Available`. It advances to the current generation once the
+/// scheduler has bound the current spec and the Descriptions have their shares. It is `None` if the scheduler does not
+/// write the `Scheduled` condition.
 pub fn observed_generation(
     subscription: &Value,
     inventory: Option<&Value>,
-    tallies: &[Arc<Tally>],
+    counts: &[Arc<ReplicaCounts>],
 ) -> Option<i64> {
     let status = &subscription["status"];
     let conditions = status["conditions"].as_array()?;
     let condition = |kind: &str| conditions.iter().find(|it| it["type"] == kind);
     let scheduled = condition(reasons::SCHEDULED_CONDITION)?;
-    let told = condition(reasons::APPLIED).and_then(|it| it["observedGeneration"].as_i64());
-    let (told, present) = (told.unwrap_or(0), meta::generation(subscription));
-    let has_caught_up = told != present
+    let reported = condition(reasons::APPLIED).and_then(|it| it["observedGeneration"].as_i64());
+    let (reported, current) = (reported.unwrap_or(0), meta::generation(subscription));
+    let has_caught_up = reported != current
         && scheduled["status"] == "True"
         && status["specHash"] == spec_hash::compute(&subscription["spec"])
-        && inventory.is_none_or(|it| have_shares(subscription, it, tallies));
-    Some(if has_caught_up { present } else { told })
+        && inventory.is_none_or(|it| have_shares(subscription, it, counts));
+    Some(if has_caught_up { current } else { reported })
 }
 
-/// Whether no bound cluster is sent another number of replicas than its share.
-fn have_shares(subscription: &Value, inventory: &Value, tallies: &[Arc<Tally>]) -> bool {
-    let of_home = moves::by_home(tallies);
+/// Returns whether every bound cluster's Descriptions deliver exactly its share.
+fn have_shares(subscription: &Value, inventory: &Value, counts: &[Arc<ReplicaCounts>]) -> bool {
+    let by_cluster = moves::by_namespace(counts);
     let mut entries = inventory["spec"]["feeds"].as_array().into_iter().flatten();
     entries.all(|entry| {
         let feed = Feed::from_value(entry);
         let path = entry["replicaJsonPath"].as_str().unwrap_or_default();
         let shares = moves::shares(subscription, &feed).unwrap_or_default();
-        shares.into_iter().all(|(home, share)| {
-            let mut own = of_home.get(home).into_iter().flatten();
-            own.all(|it| it.delivers(&feed, path).is_none_or(|sent| sent == share))
+        shares.into_iter().all(|(namespace, share)| {
+            let mut own = by_cluster.get(namespace).into_iter().flatten();
+            own.all(|it| {
+                it.delivered_replicas(&feed, path)
+                    .is_none_or(|sent| sent == share)
+            })
         })
     })
 }
@@ -60,12 +64,12 @@ mod tests {
                           "replicaJsonPath": "/spec/replicas"});
         let spec = json!({"schedulingStrategy": "Dividing"});
         let inventory = json!({"spec": {"feeds": [feed]}});
-        let answered = spec_hash::compute(&spec);
+        let current_hash = spec_hash::compute(&spec);
         for (case, scheduled, hash, sent, expected) in [
-            ("all has followed", Some("True"), answered, 3, Some(2)),
+            ("all has followed", Some("True"), current_hash, 3, Some(2)),
             ("not decided yet", Some("True"), 1, 3, Some(1)),
-            ("no cluster fits", Some("False"), answered, 3, Some(1)),
-            ("replicas have not moved", Some("True"), answered, 5, Some(1)),
+            ("no cluster fits", Some("False"), current_hash, 3, Some(1)),
+            ("replicas have not moved", Some("True"), current_hash, 5, Some(1)),
             ("another scheduler", None, 1, 3, None),
         ] {
             let mut conditions = vec![json!({"type": "Applied", "observedGeneration": 1})];
@@ -78,8 +82,8 @@ mod tests {
                                 "metadata": {"namespace": "n", "name": "web"}, "spec": {"replicas": sent}});
             let raw = api::secret::encode(object.to_string());
             let description = Arc::new(json!({"metadata": {"namespace": "home"}, "spec": {"raw": [raw]}}));
-            let tallies = [Arc::new(Tally::of(&description))];
-            let observed = observed_generation(&subscription, Some(&inventory), &tallies);
+            let counts = [Arc::new(ReplicaCounts::new(&description))];
+            let observed = observed_generation(&subscription, Some(&inventory), &counts);
             assert_eq!(observed, expected, "{case}");
         }
     }

@@ -1,4 +1,4 @@
-//! What one cluster says of the objects it was given, and why one of them is not available.
+//! Interprets one cluster's reported status, and explains why an object is unavailable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,80 +10,79 @@ use serde_json::Value;
 
 use super::health;
 use crate::feed::{Feed, HELM_CHART};
-use crate::moves::{self, Tally};
+use crate::moves::{self, ReplicaCounts};
 
-/// Why a cluster does not have the latest edit.
+/// The cause for a cluster that lacks the latest edit.
 pub(super) const OUTDATED: &str = "the latest generation is not applied yet";
 const NOT_APPLIED: &str = "is not applied";
 const NOT_REPORTED: &str = "has no reported status";
 
-/// Numbers of replicas, as a map of the fields of `replicaStatus`.
-pub(super) type Numbers = BTreeMap<&'static str, i64>;
+/// Replica counts, keyed by the field names of `replicaStatus`.
+pub(super) type ReplicaNumbers = BTreeMap<&'static str, i64>;
 
-/// One object in one cluster.
+/// The status of one object in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Row {
-    /// Why it is not available, in words that several clusters can share; `None` if it is.
-    pub(super) why: Option<String>,
-    /// Whether the cluster, which has applied all that it was given, was not given it.
+pub(super) struct FeedReport {
+    /// Why the object is unavailable, worded so that clusters with the same problem share the text.
+    pub(super) cause: Option<String>,
+    /// Whether the object was not delivered, although the cluster has applied everything that it received.
     pub(super) undelivered: bool,
-    /// Its replicas.
-    pub(super) numbers: Numbers,
+    pub(super) numbers: ReplicaNumbers,
 }
 
-impl Row {
+impl FeedReport {
     pub(super) fn is_available(&self) -> bool {
-        self.why.is_none()
+        self.cause.is_none()
     }
 
-    /// Whether it is unavailable only because the cluster has no status of it.
-    pub(super) fn is_unseen(&self) -> bool {
-        matches!(self.why.as_deref(), Some(NOT_APPLIED | NOT_REPORTED))
+    /// Returns whether the object is unavailable only because the cluster reports no status for it.
+    pub(super) fn is_unreported(&self) -> bool {
+        matches!(self.cause.as_deref(), Some(NOT_APPLIED | NOT_REPORTED))
     }
 
-    /// Makes an available workload unavailable if it has fewer replicas than its cluster was sent. Its status alone does
-    /// not show pods that are not created yet, or cannot be.
-    pub(super) fn require_replicas(&mut self, feed: &Feed, tallies: &[&Tally]) {
-        if self.why.is_some() || !self.numbers.contains_key("observedGeneration") {
+    /// Marks an available workload unavailable if it has fewer ready replicas than were delivered. Its status alone
+    /// does not show pods that are not yet created or cannot be created.
+    pub(super) fn require_replicas(&mut self, feed: &Feed, counts: &[&ReplicaCounts]) {
+        if self.cause.is_some() || !self.numbers.contains_key("observedGeneration") {
             return;
         }
         let ready = self.numbers.get("readyReplicas").copied().unwrap_or(0);
-        let wanted = tallies.iter().find_map(|it| it.required_replicas(feed));
-        if let Some(wanted) = wanted.filter(|wanted| ready < *wanted) {
-            self.why = Some(format!("has {ready} of {wanted} replicas ready"));
+        let desired = counts.iter().find_map(|it| it.required_replicas(feed));
+        if let Some(desired) = desired.filter(|desired| ready < *desired) {
+            self.cause = Some(format!("has {ready} of {desired} replicas ready"));
         }
     }
 
-    fn silent(why: Option<&str>) -> Self {
+    fn without_numbers(cause: Option<&str>) -> Self {
         Self {
-            why: why.map(str::to_owned),
+            cause: cause.map(str::to_owned),
             ..Self::default()
         }
     }
 }
 
-/// What one cluster says.
-pub(super) struct Report {
+/// The status that one cluster reports.
+pub(super) struct ClusterReport {
     /// By kind, API group, namespace and name.
-    rows: BTreeMap<(String, String, String, String), Row>,
-    /// How many objects are delivered, if the agent may not report each of them.
+    feeds: BTreeMap<(String, String, String, String), FeedReport>,
+    /// The number of delivered objects, if the agent might not report each of them.
     unlisted: Option<usize>,
-    /// Why not everything is applied as it is wanted now; `None` if it is.
+    /// Why the current content is not fully applied, or `None` if it is.
     pub(super) unapplied: Option<String>,
-    /// Whether what it says is about an earlier generation of a Description.
+    /// Whether the status is for an earlier generation of a Description.
     pub(super) is_outdated: bool,
     /// The overrides that were dropped.
     pub(super) dropped: Vec<String>,
-    /// What its API server warned of.
+    /// The warnings from the cluster's API server.
     pub(super) warnings: Vec<String>,
 }
 
-impl Report {
-    /// Of the Descriptions in a cluster's namespace.
-    pub(super) fn of(descriptions: &[&Arc<Value>]) -> Self {
+impl ClusterReport {
+    /// Builds the report from the Descriptions in a cluster namespace.
+    pub(super) fn from_descriptions(descriptions: &[&Arc<Value>]) -> Self {
         let own = descriptions.iter().filter(|it| !meta::is_deleting(it));
         let own: Vec<&Arc<Value>> = own.copied().collect();
-        let mut rows = BTreeMap::new();
+        let mut feeds = BTreeMap::new();
         for description in &own {
             let applied = is_success(description);
             for entry in description["status"]["manifestStatuses"]
@@ -91,7 +90,10 @@ impl Report {
                 .into_iter()
                 .flatten()
             {
-                rows.insert(identity(&Feed::from_value(entry)), row(entry, description));
+                feeds.insert(
+                    identity(&Feed::from_value(entry)),
+                    parse_entry(entry, description),
+                );
             }
             for chart in description["spec"]["charts"].as_array().into_iter().flatten() {
                 let chart = Feed {
@@ -99,14 +101,16 @@ impl Report {
                     api_version: apps::HELM_CHARTS.api_version(),
                     ..Feed::from_value(chart)
                 };
-                let why = (!applied).then_some("is not deployed");
-                // Clusternet's agent reports no chart by itself.
-                rows.entry(identity(&chart)).or_insert_with(|| Row::silent(why));
+                let cause = (!applied).then_some("is not deployed");
+                // Clusternet's agent does not report charts individually.
+                feeds
+                    .entry(identity(&chart))
+                    .or_insert_with(|| FeedReport::without_numbers(cause));
             }
         }
         let generic = || own.iter().filter(|it| it["spec"]["deployer"] != "Helm");
         let count = |it: &&Arc<Value>| it["spec"]["raw"].as_array().map_or(0, Vec::len);
-        // Agents of ours report each object. Clusternet's, which write no conditions, report some or none.
+        // Tombolo's agent reports every object. Clusternet's, which writes no conditions, reports some or none.
         let unlisted = generic()
             .any(|it| !it["status"]["conditions"].is_array())
             .then(|| generic().map(count).sum());
@@ -126,7 +130,7 @@ impl Report {
             Some(warnings["message"].as_str()?.to_owned())
         });
         Self {
-            rows,
+            feeds,
             unlisted,
             unapplied,
             is_outdated: own.iter().any(|it| is_outdated(it)),
@@ -135,11 +139,12 @@ impl Report {
         }
     }
 
-    /// What is said of a feed; `objects`: how many of all feeds are no charts. One that nobody reported is available if it
-    /// has no status to speak of and was applied. Without a list of what was applied, it was if all have been delivered.
-    pub(super) fn row(&self, feed: &Feed, objects: usize) -> Row {
-        if let Some(row) = self.rows.get(&identity(feed)) {
-            return row.clone();
+    /// Returns a feed's status. `objects` is the number of feeds that are not charts. An unreported feed is available
+    /// if it is not a workload and was applied. If the agent does not list every object, it counts as applied once all
+    /// objects are delivered.
+    pub(super) fn feed_report(&self, feed: &Feed, objects: usize) -> FeedReport {
+        if let Some(feed_report) = self.feeds.get(&identity(feed)) {
+            return feed_report.clone();
         }
         let undelivered = match self.unlisted {
             _ if self.unapplied.is_some() => None,
@@ -148,14 +153,14 @@ impl Report {
             Some(_) | None => Some("is not delivered".to_owned()),
         };
         if undelivered.is_some() {
-            return Row {
-                why: undelivered,
+            return FeedReport {
+                cause: undelivered,
                 undelivered: true,
-                ..Row::default()
+                ..FeedReport::default()
             };
         }
         let available = self.unapplied.is_none() && !has_replicas(feed);
-        Row::silent((!available).then_some(NOT_REPORTED))
+        FeedReport::without_numbers((!available).then_some(NOT_REPORTED))
     }
 }
 
@@ -163,7 +168,7 @@ fn is_success(description: &Value) -> bool {
     description["status"]["phase"] == "Success"
 }
 
-/// Why a Description is not carried out as it is now.
+/// Returns why a Description's current spec is not applied.
 fn unapplied(description: &Value) -> Option<String> {
     let status = &description["status"];
     if is_outdated(description) {
@@ -172,24 +177,24 @@ fn unapplied(description: &Value) -> Option<String> {
     if !is_success(description) {
         let text = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
         let phase = || text("phase").map(|phase| format!("the Description is in phase {phase}"));
-        let silent = || "the Description is not applied yet".to_owned();
+        let fallback = || "the Description is not applied yet".to_owned();
         return Some(
             text("reason")
                 .map(|reason| without_namespace(description, reason))
                 .or_else(phase)
-                .unwrap_or_else(silent),
+                .unwrap_or_else(fallback),
         );
     }
     None
 }
 
-/// Clusternet's agent does not say which generation it reports on.
+/// Clusternet's agent reports no generation, so its status never counts as outdated.
 fn is_outdated(description: &Value) -> bool {
-    let seen = description["status"]["observedGeneration"].as_i64();
-    seen.is_some_and(|seen| seen < meta::generation(description))
+    let observed = description["status"]["observedGeneration"].as_i64();
+    observed.is_some_and(|observed| observed < meta::generation(description))
 }
 
-/// A text without the cluster's own namespace, which would keep equal causes in different clusters apart.
+/// Removes the cluster namespace from a message, so that equal causes in different clusters can be grouped.
 pub(super) fn without_namespace(description: &Value, text: &str) -> String {
     text.replace(&format!("{}/", meta::namespace(description)), "")
 }
@@ -214,20 +219,20 @@ fn has_replicas(feed: &Feed) -> bool {
     )
 }
 
-/// Reads one element of a Description's `manifestStatuses`. In one that was not carried out,
-/// only what has an `observedStatus`, if an empty one, is known to be in the cluster.
-pub(super) fn row(entry: &Value, description: &Value) -> Row {
+/// Parses an element of a Description's `manifestStatuses`. If the Description was not fully applied, only objects with
+/// an `observedStatus`, even an empty one, are known to exist.
+pub(super) fn parse_entry(entry: &Value, description: &Value) -> FeedReport {
     let feed = Feed::from_value(entry);
     let status = &entry["observedStatus"];
     if feed.is_chart() {
-        return chart_row(status, description);
+        return chart_report(status, description);
     }
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
-    // What an object's controller has not seen yet, its status is not about.
-    let seen = number("observedGeneration") >= entry["generation"].as_i64().unwrap_or(1);
-    let is_late = number("observedGeneration") > 0 && !seen;
-    let late = || is_late.then(|| "has not observed its latest generation".to_owned());
-    let mut numbers = Numbers::new();
+    // A status does not reflect a generation that the object's controller has not observed.
+    let observed = number("observedGeneration") >= entry["generation"].as_i64().unwrap_or(1);
+    let is_behind = number("observedGeneration") > 0 && !observed;
+    let behind = || is_behind.then(|| "has not observed its latest generation".to_owned());
+    let mut numbers = ReplicaNumbers::new();
     let mut copy = |fields: &[(&'static str, &str)]| {
         for (to, from) in fields {
             if let Some(n) = status[*from].as_i64() {
@@ -246,10 +251,13 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
                 ("availableReplicas", "availableReplicas"),
                 ("unavailableReplicas", "unavailableReplicas"),
             ]);
-            let whole =
+            let all_available =
                 number("availableReplicas") >= number("replicas") && number("unavailableReplicas") == 0;
             let updated = feed.kind != "Deployment" || number("updatedReplicas") >= number("replicas");
-            seen && whole && updated && health::with_status(status, "ReplicaFailure", "True").is_none()
+            observed
+                && all_available
+                && updated
+                && health::with_status(status, "ReplicaFailure", "True").is_none()
         }
         ("apps", "StatefulSet") => {
             copy(&[
@@ -260,7 +268,7 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
                 ("readyReplicas", "readyReplicas"),
                 ("availableReplicas", "availableReplicas"),
             ]);
-            seen && number("readyReplicas") >= number("replicas")
+            observed && number("readyReplicas") >= number("replicas")
         }
         ("apps", "DaemonSet") => {
             copy(&[
@@ -272,7 +280,7 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
                 ("availableReplicas", "numberAvailable"),
                 ("unavailableReplicas", "numberUnavailable"),
             ]);
-            seen && number("numberAvailable") >= number("desiredNumberScheduled")
+            observed && number("numberAvailable") >= number("desiredNumberScheduled")
         }
         other => {
             if other == ("batch", "Job") {
@@ -282,84 +290,87 @@ pub(super) fn row(entry: &Value, description: &Value) -> Row {
                     ("failed", "failed"),
                 ]);
             }
-            let why = if status.is_object() {
-                late().or_else(|| health::problem(&feed, status))
+            let cause = if status.is_object() {
+                behind().or_else(|| health::problem(&feed, status))
             } else {
                 (!is_success(description) || has_replicas(&feed)).then(|| NOT_APPLIED.to_owned())
             };
-            return Row {
-                why,
+            return FeedReport {
+                cause,
                 numbers,
-                ..Row::default()
+                ..FeedReport::default()
             };
         }
     };
     let is_set = group == "apps" && ["StatefulSet", "DaemonSet"].contains(&feed.kind.as_str());
-    let why = (!available)
-        .then(|| late().unwrap_or_else(|| why(&feed, status, &numbers) + &health::workload_cause(status)));
-    Row {
-        why: why.or_else(|| is_set.then(|| outdated(entry, description, &numbers))?),
+    let cause = (!available).then(|| {
+        behind()
+            .unwrap_or_else(|| unavailable_cause(&feed, status, &numbers) + &health::workload_cause(status))
+    });
+    FeedReport {
+        cause: cause.or_else(|| is_set.then(|| pending_update(entry, description, &numbers))?),
         numbers,
-        ..Row::default()
+        ..FeedReport::default()
     }
 }
 
-/// A deployed chart is available if the workloads of its release are, and has the sum of their replicas.
-fn chart_row(status: &Value, description: &Value) -> Row {
-    let mut sum = Row::default();
+/// A deployed chart is available if all workloads of its release are, and reports the sum of their replicas.
+fn chart_report(status: &Value, description: &Value) -> FeedReport {
+    let mut sum = FeedReport::default();
     for entry in items(&status["workloads"]) {
         let workload = Feed::from_value(entry);
         if workload.is_chart() {
             continue;
         }
-        let Row { why, numbers, .. } = row(entry, description);
+        let FeedReport { cause, numbers, .. } = parse_entry(entry, description);
         let ready = numbers.get("readyReplicas").copied().unwrap_or(0);
-        let lacking = entry["spec"]["replicas"]
+        let unmet = entry["spec"]["replicas"]
             .as_i64()
-            .filter(|wanted| ready < *wanted);
-        let why = if entry["observedStatus"].is_null() {
+            .filter(|desired| ready < *desired);
+        let cause = if entry["observedStatus"].is_null() {
             Some("is missing".to_owned())
         } else {
-            why.or_else(|| Some(format!("has {ready} of {} replicas ready", lacking?)))
+            cause.or_else(|| Some(format!("has {ready} of {} replicas ready", unmet?)))
         };
-        sum.why = sum
-            .why
-            .or_else(|| Some(format!("is not ready: {workload} {}", why?)));
+        sum.cause = sum
+            .cause
+            .or_else(|| Some(format!("is not ready: {workload} {}", cause?)));
         for (field, n) in numbers
             .into_iter()
             .filter(|(field, _)| *field != "observedGeneration")
         {
             let total = sum.numbers.entry(field).or_insert(0);
-            // The sum is written to a field of 32 bits.
+            // The sum is written to a 32-bit field.
             *total = total.saturating_add(n).min(i32::MAX.into());
         }
     }
     sum
 }
 
-/// What a StatefulSet or DaemonSet, whose pods are all ready, has yet to replace, as `kubectl rollout status` counts.
-fn outdated(entry: &Value, description: &Value, numbers: &Numbers) -> Option<String> {
+/// Returns the pending update of a StatefulSet or DaemonSet whose pods are all ready, counted as `kubectl rollout
+/// status` does. With 3 replicas and `partition: 2`, one pod must be updated.
+fn pending_update(entry: &Value, description: &Value, numbers: &ReplicaNumbers) -> Option<String> {
     let number = |field: &str| numbers.get(field).copied().unwrap_or(0);
     let (replicas, updated) = (number("replicas"), number("updatedReplicas"));
-    // The usual case needs no decoding, which would be done for every cluster at every report.
+    // The common case avoids decoding, which would otherwise run for every cluster on every report.
     if updated >= replicas.max(1) {
         return None;
     }
-    // The workload of a chart is in no Description, and brings what is needed of its spec.
+    // A chart's workload is not in a Description, so its entry includes the required part of its spec.
     let object = moves::object(description, &Feed::from_value(entry)).unwrap_or_else(|| entry.clone());
     let strategy = &object["spec"]["updateStrategy"];
-    let spared = strategy["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
-    // Between an old pod and its successor the status counts neither.
-    let due = object["spec"]["replicas"]
+    let partition = strategy["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
+    // While a pod is being replaced, the status counts neither the old nor the new one.
+    let to_update = object["spec"]["replicas"]
         .as_i64()
         .unwrap_or(replicas)
-        .saturating_sub(spared);
-    (strategy["type"] != "OnDelete" && updated < due)
-        .then(|| format!("has {updated} of {due} replicas updated"))
+        .saturating_sub(partition);
+    (strategy["type"] != "OnDelete" && updated < to_update)
+        .then(|| format!("has {updated} of {to_update} replicas updated"))
 }
 
-/// Why a workload is not available.
-fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
+/// Returns why a workload is unavailable.
+fn unavailable_cause(feed: &Feed, status: &Value, numbers: &ReplicaNumbers) -> String {
     let number = |field: &str| numbers.get(field).copied().unwrap_or(0);
     let (replicas, updated) = (number("replicas"), number("updatedReplicas"));
     if !status.is_object() {
@@ -367,7 +378,7 @@ fn why(feed: &Feed, status: &Value, numbers: &Numbers) -> String {
     } else if number("observedGeneration") == 0 {
         "has not started".to_owned()
     } else if feed.kind == "Deployment" && (1..replicas).contains(&updated) {
-        // In a surge there are more than are wanted.
+        // During a surge there are more replicas than desired.
         let (old, ready) = (replicas - updated, number("readyReplicas"));
         format!("has {updated} new and {old} old replica(s), {ready} ready")
     } else if number("readyReplicas") < replicas {
@@ -400,10 +411,10 @@ mod tests {
             json!({"apiVersion": "apps/v1", "kind": kind, "namespace": "a", "name": "b", "generation": 2, "spec": spec,
                 "observedStatus": status})
         };
-        let fine = workload("Deployment", json!({"replicas": 2}), 2, 2);
+        let healthy = workload("Deployment", json!({"replicas": 2}), 2, 2);
         let on_delete = json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}});
-        for (second, why, ready) in [
-            (fine.clone(), "", 4),
+        for (second, cause, ready) in [
+            (healthy.clone(), "", 4),
             (
                 workload("Deployment", json!({"replicas": 2}), 1, 2),
                 "Deployment a/b has 1 of 2 replicas ready",
@@ -426,14 +437,14 @@ mod tests {
                 2,
             ),
         ] {
-            let row = chart_row(&json!({"workloads": [fine, second]}), &json!({}));
-            let found = row.why.unwrap_or_default();
+            let feed_report = chart_report(&json!({"workloads": [healthy, second]}), &json!({}));
+            let found = feed_report.cause.unwrap_or_default();
             assert_eq!(
                 (
                     found.trim_start_matches("is not ready: "),
-                    row.numbers["readyReplicas"]
+                    feed_report.numbers["readyReplicas"]
                 ),
-                (why, ready)
+                (cause, ready)
             );
         }
     }

@@ -1,7 +1,8 @@
-//! Keeps `aggregatedStatuses` small: in full while it fits, else counts and the first examples of each cause.
+//! Bounds the size of `aggregatedStatuses`: it is complete while it fits, and otherwise has totals and the first
+//! examples of each cause.
 //!
-//! Sums and `available` stay exact. Which examples are kept depends on nothing but what is to be said, so that the
-//! same state is always the same text.
+//! Sums and `available` stay exact. The choice of examples is deterministic, so the same state always gives the same
+//! text.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,11 +10,11 @@ use std::collections::BTreeMap;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::report::Row;
+use super::report::FeedReport;
 
-/// Up to here, in bytes, everything is said.
+/// The maximum size in bytes, up to which nothing is truncated.
 pub(super) const BUDGET: usize = 64 << 10;
-/// How many clusters are named for each cause in a feed's shortened details.
+/// The maximum number of clusters that are listed for each cause in a feed's truncated details.
 const EXAMPLES: usize = 10;
 
 /// One feed over all clusters.
@@ -24,33 +25,33 @@ pub(super) struct Entry<'a> {
     pub(super) details: Vec<Detail<'a>>,
 }
 
-/// One feed in one cluster. Of a large fleet few are ever written out.
+/// One feed in one cluster. In a large fleet, few of these are ever serialized.
 pub(super) struct Detail<'a> {
     /// The ManagedCluster.
     pub(super) cluster: &'a Value,
-    pub(super) row: Row,
+    pub(super) report: FeedReport,
 }
 
 impl Detail<'_> {
     fn to_value(&self) -> Value {
         json!({
             "clusterId": self.cluster["spec"]["clusterId"], "clusterName": meta::name(self.cluster),
-            "available": self.row.is_available(), "replicaStatus": self.row.numbers,
+            "available": self.report.is_available(), "replicaStatus": self.report.numbers,
         })
     }
 
-    /// With a comma.
+    /// Returns the serialized size, including a comma.
     fn size(&self) -> usize {
         size(&self.to_value()) + 1
     }
 }
 
-/// How many bytes a value has as JSON.
+/// Returns the size of a value's JSON in bytes.
 pub(super) fn size(value: &Value) -> usize {
     value.to_string().len()
 }
 
-/// The aggregated statuses, in at most [`BUDGET`] bytes, and what is left out, if anything is.
+/// Returns the aggregated statuses in at most [`BUDGET`] bytes, and a description of what was omitted.
 pub(super) fn fit(entries: Vec<Entry<'_>>) -> (Value, Option<String>) {
     let heads: Vec<usize> = entries.iter().map(|entry| head_size(&entry.head)).collect();
     let details = entries.iter().flat_map(|entry| &entry.details);
@@ -62,36 +63,36 @@ pub(super) fn fit(entries: Vec<Entry<'_>>) -> (Value, Option<String>) {
         return (full.collect(), None);
     }
     let kept = kept_feeds(&entries, &heads);
-    let mut room = BUDGET - 2 - kept.iter().map(|index| heads[*index]).sum::<usize>();
-    let mut said = BTreeMap::new();
-    // Those that are not available share the room, and leave the others what they do not need.
-    let (well, broken): (Vec<usize>, Vec<usize>) =
+    let mut budget = BUDGET - 2 - kept.iter().map(|index| heads[*index]).sum::<usize>();
+    let mut selected = BTreeMap::new();
+    // Unavailable feeds share the budget first, and available ones get the remainder.
+    let (available, unavailable): (Vec<usize>, Vec<usize>) =
         kept.iter().partition(|index| is_available(&entries[**index]));
-    for feeds in [broken, well] {
+    for feeds in [unavailable, available] {
         for (done, index) in feeds.iter().enumerate() {
-            let (examples, bytes) = examples(&entries[*index].details, room / (feeds.len() - done));
-            room -= bytes;
-            said.insert(*index, examples);
+            let (examples, bytes) = examples(&entries[*index].details, budget / (feeds.len() - done));
+            budget -= bytes;
+            selected.insert(*index, examples);
         }
     }
     let (total, feeds) = (
         entries.iter().map(|entry| entry.details.len()).sum::<usize>(),
         entries.len(),
     );
-    let named = said.values().map(Vec::len).sum::<usize>();
-    let mut short = Vec::new();
+    let listed = selected.values().map(Vec::len).sum::<usize>();
+    let mut truncated = Vec::new();
     for (index, entry) in entries.into_iter().enumerate() {
-        if let Some(examples) = said.get(&index) {
+        if let Some(examples) = selected.get(&index) {
             let take = |index: &usize| entry.details[*index].to_value();
-            short.push(with_details(entry.head, examples.iter().map(take)));
+            truncated.push(with_details(entry.head, examples.iter().map(take)));
         }
     }
-    let what = format!(
-        "details are truncated to the first examples of each cause: {named} of {total} in all, and {} of \
+    let message = format!(
+        "details are truncated to the first examples of each cause: {listed} of {total} in all, and {} of \
          {feeds} feed(s); totals cover all clusters",
-        said.len()
+        selected.len()
     );
-    (Value::Array(short), Some(what))
+    (Value::Array(truncated), Some(message))
 }
 
 fn with_details(mut head: Value, details: impl Iterator<Item = Value>) -> Value {
@@ -103,20 +104,20 @@ fn is_available(entry: &Entry<'_>) -> bool {
     entry.head["feedStatusSummary"]["available"] == true
 }
 
-/// With an empty list of details and a comma.
+/// Returns the size of an entry without details, including a comma.
 fn head_size(head: &Value) -> usize {
     size(head) + r#","feedStatusDetails":[],"#.len()
 }
 
-/// The feeds that are named at all, sorted: as many as half of the room takes, those that are not available first.
+/// Returns the sorted indexes of the feeds to list: as many as fit in half the budget, unavailable ones first.
 fn kept_feeds(entries: &[Entry<'_>], heads: &[usize]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..entries.len()).collect();
     order.sort_by_key(|index| is_available(&entries[*index]));
-    let mut room = BUDGET / 2;
+    let mut budget = BUDGET / 2;
     let mut kept = Vec::new();
     for index in order {
-        if heads[index] <= room {
-            room -= heads[index];
+        if heads[index] <= budget {
+            budget -= heads[index];
             kept.push(index);
         }
     }
@@ -124,20 +125,23 @@ fn kept_feeds(entries: &[Entry<'_>], heads: &[usize]) -> Vec<usize> {
     kept
 }
 
-/// Which details are kept in so many bytes, sorted, and how many bytes they have: the first of each cause, then the
-/// second of each, and so on. The most frequent cause is the first; that a feed is available comes last.
-fn examples(details: &[Detail<'_>], room: usize) -> (Vec<usize>, usize) {
+/// Returns the sorted indexes of the details that fit in `budget` bytes, and their size. It takes the first example of
+/// each cause, then the second, and so on. Causes are ordered by frequency, with available clusters last.
+fn examples(details: &[Detail<'_>], budget: usize) -> (Vec<usize>, usize) {
     let mut causes: BTreeMap<Option<&str>, Vec<usize>> = BTreeMap::new();
     for (index, detail) in details.iter().enumerate() {
-        causes.entry(detail.row.why.as_deref()).or_default().push(index);
+        causes
+            .entry(detail.report.cause.as_deref())
+            .or_default()
+            .push(index);
     }
     let mut causes: Vec<(Option<&str>, Vec<usize>)> = causes.into_iter().collect();
-    causes.sort_by_key(|(why, indexes)| (why.is_none(), Reverse(indexes.len())));
+    causes.sort_by_key(|(cause, indexes)| (cause.is_none(), Reverse(indexes.len())));
     let (mut kept, mut bytes) = (Vec::new(), 0);
     for rank in 0..EXAMPLES {
         for index in causes.iter().filter_map(|(_, indexes)| indexes.get(rank)) {
             let more = details[*index].size();
-            if bytes + more <= room {
+            if bytes + more <= budget {
                 bytes += more;
                 kept.push(*index);
             }

@@ -17,11 +17,11 @@ fn subscription() -> Value {
 fn description(cluster: &str, phase: &str, observed: &Value) -> Arc<Value> {
     let mut entry = feed(DEPLOYMENT);
     entry["observedStatus"] = observed.clone();
-    let mut stranger = feed(NAMESPACE);
-    stranger["kind"] = json!("Stranger");
+    let mut unknown = feed(NAMESPACE);
+    unknown["kind"] = json!("Stranger");
     Arc::new(
         json!({"metadata": {"namespace": format!("ns-{cluster}"), "name": "app-x-generic"},
-        "spec": {"raw": ["", ""]}, "status": {"phase": phase, "manifestStatuses": [entry, stranger]}}),
+        "spec": {"raw": ["", ""]}, "status": {"phase": phase, "manifestStatuses": [entry, unknown]}}),
     )
 }
 
@@ -44,7 +44,7 @@ fn run_with(subscription: &Value, descriptions: &[Arc<Value>], bases: &[Arc<Valu
         subscription,
         descriptions: &descriptions
             .iter()
-            .map(|it| Arc::new(Tally::of(it)))
+            .map(|it| Arc::new(ReplicaCounts::new(it)))
             .collect::<Vec<_>>(),
         bases,
         is_outdated: &|base| meta::name(base) == "outdated",
@@ -109,7 +109,7 @@ fn a_status_about_an_earlier_generation_does_not_count() {
         ] {
             stateful["generation"] = generation;
             assert_eq!(
-                report::row(&stateful, &Value::Null).why.as_deref(),
+                report::parse_entry(&stateful, &Value::Null).cause.as_deref(),
                 expected,
                 "{stateful}"
             );
@@ -118,7 +118,7 @@ fn a_status_about_an_earlier_generation_does_not_count() {
 }
 
 #[test]
-fn asks_for_nothing_once_it_is_written() {
+fn writes_nothing_if_the_status_is_current() {
     let mut subscription = subscription();
     let reports = [
         description("a", "Success", &ready(2)),
@@ -136,7 +136,7 @@ fn asks_for_nothing_once_it_is_written() {
 }
 
 #[test]
-fn counts_silence_as_not_available() {
+fn a_cluster_without_a_report_is_unavailable() {
     let plan = run(&subscription(), &[]);
     let Action::Patch { patch, .. } = &plan.actions[0] else {
         panic!()
@@ -149,7 +149,7 @@ fn counts_silence_as_not_available() {
 }
 
 #[test]
-fn knows_when_each_kind_is_available() {
+fn evaluates_availability_by_kind() {
     let table = [
         ("apps/v1", "Deployment", ready(3), true),
         ("apps/v1", "Deployment", json!({"observedGeneration": 1}), true),
@@ -181,7 +181,7 @@ fn knows_when_each_kind_is_available() {
         let entry = json!({"apiVersion": api_version, "kind": kind, "name": "x", "observedStatus": status});
         for phase in ["Success", "Failure"] {
             assert_eq!(
-                report::row(&entry, &json!({"status": {"phase": phase}})).is_available(),
+                report::parse_entry(&entry, &json!({"status": {"phase": phase}})).is_available(),
                 expected,
                 "{kind} {status}"
             );
@@ -190,26 +190,26 @@ fn knows_when_each_kind_is_available() {
 }
 
 #[test]
-fn what_was_refused_is_not_available() {
+fn a_rejected_object_is_unavailable() {
     const ROLE: &str =
         r#"{"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "name": "evil"}"#;
     const CHART: &str = r#"{"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "foo", "name": "sql"}"#;
-    let refused = json!([feed(ROLE)]);
-    let mut seen = refused.clone();
-    seen[0]["observedStatus"] = json!({});
-    // The Description's phase, what it lists, what it is for, and whether that is available.
-    for (phase, entries, of, expected) in [
+    let rejected = json!([feed(ROLE)]);
+    let mut observed = rejected.clone();
+    observed[0]["observedStatus"] = json!({});
+    // Each case has the Description's phase and entries, the feed, and whether it is available.
+    for (phase, entries, tested_feed, expected) in [
         ("Success", json!([]), ROLE, true),
         ("Failure", json!([]), ROLE, false),
-        ("Success", refused.clone(), ROLE, true),
-        ("Failure", refused.clone(), ROLE, false),
-        ("Pending", refused.clone(), ROLE, false),
-        ("Failure", seen.clone(), ROLE, true),
-        ("Failure", refused, DEPLOYMENT, false),
-        ("Success", seen, CHART, false),
+        ("Success", rejected.clone(), ROLE, true),
+        ("Failure", rejected.clone(), ROLE, false),
+        ("Pending", rejected.clone(), ROLE, false),
+        ("Failure", observed.clone(), ROLE, true),
+        ("Failure", rejected, DEPLOYMENT, false),
+        ("Success", observed, CHART, false),
     ] {
         let mut subscription = subscription();
-        subscription["spec"]["feeds"] = json!([feed(of)]);
+        subscription["spec"]["feeds"] = json!([feed(tested_feed)]);
         subscription["status"]["bindingClusters"] = json!(["ns-a/a"]);
         let report = json!({"metadata": {"namespace": "ns-a", "name": "app-x-generic"}, "spec": {"raw": [""]},
             "status": {"phase": phase, "manifestStatuses": entries}});
@@ -219,7 +219,7 @@ fn what_was_refused_is_not_available() {
         };
         let status = &patch["status"];
         let available = &status["aggregatedStatuses"][0]["feedStatusSummary"]["available"];
-        assert_eq!(available, expected, "{phase} {entries} {of}");
+        assert_eq!(available, expected, "{phase} {entries} {tested_feed}");
         assert_eq!(
             status["completedReleases"],
             i32::from(expected && phase == "Success")
@@ -228,9 +228,11 @@ fn what_was_refused_is_not_available() {
     let charts = json!([{"namespace": "foo", "name": "sql"}]);
     for (phase, expected) in [("Success", true), ("Installing", false)] {
         let helm = json!({"metadata": {"namespace": "ns-a"}, "spec": {"charts": charts}, "status": {"phase": phase}});
-        let report = Report::of(&[&Arc::new(helm)]);
+        let report = ClusterReport::from_descriptions(&[&Arc::new(helm)]);
         assert_eq!(
-            report.row(&Feed::from_value(&feed(CHART)), 0).is_available(),
+            report
+                .feed_report(&Feed::from_value(&feed(CHART)), 0)
+                .is_available(),
             expected
         );
     }
@@ -242,16 +244,16 @@ fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
 }
 
 #[test]
-fn conditions_count_clusters_by_cause_and_keep_what_others_say() {
+fn conditions_group_clusters_by_cause_and_keep_foreign_ones() {
     let mut subscription = subscription();
     subscription["metadata"]["resourceVersion"] = json!("7");
     let scheduled = json!({"type": "Scheduled", "status": "True", "reason": "Bound", "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z"});
     subscription["status"]["conditions"] = json!([scheduled]);
     let half = json!({"observedGeneration": 1, "replicas": 2, "updatedReplicas": 2, "readyReplicas": 1, "availableReplicas": 1});
-    let mut refused = Value::clone(&description("b", "Failure", &half));
-    refused["status"]["reason"] = json!("Service foo/web: Description ns-b/other wants it, too");
-    let reports = [description("a", "Success", &half), Arc::new(refused)];
+    let mut rejected = Value::clone(&description("b", "Failure", &half));
+    rejected["status"]["reason"] = json!("Service foo/web: Description ns-b/other wants it, too");
+    let reports = [description("a", "Success", &half), Arc::new(rejected)];
     let plan = run(&subscription, &reports);
     let Action::Patch { patch, .. } = &plan.actions[0] else {
         panic!()
@@ -302,14 +304,14 @@ fn conditions_count_clusters_by_cause_and_keep_what_others_say() {
 }
 
 #[test]
-fn what_was_applied_of_an_older_generation_is_not_applied() {
-    for (seen, expected) in [(Some(1), "False"), (Some(2), "True"), (None, "True")] {
+fn an_older_generation_does_not_count_as_applied() {
+    for (observed, expected) in [(Some(1), "False"), (Some(2), "True"), (None, "True")] {
         let mut subscription = subscription();
         subscription["status"]["bindingClusters"] = json!(["ns-a/a"]);
         let mut report = Value::clone(&description("a", "Success", &ready(1)));
         report["metadata"]["generation"] = json!(2);
-        if let Some(seen) = seen {
-            report["status"]["observedGeneration"] = json!(seen);
+        if let Some(observed) = observed {
+            report["status"]["observedGeneration"] = json!(observed);
         }
         let plan = run(&subscription, &[Arc::new(report)]);
         let Action::Patch { patch, .. } = &plan.actions[0] else {
@@ -320,24 +322,30 @@ fn what_was_applied_of_an_older_generation_is_not_applied() {
 }
 
 #[test]
-fn what_was_not_delivered_is_neither_applied_nor_available() {
+fn an_undelivered_feed_is_neither_applied_nor_available() {
     const MAP: &str = r#"{"apiVersion": "v1", "kind": "ConfigMap", "namespace": "sec", "name": "extra"}"#;
     const NO_TEMPLATE: &str =
         r#"{"apiVersion": "v1", "kind": "ConfigMap", "namespace": "sec", "name": "nonesuch"}"#;
     const CHART: &str = r#"{"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "sec", "name": "sql"}"#;
     let mut web = feed(DEPLOYMENT);
     web["observedStatus"] = ready(1);
-    let (there, extra) = ([web.clone(), feed(NAMESPACE)], feed(MAP));
-    let whole = [web.clone(), feed(NAMESPACE), extra];
-    // What is added, whether the agent is ours, how many objects are delivered, what is reported, and what is amiss.
+    let (reported_two, extra) = ([web.clone(), feed(NAMESPACE)], feed(MAP));
+    let reported_all = [web.clone(), feed(NAMESPACE), extra];
+    // The added feed, whether the agent is Tombolo's, the number of delivered objects, the report, and the problem.
     type Case<'a> = (&'a str, bool, usize, &'a [Value], Option<&'a str>);
     let rows: [Case<'_>; 9] = [
-        (MAP, true, 2, &there, Some("ConfigMap sec/extra is not delivered")),
+        (
+            MAP,
+            true,
+            2,
+            &reported_two,
+            Some("ConfigMap sec/extra is not delivered"),
+        ),
         (
             MAP,
             false,
             2,
-            &there,
+            &reported_two,
             Some("ConfigMap sec/extra might not be delivered: only 2 of 3 object(s) are"),
         ),
         (
@@ -347,13 +355,13 @@ fn what_was_not_delivered_is_neither_applied_nor_available() {
             &[],
             Some("ConfigMap sec/extra might not be delivered: only 2 of 3 object(s) are"),
         ),
-        (MAP, true, 3, &whole, None),
-        (MAP, false, 3, &there, None),
+        (MAP, true, 3, &reported_all, None),
+        (MAP, false, 3, &reported_two, None),
         (
             NO_TEMPLATE,
             true,
             2,
-            &there,
+            &reported_two,
             Some("ConfigMap sec/nonesuch in v1 does not exist"),
         ),
         (
@@ -363,39 +371,45 @@ fn what_was_not_delivered_is_neither_applied_nor_available() {
             &[],
             Some("ConfigMap sec/nonesuch in v1 does not exist"),
         ),
-        // Another takes its place.
+        // Another object was delivered instead.
         (
             NO_TEMPLATE,
             true,
             3,
-            &whole,
+            &reported_all,
             Some("ConfigMap sec/nonesuch in v1 does not exist"),
         ),
-        (CHART, true, 2, &there, Some("HelmChart sec/sql is not delivered")),
+        (
+            CHART,
+            true,
+            2,
+            &reported_two,
+            Some("HelmChart sec/sql is not delivered"),
+        ),
     ];
-    for (added, is_ours, delivered, reported, amiss) in rows {
+    for (added, is_tombolo, delivered, reported, problem) in rows {
         let mut subscription = subscription();
         subscription["spec"]["feeds"] = json!([feed(DEPLOYMENT), feed(NAMESPACE), feed(added)]);
         subscription["status"]["bindingClusters"] = json!(["ns-a/a"]);
         let mut report = json!({"metadata": {"namespace": "ns-a", "name": "app-x-generic", "generation": 2},
             "spec": {"deployer": "Generic", "raw": vec![""; delivered]},
             "status": {"phase": "Success", "manifestStatuses": reported}});
-        if is_ours {
+        if is_tombolo {
             report["status"]["observedGeneration"] = json!(2);
             report["status"]["conditions"] = json!([]);
         }
         let status = written(&subscription, &[Arc::new(report)]);
         let (applied, available) = (condition(&status, "Applied"), condition(&status, "Available"));
-        let case = format!("{added} {is_ours} {delivered}");
-        match amiss {
-            Some(amiss) => {
-                let expected = format!("1 of 1 cluster(s): {amiss} (a)");
+        let case = format!("{added} {is_tombolo} {delivered}");
+        match problem {
+            Some(problem) => {
+                let expected = format!("1 of 1 cluster(s): {problem} (a)");
                 for condition in [applied, available] {
                     assert_eq!(condition["status"], "False", "{case}");
                     let message = condition["message"].as_str().unwrap();
                     assert!(message.contains(&expected), "{case}: {message}");
                 }
-                if is_ours {
+                if is_tombolo {
                     assert_eq!(applied["message"], expected, "and nothing else: {case}");
                 }
             }
@@ -403,15 +417,15 @@ fn what_was_not_delivered_is_neither_applied_nor_available() {
         }
         assert_eq!(
             status["aggregatedStatuses"][2]["feedStatusDetails"][0]["available"],
-            amiss.is_none(),
+            problem.is_none(),
             "{case}"
         );
     }
 }
 
-/// A Subscription of so many clusters and Deployments, and what its clusters say: `of` picks the replicas of each that
-/// are ready, out of 3.
-fn fleet(clusters: usize, feeds: usize, of: impl Fn(usize, usize) -> i64) -> (Value, Vec<Arc<Value>>) {
+/// Returns a Subscription with these numbers of clusters and Deployments, and its clusters' reports. `ready_in` returns
+/// how many of a Deployment's 3 replicas are ready.
+fn fleet(clusters: usize, feeds: usize, ready_in: impl Fn(usize, usize) -> i64) -> (Value, Vec<Arc<Value>>) {
     let feeds: Vec<Value> = (0..feeds)
         .map(|feed| json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": format!("web-{feed}")}))
         .collect();
@@ -420,7 +434,7 @@ fn fleet(clusters: usize, feeds: usize, of: impl Fn(usize, usize) -> i64) -> (Va
         .collect();
     let reports = (0..clusters).map(|cluster| {
         let entries = feeds.iter().enumerate().map(|(index, feed)| {
-            let ready = of(cluster, index);
+            let ready = ready_in(cluster, index);
             let mut entry = feed.clone();
             entry["observedStatus"] = json!({"observedGeneration": 1, "replicas": 3, "updatedReplicas": 3,
                 "readyReplicas": ready, "availableReplicas": ready, "unavailableReplicas": 3 - ready});
@@ -439,7 +453,7 @@ fn fleet(clusters: usize, feeds: usize, of: impl Fn(usize, usize) -> i64) -> (Va
     (subscription, reports)
 }
 
-/// The status after a plan is carried out; its binding left out.
+/// Returns the status fields that the plan writes.
 fn written(subscription: &Value, reports: &[Arc<Value>]) -> Value {
     let plan = run(subscription, reports);
     let patch = plan.actions.iter().find_map(|action| match action {
@@ -450,7 +464,7 @@ fn written(subscription: &Value, reports: &[Arc<Value>]) -> Value {
 }
 
 #[test]
-fn the_status_of_5000_clusters_is_small_and_still_says_all_that_matters() {
+fn truncates_the_status_of_5000_clusters() {
     let (mut subscription, reports) = fleet(5_000, 2, |cluster, feed| match (cluster, feed) {
         (7 | 9, 0) => 1,
         (cluster, 0) if cluster % 100 == 50 => 0,
@@ -465,16 +479,18 @@ fn the_status_of_5000_clusters_is_small_and_still_says_all_that_matters() {
         web["feedStatusSummary"]["replicaStatus"]["readyReplicas"],
         3 * 5_000 - 2 * 2 - 3 * 50
     );
-    let named: Vec<&str> = web["feedStatusDetails"]
+    let listed: Vec<&str> = web["feedStatusDetails"]
         .as_array()
         .unwrap()
         .iter()
         .filter(|detail| detail["available"] == false)
         .map(|detail| detail["clusterName"].as_str().unwrap())
         .collect();
-    assert!(named.contains(&"edge-00007") && named.contains(&"edge-00009") && named.contains(&"edge-00050"));
+    assert!(
+        listed.contains(&"edge-00007") && listed.contains(&"edge-00009") && listed.contains(&"edge-00050")
+    );
     assert_eq!(
-        named.len(),
+        listed.len(),
         12,
         "all of the rare cause, the first ten of the other"
     );
@@ -489,7 +505,7 @@ fn the_status_of_5000_clusters_is_small_and_still_says_all_that_matters() {
         "details are truncated to the first examples of each cause: 32 of 10000 in all, and 2 of 2 feed(s); \
          totals cover all clusters"
     );
-    // Once it is written there is nothing more to say, and once all is said again nothing is shortened.
+    // Once written, the status is stable, and `Shortened` is removed when everything fits again.
     for (field, value) in status.as_object().unwrap() {
         subscription["status"][field] = value.clone();
     }
@@ -508,51 +524,55 @@ fn the_status_of_5000_clusters_is_small_and_still_says_all_that_matters() {
 #[test]
 fn a_status_that_cannot_be_stored_leaves_the_old_one() {
     let (mut subscription, reports) = fleet(20, 1, |_, _| 3);
-    subscription["spec"]["pad"] = json!("x".repeat(STORABLE));
+    subscription["spec"]["pad"] = json!("x".repeat(MAX_OBJECT_BYTES));
     let plan = run(&subscription, &reports);
     assert!(!plan.writes());
-    let Next::Blocked(why) = &plan.next else { panic!() };
+    let Next::Blocked(message) = &plan.next else {
+        panic!()
+    };
     assert!(
-        why.contains("status not updated") && why.contains("1400000"),
-        "{why}"
+        message.contains("status not updated") && message.contains("1400000"),
+        "{message}"
     );
     let [Action::Event { reason, note, .. }] = plan.actions.as_slice() else {
         panic!()
     };
-    assert_eq!((reason.as_str(), note), (reasons::FAILED_AGGREGATE_STATUS, why));
+    assert_eq!(
+        (reason.as_str(), note),
+        (reasons::FAILED_AGGREGATE_STATUS, message)
+    );
 }
 
 proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(12))]
 
-    /// However many clusters and feeds there are and whatever they say, the status is bounded, the same for the same
-    /// state, whatever the order in which it is read, and its sums are exact.
+    /// For any clusters, feeds and reports, the status is bounded, independent of input order, and has exact sums.
     #[test]
-    fn is_bounded_and_always_the_same(clusters in 0_usize..300, feeds in 0_usize..30, seed in 0_usize..1_000) {
-        let of = |cluster: usize, feed: usize| ((cluster * 31 + feed * 17 + seed) % 5).min(3) as i64;
-        let (subscription, mut reports) = fleet(clusters, feeds, of);
+    fn is_bounded_and_deterministic(clusters in 0_usize..300, feeds in 0_usize..30, seed in 0_usize..1_000) {
+        let ready_in = |cluster: usize, feed: usize| ((cluster * 31 + feed * 17 + seed) % 5).min(3) as i64;
+        let (subscription, mut reports) = fleet(clusters, feeds, ready_in);
         let status = written(&subscription, &reports);
         proptest::prop_assert!(shorten::size(&status) <= 100_000);
         proptest::prop_assert!(shorten::size(&status["aggregatedStatuses"]) <= shorten::BUDGET);
         reports.reverse();
         proptest::prop_assert_eq!(&written(&subscription, &reports), &status);
         for (feed, entry) in status["aggregatedStatuses"].as_array().into_iter().flatten().enumerate() {
-            let ready: i64 = (0..clusters).map(|cluster| of(cluster, feed)).sum();
-            let said = entry["feedStatusSummary"]["replicaStatus"]["readyReplicas"].as_i64();
-            proptest::prop_assert_eq!(said.unwrap_or(0), ready);
+            let ready: i64 = (0..clusters).map(|cluster| ready_in(cluster, feed)).sum();
+            let actual = entry["feedStatusSummary"]["replicaStatus"]["readyReplicas"].as_i64();
+            proptest::prop_assert_eq!(actual.unwrap_or(0), ready);
         }
     }
 }
 
 #[test]
-fn more_feeds_than_fit_are_counted_and_those_that_are_not_available_come_first() {
+fn truncation_prefers_unavailable_feeds() {
     let (subscription, reports) = fleet(2, 1_000, |_, feed| if feed == 900 { 0 } else { 3 });
     let status = written(&subscription, &reports);
     assert!(shorten::size(&status) <= 100_000);
     let feeds = status["aggregatedStatuses"].as_array().unwrap();
     assert!(feeds.len() < 1_000);
-    let broken = feeds.iter().find(|feed| feed["name"] == "web-900").unwrap();
-    assert_eq!(broken["feedStatusDetails"].as_array().unwrap().len(), 2);
+    let unavailable = feeds.iter().find(|feed| feed["name"] == "web-900").unwrap();
+    assert_eq!(unavailable["feedStatusDetails"].as_array().unwrap().len(), 2);
     assert!(
         condition(&status, "Shortened")["message"]
             .as_str()
@@ -562,7 +582,7 @@ fn more_feeds_than_fit_are_counted_and_those_that_are_not_available_come_first()
 }
 
 #[test]
-fn what_cannot_be_made_for_a_cluster_is_not_applied_there_though_what_was_made_before_is() {
+fn a_blocked_base_is_not_applied() {
     let mut subscription = subscription();
     subscription["status"]["bindingClusters"] = json!(["ns-a/a", "ns-b/b"]);
     let reports = [
@@ -599,25 +619,45 @@ fn what_cannot_be_made_for_a_cluster_is_not_applied_there_though_what_was_made_b
 
 #[test]
 fn old_pods_that_are_ready_do_not_make_a_workload_available() {
-    let of = |replicas: u64| json!({"replicas": replicas});
-    let parted = |at: u64| json!({"replicas": 3, "updateStrategy": {"rollingUpdate": {"partition": at}}});
-    let by_hand = || json!({"updateStrategy": {"type": "OnDelete"}});
+    let with_replicas = |replicas: u64| json!({"replicas": replicas});
+    let partitioned = |partition: u64| json!({"replicas": 3, "updateStrategy": {"rollingUpdate": {"partition": partition}}});
+    let on_delete = || json!({"updateStrategy": {"type": "OnDelete"}});
     for (kind, spec, [pods, ready, updated], expected) in [
-        ("StatefulSet", of(2), [2, 2, 0], "has 0 of 2 replicas updated"),
-        ("StatefulSet", of(1), [0, 0, 0], "has 0 of 1 replicas updated"),
-        ("StatefulSet", of(2), [2, 1, 1], "has 1 of 2 replicas ready"),
-        ("StatefulSet", of(2), [2, 2, 2], ""),
-        ("StatefulSet", of(0), [0, 0, 0], ""),
-        ("StatefulSet", parted(2), [2, 2, 0], "has 0 of 1 replicas updated"),
-        ("StatefulSet", parted(2), [3, 3, 1], ""),
-        ("StatefulSet", parted(9), [3, 3, 0], ""),
-        ("StatefulSet", by_hand(), [2, 2, 0], ""),
+        (
+            "StatefulSet",
+            with_replicas(2),
+            [2, 2, 0],
+            "has 0 of 2 replicas updated",
+        ),
+        (
+            "StatefulSet",
+            with_replicas(1),
+            [0, 0, 0],
+            "has 0 of 1 replicas updated",
+        ),
+        (
+            "StatefulSet",
+            with_replicas(2),
+            [2, 1, 1],
+            "has 1 of 2 replicas ready",
+        ),
+        ("StatefulSet", with_replicas(2), [2, 2, 2], ""),
+        ("StatefulSet", with_replicas(0), [0, 0, 0], ""),
+        (
+            "StatefulSet",
+            partitioned(2),
+            [2, 2, 0],
+            "has 0 of 1 replicas updated",
+        ),
+        ("StatefulSet", partitioned(2), [3, 3, 1], ""),
+        ("StatefulSet", partitioned(9), [3, 3, 0], ""),
+        ("StatefulSet", on_delete(), [2, 2, 0], ""),
         ("DaemonSet", json!({}), [2, 2, 1], "has 1 of 2 replicas updated"),
         ("DaemonSet", json!({}), [0, 0, 0], ""),
-        ("DaemonSet", by_hand(), [2, 2, 0], ""),
+        ("DaemonSet", on_delete(), [2, 2, 0], ""),
         (
             "Deployment",
-            of(2),
+            with_replicas(2),
             [3, 2, 1],
             "has 1 new and 2 old replica(s), 2 ready",
         ),
@@ -627,12 +667,12 @@ fn old_pods_that_are_ready_do_not_make_a_workload_available() {
         let entry = json!({"apiVersion": "apps/v1", "kind": kind, "name": "x", "observedStatus": {
             "observedGeneration": 1, "replicas": pods, "readyReplicas": ready, "updatedReplicas": updated,
             "desiredNumberScheduled": pods, "numberAvailable": ready, "updatedNumberScheduled": updated}});
-        let why = report::row(&entry, &description).why;
-        assert_eq!(why.unwrap_or_default(), expected, "{object} {entry}");
+        let message = report::parse_entry(&entry, &description).cause;
+        assert_eq!(message.unwrap_or_default(), expected, "{object} {entry}");
     }
 }
 
-/// The status of a Subscription of one cluster whose Description is available but for a merge patch.
+/// Returns the status of a one-cluster Subscription with an available Description, after applying the merge patches.
 fn status_with(cluster: &str, description_patch: &Value, base: &Value, subscription_patch: &Value) -> Value {
     let mut subscription = subscription();
     subscription["status"]["bindingClusters"] = json!([format!("ns-{cluster}/{cluster}")]);
@@ -655,7 +695,7 @@ fn healthy_objects_are_not_available_while_something_is_missing_or_unreported() 
     let failed = json!({"status": {"phase": "Failure", "reason": "unknown field spec.x"}});
     let blocked = json!({"annotations": {annotations::BLOCKED: "a feed does not exist"}});
     let frozen = json!({"metadata": {"annotations": {annotations::FROZEN_BY: "r1/2"}}});
-    for (cluster, description, base, subscription, why) in [
+    for (cluster, description, base, subscription, message) in [
         (
             "a",
             &behind,
@@ -688,12 +728,12 @@ fn healthy_objects_are_not_available_while_something_is_missing_or_unreported() 
         ),
     ] {
         let status = status_with(cluster, description, base, subscription);
-        assert_eq!(status["completedReleases"], 0, "{why}");
+        assert_eq!(status["completedReleases"], 0, "{message}");
         for kind in ["Applied", "Available"] {
             let condition = condition(&status, kind);
-            assert_eq!(condition["status"], "False", "{why}");
+            assert_eq!(condition["status"], "False", "{message}");
             assert!(
-                condition["message"].as_str().unwrap().contains(why),
+                condition["message"].as_str().unwrap().contains(message),
                 "{condition}"
             );
         }
@@ -724,7 +764,7 @@ fn the_failing_object_and_its_cause_are_in_the_message() {
     let quota = json!({"observedGeneration": 1, "unavailableReplicas": 2, "conditions": [
         {"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "exceeded quota"}]});
     let set = json!({"apiVersion": "example.com/v1", "kind": "Queue", "name": "q", "generation": 3});
-    for (mut entry, observed, why) in [
+    for (mut entry, observed, message) in [
         (
             claim,
             json!({"phase": "Lost"}),
@@ -752,13 +792,13 @@ fn the_failing_object_and_its_cause_are_in_the_message() {
         assert_eq!(condition(&status, "Applied")["status"], "True");
         assert_eq!(
             condition(&status, "Available")["message"],
-            format!("1 of 1 cluster(s): {why} (a)")
+            format!("1 of 1 cluster(s): {message} (a)")
         );
     }
 }
 
 #[test]
-fn warnings_are_passed_on_while_they_last_and_are_no_failure() {
+fn reports_current_warnings_without_failing() {
     let warned =
         json!({"status": {"conditions": [{"type": "Warnings", "status": "True", "message": "deprecated"}]}});
     let only_web = json!({"spec": {"feeds": [feed(DEPLOYMENT)]}});

@@ -1,4 +1,4 @@
-//! Which wave a cluster is in.
+//! Tests of assigning clusters to waves.
 
 use super::*;
 
@@ -16,7 +16,10 @@ fn every_bound_cluster_is_in_one_wave() {
         fleet.world.list(&apps::BASES),
     );
     let found = waves(&rollouts, &fleet.subscription(), &bases, &cluster);
-    let found: Vec<(&str, &str)> = found.iter().map(|(home, wave)| (&**home, &**wave)).collect();
+    let found: Vec<(&str, &str)> = found
+        .iter()
+        .map(|(namespace, wave)| (&**namespace, &**wave))
+        .collect();
     assert_eq!(found, [("ns-a", "some"), ("ns-b", "rest"), ("ns-c", "canary")]);
     assert!(waves(&[], &fleet.subscription(), &bases, &cluster).is_empty());
 }

@@ -1,10 +1,10 @@
-//! Whatever happens to a fleet, and wherever it is cut off.
+//! Property tests with random events and controller crashes.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Something that happens to a fleet.
+/// An event in a fleet.
 #[derive(Debug, Clone)]
 enum Step {
     Image(&'static str),
@@ -12,10 +12,10 @@ enum Step {
     Bind(&'static str),
     Time(u64),
     Pause(bool),
-    Ask(&'static str),
-    /// The controllers die after so many writes of the next plan.
+    Annotate(&'static str),
+    /// The controllers crash after this many writes of the next plan.
     Crash(usize),
-    Turn,
+    Reconcile,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -26,16 +26,16 @@ fn step() -> impl Strategy<Value = Step> {
         prop::sample::select(vec!["abcd", "abc", "bcde", "abcdef"]).prop_map(Step::Bind),
         prop::sample::select(vec![1_u64, 30, 60, 300, 1_000]).prop_map(Step::Time),
         any::<bool>().prop_map(Step::Pause),
-        prop::sample::select(vec![annotations::UNDO, annotations::RETRY]).prop_map(Step::Ask),
+        prop::sample::select(vec![annotations::UNDO, annotations::RETRY]).prop_map(Step::Annotate),
         (0_usize..8).prop_map(Step::Crash),
-        Just(Step::Turn),
-        Just(Step::Turn),
+        Just(Step::Reconcile),
+        Just(Step::Reconcile),
     ]
 }
 
 impl Fleet {
-    /// What holds after every single write: what is named can be read.
-    fn assert_kept(&self) {
+    /// Asserts that every referenced version can be loaded, which must hold after every write.
+    fn assert_versions_stored(&self) {
         let subscription = self.subscription();
         let status = self
             .world
@@ -43,18 +43,18 @@ impl Fleet {
             .map(|it| it["status"].clone());
         let status = status.unwrap_or_default();
         let named = ["targetVersion", "stableVersion"].map(|it| status[it].as_str().map(str::to_owned));
-        let of_bases = self.world.list(&apps::BASES);
-        let of_bases = of_bases
+        let base_versions = self.world.list(&apps::BASES);
+        let base_versions = base_versions
             .iter()
             .map(|it| meta::annotation(it, annotations::VERSION).map(str::to_owned));
-        for version in named.into_iter().chain(of_bases).flatten() {
-            let read = Version::load(&version, &subscription, &|name| self.secret(name));
-            assert!(read.is_ok(), "{version}: {read:?}");
+        for version in named.into_iter().chain(base_versions).flatten() {
+            let loaded = Version::load(&version, &subscription, &|name| self.secret(name));
+            assert!(loaded.is_ok(), "{version}: {loaded:?}");
         }
     }
 
-    /// Carries out the first writes of a plan, one by one.
-    fn carry_out(&mut self, plan: Plan, limit: usize) {
+    /// Executes the first `limit` actions of a plan, one by one.
+    fn execute(&mut self, plan: Plan, limit: usize) {
         for action in plan.actions.into_iter().take(limit) {
             if let Action::Patch {
                 resource,
@@ -74,12 +74,12 @@ impl Fleet {
                 actions: vec![action],
                 next,
             });
-            self.assert_kept();
+            self.assert_versions_stored();
         }
     }
 
-    /// A cluster gets the target, if that is not where all are to be, only when the waves before its own are through.
-    fn assert_in_order(&self, home: &str, patch: &Value) {
+    /// Asserts that a cluster gets a new target only after all earlier waves have completed.
+    fn assert_in_order(&self, namespace: &str, patch: &Value) {
         let rollout = self.rollout();
         let status = &rollout["status"];
         let version = &patch["metadata"]["annotations"][annotations::VERSION];
@@ -88,26 +88,26 @@ impl Fleet {
         }
         assert_eq!(status["phase"], "Progressing", "{status}");
         let waves = status["waves"].as_array().unwrap();
-        let begun = waves.iter().filter(|it| it["startedAt"].is_string()).count();
-        let through = waves
+        let started = waves.iter().filter(|it| it["startedAt"].is_string()).count();
+        let earlier_completed = waves
             .iter()
-            .take(begun - 1)
+            .take(started - 1)
             .all(|it| it["completedAt"].is_string());
-        assert!(through, "{status}");
-        let canary = home == "ns-c";
+        assert!(earlier_completed, "{status}");
+        let canary = namespace == "ns-c";
         assert!(
-            canary || begun > 1 || waves.len() == 1,
-            "{home} is not in the first wave: {status}"
+            canary || started > 1 || waves.len() == 1,
+            "{namespace} is not in the first wave: {status}"
         );
         let cluster = self
             .world
-            .get(&clusters::MANAGED_CLUSTERS, home, &home[3..])
+            .get(&clusters::MANAGED_CLUSTERS, namespace, &namespace[3..])
             .unwrap();
         assert_eq!(cluster["status"]["conditions"][0]["status"], "True");
     }
 
-    /// How many clusters with the target are not available, of those that can be reached.
-    fn on_their_way(&self) -> usize {
+    /// Returns the number of clusters that have the target and are being waited for.
+    fn in_flight(&self) -> usize {
         let rollout = self.rollout();
         let target = rollout["status"]["targetVersion"].as_str().unwrap_or_default();
         let bases = self.world.list(&apps::BASES);
@@ -122,11 +122,11 @@ impl Fleet {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
 
-    /// Whatever happens, and wherever it is cut off: a plan carried out is all there is to do, what is named is kept,
-    /// waves come in their order, and in the end all are at the target or back at what is good.
+    /// For any events and crashes: executing a plan leaves nothing to write, referenced versions are stored, waves run
+    /// in order, and all clusters end at the target or the stable version.
     #[test]
-    fn it_comes_to_a_good_end(steps in proptest::collection::vec(step(), 1..30)) {
-        let mut spec = careful();
+    fn always_completes_or_rolls_back(steps in proptest::collection::vec(step(), 1..30)) {
+        let mut spec = three_waves();
         spec["maxConcurrent"] = json!(1);
         spec["failureThreshold"] = json!(1);
         // A wave whose only cluster has failed would hold.
@@ -147,17 +147,17 @@ proptest! {
                     spec["paused"] = json!(paused);
                     fleet.set_rollout("ro", &spec);
                 }
-                Step::Ask(what) => fleet.annotate(what),
+                Step::Annotate(key) => fleet.annotate(key),
                 Step::Crash(writes) => {
                     let plan = fleet.plan();
-                    fleet.carry_out(plan, writes);
+                    fleet.execute(plan, writes);
                 }
-                Step::Turn => {
+                Step::Reconcile => {
                     let plan = fleet.plan();
-                    fleet.carry_out(plan, usize::MAX);
+                    fleet.execute(plan, usize::MAX);
                     let again = fleet.plan();
                     prop_assert!(!again.writes(), "{}", writes_of(&again));
-                    fleet.describe();
+                    fleet.reconcile_bases();
                     fleet.report();
                 }
             }
@@ -166,19 +166,19 @@ proptest! {
         fleet.set_rollout("ro", &spec);
         "acd".chars().for_each(|name| fleet.set_ready(name, true));
         for _ in 0..12 {
-            fleet.settle();
+            fleet.converge();
             fleet.pass_time(400);
         }
-        fleet.settle();
+        fleet.converge();
         let status = fleet.rollout()["status"].clone();
         let phase = status["phase"].as_str().unwrap_or_default();
-        let wanted = match phase {
+        let expected = match phase {
             "Complete" => &status["targetVersion"],
             "RolledBack" => &status["stableVersion"],
-            other => panic!("it ends as {other}: {}", fleet.shown()),
+            other => panic!("it ends as {other}: {}", fleet.summary()),
         };
         for base in fleet.world.list(&apps::BASES) {
-            prop_assert_eq!(meta::annotation(&base, annotations::VERSION), wanted.as_str());
+            prop_assert_eq!(meta::annotation(&base, annotations::VERSION), expected.as_str());
         }
     }
 }
@@ -186,19 +186,19 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 3, ..ProptestConfig::default() })]
 
-    /// Never more than may be are on their way, wherever it is cut off.
+    /// The number of updating clusters never exceeds `maxConcurrent`, wherever a plan is interrupted.
     #[test]
-    fn a_limit_holds_at_every_write(images in proptest::collection::vec(prop::sample::select(vec!["1", "2", "bad-a", "3"]), 1..4), crash in 0_usize..12) {
+    fn max_concurrent_holds_after_every_write(images in proptest::collection::vec(prop::sample::select(vec!["1", "2", "bad-a", "3"]), 1..4), crash in 0_usize..12) {
         let mut fleet = stable("abcdefgh", &json!({"maxConcurrent": 2, "progressDeadline": "5m"}));
         for image in images {
             fleet.set_image(image);
             for _ in 0..20 {
                 let plan = fleet.plan();
-                fleet.carry_out(plan, crash + 1);
-                let going_back = fleet.shown().starts_with("Roll");
-                let put_back = fleet.rollout()["status"]["targetVersion"] == fleet.rollout()["status"]["stableVersion"];
-                prop_assert!(going_back || put_back || fleet.on_their_way() <= 2, "{}", fleet.shown());
-                fleet.describe();
+                fleet.execute(plan, crash + 1);
+                let is_rolling_back = fleet.summary().starts_with("Roll");
+                let is_reverted = fleet.rollout()["status"]["targetVersion"] == fleet.rollout()["status"]["stableVersion"];
+                prop_assert!(is_rolling_back || is_reverted || fleet.in_flight() <= 2, "{}", fleet.summary());
+                fleet.reconcile_bases();
                 fleet.report();
                 fleet.pass_time(20);
             }

@@ -1,52 +1,52 @@
-//! What a pass says: the conditions.
+//! The conditions of a Rollout.
 
 use api::reasons;
 use api::rollouts::RolloutPhase::{Complete, Failed, Paused, Progressing, RolledBack, RollingBack};
 
-use super::pass::Pass;
-use super::short;
+use super::reconciler::Reconciler;
+use super::short_version;
 
-impl Pass<'_> {
-    /// The conditions.
-    pub(super) fn tell(&mut self) {
+impl Reconciler<'_> {
+    /// Sets the `Progressing` and `Healthy` conditions.
+    pub(super) fn update_conditions(&mut self) {
         let (view, rollout) = (self.view, self.rollout);
-        let blocked = self.current.as_ref().err().or(self.held.as_ref()).cloned();
-        let (holds, reason, mut message) = self.progress();
-        if let Some(what) = &self.waits_for {
-            message = format!("{message}; waiting for {what}");
+        let blocked = self.current.as_ref().err().or(self.hold_reason.as_ref()).cloned();
+        let (status, reason, mut message) = self.progress();
+        if let Some(subject) = &self.waiting_for {
+            message = format!("{message}; waiting for {subject}");
         }
-        if let Some(why) = blocked {
-            if self.state.message(reasons::PROGRESSING) != why {
-                self.warn(reasons::ROLLOUT_BLOCKED, why.clone());
+        if let Some(cause) = blocked {
+            if self.state.message(reasons::PROGRESSING) != cause {
+                self.warn(reasons::ROLLOUT_BLOCKED, cause.clone());
             }
             let state = &mut self.state;
-            state.condition(
+            state.set_condition(
                 view,
                 rollout,
                 reasons::PROGRESSING,
                 false,
                 reasons::ROLLOUT_BLOCKED,
-                &why,
+                &cause,
             );
         } else {
             self.state
-                .condition(view, rollout, reasons::PROGRESSING, holds, reason, &message);
+                .set_condition(view, rollout, reasons::PROGRESSING, status, reason, &message);
         }
-        let judged = matches!(self.state.phase, None | Some(Progressing | Paused | Complete));
-        if judged {
+        let is_evaluated = matches!(self.state.phase, None | Some(Progressing | Paused | Complete));
+        if is_evaluated {
             let failed: usize = self.state.waves.iter().map(|it| it.counts.failed).sum();
-            let (holds, reason, message) = if failed == 0 {
+            let (status, reason, message) = if failed == 0 {
                 (true, reasons::AS_EXPECTED, "no cluster failed".to_owned())
             } else {
                 let message = format!("{failed} cluster(s) failed, within the failure threshold");
                 (true, reasons::CLUSTERS_FAILED, message)
             };
             self.state
-                .condition(view, rollout, reasons::HEALTHY, holds, reason, &message);
+                .set_condition(view, rollout, reasons::HEALTHY, status, reason, &message);
         }
     }
 
-    /// The names of the first few of some members.
+    /// Returns the names of the first three members, and how many more there are.
     pub(super) fn names(&self, members: &[usize]) -> String {
         let names: Vec<&str> = members
             .iter()
@@ -59,8 +59,8 @@ impl Pass<'_> {
         }
     }
 
-    /// The waves that nobody was in: nothing was tried there before the next one.
-    fn without_clusters(&self) -> String {
+    /// Returns a message suffix that lists the empty waves, in which the version was not tested.
+    fn empty_waves_suffix(&self) -> String {
         let waves = self.waves.iter();
         let empty: Vec<&str> = waves
             .filter(|(_, members)| members.is_empty())
@@ -74,7 +74,7 @@ impl Pass<'_> {
 
     fn progress(&self) -> (bool, &'static str, String) {
         let state = &self.state;
-        let version = |it: &Option<String>| short(it.as_deref().unwrap_or_default()).to_owned();
+        let version = |it: &Option<String>| short_version(it.as_deref().unwrap_or_default()).to_owned();
         let target = version(&state.target);
         match state.phase {
             None => (
@@ -102,7 +102,10 @@ impl Pass<'_> {
             Some(Complete) => (
                 false,
                 reasons::ROLLOUT_COMPLETE,
-                format!("version {target} completed all waves{}", self.without_clusters()),
+                format!(
+                    "version {target} completed all waves{}",
+                    self.empty_waves_suffix()
+                ),
             ),
             Some(Failed) => (
                 false,

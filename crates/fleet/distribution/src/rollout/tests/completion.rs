@@ -6,8 +6,8 @@ use super::*;
 impl Fleet {
     fn heartbeat(&mut self, name: char) {
         let (namespace, name) = (format!("ns-{name}"), name.to_string());
-        let have = self.world.get(&clusters::MANAGED_CLUSTERS, &namespace, &name);
-        let mut cluster = Value::clone(have.unwrap());
+        let current = self.world.get(&clusters::MANAGED_CLUSTERS, &namespace, &name);
+        let mut cluster = Value::clone(current.unwrap());
         cluster["status"]["lastObservedTime"] = json!(self.now.to_string());
         self.world.put(&clusters::MANAGED_CLUSTERS, cluster);
     }
@@ -19,9 +19,9 @@ impl Fleet {
     }
 
     #[track_caller]
-    fn check_message(&self, words: &str) {
+    fn check_message(&self, expected: &str) {
         let message = self.condition("Progressing");
-        assert!(message.contains(words), "{message}");
+        assert!(message.contains(expected), "{message}");
     }
 }
 
@@ -38,7 +38,7 @@ fn a_selector_that_matches_nothing_holds_unless_the_wave_is_optional() {
     ] {
         let mut fleet = stable("abc", &selecting("canray", false));
         fleet.set_image("2");
-        fleet.settle();
+        fleet.converge();
         fleet.check_after(100_000, "Progressing 1/2 0/3 a=1 b=1 c=1");
         fleet.check_message("False RolloutBlocked: the clusterSelector of wave canary matches none");
         fleet.set_rollout("ro", &remedy);
@@ -48,7 +48,7 @@ fn a_selector_that_matches_nothing_holds_unless_the_wave_is_optional() {
 }
 
 #[test]
-fn waves_that_earlier_ones_left_empty_pass() {
+fn skips_waves_that_earlier_ones_emptied() {
     let canary = json!({"clusterSelector": {"matchLabels": {"stage": "canary"}}});
     let mut fleet = stable(
         "ac",
@@ -84,18 +84,18 @@ fn a_wave_whose_clusters_all_failed_within_the_threshold_holds() {
     spec["failureThreshold"] = json!(1);
     let mut fleet = stable("abc", &spec);
     fleet.set_image("bad");
-    fleet.settle();
+    fleet.converge();
     fleet.check_after(300, "Progressing 1/2 1/3 a=1 b=1 c=bad");
     fleet.check_message("no cluster of wave canary is available (c)");
 }
 
 #[test]
 fn a_cluster_that_was_offline_before_is_only_unreachable() {
-    let mut fleet = stable("abcd", &careful());
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_ready('a', false);
     fleet.set_image("2");
-    fleet.settle();
-    // The count passes over it.
+    fleet.converge();
+    // The wave's count skips the offline cluster.
     fleet.check_after(60, "Progressing 2/3 2/4 a=1 b=2 c=2 d=1");
     fleet.check_after(60, "Progressing 3/3 3/4 a=1 b=2 c=2 d=2");
     fleet.check_after(300, "Progressing 3/3 3/4 a=1 b=2 c=2 d=2");
@@ -112,13 +112,13 @@ fn a_cluster_that_goes_silent_with_the_version_fails_and_delays_the_rollback() {
         spec["successTime"] = json!("1m");
         let mut fleet = stable("abc", &spec);
         fleet.set_image("2");
-        fleet.roll();
-        fleet.describe();
+        fleet.reconcile_rollout();
+        fleet.reconcile_bases();
         if has_reported {
-            fleet.settle();
+            fleet.converge();
         }
         fleet.set_ready('c', false);
-        fleet.settle();
+        fleet.converge();
         let updated = u8::from(has_reported);
         fleet.check_after(299, &format!("Progressing 1/2 {updated}/3 a=1 b=1 c=2"));
         fleet.check_after(1, "RollingBack 1/2 0/3 a=1 b=1 c=1");
@@ -135,48 +135,48 @@ fn a_cluster_that_goes_silent_with_the_version_fails_and_delays_the_rollback() {
 }
 
 #[test]
-fn silence_that_ends_in_time_or_follows_the_wave_is_no_failure() {
-    let mut fleet = stable("abcd", &careful());
+fn a_short_or_late_outage_is_not_a_failure() {
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_image("2");
-    fleet.settle();
+    fleet.converge();
     fleet.set_ready('c', false);
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(299);
     fleet.set_ready('c', true);
     fleet.check("Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
     fleet.check_after(60, "Progressing 2/3 2/4 a=2 b=1 c=2 d=1");
     fleet.set_ready('c', false);
-    fleet.settle();
+    fleet.converge();
     fleet.check_after(400, "Progressing 3/3 4/4 a=2 b=2 c=2 d=2");
     fleet.check_after(400, "Complete 3/3 4/4 a=2 b=2 c=2 d=2");
 }
 
 #[test]
-fn a_silent_cluster_keeps_its_place_among_those_that_update_at_a_time() {
+fn an_unreachable_cluster_counts_toward_max_concurrent() {
     let mut fleet = stable("abc", &json!({"maxConcurrent": 1}));
     fleet.set_image("2");
-    fleet.roll();
+    fleet.reconcile_rollout();
     fleet.set_ready('a', false);
     fleet.check("Progressing 1/1 0/3 a=2 b=1 c=1");
 }
 
 #[test]
 fn only_a_heartbeat_after_the_success_time_completes_a_wave() {
-    let mut fleet = stable("abcd", &careful());
+    let mut fleet = stable("abcd", &three_waves());
     fleet.set_image("2");
-    fleet.settle();
+    fleet.converge();
     fleet.pass_time(30);
     fleet.heartbeat('c');
-    fleet.settle();
-    // It is silent from now on, and still `Ready`.
+    fleet.converge();
+    // The cluster sends no more heartbeats but is still `Ready`.
     fleet.check_after(30, "Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
     fleet.check_after(400, "Progressing 1/3 1/4 a=1 b=1 c=2 d=1");
     fleet.check_message("waiting for the next heartbeat of c");
     fleet.heartbeat('c');
     fleet.check("Progressing 2/3 2/4 a=2 b=1 c=2 d=1");
-    // The next version needs its own.
+    // The next version needs a new heartbeat.
     fleet.set_image("3");
-    fleet.settle();
+    fleet.converge();
     fleet.check_after(60, "Progressing 1/3 1/4 a=2 b=1 c=3 d=1");
 }
 
@@ -189,21 +189,21 @@ fn a_rollback_is_over_when_the_clusters_run_the_old_version() {
             json!(0),
         ),
     ] {
-        let mut fleet = stable("abcd", &careful());
+        let mut fleet = stable("abcd", &three_waves());
         fleet.set_image("bad");
-        fleet.settle();
+        fleet.converge();
         fleet.pass_time(300);
-        fleet.turn();
+        fleet.step();
         let description = fleet.world.get(&apps::DESCRIPTIONS, "ns-c", "app-x-generic");
         let mut description = Value::clone(description.unwrap());
         *description.pointer_mut(field).unwrap() = value;
         fleet.world.put(&apps::DESCRIPTIONS, description);
         fleet.pass_time(100_000);
-        fleet.roll();
+        fleet.reconcile_rollout();
         assert!(
-            fleet.shown().starts_with("RollingBack"),
+            fleet.summary().starts_with("RollingBack"),
             "{field}: {}",
-            fleet.shown()
+            fleet.summary()
         );
         fleet.check_message("; waiting for c (");
         fleet.check("RolledBack 1/3 0/4 a=1 b=1 c=1 d=1");

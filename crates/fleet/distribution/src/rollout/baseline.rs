@@ -1,5 +1,5 @@
-//! What clusters have when their Subscription gets its first Rollout. It is what can be gone back to, whatever the templates
-//! say by then: the same edit may have brought both the Rollout and new content.
+//! Determines the version that the clusters run when their Subscription gets its first Rollout. It is the rollback
+//! target and may differ from the templates, because one edit can add both the Rollout and new content.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,38 +13,40 @@ use super::member::Member;
 use crate::feed::{self, Feed};
 use crate::version::Version;
 
-/// The version that is in all clusters that have something, given what is distributed now. `None` if none would make
-/// exactly what is there, as where clusters differ by more than overrides do.
-pub(super) fn running(
+/// Returns the version that runs in all clusters that have Descriptions. Returns `None` if no version reproduces them
+/// exactly, for example because they differ by more than their overrides.
+pub(super) fn running_version(
     view: &View<'_>,
     subscription: &Value,
     members: &[Member],
     current: &Version,
 ) -> Option<Version> {
-    let there: Vec<&Member> = members.iter().filter(|it| !it.descriptions.is_empty()).collect();
-    let changes = |version: &Version| -> BTreeSet<Feed> {
-        let bases = there.iter().filter_map(|it| it.base.as_deref());
-        bases.flat_map(|base| (view.changes)(base, version)).collect()
+    let deployed: Vec<&Member> = members.iter().filter(|it| !it.descriptions.is_empty()).collect();
+    let changed_feeds = |version: &Version| -> BTreeSet<Feed> {
+        let bases = deployed.iter().filter_map(|it| it.base.as_deref());
+        bases
+            .flat_map(|base| (view.changed_feeds)(base, version))
+            .collect()
     };
-    let first = there.first()?;
-    let changed = changes(current);
+    let first = deployed.first()?;
+    let changed = changed_feeds(current);
     if changed.is_empty() {
         return Some(current.clone());
     }
-    let version = delivered(subscription, &first.descriptions, current, &changed)?;
-    changes(&version).is_empty().then_some(version)
+    let version = reconstruct(subscription, &first.descriptions, current, &changed)?;
+    changed_feeds(&version).is_empty().then_some(version)
 }
 
-/// The version with what a cluster has of the objects that changed. Of an object that only the cluster can read, the parent
-/// has none but the new state.
-fn delivered(
+/// Builds a version from one cluster's copies of the changed objects. That fails for a referenced or sealed object,
+/// whose previous content the hub cannot read.
+fn reconstruct(
     subscription: &Value,
     descriptions: &[Arc<Value>],
     current: &Version,
     changed: &BTreeSet<Feed>,
 ) -> Option<Version> {
     let is_changed = |feed: &Feed| changed.iter().any(|it| it.is_same(feed));
-    let now = |feed: &Feed| {
+    let current_template = |feed: &Feed| {
         let mut templates = current.templates();
         templates
             .find(|(it, _)| it.is_same(feed))
@@ -54,11 +56,11 @@ fn delivered(
     for description in descriptions {
         let spec = &description["spec"];
         for (index, chart) in spec["charts"].as_array().into_iter().flatten().enumerate() {
-            let feed = feed::of_chart(chart);
+            let feed = feed::from_chart(chart);
             let template = if is_changed(&feed) {
                 serde_json::from_slice(&secret::decode(&spec["chartRaw"][index])?).ok()?
             } else {
-                now(&feed)?
+                current_template(&feed)?
             };
             templates.push((feed, template));
         }
@@ -66,7 +68,7 @@ fn delivered(
         for manifest in manifests {
             let feed = manifest.feed();
             let template = match manifest {
-                _ if !is_changed(&feed) => now(&feed)?,
+                _ if !is_changed(&feed) => current_template(&feed)?,
                 Entry::Object(object) => {
                     json!({"apiVersion": apps::MANIFESTS.api_version(), "kind": apps::MANIFESTS.kind, "template": object})
                 }
@@ -75,10 +77,10 @@ fn delivered(
             templates.push((feed, template));
         }
     }
-    // What was changed on its way has been already.
+    // The delivered objects already have their overrides applied.
     let globalizations = current.globalizations().iter();
     let others = globalizations.filter(|it| !is_changed(&Feed::from_value(&it["spec"]["feed"])));
-    Some(Version::made_of(
+    Some(Version::from_parts(
         subscription,
         templates,
         others.cloned().collect(),
