@@ -44,7 +44,7 @@ pub(super) fn run(table: &mut Table) -> anyhow::Result<()> {
     ] {
         let subscription = subscription(affinity, dividing)?;
         for subscriber in &subscription.subscribers {
-            fleet.keep(&subscriber.affinity);
+            fleet.cache_selector(&subscriber.affinity);
         }
         add(figure, decision(&fleet, &subscription, percentage, bound_to)?);
     }
@@ -92,7 +92,7 @@ fn decision(
         inventory: Some(&inventory),
         percentage_to_score,
         start: 1_234,
-        ..Snapshot::of(subscription, fleet, profile)
+        ..Snapshot::new(subscription, fleet, profile)
     };
     let predictions: BTreeMap<ClusterKey, Prediction> = match decide(&asking).decision {
         Decision::Predict(asked) => {
@@ -101,9 +101,10 @@ fn decision(
             };
             (0..).zip(&asked).map(answer).collect()
         }
-        Decision::Bind { .. } | Decision::Unfit { .. } | Decision::Waiting(_) | Decision::Failed(_) => {
-            BTreeMap::new()
-        }
+        Decision::Bind { .. }
+        | Decision::Unschedulable { .. }
+        | Decision::Waiting(_)
+        | Decision::Failed(_) => BTreeMap::new(),
     };
     let snapshot = Snapshot {
         predictions: &predictions,
@@ -142,7 +143,7 @@ fn change(fleet: &mut Fleet, add: &mut impl FnMut(Figure, f64)) -> anyhow::Resul
     for (index, subscription) in &subscriptions {
         interests.add(index, subscription);
         for subscriber in &subscription.subscribers {
-            fleet.keep(&subscriber.affinity);
+            fleet.cache_selector(&subscriber.affinity);
         }
     }
     let state = |value: &str| {

@@ -14,10 +14,10 @@ use api::{annotations, labels, reasons};
 use distribution::rollout;
 use jiff::Timestamp;
 use machinery::meta;
-use placement::explain::{Row, explain as rows};
+use placement::explain::{ClusterExplanation, explain as rows};
 use placement::{
     Cluster, ClusterKey, Config, Decision, FailOver, Fleet, Inventory, Snapshot, Strategy, Subscription,
-    UNDIVIDED, decide, place,
+    UNDIVIDED_MESSAGE, decide, place,
 };
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ pub async fn explain(
 #[derive(Debug)]
 pub struct Explanation {
     /// A row for each cluster that the scheduler considered.
-    pub rows: Vec<Row>,
+    pub rows: Vec<ClusterExplanation>,
     /// The outcome and any other problems, one sentence per line.
     pub conclusion: String,
     subscription: Subscription,
@@ -104,12 +104,14 @@ impl Explanation {
             percentage_to_score: config.percentage_to_score,
             now: Some(now),
             fail_over: fail_over(object),
-            ..Snapshot::of(&subscription, &clusters, profile)
+            ..Snapshot::new(&subscription, &clusters, profile)
         };
         let predictions = match (decide(&snapshot).decision, &inventory) {
             (Decision::Predict(candidates), Some(inventory)) => {
-                let candidates: Vec<Arc<Cluster>> =
-                    candidates.iter().filter_map(|key| clusters.shared(key)).collect();
+                let candidates: Vec<Arc<Cluster>> = candidates
+                    .iter()
+                    .filter_map(|key| clusters.get_shared(key))
+                    .collect();
                 scheduler::predict(&hub.client, &profile.predictor, inventory, &candidates).await
             }
             _ => BTreeMap::new(),
@@ -249,7 +251,7 @@ pub(crate) fn subscription_name(text: &str) -> Result<(&str, &str), Error> {
 fn print_text(
     out: &mut (dyn Write + Send),
     subscription: &Subscription,
-    rows: &[Row],
+    rows: &[ClusterExplanation],
     rollout_states: &BTreeMap<String, RolloutState>,
     clusters: usize,
 ) -> Result<(), Error> {
@@ -265,7 +267,7 @@ fn print_text(
         return Ok(());
     }
     let mut header = vec!["CLUSTER", "BOUND", "VERDICT", "SCORE", "REPLICAS"];
-    let has_capacity = rows.iter().any(|row| !row.room.is_empty());
+    let has_capacity = rows.iter().any(|row| !row.capacity.is_empty());
     if has_capacity {
         header.push("CAPACITY");
     }
@@ -285,7 +287,7 @@ fn print_text(
                 format_counts(&replicas(subscription, &row.cluster)),
             ];
             if has_capacity {
-                cells.push(format_counts(&row.room));
+                cells.push(format_counts(&row.capacity));
             }
             if !rollout_states.is_empty() {
                 let state = rollout_states.get(&row.cluster.namespace);
@@ -298,8 +300,8 @@ fn print_text(
         })
         .collect();
     print_table(out, &header, &cells)?;
-    for row in rows.iter().filter(|row| !row.why.is_empty()) {
-        writeln!(out, "\n{}: {}", row.cluster, sanitize(&row.why))?;
+    for row in rows.iter().filter(|row| !row.message.is_empty()) {
+        writeln!(out, "\n{}: {}", row.cluster, sanitize(&row.message))?;
         if !row.remedy.is_empty() {
             writeln!(out, "  to change that: {}", sanitize(&row.remedy))?;
         }
@@ -351,7 +353,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
     match decision {
         Decision::Bind {
             binding,
-            short,
+            unscheduled: short,
             is_undivided,
         } => {
             let mut text = if placement::status_patch(&object["status"], binding).is_some() {
@@ -366,7 +368,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
                 ));
             }
             if *is_undivided {
-                text.push_str(&format!(" But {UNDIVIDED}."));
+                text.push_str(&format!(" But {UNDIVIDED_MESSAGE}."));
             }
             text
         }
@@ -374,7 +376,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
             "The placement depends on the free capacity that {} cluster(s) report to the scheduler.",
             clusters.len()
         ),
-        Decision::Unfit { error, kept } => {
+        Decision::Unschedulable { error, kept } => {
             let bound = object["status"]["bindingClusters"].as_array().map_or(0, Vec::len);
             match kept.as_ref().map_or(bound, |kept| kept.clusters().len()) {
                 0 => error.to_string(),
@@ -415,7 +417,7 @@ fn content_problems(object: &Value) -> Vec<String> {
 
 fn document(
     subscription: &Subscription,
-    rows: &[Row],
+    rows: &[ClusterExplanation],
     rollout_states: &BTreeMap<String, RolloutState>,
     conclusion: &str,
 ) -> Value {
@@ -430,8 +432,8 @@ fn document(
                 .collect();
             json!({
                 "namespace": row.cluster.namespace, "name": row.cluster.name, "bound": row.bound,
-                "verdict": row.verdict, "why": row.why, "remedy": row.remedy, "scores": scores, "total": row.total,
-                "replicas": replicas(subscription, &row.cluster), "room": row.room,
+                "verdict": row.verdict, "why": row.message, "remedy": row.remedy, "scores": scores, "total": row.total,
+                "replicas": replicas(subscription, &row.cluster), "room": row.capacity,
                 "version": state.and_then(|it| it.version.as_ref()), "wave": state.and_then(|it| it.wave.as_ref()),
             })
         })
@@ -475,7 +477,7 @@ mod tests {
         meta::set_annotation(&mut object, annotations::FROZEN_BY, "r9/2");
         let decision = Decision::Bind {
             binding: placement::Binding::default(),
-            short: BTreeMap::new(),
+            unscheduled: BTreeMap::new(),
             is_undivided: false,
         };
         assert!(conclusion(&subscription(), &decision).contains("about to bind"));
@@ -510,15 +512,15 @@ mod tests {
     #[test]
     fn prints_each_cluster_with_its_share_and_reason() {
         let subscription = Subscription::from_value(&subscription()).expect("a good one");
-        let row = |name: &str, bound, verdict, reason: &str, remedy: &str| Row {
+        let row = |name: &str, bound, verdict, reason: &str, remedy: &str| ClusterExplanation {
             cluster: ClusterKey::new("ns", name),
             bound,
             verdict,
-            why: reason.to_owned(),
+            message: reason.to_owned(),
             remedy: remedy.to_owned(),
             scores: Vec::new(),
             total: bound.then_some(100),
-            room: BTreeMap::new(),
+            capacity: BTreeMap::new(),
         };
         let rows = [
             row("x", true, "chosen", "", ""),
@@ -548,7 +550,9 @@ mod tests {
             "{text}"
         );
         let mut rows = rows;
-        rows[1].room.insert("apps/v1/Deployment/shop/web".to_owned(), 7);
+        rows[1]
+            .capacity
+            .insert("apps/v1/Deployment/shop/web".to_owned(), 7);
         let mut out = Vec::new();
         print_text(&mut out, &subscription, &rows, &none, 2).expect("it is written");
         let text = String::from_utf8_lossy(&out);

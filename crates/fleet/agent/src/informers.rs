@@ -94,7 +94,7 @@ mod tests {
         let tolerant = json!({"nodeSelector": {"node.clusternet.io/zone": "z"}, "tolerations": [{"operator": "Exists"}],
             "resources": {"requests": {"cpu": "1"}}});
         let outputs = |node: Value| {
-            let capacity = |needs: &Value| Requirements::from_value(needs).unwrap().room([&node], []);
+            let capacity = |needs: &Value| Requirements::from_value(needs).unwrap().capacity([&node], []);
             let capacities = [capacity(&tolerant), capacity(&json!({}))];
             let nodes = [Arc::new(node.clone())];
             let prefixes = ["node.clusternet.io/".to_owned()];

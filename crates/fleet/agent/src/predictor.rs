@@ -134,9 +134,9 @@ async fn handle(
     }
     let (nodes, pods) = (nodes.list(), pods.list());
     let started = Instant::now();
-    let replicas = requirements.room(nodes.iter().map(Arc::as_ref), pods.iter().map(Arc::as_ref));
+    let replicas = requirements.capacity(nodes.iter().map(Arc::as_ref), pods.iter().map(Arc::as_ref));
     metrics.observe_algorithm(started.elapsed());
-    let mut handle = text(StatusCode::OK, predict::answer_body(replicas).to_string());
+    let mut handle = text(StatusCode::OK, predict::response_body(replicas).to_string());
     handle.headers_mut().insert(
         header::CONTENT_TYPE,
         header::HeaderValue::from_static("application/json"),

@@ -120,9 +120,9 @@ impl Snapshot {
             let chart = charts.get(&ObjectKey::new(&*feed.namespace, &*feed.name))?;
             Some(release::for_chart(&feed.name, chart))
         };
-        let mut names = placement::Names::default();
+        let mut names = placement::KeyInterner::default();
         let info = |object: &Value| {
-            let parsed = Subscription::read(object, &mut names).ok();
+            let parsed = Subscription::from_value_interned(object, &mut names).ok();
             let bound = items(&object["status"]["bindingClusters"]);
             let bound = bound.filter_map(|key| Some(key.as_str()?.split_once('/')?.0.to_owned()));
             SubscriptionInfo {
@@ -194,10 +194,10 @@ impl SubscriptionInfo {
         };
         let untolerated = || {
             let all = cluster.taints.iter();
-            all.filter(|it| taints::keeps_off(it, &subscription.tolerations))
+            all.filter(|it| taints::repels(it, &subscription.tolerations))
         };
         // Any other taint unbinds the cluster.
-        if untolerated().any(|it| !it.means_not_ready() && !it.is_cordon()) {
+        if untolerated().any(|it| !it.is_not_ready() && !it.is_cordon()) {
             Placement::No
         } else if !self.entry.selective || subscription.bound.spec_hash.is_none() {
             Placement::Certain

@@ -1,13 +1,13 @@
-//! Whether a dividing Subscription can be decided now.
+//! Checks whether a dividing Subscription is ready to be scheduled.
 
 use crate::model::{Inventory, Subscription};
 
-/// Whether the inventory is for exactly the Subscription's feeds, in their order.
+/// Returns whether the inventory lists exactly the Subscription's feeds, in order.
 pub fn is_inventory_current(subscription: &Subscription, inventory: &Inventory) -> bool {
     subscription
         .feeds
         .iter()
-        .eq(inventory.feeds.iter().map(|wanted| &wanted.feed))
+        .eq(inventory.feeds.iter().map(|entry| &entry.feed))
 }
 
 #[cfg(test)]
@@ -17,24 +17,24 @@ mod tests {
     use super::*;
     use crate::{Cluster, Config, Decision, Fleet, Snapshot, place, status_patch};
 
-    /// The kinds of the feeds and how many replicas each wants.
-    type Wanted = [(&'static str, Option<u32>)];
+    /// Each feed's kind and desired replicas.
+    type FeedSpecs = [(&'static str, Option<u32>)];
 
-    fn feeds(wanted: &Wanted) -> Value {
+    fn feeds(feed_specs: &FeedSpecs) -> Value {
         let feed = |(kind, desired): &(&str, Option<u32>)| json!({"apiVersion": "v1", "kind": kind, "name": "x", "desiredReplicas": desired});
-        wanted.iter().map(feed).collect()
+        feed_specs.iter().map(feed).collect()
     }
 
-    fn inventory(wanted: &Wanted) -> Inventory {
-        Inventory::from_value(&json!({"spec": {"feeds": feeds(wanted)}}))
+    fn inventory(feed_specs: &FeedSpecs) -> Inventory {
+        Inventory::from_value(&json!({"spec": {"feeds": feeds(feed_specs)}}))
     }
 
-    /// Divides among two clusters by what they have room for.
+    /// Returns a Subscription that divides between two clusters by capacity.
     fn subscription(status: &Value) -> Subscription {
         let subscriber = |zone: &str| json!({"clusterAffinity": {"matchLabels": {"zone": zone}}});
-        let wanted = [("Deployment", None), ("StatefulSet", None), ("ConfigMap", None)];
+        let feed_specs = [("Deployment", None), ("StatefulSet", None), ("ConfigMap", None)];
         let spec = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Dynamic"},
-            "subscribers": [subscriber("a"), subscriber("b")], "feeds": feeds(&wanted)});
+            "subscribers": [subscriber("a"), subscriber("b")], "feeds": feeds(&feed_specs)});
         Subscription::from_value(&json!({"metadata": {"name": "s"}, "spec": spec, "status": status})).unwrap()
     }
 
@@ -49,13 +49,13 @@ mod tests {
         let profile = config.profile("default").unwrap();
         place(&Snapshot {
             inventory: Some(Box::leak(Box::new(inventory.clone()))),
-            ..Snapshot::of(subscription, Box::leak(Box::new(clusters)), profile)
+            ..Snapshot::new(subscription, Box::leak(Box::new(clusters)), profile)
         })
         .decision
     }
 
-    /// Whether deciding again changes the status.
-    fn changes(status: &Value, (deployment, stateful_set): (u32, u32)) -> bool {
+    /// Returns whether rescheduling changes the status.
+    fn changes_status(status: &Value, (deployment, stateful_set): (u32, u32)) -> bool {
         let inventory = inventory(&[
             ("Deployment", Some(deployment)),
             ("StatefulSet", Some(stateful_set)),
@@ -63,9 +63,9 @@ mod tests {
         ]);
         match decide(status, &inventory) {
             Decision::Bind { binding, .. } => status_patch(status, &binding).is_some(),
-            // Whoever asks what there is room for is about to change something.
+            // A prediction is requested only when replicas are about to change.
             Decision::Predict(_) => true,
-            decision @ (Decision::Unfit { .. } | Decision::Waiting(_) | Decision::Failed(_)) => {
+            decision @ (Decision::Unschedulable { .. } | Decision::Waiting(_) | Decision::Failed(_)) => {
                 panic!("{decision:?}")
             }
         }
@@ -91,12 +91,12 @@ mod tests {
             ("Q5", &without("v1/ConfigMap/x"), (3, 2), true),
             ("Q6", &old_hash, (3, 2), true),
         ] {
-            assert_eq!(changes(status, desired), expected, "{row}");
+            assert_eq!(changes_status(status, desired), expected, "{row}");
         }
     }
 
     #[test]
-    fn an_inventory_of_other_feeds_is_waited_for() {
+    fn waits_for_a_matching_inventory() {
         let short = inventory(&[("Deployment", Some(3)), ("StatefulSet", Some(2))]);
         assert!(matches!(decide(&json!({}), &short), Decision::Waiting(_)));
     }

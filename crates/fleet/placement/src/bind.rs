@@ -1,25 +1,25 @@
-//! The outcome as a patch of the Subscription's status.
+//! A scheduling result and its patch of the Subscription's status.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
 use crate::fleet::by_text;
+use crate::interner::KeyInterner;
 use crate::model::{Bound, ClusterKey};
-use crate::names::Names;
 
-/// Where a Subscription goes.
+/// The clusters that a Subscription is bound to, and their replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Binding<'a> {
-    /// The clusters, in the order of their keys' text.
+    /// The clusters, sorted by the text of their keys.
     clusters: Vec<&'a ClusterKey>,
-    /// For each feed key its replicas in the order of the clusters; empty for a feed that is not divided.
+    /// The replicas by feed key, in cluster order. The list is empty for an undivided feed.
     replicas: BTreeMap<String, Vec<u32>>,
     spec_hash: u64,
 }
 
 impl<'a> Binding<'a> {
-    /// Sorts the clusters by their text and every list of replicas of the same length alike.
+    /// Sorts the clusters by their text, and reorders each replica list of the same length to match.
     pub fn new(clusters: Vec<&'a ClusterKey>, replicas: BTreeMap<String, Vec<u32>>, spec_hash: u64) -> Self {
         let mut order: Vec<usize> = (0..clusters.len()).collect();
         order.sort_by(|a, b| by_text(clusters[*a], clusters[*b]));
@@ -40,8 +40,8 @@ impl<'a> Binding<'a> {
         }
     }
 
-    /// Of whole feeds, to clusters in the order of their keys' text.
-    pub(crate) fn whole(clusters: Vec<&'a ClusterKey>, spec_hash: u64) -> Self {
+    /// Creates a binding without divided feeds. The clusters must be sorted by the text of their keys.
+    pub(crate) fn undivided(clusters: Vec<&'a ClusterKey>, spec_hash: u64) -> Self {
         Self {
             clusters,
             replicas: BTreeMap::new(),
@@ -49,21 +49,21 @@ impl<'a> Binding<'a> {
         }
     }
 
-    /// The clusters, in the order that is stored.
+    /// Returns the clusters in stored order.
     pub fn clusters(&self) -> &[&'a ClusterKey] {
         &self.clusters
     }
 
-    /// For each feed key its replicas, in the order of the clusters.
+    /// Returns the replicas by feed key, in cluster order.
     pub fn replicas(&self) -> &BTreeMap<String, Vec<u32>> {
         &self.replicas
     }
 
-    /// The merge patch that makes a status say what the binding says; `None` if it does already.
+    /// Returns the merge patch that writes the binding to a status, or `None` if it is up to date.
     pub fn patch(&self, bound: &Bound) -> Option<Value> {
         let mut patch = Map::new();
-        let mut set = |field: &str, is_there: bool, value: &dyn Fn() -> Value| {
-            if !is_there {
+        let mut set = |field: &str, is_current: bool, value: &dyn Fn() -> Value| {
+            if !is_current {
                 patch.insert(field.to_owned(), value());
             }
         };
@@ -94,16 +94,17 @@ impl<'a> Binding<'a> {
         (!patch.is_empty()).then(|| json!({"status": patch}))
     }
 
-    /// What changes in the map of replicas. A merge patch keeps what it does not name, so keys that go are set to null.
+    /// Returns the changes to `status.replicas`. A merge patch keeps unmentioned keys, so removed feeds are set to
+    /// null.
     fn replicas_patch(&self, bound: &Bound) -> Map<String, Value> {
-        let gone = bound
+        let removed = bound
             .replicas
             .keys()
             .filter(|feed| !self.replicas.contains_key(*feed));
-        let mut patch: Map<String, Value> = gone.map(|feed| (feed.clone(), Value::Null)).collect();
+        let mut patch: Map<String, Value> = removed.map(|feed| (feed.clone(), Value::Null)).collect();
         for (feed, list) in &self.replicas {
-            let is_there = |old: &Vec<i64>| old.iter().copied().eq(list.iter().map(|n| i64::from(*n)));
-            if !(bound.exact && bound.replicas.get(feed).is_some_and(is_there)) {
+            let is_current = |old: &Vec<i64>| old.iter().copied().eq(list.iter().map(|n| i64::from(*n)));
+            if !(bound.exact && bound.replicas.get(feed).is_some_and(is_current)) {
                 patch.insert(feed.clone(), json!(list));
             }
         }
@@ -111,9 +112,9 @@ impl<'a> Binding<'a> {
     }
 }
 
-/// [`Binding::patch`] of a status as it is stored.
+/// Returns [`Binding::patch`] for a status in its stored form.
 pub fn status_patch(status: &Value, binding: &Binding<'_>) -> Option<Value> {
-    binding.patch(&Bound::from_value(status, &mut Names::default()))
+    binding.patch(&Bound::from_value(status, &mut KeyInterner::default()))
 }
 
 #[cfg(test)]
@@ -144,10 +145,10 @@ mod tests {
     }
 
     #[test]
-    fn asks_for_nothing_once_it_is_there() {
-        let wanted = binding(&[("a", &[3, 1])]);
-        let status = status_patch(&Value::Null, &wanted).unwrap()["status"].clone();
-        assert_eq!(status_patch(&status, &wanted), None);
+    fn patches_nothing_if_the_status_is_current() {
+        let desired = binding(&[("a", &[3, 1])]);
+        let status = status_patch(&Value::Null, &desired).unwrap()["status"].clone();
+        assert_eq!(status_patch(&status, &desired), None);
         let undivided = status_patch(&status, &binding(&[])).unwrap();
         assert_eq!(
             undivided,
@@ -162,14 +163,14 @@ mod tests {
         ] {
             let mut status = status.clone();
             status[field] = malformed;
-            let patch = status_patch(&status, &wanted).unwrap();
+            let patch = status_patch(&status, &desired).unwrap();
             machinery::patch::merge_patch(&mut status, &patch["status"]);
-            assert_eq!(status_patch(&status, &wanted), None, "{field}");
+            assert_eq!(status_patch(&status, &desired), None, "{field}");
         }
     }
 
     #[test]
-    fn sorts_by_text_where_one_namespace_begins_with_the_other() {
+    fn sorts_by_text_when_a_namespace_is_a_prefix() {
         let keys = ["a/x", "a-b/a", "a/b"].map(|text| text.parse::<ClusterKey>().unwrap());
         let binding = Binding::new(keys.iter().collect(), BTreeMap::new(), 0);
         let texts: Vec<String> = binding.clusters().iter().map(ToString::to_string).collect();

@@ -1,8 +1,8 @@
-//! The built-in predictor: how many more replicas the nodes of a cluster have room for.
+//! The built-in predictor, which estimates how many more replicas fit on a cluster's nodes.
 //!
-//! It says what the cluster's own scheduler would find, as far as that depends on one pod at a time: node selector,
-//! required node affinity, taints (a cordon is one), requests and pod slots. What depends on other pods (spreading,
-//! affinity between pods) is not looked at. Read once, a node is never counted twice: rooms of nodes add up.
+//! It follows kube-scheduler for the constraints that depend on one pod only: node selector, required node affinity,
+//! taints (including cordons), requests and pod slots. Constraints between pods, such as topology spread and pod
+//! affinity, are ignored. Each node is counted once, and the nodes' capacities are summed.
 
 use std::collections::BTreeMap;
 
@@ -15,64 +15,64 @@ use crate::taints::{Taint, Toleration, tolerates};
 
 /// The taint of a cordoned node.
 const CORDON: &str = "node.kubernetes.io/unschedulable";
-/// The resource whose amounts are slots.
+/// The resource that counts pod slots.
 const PODS: &str = "pods";
-/// No answer is larger.
-const MOST: u32 = i32::MAX as u32;
+/// The largest capacity that is reported.
+const MAX_REPLICAS: u32 = i32::MAX as u32;
 
-/// Amounts in the smallest unit that counts: thousandths of processors, bytes, pieces.
+/// Resource amounts in their smallest unit: millicores, bytes or items.
 type Amounts = BTreeMap<String, i128>;
 
-/// Why a question about a cluster makes no sense.
+/// An invalid field in the requirements of a prediction request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct InvalidRequirements {
     /// The path of the field.
     pub field: String,
-    /// What is wrong.
     pub problem: String,
 }
 
-/// What one replica needs.
+/// The scheduling requirements of one replica.
 #[derive(Debug, Clone, Default)]
 pub struct Requirements {
     node_selector: LabelSelector,
-    /// The terms of the required node affinity: any of them must match; none at all matches every node.
+    /// The required node affinity terms, of which one must match. An empty list matches every node.
     affinity: Vec<LabelSelector>,
     tolerations: Vec<Toleration>,
     requests: Amounts,
 }
 
 impl Requirements {
-    /// From the `replicaRequirements` of a FeedInventory, which is what a predictor is asked.
+    /// Parses a FeedInventory's `replicaRequirements`, which is the body of a prediction request.
     ///
     /// # Errors
-    /// The first field that cannot be read.
+    /// The first invalid field.
     pub fn from_value(value: &Value) -> Result<Self, InvalidRequirements> {
-        let wrong = |field: String, problem: &dyn std::fmt::Display| InvalidRequirements {
+        let invalid = |field: String, problem: &dyn std::fmt::Display| InvalidRequirements {
             field,
             problem: problem.to_string(),
         };
         let selector = json!({"matchLabels": value["nodeSelector"]});
-        let node_selector =
-            LabelSelector::from_value(&selector).map_err(|error| wrong("nodeSelector".to_owned(), &error))?;
+        let node_selector = LabelSelector::from_value(&selector)
+            .map_err(|error| invalid("nodeSelector".to_owned(), &error))?;
         let mut affinity = Vec::new();
         for (index, term) in required_terms(value).iter().enumerate() {
             let field = format!(
                 "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]"
             );
             if !term["matchFields"].is_null() {
-                return Err(wrong(format!("{field}.matchFields"), &"is not supported"));
+                return Err(invalid(format!("{field}.matchFields"), &"is not supported"));
             }
             let expressions = term["matchExpressions"].as_array().map_or(&[][..], Vec::as_slice);
             affinity.push(
-                LabelSelector::from_node_selector_term(expressions).map_err(|error| wrong(field, &error))?,
+                LabelSelector::from_node_selector_term(expressions)
+                    .map_err(|error| invalid(field, &error))?,
             );
         }
         let mut requests = Amounts::new();
         for (name, amount) in value["resources"]["requests"].as_object().into_iter().flatten() {
             let amount = Quantity::from_json(amount)
-                .map_err(|error| wrong(format!("resources.requests.{name}"), &error))?;
+                .map_err(|error| invalid(format!("resources.requests.{name}"), &error))?;
             requests.insert(name.clone(), units(name, &amount));
         }
         let tolerations = value["tolerations"].as_array().into_iter().flatten();
@@ -84,8 +84,8 @@ impl Requirements {
         })
     }
 
-    /// How many more replicas the nodes have room for, given the pods that are there.
-    pub fn room<'a>(
+    /// Returns how many more replicas fit on the nodes, given the existing pods.
+    pub fn capacity<'a>(
         &self,
         nodes: impl IntoIterator<Item = &'a Value>,
         pods: impl IntoIterator<Item = &'a Value>,
@@ -97,15 +97,15 @@ impl Requirements {
                 used.entry(node).or_default().add(pod);
             }
         }
-        let nothing = Used::default();
-        let rooms = nodes
+        let unused = Used::default();
+        let capacities = nodes
             .into_iter()
             .filter(|node| self.fits(node))
-            .map(|node| self.room_of(node, used.get(meta::name(node)).unwrap_or(&nothing)));
-        sum(rooms)
+            .map(|node| self.node_capacity(node, used.get(meta::name(node)).unwrap_or(&unused)));
+        sum(capacities)
     }
 
-    /// Whether a replica may go to a node, whatever room it has.
+    /// Returns whether a replica may be scheduled to a node, ignoring its resources.
     fn fits(&self, node: &Value) -> bool {
         let matches = |selector: &LabelSelector| selector.matches(|key| meta::label(node, key));
         let selected =
@@ -113,24 +113,27 @@ impl Requirements {
         selected && taints(node).all(|taint| tolerates(&self.tolerations, &taint))
     }
 
-    /// A node on which more is used than it has has no room; it takes none from others.
-    fn room_of(&self, node: &Value, used: &Used) -> u32 {
+    /// Returns how many more replicas fit on a node. An overcommitted node counts as 0, so it does not reduce the
+    /// total.
+    fn node_capacity(&self, node: &Value, used: &Used) -> u32 {
         let allocatable = |name: &str| {
             let amount = Quantity::from_json(&node["status"]["allocatable"][name]).unwrap_or_default();
             units(name, &amount)
         };
-        let mut room = allocatable(PODS) - i128::from(used.pods);
+        let mut capacity = allocatable(PODS) - i128::from(used.pods);
         for (name, request) in self.requests.iter().filter(|(_, request)| **request > 0) {
-            let left = allocatable(name) - used.requests.get(name).copied().unwrap_or(0);
-            room = room.min(left / request);
+            let free = allocatable(name) - used.requests.get(name).copied().unwrap_or(0);
+            capacity = capacity.min(free / request);
         }
-        u32::try_from(room.max(0)).unwrap_or(MOST).min(MOST)
+        u32::try_from(capacity.max(0))
+            .unwrap_or(MAX_REPLICAS)
+            .min(MAX_REPLICAS)
     }
 }
 
-/// The sum of what nodes have room for.
-fn sum(rooms: impl Iterator<Item = u32>) -> u32 {
-    rooms.fold(0, u32::saturating_add).min(MOST)
+/// Sums the nodes' capacities, saturating at [`MAX_REPLICAS`].
+fn sum(capacities: impl Iterator<Item = u32>) -> u32 {
+    capacities.fold(0, u32::saturating_add).min(MAX_REPLICAS)
 }
 
 fn required_terms(value: &Value) -> &[Value] {
@@ -151,7 +154,7 @@ fn taints(node: &Value) -> impl Iterator<Item = Taint> {
     taints.map(Taint::from_value).chain(cordon)
 }
 
-/// What the pods of one node use.
+/// The resources that a node's pods request.
 #[derive(Debug, Default)]
 struct Used {
     pods: u32,
@@ -167,40 +170,40 @@ impl Used {
     }
 }
 
-/// What a pod takes of its node: its containers together or its largest init container, whichever is more, and the
-/// overhead of its runtime class. An init container that always restarts is one of the containers.
+/// Returns a pod's effective requests: the larger of its containers' sum and its largest init container, plus its
+/// runtime class overhead. A sidecar (an init container that always restarts) counts as a container.
 fn pod_requests(spec: &Value) -> Amounts {
-    let requests = |container: &Value| read(&container["resources"]["requests"]);
+    let requests = |container: &Value| parse_amounts(&container["resources"]["requests"]);
     let list = |field: &str| spec[field].as_array().into_iter().flatten();
-    let stays = |container: &&Value| container["restartPolicy"] == "Always";
+    let is_sidecar = |container: &&Value| container["restartPolicy"] == "Always";
     let mut all = Amounts::new();
-    for container in list("containers").chain(list("initContainers").filter(stays)) {
+    for container in list("containers").chain(list("initContainers").filter(is_sidecar)) {
         for (name, amount) in requests(container) {
             *all.entry(name).or_default() += amount;
         }
     }
-    for container in list("initContainers").filter(|it| !stays(it)) {
+    for container in list("initContainers").filter(|it| !is_sidecar(it)) {
         for (name, amount) in requests(container) {
             let largest = all.entry(name).or_default();
             *largest = amount.max(*largest);
         }
     }
-    for (name, amount) in read(&spec["overhead"]) {
+    for (name, amount) in parse_amounts(&spec["overhead"]) {
         *all.entry(name).or_default() += amount;
     }
     all
 }
 
-/// Amounts that cannot be read count as nothing: they are those of somebody else's pod.
-fn read(amounts: &Value) -> Amounts {
+/// Parses another pod's resource amounts, ignoring invalid ones.
+fn parse_amounts(amounts: &Value) -> Amounts {
     let amounts = amounts.as_object().into_iter().flatten();
     amounts
         .filter_map(|(name, amount)| Some((name.clone(), units(name, &Quantity::from_json(amount).ok()?))))
         .collect()
 }
 
-/// The most that counts, so that sums of them never overflow.
-const LIMIT: i128 = 1 << 100;
+/// The limit for an amount, which keeps sums from overflowing.
+const MAX_AMOUNT: i128 = 1 << 100;
 
 fn units(name: &str, amount: &Quantity) -> i128 {
     let units = if name == "cpu" {
@@ -208,10 +211,10 @@ fn units(name: &str, amount: &Quantity) -> i128 {
     } else {
         amount.value()
     };
-    units.clamp(-LIMIT, LIMIT)
+    units.clamp(-MAX_AMOUNT, MAX_AMOUNT)
 }
 
-/// Of a node only what [`Requirements::room`] reads.
+/// Returns only the fields of a node that [`Requirements::capacity`] reads.
 pub fn node_view(node: &Value) -> Value {
     json!({
         "metadata": {"name": node["metadata"]["name"], "labels": node["metadata"]["labels"]},
@@ -220,7 +223,7 @@ pub fn node_view(node: &Value) -> Value {
     })
 }
 
-/// Of a pod only what [`Requirements::room`] reads.
+/// Returns only the fields of a pod that [`Requirements::capacity`] reads.
 pub fn pod_view(pod: &Value) -> Value {
     let containers = |field: &str| -> Value {
         let containers = pod["spec"][field].as_array().into_iter().flatten();
@@ -252,22 +255,22 @@ mod tests {
             "status": {"allocatable": {"cpu": "8", "memory": "16Gi", "pods": "4"}}})
     }
 
-    /// A pod on the node `n` that requests this much.
+    /// Returns a pod with these requests on the node `n`.
     fn pod(cpu: &str, memory: &str) -> Value {
         json!({"spec": {"nodeName": "n", "containers": [{"resources": {"requests": {"cpu": cpu, "memory": memory}}}]},
             "status": {"phase": "Running"}})
     }
 
-    fn needs(more: &Value) -> Requirements {
+    fn requirements(overrides: &Value) -> Requirements {
         let mut value = json!({"resources": {"requests": {"cpu": "1", "memory": "1Gi"}}});
-        machinery::patch::merge_patch(&mut value, more);
+        machinery::patch::merge_patch(&mut value, overrides);
         Requirements::from_value(&value).unwrap()
     }
 
-    /// The room on one node, through the views that a cache keeps.
-    fn room(node: &Value, pods: &[Value]) -> u32 {
+    /// Returns one node's capacity, computed from the trimmed objects that a cache keeps.
+    fn capacity(node: &Value, pods: &[Value]) -> u32 {
         let pods: Vec<Value> = pods.iter().map(pod_view).collect();
-        needs(&json!({})).room([&node_view(node)], &pods)
+        requirements(&json!({})).capacity([&node_view(node)], &pods)
     }
 
     #[test]
@@ -278,19 +281,23 @@ mod tests {
             ("C3", [pod("1", "4Gi"), pod("1", "11Gi")], 1),
             ("over-committed", [pod("1", "4Gi"), pod("9", "4Gi")], 0),
         ] {
-            assert_eq!(room(&node("n"), &pods), expected, "{row}");
+            assert_eq!(capacity(&node("n"), &pods), expected, "{row}");
         }
         assert_eq!(sum([4, 10].into_iter()), 14, "C4");
-        assert_eq!(sum([MOST, MOST].into_iter()), MOST);
-        let over = [pod("9", "4Gi")];
+        assert_eq!(sum([MAX_REPLICAS, MAX_REPLICAS].into_iter()), MAX_REPLICAS);
+        let overcommitted = [pod("9", "4Gi")];
         let nodes = [node("n"), node("m")];
         assert_eq!(
-            needs(&json!({})).room(&nodes, &over),
+            requirements(&json!({})).capacity(&nodes, &overcommitted),
             4,
             "one node's lack is not another's"
         );
         let any = Requirements::default();
-        assert_eq!(any.room(&nodes, &over), 7, "who needs nothing needs a slot");
+        assert_eq!(
+            any.capacity(&nodes, &overcommitted),
+            7,
+            "who needs nothing needs a slot"
+        );
     }
 
     #[test]
@@ -299,40 +306,40 @@ mod tests {
         done["status"]["phase"] = json!("Succeeded");
         let mut waiting = pod("8", "1Gi");
         waiting["spec"]["nodeName"] = Value::Null;
-        assert_eq!(room(&node("n"), &[done, waiting]), 4);
+        assert_eq!(capacity(&node("n"), &[done, waiting]), 4);
         let cpu = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
         let mut sidecar = cpu("2");
         sidecar["restartPolicy"] = json!("Always");
         let mut large = pod("1", "1Gi");
         large["spec"]["initContainers"] = json!([cpu("4"), cpu("5"), sidecar]);
         large["spec"]["overhead"] = json!({"cpu": "500m"});
-        // 5 of the largest init container, half a processor of overhead: 2.5 are left.
-        assert_eq!(room(&node("n"), &[large]), 2);
+        // The largest init container takes 5 CPUs and the overhead 0.5, which leaves 2.5.
+        assert_eq!(capacity(&node("n"), &[large]), 2);
     }
 
     #[test]
-    fn looks_only_at_nodes_that_would_take_a_replica() {
+    fn counts_only_feasible_nodes() {
         let affinity = |expressions: Value| {
             json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
                 {"nodeSelectorTerms": [{"matchExpressions": expressions}]}}}})
         };
         let expression =
             |operator: &str, value: &str| json!([{"key": "size", "operator": operator, "values": [value]}]);
-        for (row, needs_more, expected) in [
+        for (row, extra, expected) in [
             ("all", json!({}), 4),
             ("selector", json!({"nodeSelector": {"zone": "a"}}), 4),
             ("other zone", json!({"nodeSelector": {"zone": "b"}}), 0),
             ("affinity", affinity(expression("Gt", "7")), 4),
             ("other size", affinity(expression("Gt", "8")), 0),
         ] {
-            assert_eq!(needs(&needs_more).room([&node("n")], []), expected, "{row}");
+            assert_eq!(requirements(&extra).capacity([&node("n")], []), expected, "{row}");
         }
         let mut cordoned = node("n");
         cordoned["spec"]["unschedulable"] = json!(true);
-        assert_eq!(needs(&json!({})).room([&cordoned], []), 0);
+        assert_eq!(requirements(&json!({})).capacity([&cordoned], []), 0);
         let tolerant =
             json!({"tolerations": [{"key": CORDON, "operator": "Exists", "effect": "NoSchedule"}]});
-        assert_eq!(needs(&tolerant).room([&cordoned], []), 4);
+        assert_eq!(requirements(&tolerant).capacity([&cordoned], []), 4);
     }
 
     #[test]
@@ -385,13 +392,17 @@ mod tests {
                 json!({"key": key, "value": value, "effect": effect})
             };
             tainted["spec"]["taints"] = taints.iter().map(taint).collect();
-            let needs = needs(&json!({"tolerations": tolerations}));
-            assert_eq!(needs.room([&tainted], []), if fits { 4 } else { 0 }, "{row}");
+            let requirements = requirements(&json!({"tolerations": tolerations}));
+            assert_eq!(
+                requirements.capacity([&tainted], []),
+                if fits { 4 } else { 0 },
+                "{row}"
+            );
         }
     }
 
     #[test]
-    fn names_what_it_cannot_read() {
+    fn reports_invalid_requirements() {
         let error = |value: Value| Requirements::from_value(&value).unwrap_err().to_string();
         assert!(
             error(json!({"resources": {"requests": {"cpu": "lots"}}}))

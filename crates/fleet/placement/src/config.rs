@@ -1,8 +1,8 @@
 //! The scheduler's configuration file: profiles and their plugins.
 //!
-//! The plugins are a fixed list; the file chooses among them. Merging with the defaults follows the peers' rules: a
-//! disabled `*` clears the defaults, a disabled name removes one, an enabled name that is there is replaced where it
-//! stands, others are appended.
+//! The file chooses from a fixed list of plugins. It is merged with the defaults by Clusternet's rules: disabling `*`
+//! clears the defaults, disabling a name removes that plugin, and an enabled plugin replaces its default in place or is
+//! appended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// A plugin.
+/// A scheduler plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plugin {
     /// Filters and scores by taints.
     TaintToleration,
-    /// Asks clusters how many replicas they have room for.
+    /// Predicts how many more replicas fit in each cluster.
     Predictor,
     /// Divides by weight.
     StaticAssigner,
@@ -34,7 +34,7 @@ impl Plugin {
         Self::DefaultBinder,
     ];
 
-    /// Its name in files, events and metrics.
+    /// Returns the name used in configuration files, events and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::TaintToleration => "TaintToleration",
@@ -45,13 +45,13 @@ impl Plugin {
         }
     }
 
-    fn serves(self, point: Point) -> bool {
+    fn implements(self, point: ExtensionPoint) -> bool {
         match self {
-            Self::TaintToleration => matches!(point, Point::Filter | Point::Score),
-            Self::Predictor => point == Point::Predict,
-            Self::StaticAssigner => point == Point::Assign,
-            Self::DynamicAssigner => matches!(point, Point::PreAssign | Point::Assign),
-            Self::DefaultBinder => point == Point::Bind,
+            Self::TaintToleration => matches!(point, ExtensionPoint::Filter | ExtensionPoint::Score),
+            Self::Predictor => point == ExtensionPoint::Predict,
+            Self::StaticAssigner => point == ExtensionPoint::Assign,
+            Self::DynamicAssigner => matches!(point, ExtensionPoint::PreAssign | ExtensionPoint::Assign),
+            Self::DefaultBinder => point == ExtensionPoint::Bind,
         }
     }
 }
@@ -62,41 +62,34 @@ impl fmt::Display for Plugin {
     }
 }
 
-/// A moment of the cycle that plugins can join.
+/// An extension point of the scheduling cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Point {
-    /// Before filtering.
+pub enum ExtensionPoint {
     PreFilter,
-    /// Takes clusters out.
+    /// Removes infeasible clusters.
     Filter,
-    /// When nothing fits.
+    /// Runs when no cluster is feasible.
     PostFilter,
-    /// Before predicting.
     PrePredict,
-    /// Counts free replicas.
+    /// Predicts free capacity.
     Predict,
-    /// Before scoring.
     PreScore,
-    /// Orders clusters.
+    /// Ranks clusters.
     Score,
-    /// Before assigning.
     PreAssign,
     /// Divides replicas.
     Assign,
-    /// Keeps room.
+    /// Reserves capacity.
     Reserve,
-    /// May hold a decision back.
+    /// May delay a binding.
     Permit,
-    /// Before binding.
     PreBind,
-    /// Binds.
     Bind,
-    /// After binding.
     PostBind,
 }
 
-impl Point {
-    /// Every point, in the order of the cycle.
+impl ExtensionPoint {
+    /// All extension points, in cycle order.
     pub const ALL: [Self; 14] = [
         Self::PreFilter,
         Self::Filter,
@@ -114,7 +107,7 @@ impl Point {
         Self::PostBind,
     ];
 
-    /// Its key under `plugins`.
+    /// Returns the key under `plugins`.
     pub fn key(self) -> &'static str {
         match self {
             Self::PreFilter => "preFilter",
@@ -134,12 +127,12 @@ impl Point {
         }
     }
 
-    fn defaults(self) -> Vec<Enabled> {
-        let plain = |plugin| Enabled { plugin, weight: 0 };
+    fn defaults(self) -> Vec<EnabledPlugin> {
+        let plain = |plugin| EnabledPlugin { plugin, weight: 0 };
         match self {
             Self::Filter => vec![plain(Plugin::TaintToleration)],
             Self::Predict => vec![plain(Plugin::Predictor)],
-            Self::Score => vec![Enabled {
+            Self::Score => vec![EnabledPlugin {
                 plugin: Plugin::TaintToleration,
                 weight: 3,
             }],
@@ -158,12 +151,11 @@ impl Point {
     }
 }
 
-/// A plugin in use at a point.
+/// A plugin that is enabled at an extension point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Enabled {
-    /// Which.
+pub struct EnabledPlugin {
     pub plugin: Plugin,
-    /// What its scores are multiplied by; only read at [`Point::Score`].
+    /// The multiplier for the plugin's scores, used only at [`ExtensionPoint::Score`].
     pub weight: i64,
 }
 
@@ -172,18 +164,17 @@ pub struct Enabled {
 pub struct Profile {
     /// The `schedulerName` of the Subscriptions it handles.
     pub scheduler_name: String,
-    /// How predictors are asked.
     pub predictor: PredictorArgs,
-    plugins: BTreeMap<Point, Vec<Enabled>>,
+    plugins: BTreeMap<ExtensionPoint, Vec<EnabledPlugin>>,
 }
 
 /// The arguments of the plugin Predictor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PredictorArgs {
-    /// `timeoutSeconds`: how long one question may take. Default 20, 1 to 300.
+    /// `timeoutSeconds`: the timeout of one prediction request. Default 20, range 1 to 300.
     pub timeout: Duration,
-    /// `addresses`: http or https URLs of predictors that are asked about every cluster, beside its own; the least
-    /// answer counts. Default none.
+    /// `addresses`: the HTTP or HTTPS URLs of predictors that are queried for every cluster, in addition to its own.
+    /// The lowest result wins. Empty by default.
     pub addresses: Vec<String>,
 }
 
@@ -197,9 +188,9 @@ impl Default for PredictorArgs {
 }
 
 impl Profile {
-    /// The default plugins under a name.
+    /// Creates a profile with the default plugins.
     pub fn new(scheduler_name: impl Into<String>) -> Self {
-        let plugins = Point::ALL
+        let plugins = ExtensionPoint::ALL
             .into_iter()
             .map(|point| (point, point.defaults()))
             .collect();
@@ -210,17 +201,17 @@ impl Profile {
         }
     }
 
-    /// The plugins at a point, in their order.
-    pub fn enabled(&self, point: Point) -> impl Iterator<Item = &Enabled> {
+    /// Returns the plugins at an extension point, in order.
+    pub fn enabled(&self, point: ExtensionPoint) -> impl Iterator<Item = &EnabledPlugin> {
         self.plugins.get(&point).into_iter().flatten()
     }
 }
 
-/// A checked configuration.
+/// A validated scheduler configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     profiles: Vec<Profile>,
-    /// `percentageOfClustersToScore`, 0 to 100; 0 means that their number decides.
+    /// `percentageOfClustersToScore`, 0 to 100. With 0, it adapts to the number of clusters.
     pub percentage_to_score: u8,
     /// `percentageOfClustersToTolerate`, 0 to 100, default 10.
     pub percentage_to_tolerate: u8,
@@ -236,37 +227,34 @@ impl Default for Config {
     }
 }
 
-/// One fault of a configuration.
+/// An invalid field in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct ConfigError {
     /// The path of the field.
     pub field: String,
-    /// What is wrong.
     pub problem: String,
 }
 
 impl Config {
-    /// The profile for a scheduler name.
     pub fn profile(&self, scheduler_name: &str) -> Option<&Profile> {
         self.profiles
             .iter()
             .find(|profile| profile.scheduler_name == scheduler_name)
     }
 
-    /// All profiles.
     pub fn profiles(&self) -> impl Iterator<Item = &Profile> {
         self.profiles.iter()
     }
 
-    /// From the parsed file.
+    /// Validates the contents of a configuration file.
     ///
     /// # Errors
-    /// Every fault in it.
+    /// All invalid fields.
     pub fn parse(file: &Value) -> Result<Self, Vec<ConfigError>> {
         let mut errors = Vec::new();
         if !file.is_object() && !file.is_null() {
-            return Err(vec![fault("", "must be a mapping")]);
+            return Err(vec![config_error("", "must be a mapping")]);
         }
         let mut names = BTreeSet::new();
         let mut profiles = Vec::new();
@@ -274,9 +262,9 @@ impl Config {
             let path = format!("profiles[{index}]");
             let name = value["schedulerName"].as_str().unwrap_or_default();
             if name.is_empty() {
-                errors.push(fault(format!("{path}.schedulerName"), "must not be empty"));
+                errors.push(config_error(format!("{path}.schedulerName"), "must not be empty"));
             } else if !names.insert(name.to_owned()) {
-                errors.push(fault(
+                errors.push(config_error(
                     format!("{path}.schedulerName"),
                     format!("\"{name}\" is used twice"),
                 ));
@@ -302,14 +290,14 @@ impl Config {
     }
 }
 
-fn fault(field: impl Into<String>, problem: impl Into<String>) -> ConfigError {
+fn config_error(field: impl Into<String>, problem: impl Into<String>) -> ConfigError {
     ConfigError {
         field: field.into(),
         problem: problem.into(),
     }
 }
 
-/// A percentage under its name or, as the peers' parser wants it, the same in lower case.
+/// Reads a percentage under its name or, as Clusternet's parser requires, its name in lower case.
 fn percentage(file: &Value, name: &str, default: u8, errors: &mut Vec<ConfigError>) -> u8 {
     let value = if file[name].is_null() {
         &file[name.to_lowercase()]
@@ -322,7 +310,10 @@ fn percentage(file: &Value, name: &str, default: u8, errors: &mut Vec<ConfigErro
     match value.as_u64().and_then(|n| u8::try_from(n).ok()) {
         Some(n) if n <= 100 => n,
         Some(_) | None => {
-            errors.push(fault(name, format!("{value} is not an integer from 0 to 100")));
+            errors.push(config_error(
+                name,
+                format!("{value} is not an integer from 0 to 100"),
+            ));
             default
         }
     }
@@ -331,22 +322,25 @@ fn percentage(file: &Value, name: &str, default: u8, errors: &mut Vec<ConfigErro
 fn profile(name: &str, sets: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Profile {
     let mut profile = Profile::new(name);
     for (key, _) in sets.as_object().into_iter().flatten() {
-        if !Point::ALL.iter().any(|point| point.key() == key) {
-            errors.push(fault(format!("{path}.plugins.{key}"), "unknown extension point"));
+        if !ExtensionPoint::ALL.iter().any(|point| point.key() == key) {
+            errors.push(config_error(
+                format!("{path}.plugins.{key}"),
+                "unknown extension point",
+            ));
         }
     }
-    for point in Point::ALL {
+    for point in ExtensionPoint::ALL {
         let path = format!("{path}.plugins.{}", point.key());
         let plugins = profile.plugins.entry(point).or_default();
         merge(point, plugins, &sets[point.key()], &path, errors);
-        if point == Point::Bind && plugins.is_empty() {
-            errors.push(fault(path.clone(), "at least one plugin is required"));
+        if point == ExtensionPoint::Bind && plugins.is_empty() {
+            errors.push(config_error(path.clone(), "at least one plugin is required"));
         }
         for enabled in plugins
             .iter()
-            .filter(|enabled| point == Point::Score && enabled.weight < 1)
+            .filter(|enabled| point == ExtensionPoint::Score && enabled.weight < 1)
         {
-            errors.push(fault(
+            errors.push(config_error(
                 path.clone(),
                 format!("{} needs a weight of at least 1", enabled.plugin),
             ));
@@ -370,13 +364,13 @@ fn plugin_config(items: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Pr
                 | Plugin::DefaultBinder),
             ) => {
                 for (key, _) in item["args"].as_object().into_iter().flatten() {
-                    errors.push(fault(
+                    errors.push(config_error(
                         format!("{path}.args.{key}"),
                         format!("unknown argument for plugin {plugin}"),
                     ));
                 }
             }
-            None => errors.push(fault(
+            None => errors.push(config_error(
                 format!("{path}.name"),
                 format!("unknown plugin \"{name}\""),
             )),
@@ -393,7 +387,10 @@ fn predictor_args(args: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Pr
             "timeoutSeconds" => match value.as_u64() {
                 Some(seconds @ 1..=300) => predictor.timeout = Duration::from_secs(seconds),
                 Some(_) | None => {
-                    errors.push(fault(path, format!("{value} is not an integer from 1 to 300")));
+                    errors.push(config_error(
+                        path,
+                        format!("{value} is not an integer from 1 to 300"),
+                    ));
                 }
             },
             "addresses" => {
@@ -403,7 +400,7 @@ fn predictor_args(args: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Pr
                             predictor.addresses.push(url.to_owned());
                         }
                         Some(_) | None => {
-                            errors.push(fault(
+                            errors.push(config_error(
                                 format!("{path}[{index}]"),
                                 format!("{address} is not an http or https URL"),
                             ));
@@ -411,13 +408,19 @@ fn predictor_args(args: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Pr
                     }
                 }
             }
-            _ => errors.push(fault(path, "unknown argument for plugin Predictor")),
+            _ => errors.push(config_error(path, "unknown argument for plugin Predictor")),
         }
     }
     predictor
 }
 
-fn merge(point: Point, plugins: &mut Vec<Enabled>, set: &Value, path: &str, errors: &mut Vec<ConfigError>) {
+fn merge(
+    point: ExtensionPoint,
+    plugins: &mut Vec<EnabledPlugin>,
+    set: &Value,
+    path: &str,
+    errors: &mut Vec<ConfigError>,
+) {
     for item in set["disabled"].as_array().into_iter().flatten() {
         let name = item["name"].as_str().unwrap_or_default();
         if name == "*" {
@@ -430,14 +433,14 @@ fn merge(point: Point, plugins: &mut Vec<Enabled>, set: &Value, path: &str, erro
         let path = format!("{path}.enabled[{index}]");
         let name = item["name"].as_str().unwrap_or_default();
         let Some(plugin) = Plugin::ALL.into_iter().find(|plugin| plugin.name() == name) else {
-            errors.push(fault(
+            errors.push(config_error(
                 format!("{path}.name"),
                 format!("unknown plugin \"{name}\""),
             ));
             continue;
         };
-        if !plugin.serves(point) {
-            errors.push(fault(
+        if !plugin.implements(point) {
+            errors.push(config_error(
                 format!("{path}.name"),
                 format!("{plugin} does not implement {}", point.key()),
             ));
@@ -446,7 +449,7 @@ fn merge(point: Point, plugins: &mut Vec<Enabled>, set: &Value, path: &str, erro
         let weight = item["weight"].as_i64().unwrap_or(0);
         match plugins.iter_mut().find(|enabled| enabled.plugin == plugin) {
             Some(enabled) => enabled.weight = weight,
-            None => plugins.push(Enabled { plugin, weight }),
+            None => plugins.push(EnabledPlugin { plugin, weight }),
         }
     }
 }
@@ -466,16 +469,16 @@ mod tests {
     }
 
     #[test]
-    fn has_the_peers_defaults() {
+    fn has_clusternets_defaults() {
         let config = Config::parse(&Value::Null).unwrap();
         assert_eq!(config, Config::default());
         let profile = config.profile("default").unwrap();
         let assign: Vec<Plugin> = profile
-            .enabled(Point::Assign)
+            .enabled(ExtensionPoint::Assign)
             .map(|enabled| enabled.plugin)
             .collect();
         assert_eq!(assign, [Plugin::StaticAssigner, Plugin::DynamicAssigner]);
-        assert_eq!(profile.enabled(Point::Score).next().unwrap().weight, 3);
+        assert_eq!(profile.enabled(ExtensionPoint::Score).next().unwrap().weight, 3);
         assert!(config.profile("").is_none());
     }
 
@@ -492,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn names_every_fault() {
+    fn reports_every_error() {
         let nameless = json!({"profiles": [{"schedulerName": ""}]});
         assert_eq!(
             errors(&nameless),
@@ -524,7 +527,7 @@ mod tests {
     #[test]
     fn reads_the_plugins_arguments() {
         let file = |args: Value| json!({"profiles": [{"schedulerName": "a", "pluginConfig": [{"name": "Predictor", "args": args}]}]});
-        let read = |args: Value| {
+        let parse_args = |args: Value| {
             Config::parse(&file(args))
                 .unwrap()
                 .profile("a")
@@ -532,8 +535,8 @@ mod tests {
                 .predictor
                 .clone()
         };
-        assert_eq!(read(json!({})), PredictorArgs::default());
-        let args = read(json!({"timeoutSeconds": 5, "addresses": ["http://predictor:8080/"]}));
+        assert_eq!(parse_args(json!({})), PredictorArgs::default());
+        let args = parse_args(json!({"timeoutSeconds": 5, "addresses": ["http://predictor:8080/"]}));
         assert_eq!(args.timeout, Duration::from_secs(5));
         assert_eq!(args.addresses, ["http://predictor:8080"]);
         assert_eq!(
@@ -571,8 +574,11 @@ mod tests {
                 .map(|enabled| enabled.plugin.name())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(names(Point::Assign), ["DynamicAssigner", "StaticAssigner"]);
-        assert_eq!(names(Point::Filter), [] as [&str; 0]);
-        assert_eq!(profile.enabled(Point::Score).next().unwrap().weight, 9);
+        assert_eq!(
+            names(ExtensionPoint::Assign),
+            ["DynamicAssigner", "StaticAssigner"]
+        );
+        assert_eq!(names(ExtensionPoint::Filter), [] as [&str; 0]);
+        assert_eq!(profile.enabled(ExtensionPoint::Score).next().unwrap().weight, 9);
     }
 }

@@ -1,4 +1,4 @@
-//! What a decision looks at, and what it says.
+//! The inputs and results of a scheduling decision.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,26 +13,24 @@ use crate::outage::{FailOver, Report};
 use crate::predict::Prediction;
 use crate::taints::Taint;
 
-/// Everything one decision may look at.
+/// The inputs of one scheduling decision.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// What is to be placed.
     pub subscription: &'a Subscription,
-    /// Every cluster there is.
     pub clusters: &'a Fleet,
     /// The inventory of the same name, read only for the dividing strategies.
     pub inventory: Option<&'a Inventory>,
     /// The plugins of the Subscription's scheduler name.
     pub profile: &'a Profile,
-    /// `percentageOfClustersToScore`, 0 for adaptive.
+    /// `percentageOfClustersToScore`, or 0 for adaptive.
     pub percentage_to_score: u8,
-    /// Where sampling starts among the candidates: advance it by each decision, for fairness.
+    /// The offset at which sampling starts among the candidates. Advance it with each decision, for fairness.
     pub start: usize,
-    /// What came of asking clusters for their room; only those that a decision asked for.
+    /// The capacity predictions that a previous decision requested.
     pub predictions: &'a BTreeMap<ClusterKey, Prediction>,
-    /// How many clusters may fail to predict.
+    /// How many predictions may fail.
     pub tolerance: Tolerance,
-    /// Now; without it whatever has not been ready is taken for lost at once.
+    /// The current time. If it is `None`, a cluster that is not ready counts as lost immediately.
     pub now: Option<Timestamp>,
     /// Whether replicas leave clusters that are not ready.
     pub fail_over: FailOver,
@@ -41,8 +39,8 @@ pub struct Snapshot<'a> {
 static NO_PREDICTIONS: BTreeMap<ClusterKey, Prediction> = BTreeMap::new();
 
 impl<'a> Snapshot<'a> {
-    /// A Subscription among clusters; all else is as if nobody had configured or said anything.
-    pub fn of(subscription: &'a Subscription, clusters: &'a Fleet, profile: &'a Profile) -> Self {
+    /// Creates a snapshot with default settings and no inventory, predictions or time.
+    pub fn new(subscription: &'a Subscription, clusters: &'a Fleet, profile: &'a Profile) -> Self {
         Self {
             subscription,
             clusters,
@@ -58,18 +56,18 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// How many clusters may fail to say what room they have (the gate `FeasibleClustersToleration`). One that is put up
-/// with counts as full.
+/// How many clusters may fail to predict their capacity (the feature gate `FeasibleClustersToleration`). A cluster
+/// whose failure is tolerated counts as full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tolerance {
-    /// None: one failure is a failure of all.
+    /// Any failure fails the decision.
     None,
-    /// This percentage of the clusters that are asked, rounded down.
+    /// This percentage of the queried clusters, rounded down.
     Percent(u8),
 }
 
 impl Tolerance {
-    pub(crate) fn of(self, clusters: usize) -> usize {
+    pub(crate) fn max_failures(self, clusters: usize) -> usize {
         match self {
             Self::None => 0,
             Self::Percent(percent) => clusters * usize::from(percent) / 100,
@@ -80,45 +78,42 @@ impl Tolerance {
 /// A decision with its reasons.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement<'a> {
-    /// What to do.
     pub decision: Decision<'a>,
-    /// What was found about each cluster, in the order of their keys.
+    /// Each cluster's verdict.
     pub verdicts: BTreeMap<ClusterKey, Verdict>,
-    /// How fail-over stands; `None` if nothing is divided.
+    /// The failover state, or `None` if nothing is divided.
     pub fail_over: Option<Report>,
-    /// When to decide again, though nothing changes.
-    pub again: Option<Timestamp>,
+    /// When to reschedule even if nothing changes.
+    pub requeue_at: Option<Timestamp>,
 }
 
-/// What people should hear when there is no weight to divide replicas by.
-pub const UNDIVIDED: &str = "no subscriber of the selected clusters has a weight above 0, so replicas are not divided: each cluster \
+/// The warning for a Subscription that has no weights to divide replicas by.
+pub const UNDIVIDED_MESSAGE: &str = "no subscriber of the selected clusters has a weight above 0, so replicas are not divided: each cluster \
      gets all of them";
 
-/// What the scheduler is to do.
+/// The action for the scheduler to take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision<'a> {
     /// Write this binding.
     Bind {
-        /// Where it goes.
         binding: Binding<'a>,
-        /// For each feed key how many replicas found no room: say so, look again when there may be some.
-        short: BTreeMap<String, u32>,
-        /// Whether replicas are to be divided by weight and no cluster has any: say [`UNDIVIDED`].
+        /// The number of replicas that did not fit, by feed key. Report them and retry when capacity may be free.
+        unscheduled: BTreeMap<String, u32>,
+        /// Whether replicas should be divided by weight but no cluster has one. Report [`UNDIVIDED_MESSAGE`].
         is_undivided: bool,
     },
-    /// Ask these clusters for their room, then decide again with the answers.
+    /// Fetch predictions for these clusters, then decide again with the results.
     Predict(Vec<&'a ClusterKey>),
-    /// No cluster fits: say so and keep the present binding, so that nobody loses the last copy without a
-    /// replacement. Look again at the next event that matters.
-    Unfit {
-        /// Why.
+    /// No cluster fits. Report it and keep the current binding, so that the last copy is not removed without a
+    /// replacement. Retry on the next relevant event.
+    Unschedulable {
         error: FitError,
-        /// The present binding without clusters that are gone or going, if there are any such.
+        /// The current binding without deleted and terminating clusters, if it has any.
         kept: Option<Binding<'a>>,
     },
-    /// Something is still missing that brings its own event: say nothing, look again then.
+    /// An input is missing. Report nothing, and retry on the event that its arrival causes.
     Waiting(Waiting),
-    /// It cannot be decided: say so, try again after a back-off.
+    /// The decision failed. Report it and retry with backoff.
     Failed(Failure),
 }
 
@@ -129,38 +124,36 @@ pub enum Waiting {
     Inventory,
 }
 
-/// Why nothing could be decided.
+/// Why a decision failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// There is no cluster at all.
     #[error("no clusters available to schedule subscriptions")]
     NoClusters,
-    /// Subgroups are asked for, but a subscriber lacks its strategy.
+    /// Subgroups are enabled, but a subscriber has no strategy.
     #[error("spec.subscribers[{0}].subGroupStrategy is required while spec.schedulingBySubGroup is true")]
     SubGroupStrategyMissing(usize),
-    /// Every subgroup is empty or wants none.
+    /// Every subgroup is empty or selects zero clusters.
     #[error("no subgroup selects any of the {0} feasible cluster(s): raise subGroupStrategy.minClusters")]
     EmptySubGroups(usize),
-    /// The profile has no plugin that divides so.
+    /// The profile lacks a plugin that the dividing strategy requires.
     #[error("this dividing strategy requires the plugin {0}, which the scheduler profile does not enable")]
     NoPlugin(Plugin),
-    /// Too many clusters do not say what room they have.
-    #[error("cannot get the free capacity of {failed} of {asked} cluster(s) (limit {limit}): {examples}")]
+    /// Too many capacity predictions failed.
+    #[error("cannot get the free capacity of {failed} of {queried} cluster(s) (limit {limit}): {examples}")]
     Prediction {
-        /// How many do not.
         failed: usize,
-        /// How many were asked.
-        asked: usize,
-        /// How many would be put up with.
+        queried: usize,
+        /// The number of failures that are tolerated.
         limit: usize,
-        /// The first few, with their reasons.
+        /// The first few failures, with their reasons.
         examples: String,
     },
 }
 
 impl Failure {
-    /// Whether trying again later may help; the others wait for a change of the Subscription or of the configuration.
-    pub fn may_pass(&self) -> bool {
+    /// Returns whether a retry may succeed. Other failures require a change of the Subscription or the configuration.
+    pub fn is_retryable(&self) -> bool {
         match self {
             Self::NoClusters | Self::EmptySubGroups(_) | Self::Prediction { .. } => true,
             Self::SubGroupStrategyMissing(_) | Self::NoPlugin(_) => false,
@@ -168,12 +161,12 @@ impl Failure {
     }
 }
 
-/// No cluster fits. Its text is what events say.
+/// The error when no cluster fits. Its text is the event message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FitError {
-    /// How many clusters there are.
+    /// The number of clusters.
     pub total: usize,
-    /// Each reason with the number of clusters it holds for.
+    /// The number of clusters rejected for each reason.
     pub reasons: BTreeMap<String, usize>,
 }
 
@@ -195,44 +188,38 @@ impl fmt::Display for FitError {
 
 impl std::error::Error for FitError {}
 
-/// What was found about one cluster.
+/// The scheduler's verdict on one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// It is being deleted.
     Deleting,
     /// No subscriber's affinity matches its labels.
     Unmatched,
-    /// There are so many candidates that this one was not looked at.
+    /// The cluster was outside the sample of candidates.
     Unsampled,
-    /// It was not ready, and replicas do not come back yet.
-    Unsteady,
-    /// A filter said no.
-    Rejected {
-        /// Which one.
-        plugin: Plugin,
-        /// Why.
-        reason: String,
-    },
-    /// It would do.
+    /// The cluster has not been ready again for long enough to get replicas back.
+    Unstable,
+    /// A filter rejected the cluster.
+    Rejected { plugin: Plugin, reason: String },
+    /// The cluster passed all filters.
     Feasible {
-        /// Each plugin's opinion.
         scores: Vec<PluginScore>,
-        /// Their weighted sum.
+        /// The weighted sum of the scores.
         total: i64,
-        /// Whether it was taken.
+        /// Whether the cluster was selected.
         chosen: bool,
-        /// The taint that would keep the Subscription off if it were not there already.
+        /// The taint that would repel the Subscription if it were not already bound.
         kept_despite: Option<Taint>,
     },
 }
 
 impl Verdict {
-    /// Why the cluster is no choice, in the words of the fit error; `None` if it is one.
+    /// Returns why the cluster is infeasible, as worded in a [`FitError`], or `None` if it was not rejected.
     pub fn reason(&self) -> Option<String> {
         match self {
             Self::Deleting => Some("cluster(s) were being deleted".to_owned()),
             Self::Unmatched => Some("cluster(s) didn't match any subscriber's clusterAffinity".to_owned()),
-            Self::Unsteady => Some("cluster(s) were not ready for long enough".to_owned()),
+            Self::Unstable => Some("cluster(s) were not ready for long enough".to_owned()),
             Self::Rejected { reason, .. } => Some(reason.clone()),
             Self::Unsampled | Self::Feasible { .. } => None,
         }
@@ -242,10 +229,8 @@ impl Verdict {
 /// One plugin's score of one cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PluginScore {
-    /// Which plugin.
     pub plugin: Plugin,
-    /// On the scale of 0 to 100.
+    /// From 0 to 100.
     pub score: i64,
-    /// What it is multiplied by.
     pub weight: i64,
 }

@@ -1,9 +1,9 @@
-//! Splitting replicas over clusters.
+//! Divides replicas among clusters.
 
-/// Splits `desired` by weight: each cluster gets its floor, the rest goes one each to the heaviest.
+/// Divides `desired` by weight. Each share is rounded down, and the remainder goes to the heaviest clusters, one each.
+/// For example, 6 replicas by 2:1:0:2 are 2 + 1 + 0 + 2 with 1 left, giving 3 + 1 + 0 + 2.
 ///
-/// Equal weights keep the given order, so callers pass clusters in the order of their keys. With no weight at all
-/// nothing is split and the answer is empty.
+/// Ties keep the given order, so callers pass clusters in key order. The result is empty if all weights are zero.
 pub fn by_weight(desired: u32, weights: &[u64]) -> Vec<u32> {
     let total: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
     if total == 0 {
@@ -21,16 +21,16 @@ pub fn by_weight(desired: u32, weights: &[u64]) -> Vec<u32> {
     shares
 }
 
-/// Splits `desired` by weight where some clusters can have a certain number at most: what they cannot have goes to the
-/// others. `None` if those have no weight.
+/// Divides `desired` by weight with optional per-cluster caps, redistributing the excess: 10 by 1:1 with the second
+/// capped at 3 gives 7 + 3. Returns `None` if no uncapped cluster has a weight.
 pub fn by_weight_up_to(desired: u32, weights: &[u64], caps: &[Option<u32>]) -> Option<Vec<u32>> {
     let mut fixed: Vec<Option<u32>> = vec![None; weights.len()];
     loop {
         let taken: u64 = fixed.iter().flatten().map(|share| u64::from(*share)).sum();
         let rest = u32::try_from(u64::from(desired).checked_sub(taken)?).ok()?;
-        let open = |(weight, fixed): (&u64, &Option<u32>)| if fixed.is_none() { *weight } else { 0 };
-        let open: Vec<u64> = weights.iter().zip(&fixed).map(open).collect();
-        let mut shares = by_weight(rest, &open);
+        let uncapped = |(weight, fixed): (&u64, &Option<u32>)| if fixed.is_none() { *weight } else { 0 };
+        let uncapped: Vec<u64> = weights.iter().zip(&fixed).map(uncapped).collect();
+        let mut shares = by_weight(rest, &uncapped);
         if shares.is_empty() {
             if rest > 0 {
                 return None;
@@ -45,31 +45,34 @@ pub fn by_weight_up_to(desired: u32, weights: &[u64], caps: &[Option<u32>]) -> O
             }
         }
         if is_within {
-            let of = |(fixed, share): (&Option<u32>, &u32)| fixed.unwrap_or(*share);
-            return Some(fixed.iter().zip(&shares).map(of).collect());
+            let final_share = |(fixed, share): (&Option<u32>, &u32)| fixed.unwrap_or(*share);
+            return Some(fixed.iter().zip(&shares).map(final_share).collect());
         }
     }
 }
 
-/// Splits a change in proportion to the room of each cluster, or to what each has if the change takes replicas away.
+/// Divides a change in proportion to each cluster's free capacity or, for a scale-down, its current replicas.
 ///
-/// Each gets its share rounded towards zero, the rest goes one each to the largest fractions; equal ones keep the given
-/// order, so callers pass clusters in the order of their keys. A change that is larger than the whole room fills the
-/// room and is short by the rest.
-pub fn by_capacity(change: i64, room: &[u32]) -> Vec<i64> {
-    let total: i64 = room.iter().map(|room| i64::from(*room)).sum();
+/// Each share is rounded towards zero, and the remainder goes to the largest fractions, one each: +2 by 3:6:9 gives 0 +
+/// 1 + 1. Ties keep the given order, so callers pass clusters in key order. A change that exceeds the total capacity is
+/// limited to it.
+pub fn by_capacity(change: i64, capacities: &[u32]) -> Vec<i64> {
+    let total: i64 = capacities.iter().map(|capacities| i64::from(*capacities)).sum();
     if change.unsigned_abs() >= total.unsigned_abs() {
-        return room
+        return capacities
             .iter()
-            .map(|room| i64::from(*room) * change.signum())
+            .map(|capacities| i64::from(*capacities) * change.signum())
             .collect();
     }
     let (change, total) = (i128::from(change), i128::from(total));
-    let exact: Vec<i128> = room.iter().map(|room| i128::from(*room) * change).collect();
+    let exact: Vec<i128> = capacities
+        .iter()
+        .map(|capacities| i128::from(*capacities) * change)
+        .collect();
     let share = |exact: &i128| i64::try_from(exact / total).expect("a share is at most the whole change");
     let mut shares: Vec<i64> = exact.iter().map(share).collect();
     let rest = change - shares.iter().map(|share| i128::from(*share)).sum::<i128>();
-    let mut order: Vec<usize> = (0..room.len()).collect();
+    let mut order: Vec<usize> = (0..capacities.len()).collect();
     order.sort_by_key(|index| std::cmp::Reverse((exact[*index] % total).abs()));
     let rest_count = usize::try_from(rest.abs()).expect("the rest is less than the number of clusters");
     for index in order.into_iter().take(rest_count) {
@@ -78,7 +81,7 @@ pub fn by_capacity(change: i64, room: &[u32]) -> Vec<i64> {
     shares
 }
 
-/// Indices by descending weight; equal weights in their given order.
+/// Returns the indexes by descending weight, keeping the order of ties.
 pub fn heaviest_first(weights: &[u64]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..weights.len()).collect();
     order.sort_by_key(|index| std::cmp::Reverse(weights[*index]));
@@ -108,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn divides_by_weight_where_some_can_have_no_more() {
+    fn divides_by_weight_with_caps() {
         type Row<'a> = (u32, &'a [u64], &'a [Option<u32>], Option<&'a [u32]>);
         let table: [Row<'_>; 8] = [
             (10, &[1, 1], &[None, None], Some(&[5, 5])),
@@ -121,8 +124,8 @@ mod tests {
             (0, &[1, 1], &[Some(0), Some(0)], Some(&[0, 0])),
         ];
         for (desired, weights, caps, expected) in table {
-            let got = by_weight_up_to(desired, weights, caps);
-            assert_eq!(got.as_deref(), expected, "{weights:?} {caps:?}");
+            let actual = by_weight_up_to(desired, weights, caps);
+            assert_eq!(actual.as_deref(), expected, "{weights:?} {caps:?}");
         }
     }
 
@@ -139,20 +142,20 @@ mod tests {
             ("no change", 0, &[3, 6], &[0, 0]),
             ("nowhere", 3, &[], &[]),
         ];
-        for (row, change, room, expected) in table {
-            assert_eq!(by_capacity(change, room), expected, "{row}");
+        for (row, change, capacities, expected) in table {
+            assert_eq!(by_capacity(change, capacities), expected, "{row}");
         }
     }
 
     proptest! {
         #[test]
-        fn fills_no_cluster_beyond_its_room(
-            change in -5_000_000_000_i64..5_000_000_000, room in proptest::collection::vec(any::<u32>(), 0..20)
+        fn never_exceeds_a_clusters_capacity(
+            change in -5_000_000_000_i64..5_000_000_000, capacities in proptest::collection::vec(any::<u32>(), 0..20)
         ) {
-            let total: i64 = room.iter().map(|room| i64::from(*room)).sum();
-            let shares = by_capacity(change, &room);
+            let total: i64 = capacities.iter().map(|capacities| i64::from(*capacities)).sum();
+            let shares = by_capacity(change, &capacities);
             prop_assert_eq!(shares.iter().sum::<i64>(), change.clamp(-total, total));
-            prop_assert!(shares.iter().zip(&room).all(|(share, room)| share.unsigned_abs() <= u64::from(*room)));
+            prop_assert!(shares.iter().zip(&capacities).all(|(share, capacities)| share.unsigned_abs() <= u64::from(*capacities)));
         }
 
         #[test]

@@ -1,8 +1,8 @@
-//! The plugin DynamicAssigner: replicas go where there is room, and stay where they are.
+//! The DynamicAssigner plugin: new replicas go where there is capacity, and existing ones stay in place.
 //!
-//! Only the difference to what is wanted is divided: more replicas by the clusters' room, fewer by what each has. So a
-//! cluster never loses replicas because another one has come.
-//! What a silent cluster has counts as missing, but is taken away only as far as it finds room elsewhere.
+//! Only the difference from the desired count is divided: a scale-up by free capacity, a scale-down by current
+//! replicas. So a cluster never loses replicas because another one joined. A lost cluster's replicas count as missing,
+//! but are removed from it only to the extent that they fit elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,80 +10,80 @@ use crate::divide;
 use crate::model::{ClusterKey, Inventory};
 use crate::shares::Shares;
 
-/// What came of a division.
+/// The result of a dynamic division.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assigned<'a> {
-    /// Who has what from now on.
     pub shares: Shares<'a>,
-    /// For each feed key how many replicas found no room; none where all did.
-    pub short: BTreeMap<String, u32>,
+    /// The number of replicas that did not fit, by feed key. Fully scheduled feeds have no entry.
+    pub unscheduled: BTreeMap<String, u32>,
 }
 
-/// Whether any feed wants more replicas than it has: only then does it matter how much room there is.
-pub fn needs_room(held: &Shares<'_>, inventory: &Inventory) -> bool {
-    let lacks = |feed: &crate::model::Wanted| missing(held, &feed.feed.key(), feed.desired) > 0;
+/// Returns whether any feed has fewer replicas than desired, which is the only case that needs predictions.
+pub fn needs_capacity(current: &Shares<'_>, inventory: &Inventory) -> bool {
+    let lacks = |feed: &crate::model::InventoryFeed| missing(current, &feed.feed.key(), feed.desired) > 0;
     inventory.feeds.iter().any(lacks)
 }
 
-fn missing(held: &Shares<'_>, feed: &str, desired: Option<u32>) -> i64 {
-    desired.map_or(0, |desired| i64::from(desired) - held.total(feed))
+fn missing(current: &Shares<'_>, feed: &str, desired: Option<u32>) -> i64 {
+    desired.map_or(0, |desired| i64::from(desired) - current.total(feed))
 }
 
-/// What each cluster has of a feed.
-fn present(shares: &Shares<'_>, feed: &str) -> Vec<u32> {
+/// Returns each cluster's replicas of a feed.
+fn replicas_of(shares: &Shares<'_>, feed: &str) -> Vec<u32> {
     let number = |n: &i64| u32::try_from(*n).unwrap_or(0);
-    shares.of(feed).into_iter().flatten().map(number).collect()
+    shares.get(feed).into_iter().flatten().map(number).collect()
 }
 
-/// A cluster that missing replicas can go to, and its room; what is not known is none.
+/// A cluster that can take missing replicas, and its capacity for each feed. Unknown capacity counts as zero.
 pub type Candidate<'a> = (&'a ClusterKey, &'a [Option<u32>]);
 
-/// Divides what is missing among the candidates, and takes away what is too much.
+/// Divides missing replicas among the candidates and removes surplus ones.
 ///
-/// `held` is what clusters have and keep. Candidates come in the order of their keys.
-pub fn assign<'a>(held: Shares<'a>, inventory: &Inventory, candidates: &[Candidate<'a>]) -> Assigned<'a> {
+/// `current` holds the replicas that clusters keep. The candidates must be in key order.
+pub fn assign<'a>(current: Shares<'a>, inventory: &Inventory, candidates: &[Candidate<'a>]) -> Assigned<'a> {
     let keys: Vec<&ClusterKey> = candidates.iter().map(|(key, _)| *key).collect();
-    let is_new = held.clusters().is_empty();
-    let mut shares = held;
-    let mut short = BTreeMap::new();
-    for (index, wanted) in inventory.feeds.iter().enumerate() {
-        let key = wanted.feed.key();
-        if wanted.desired.is_none() {
-            shares.add_whole(&key);
+    let is_new = current.clusters().is_empty();
+    let mut shares = current;
+    let mut unscheduled = BTreeMap::new();
+    for (index, entry) in inventory.feeds.iter().enumerate() {
+        let key = entry.feed.key();
+        if entry.desired.is_none() {
+            shares.add_undivided(&key);
             continue;
         }
-        let missing = missing(&shares, &key, wanted.desired);
-        if missing > 0 || shares.of(&key).is_none() {
-            let room_of = |(_, room): &Candidate<'_>| room.get(index).copied().flatten().unwrap_or(0);
-            let room: Vec<u32> = candidates.iter().map(room_of).collect();
-            let changes = divide::by_capacity(missing, &room);
+        let missing = missing(&shares, &key, entry.desired);
+        if missing > 0 || shares.get(&key).is_none() {
+            let capacity_of =
+                |(_, capacity): &Candidate<'_>| capacity.get(index).copied().flatten().unwrap_or(0);
+            let capacity: Vec<u32> = candidates.iter().map(capacity_of).collect();
+            let changes = divide::by_capacity(missing, &capacity);
             shares.add(&key, &keys, &changes);
             let rest = missing - changes.iter().sum::<i64>();
             if let Some(rest) = u32::try_from(rest).ok().filter(|rest| *rest > 0) {
-                short.insert(key, rest);
+                unscheduled.insert(key, rest);
             }
         } else if missing < 0 {
-            let present = present(&shares, &key);
+            let replicas_of = replicas_of(&shares, &key);
             let clusters = shares.clusters().to_vec();
-            shares.add(&key, &clusters, &divide::by_capacity(missing, &present));
+            shares.add(&key, &clusters, &divide::by_capacity(missing, &replicas_of));
         }
     }
     if is_new {
-        // Whatever is not divided goes to all of them.
+        // Undivided feeds go to all candidates.
         shares.add_clusters(&keys);
     }
-    let feeds: BTreeSet<String> = inventory.feeds.iter().map(|wanted| wanted.feed.key()).collect();
+    let feeds: BTreeSet<String> = inventory.feeds.iter().map(|entry| entry.feed.key()).collect();
     shares.retain_feeds(|feed| feeds.contains(feed));
-    Assigned { shares, short }
+    Assigned { shares, unscheduled }
 }
 
-/// Leaves with silent clusters what found no room elsewhere: the last copy goes only where there is another.
-pub fn leave_behind<'a>(assigned: &mut Assigned<'a>, silent: &Shares<'a>) {
-    for (feed, short) in &assigned.short {
-        let left = divide::by_capacity(i64::from(*short), &present(silent, feed));
-        let left = silent.clusters().iter().copied().zip(left);
-        let (clusters, left): (Vec<_>, Vec<_>) = left.filter(|(_, left)| *left > 0).unzip();
-        assigned.shares.add(feed, &clusters, &left);
+/// Leaves the replicas that did not fit elsewhere on the lost clusters, so that none is removed without a replacement.
+pub fn keep_on_lost<'a>(assigned: &mut Assigned<'a>, lost: &Shares<'a>) {
+    for (feed, unscheduled) in &assigned.unscheduled {
+        let kept = divide::by_capacity(i64::from(*unscheduled), &replicas_of(lost, feed));
+        let kept = lost.clusters().iter().copied().zip(kept);
+        let (clusters, kept): (Vec<_>, Vec<_>) = kept.filter(|(_, kept)| *kept > 0).unzip();
+        assigned.shares.add(feed, &clusters, &kept);
     }
 }
 
@@ -98,7 +98,7 @@ mod tests {
         Box::leak(Box::new(ClusterKey::new("ns", name)))
     }
 
-    /// `f1 8 | f2 | f3 3`: what each feed wants.
+    /// Parses each feed's desired replicas from `f1 8 | f2 | f3 3`.
     fn inventory(text: &str) -> Inventory {
         let feed = |part: &str| {
             let (name, desired) = part.trim().split_once(' ').unwrap_or((part.trim(), ""));
@@ -113,7 +113,7 @@ mod tests {
         format!("v1/F/{name}")
     }
 
-    /// `c1 c2 c3 | f1 1 3 0 | f2`.
+    /// Parses `c1 c2 c3 | f1 1 3 0 | f2`.
     fn shares(text: &str) -> Shares<'static> {
         let mut parts = text.split('|');
         let clusters = parts.next().unwrap().split_whitespace().map(key).collect();
@@ -126,16 +126,19 @@ mod tests {
         Shares::new(clusters, lists)
     }
 
-    /// The candidates' names; for each feed the room in each of them.
-    fn candidates(names: &str, rooms: &[&[u32]]) -> Vec<Candidate<'static>> {
-        let room = |cluster: usize| {
-            let room: Vec<Option<u32>> = rooms.iter().map(|room| room.get(cluster).copied()).collect();
-            &*room.leak()
+    /// Returns the named candidates, given each feed's capacity in each of them.
+    fn candidates(names: &str, capacities: &[&[u32]]) -> Vec<Candidate<'static>> {
+        let capacity = |cluster: usize| {
+            let capacity: Vec<Option<u32>> = capacities
+                .iter()
+                .map(|capacity| capacity.get(cluster).copied())
+                .collect();
+            &*capacity.leak()
         };
         names
             .split(' ')
             .enumerate()
-            .map(|(index, name)| (key(name), room(index)))
+            .map(|(index, name)| (key(name), capacity(index)))
             .collect()
     }
 
@@ -143,9 +146,9 @@ mod tests {
     fn changes_an_existing_binding() {
         const HELD: &str = "c1 c2 c3 | f1 1 3 0 | f2 | f3 1 1 1";
         const TENS: &[u32] = &[10, 10, 10];
-        let rooms: [&[u32]; 4] = [TENS, &[], &[10, 20, 30], &[]];
+        let capacities: [&[u32]; 4] = [TENS, &[], &[10, 20, 30], &[]];
         let (all, moved) = ("c1 c2 c3", "c1 c2 c4");
-        for (row, wanted, names, expected) in [
+        for (row, feeds, names, expected) in [
             (
                 "D8",
                 "f1 8 | f2 | f3 3",
@@ -190,9 +193,9 @@ mod tests {
                 "c1 c2 c3 | f1 1 3 0 | f2 | f3 1 1 1 | f4",
             ),
         ] {
-            let assigned = assign(shares(HELD), &inventory(wanted), &candidates(names, &rooms));
+            let assigned = assign(shares(HELD), &inventory(feeds), &candidates(names, &capacities));
             assert_eq!(assigned.shares, shares(expected), "{row}");
-            assert_eq!(assigned.short, BTreeMap::new(), "{row}");
+            assert_eq!(assigned.unscheduled, BTreeMap::new(), "{row}");
         }
     }
 
@@ -204,74 +207,74 @@ mod tests {
             &candidates("c1 c2", &[&[1, 2], &[], &[9, 9]]),
         );
         assert_eq!(assigned.shares, shares("c1 c2 | f1 1 2 | f2 | f3 5 4"));
-        assert_eq!(assigned.short, BTreeMap::from([(feed_key("f1"), 3)]));
-        let whole = assign(
+        assert_eq!(assigned.unscheduled, BTreeMap::from([(feed_key("f1"), 3)]));
+        let undivided = assign(
             Shares::default(),
             &inventory("f1 | f2"),
             &candidates("c1 c2", &[]),
         );
         assert_eq!(
-            whole.shares,
+            undivided.shares,
             shares("c1 c2 | f1 | f2"),
             "what is not divided needs no room"
         );
     }
 
     #[test]
-    fn forgets_feeds_that_are_gone_and_divides_none_as_whole() {
+    fn drops_removed_feeds_and_writes_explicit_zeros() {
         let assigned = assign(
             shares("c1 | f1 2 | f9 3"),
             &inventory("f1 2 | f2 0"),
             &candidates("c1", &[&[5], &[5]]),
         );
         assert_eq!(assigned.shares, shares("c1 | f1 2 | f2 0"));
-        let nowhere = assign(shares("c1 | f1 2"), &inventory("f1 2 | f2 4"), &[]);
+        let without_candidates = assign(shares("c1 | f1 2"), &inventory("f1 2 | f2 4"), &[]);
         assert_eq!(
-            nowhere.shares,
+            without_candidates.shares,
             shares("c1 | f1 2 | f2 0"),
             "an empty list would send the whole count"
         );
     }
 
     #[test]
-    fn asks_for_room_only_when_replicas_are_missing() {
-        let held = shares("c1 | f1 2");
-        for (wanted, expected) in [
+    fn needs_capacity_only_when_replicas_are_missing() {
+        let current = shares("c1 | f1 2");
+        for (feeds, expected) in [
             ("f1 2", false),
             ("f1 1", false),
             ("f1 3", true),
             ("f1 2 | f2", false),
             ("f1 2 | f2 1", true),
         ] {
-            assert_eq!(needs_room(&held, &inventory(wanted)), expected, "{wanted}");
+            assert_eq!(needs_capacity(&current, &inventory(feeds)), expected, "{feeds}");
         }
     }
 
     proptest! {
-        /// A silent cluster loses no replica that has no other place, and nobody gets more than is wanted.
+        /// A lost cluster keeps the replicas that do not fit elsewhere, and the total never exceeds the desired count.
         #[test]
-        fn loses_no_copy_without_another(there in 0_u32..50, silent in 0_u32..50, room in 0_u32..50, desired in 0_u32..200) {
+        fn loses_no_copy_without_another(on_ready in 0_u32..50, lost in 0_u32..50, capacity in 0_u32..50, desired in 0_u32..200) {
             let inventory = inventory(&format!("f1 {desired}"));
-            let candidates = candidates("c1", &[&[room]]);
-            let mut assigned = assign(shares(&format!("c1 | f1 {there}")), &inventory, &candidates);
-            leave_behind(&mut assigned, &shares(&format!("c2 | f1 {silent}")));
+            let candidates = candidates("c1", &[&[capacity]]);
+            let mut assigned = assign(shares(&format!("c1 | f1 {on_ready}")), &inventory, &candidates);
+            keep_on_lost(&mut assigned, &shares(&format!("c2 | f1 {lost}")));
             let total = assigned.shares.total(&feed_key("f1"));
-            prop_assert!(total >= i64::from(desired.min(there + silent)));
+            prop_assert!(total >= i64::from(desired.min(on_ready + lost)));
             prop_assert!(total <= i64::from(desired));
         }
 
-        /// Nobody gets more than there is room for, all that is wanted and fits is there, and doing it again changes nothing.
+        /// No capacity is exceeded, all desired replicas that fit are placed, and assigning again changes nothing.
         #[test]
-        fn places_what_fits_and_settles(
-            present in proptest::collection::vec(0_i64..50, 3), room in proptest::collection::vec(0_u32..50, 3), desired in 0_u32..200
+        fn places_what_fits_and_is_idempotent(
+            replicas_of in proptest::collection::vec(0_i64..50, 3), capacity in proptest::collection::vec(0_u32..50, 3), desired in 0_u32..200
         ) {
-            let held = Shares::new(["c1", "c2", "c3"].map(key).to_vec(), BTreeMap::from([(feed_key("f1"), present.clone())]));
-            let before = held.total(&feed_key("f1"));
+            let current = Shares::new(["c1", "c2", "c3"].map(key).to_vec(), BTreeMap::from([(feed_key("f1"), replicas_of.clone())]));
+            let before = current.total(&feed_key("f1"));
             let inventory = inventory(&format!("f1 {desired}"));
-            let candidates = candidates("c1 c2 c3", &[&room]);
-            let first = assign(held, &inventory, &candidates);
-            let most = before + i64::from(room.iter().sum::<u32>());
-            prop_assert_eq!(first.shares.total(&feed_key("f1")), i64::from(desired).min(most.max(before)));
+            let candidates = candidates("c1 c2 c3", &[&capacity]);
+            let first = assign(current, &inventory, &candidates);
+            let limit = before + i64::from(capacity.iter().sum::<u32>());
+            prop_assert_eq!(first.shares.total(&feed_key("f1")), i64::from(desired).min(limit.max(before)));
             let full: Vec<Candidate<'_>> = candidates.iter().map(|(key, _)| (*key, [Some(0)].as_slice())).collect();
             let again = assign(first.shares.clone(), &inventory, &full);
             prop_assert_eq!(again.shares, first.shares);

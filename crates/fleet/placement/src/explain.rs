@@ -1,4 +1,4 @@
-//! A decision in words: for each cluster whether a Subscription goes there, why, and what would have to change.
+//! Explains a decision: whether each cluster was selected, why, and what would change that.
 
 use std::collections::BTreeMap;
 
@@ -9,94 +9,99 @@ use crate::decision::{Placement, PluginScore, Snapshot, Verdict};
 use crate::model::{Cluster, ClusterKey, Subscription};
 use crate::taints;
 
-/// What a Subscription and one cluster have to do with each other.
+/// The explanation for one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Row {
-    /// The cluster.
+pub struct ClusterExplanation {
     pub cluster: ClusterKey,
-    /// Whether it is bound to it now.
+    /// Whether the Subscription is currently bound to the cluster.
     pub bound: bool,
     /// One word for the verdict: `chosen`, `fits`, `rejected`, `unmatched`, `leaving` or `skipped`.
     pub verdict: &'static str,
-    /// Why, empty if there is nothing to say.
-    pub why: String,
-    /// What would have to change for another verdict, empty if nothing would.
+    /// The reason for the verdict, which may be empty.
+    pub message: String,
+    /// What would change the verdict, which may be empty.
     pub remedy: String,
-    /// Each scoring plugin's opinion of a cluster that fits.
+    /// Each scoring plugin's score, if the cluster is feasible.
     pub scores: Vec<PluginScore>,
-    /// Their weighted sum.
+    /// The weighted sum of the scores.
     pub total: Option<i64>,
-    /// How many replicas more of each divided feed the cluster has room for, if it was asked.
-    pub room: BTreeMap<String, u32>,
+    /// How many more replicas of each divided feed fit in the cluster, if a prediction was made.
+    pub capacity: BTreeMap<String, u32>,
 }
 
-/// A row for each cluster that a decision looked at, in the order of their keys.
-pub fn explain(snapshot: &Snapshot<'_>, placement: &Placement<'_>) -> Vec<Row> {
+/// Returns an explanation for each cluster in a decision, in key order.
+pub fn explain(snapshot: &Snapshot<'_>, placement: &Placement<'_>) -> Vec<ClusterExplanation> {
     let subscription = snapshot.subscription;
     placement
         .verdicts
         .iter()
         .map(|(key, verdict)| {
-            let mut row = Row {
+            let mut explanation = ClusterExplanation {
                 cluster: key.clone(),
                 bound: subscription.bound.contains(key),
                 verdict: "",
-                why: String::new(),
+                message: String::new(),
                 remedy: String::new(),
                 scores: Vec::new(),
                 total: None,
-                room: BTreeMap::new(),
+                capacity: BTreeMap::new(),
             };
             if let Some(cluster) = snapshot.clusters.get(key) {
-                describe(subscription, cluster, verdict, &mut row);
+                describe(subscription, cluster, verdict, &mut explanation);
             }
             match (snapshot.predictions.get(key), snapshot.inventory) {
-                (Some(Ok(room)), Some(inventory)) => {
+                (Some(Ok(capacity)), Some(inventory)) => {
                     let divided = inventory
                         .feeds
                         .iter()
-                        .zip(room)
+                        .zip(capacity)
                         .filter(|(feed, _)| feed.desired.is_some());
-                    let told = divided.map(|(feed, room)| (feed.feed.key(), room.unwrap_or(0)));
-                    row.room = told.collect();
+                    let by_feed = divided.map(|(feed, capacity)| (feed.feed.key(), capacity.unwrap_or(0)));
+                    explanation.capacity = by_feed.collect();
                 }
-                (Some(Err(why)), _) => {
-                    row.why = format!("{}: {why}", Plugin::Predictor.name());
-                    row.remedy = "check the cluster's predictor, or divide by weight".to_owned();
+                (Some(Err(message)), _) => {
+                    explanation.message = format!("{}: {message}", Plugin::Predictor.name());
+                    explanation.remedy = "check the cluster's predictor, or divide by weight".to_owned();
                 }
                 (Some(Ok(_)) | None, _) => {}
             }
-            row
+            explanation
         })
         .collect()
 }
 
-fn describe(subscription: &Subscription, cluster: &Cluster, verdict: &Verdict, row: &mut Row) {
+fn describe(
+    subscription: &Subscription,
+    cluster: &Cluster,
+    verdict: &Verdict,
+    explanation: &mut ClusterExplanation,
+) {
     match verdict {
         Verdict::Deleting => {
-            row.verdict = "leaving";
-            row.why = "the cluster is being removed from the fleet".to_owned();
+            explanation.verdict = "leaving";
+            explanation.message = "the cluster is being removed from the fleet".to_owned();
         }
         Verdict::Unmatched => {
-            row.verdict = "unmatched";
-            (row.why, row.remedy) = nearest(subscription, cluster);
+            explanation.verdict = "unmatched";
+            (explanation.message, explanation.remedy) = closest_mismatch(subscription, cluster);
         }
         Verdict::Unsampled => {
-            row.verdict = "skipped";
-            row.why = "enough other feasible clusters were found".to_owned();
-            row.remedy = "raise the scheduler's percentageOfClustersToScore".to_owned();
+            explanation.verdict = "skipped";
+            explanation.message = "enough other feasible clusters were found".to_owned();
+            explanation.remedy = "raise the scheduler's percentageOfClustersToScore".to_owned();
         }
-        Verdict::Unsteady => {
-            row.verdict = "skipped";
-            row.why = "the cluster is ready again, but not for long enough to get replicas back".to_owned();
-            row.remedy = "wait until it is stable".to_owned();
+        Verdict::Unstable => {
+            explanation.verdict = "skipped";
+            explanation.message =
+                "the cluster is ready again, but not for long enough to get replicas back".to_owned();
+            explanation.remedy = "wait until it is stable".to_owned();
         }
         Verdict::Rejected { plugin, reason } => {
-            row.verdict = "rejected";
-            let words = reason.trim_start_matches("cluster(s) ");
-            row.why = format!("{}: {words}", plugin.name());
+            explanation.verdict = "rejected";
+            let text = reason.trim_start_matches("cluster(s) ");
+            explanation.message = format!("{}: {text}", plugin.name());
             if *plugin == Plugin::TaintToleration {
-                row.remedy = tolerate(subscription, cluster);
+                explanation.remedy = taint_remedy(subscription, cluster);
             }
         }
         Verdict::Feasible {
@@ -105,38 +110,41 @@ fn describe(subscription: &Subscription, cluster: &Cluster, verdict: &Verdict, r
             chosen,
             kept_despite,
         } => {
-            row.verdict = if *chosen { "chosen" } else { "fits" };
-            row.scores.clone_from(scores);
-            row.total = Some(*total);
+            explanation.verdict = if *chosen { "chosen" } else { "fits" };
+            explanation.scores.clone_from(scores);
+            explanation.total = Some(*total);
             if kept_despite.as_ref().is_some_and(taints::Taint::is_cordon) {
-                row.why = "the cluster is cordoned: it stays bound, and gets no more replicas".to_owned();
+                explanation.message =
+                    "the cluster is cordoned: it stays bound, and gets no more replicas".to_owned();
             } else if let Some(taint) = kept_despite {
-                row.why = format!("it stays bound, although the cluster now has the taint {taint}");
+                explanation.message =
+                    format!("it stays bound, although the cluster now has the taint {taint}");
             } else if !chosen && subscription.by_sub_group {
-                row.why = "the matching subgroups are filled by clusters with higher scores".to_owned();
-                row.remedy = "raise subGroupStrategy.minClusters".to_owned();
+                explanation.message =
+                    "the matching subgroups are filled by clusters with higher scores".to_owned();
+                explanation.remedy = "raise subGroupStrategy.minClusters".to_owned();
             }
         }
     }
 }
 
-/// The terms of the subscriber that is nearest to matching, that do not hold.
-fn nearest(subscription: &Subscription, cluster: &Cluster) -> (String, String) {
-    let have = |key: &str| cluster.labels.get(key).map(String::as_str);
+/// Returns the reason and remedy for an unmatched cluster, from the subscriber with the fewest unmet terms.
+fn closest_mismatch(subscription: &Subscription, cluster: &Cluster) -> (String, String) {
+    let label = |key: &str| cluster.labels.get(key).map(String::as_str);
     let missing = |affinity: &machinery::selector::LabelSelector| -> Vec<String> {
         let terms = affinity.requirements().iter();
         terms
-            .filter(|term| !term.matches(have(term.key())))
+            .filter(|term| !term.matches(label(term.key())))
             .map(ToString::to_string)
             .collect()
     };
     let subscribers = subscription.subscribers.iter().enumerate();
-    let nearest = subscribers
+    let closest_mismatch = subscribers
         .map(|(index, subscriber)| (index, missing(&subscriber.affinity)))
-        // One without terms that selects nothing has no affinity at all.
+        // A subscriber that does not match but has no unmet terms has no affinity.
         .filter(|(_, missing)| !missing.is_empty())
         .min_by_key(|(_, missing)| missing.len());
-    let Some((index, missing)) = nearest else {
+    let Some((index, missing)) = closest_mismatch else {
         return (
             "no subscriber has a clusterAffinity".to_owned(),
             "set clusterAffinity in one of spec.subscribers".to_owned(),
@@ -144,17 +152,17 @@ fn nearest(subscription: &Subscription, cluster: &Cluster) -> (String, String) {
     };
     let terms = missing.join(",");
     let keys = subscription.subscribers[index].affinity.requirements().iter();
-    let failing: Vec<_> = keys.filter(|term| !term.matches(have(term.key()))).collect();
-    let said: Vec<String> = failing
+    let failing: Vec<_> = keys.filter(|term| !term.matches(label(term.key()))).collect();
+    let actual: Vec<String> = failing
         .iter()
-        .map(|term| match have(term.key()) {
+        .map(|term| match label(term.key()) {
             Some(value) => format!("{}={value}", term.key()),
             None => format!("no {}", term.key()),
         })
         .collect();
-    let why = format!(
+    let message = format!(
         "subscribers[{index}] requires {terms}, but the cluster has {}",
-        said.join(", ")
+        actual.join(", ")
     );
     let identity = [labels::CLUSTER_ID, labels::CLUSTER_NAME];
     let remedy = if failing.iter().any(|term| identity.contains(&term.key())) {
@@ -162,26 +170,27 @@ fn nearest(subscription: &Subscription, cluster: &Cluster) -> (String, String) {
     } else {
         format!("label the cluster to match {terms}, or change the subscriber")
     };
-    (why, remedy)
+    (message, remedy)
 }
 
-/// What keeps a Subscription off because of taints, all of them at once.
-fn tolerate(subscription: &Subscription, cluster: &Cluster) -> String {
+/// Returns the remedy for all taints that repel a Subscription.
+fn taint_remedy(subscription: &Subscription, cluster: &Cluster) -> String {
     let taints = cluster
         .taints
         .iter()
-        .filter(|taint| taints::keeps_off(taint, &subscription.tolerations));
-    let (theirs, ready): (Vec<_>, Vec<_>) = taints.partition(|taint| !taint.means_not_ready());
-    let (cordons, theirs): (Vec<_>, Vec<_>) = theirs.into_iter().partition(|taint| taint.is_cordon());
+        .filter(|taint| taints::repels(taint, &subscription.tolerations));
+    let (user_taints, not_ready): (Vec<_>, Vec<_>) = taints.partition(|taint| !taint.is_not_ready());
+    let (cordons, user_taints): (Vec<_>, Vec<_>) =
+        user_taints.into_iter().partition(|taint| taint.is_cordon());
     let mut steps = Vec::new();
     if !cordons.is_empty() {
         steps.push(format!("tombolo clusters uncordon {}", cluster.key.name));
     }
-    if !ready.is_empty() {
+    if !not_ready.is_empty() {
         steps.push("wait until the cluster is ready".to_owned());
     }
-    if !theirs.is_empty() {
-        let names: Vec<String> = theirs
+    if !user_taints.is_empty() {
+        let names: Vec<String> = user_taints
             .iter()
             .map(|taint| format!("{}={}:{}", taint.key, taint.value, taint.effect))
             .collect();
@@ -206,12 +215,17 @@ mod tests {
         let clusters = clusters.iter().map(|object| Cluster::from_value(object).unwrap());
         let clusters: Fleet = clusters.collect();
         let config = Config::default();
-        let snapshot = Snapshot::of(&subscription, &clusters, config.profile("default").unwrap());
+        let snapshot = Snapshot::new(&subscription, &clusters, config.profile("default").unwrap());
         explain(&snapshot, &place(&snapshot))
             .into_iter()
-            .map(|row| {
-                let why = format!("{}|{}", row.verdict, row.why);
-                (row.cluster.name, row.bound, why, row.remedy)
+            .map(|explanation| {
+                let message = format!("{}|{}", explanation.verdict, explanation.message);
+                (
+                    explanation.cluster.name,
+                    explanation.bound,
+                    message,
+                    explanation.remedy,
+                )
             })
             .collect()
     }
@@ -221,21 +235,21 @@ mod tests {
     }
 
     #[test]
-    fn says_of_each_cluster_why_and_what_would_change_it() {
+    fn explains_each_cluster_with_a_remedy() {
         let spec = json!({"subscribers": [
             {"clusterAffinity": {"matchLabels": {"demo": "nginx", "region": "north"}}},
             {"clusterAffinity": {"matchLabels": {"demo": "nginx"}}},
         ]});
         let demo = json!({"demo": "nginx"});
         let taint = |key: &str| json!([{"key": key, "value": "x", "effect": "NoSchedule"}]);
-        let mut leaving = cluster("e", &demo, &json!([]));
-        leaving["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        let mut terminating = cluster("e", &demo, &json!([]));
+        terminating["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         let clusters = [
             cluster("a", &demo, &json!([])),
             cluster("b", &json!({"demo": "web"}), &json!([])),
             cluster("c", &json!({}), &json!([])),
             cluster("d", &demo, &taint("dedicated")),
-            leaving,
+            terminating,
             cluster("f", &demo, &taint(api::reasons::TAINT_UNSCHEDULABLE)),
             cluster("g", &demo, &taint(api::reasons::TAINT_UNSCHEDULABLE)),
         ];
@@ -283,12 +297,12 @@ mod tests {
                 "",
             ),
         ]
-        .map(|(name, bound, why, remedy)| (name.to_owned(), bound, why, remedy.to_owned()));
+        .map(|(name, bound, message, remedy)| (name.to_owned(), bound, message, remedy.to_owned()));
         assert_eq!(rows(&spec, &status, &clusters), expected);
     }
 
     #[test]
-    fn says_what_room_there_is() {
+    fn reports_predicted_capacity() {
         let feed =
             json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "desiredReplicas": 9});
         let inventory = Inventory::from_value(&json!({"spec": {"feeds": [feed]}}));
@@ -305,18 +319,18 @@ mod tests {
         let snapshot = Snapshot {
             inventory: Some(&inventory),
             predictions: &predictions,
-            ..Snapshot::of(&subscription, &clusters, config.profile("default").unwrap())
+            ..Snapshot::new(&subscription, &clusters, config.profile("default").unwrap())
         };
         let rows = explain(&snapshot, &place(&snapshot));
         assert_eq!(
-            rows[0].room,
+            rows[0].capacity,
             BTreeMap::from([("apps/v1/Deployment/web".to_owned(), 3)])
         );
-        assert_eq!(rows[1].why, "Predictor: no answer");
+        assert_eq!(rows[1].message, "Predictor: no answer");
     }
 
     #[test]
-    fn nobody_is_told_to_make_a_cluster_another() {
+    fn does_not_suggest_changing_identity_labels() {
         let affinity = json!({"matchLabels": {labels::CLUSTER_NAME: "member-1"}});
         let mut other = cluster("member-2", &json!({}), &json!([]));
         other["spec"]["clusterId"] = json!("id");

@@ -1,8 +1,8 @@
-//! Every cluster there is, with an index by labels.
+//! All clusters, indexed by label.
 //!
-//! [`Fleet::selected`] finds what a selector selects without a look at the others; for the selectors that are in use
-//! ([`Fleet::keep`]) the answer lies ready, and a change of a cluster changes only what concerns it. An index answers as
-//! a look at every cluster would: a property test holds it to that.
+//! [`Fleet::selected`] finds a selector's clusters without scanning the others. Results for selectors in use
+//! ([`Fleet::cache_selector`]) are cached and updated incrementally when a cluster changes. A property test checks the
+//! index against a full scan.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -13,60 +13,59 @@ use machinery::selector::{LabelOp, LabelRequirement, LabelSelector};
 
 use crate::model::{Cluster, ClusterKey, selects};
 
-/// A cluster's place in the index, its own as long as it is there.
+/// A cluster's slot in the index, which is stable while the cluster exists.
 pub(crate) type Slot = u32;
 
-/// The clusters, in the order of their keys.
+/// The clusters, in key order.
 #[derive(Debug, Clone, Default)]
 pub struct Fleet {
     slots: Vec<Option<Arc<Cluster>>>,
     free: Vec<Slot>,
-    /// What ties are broken by.
+    /// The order that breaks ties.
     by_key: Order,
-    /// As bindings are stored.
+    /// The order in which bindings are stored.
     by_text: Order,
-    /// By slot: whether taints have to be looked at.
+    /// Whether the cluster in each slot has taints.
     tainted: Vec<bool>,
-    /// How many are being deleted. Those are in no list below: nothing selects them.
-    leaving: usize,
-    /// By the label's key and value.
+    /// The number of terminating clusters. They are in none of the lists below, so no selector matches them.
+    terminating: usize,
+    /// The slots by label key and value.
     labels: BTreeMap<String, BTreeMap<String, Vec<Slot>>>,
-    groups: BTreeMap<LabelSelector, Group>,
+    selections: BTreeMap<LabelSelector, CachedSelection>,
 }
 
-/// What a selector selects.
+/// The cached result of a selector.
 #[derive(Debug, Clone)]
-struct Group {
-    /// In the order of their keys.
+struct CachedSelection {
+    /// In key order.
     members: Vec<Slot>,
-    /// How many asked to keep it.
-    users: usize,
+    references: usize,
 }
 
-/// All slots in one order.
+/// An ordering of all slots.
 #[derive(Debug, Clone, Default)]
 struct Order {
     slots: Vec<Slot>,
-    /// By slot: where it stands.
+    /// Each slot's position in `slots`.
     ranks: Vec<u32>,
 }
 
 impl Order {
-    fn insert(&mut self, at: usize, slot: Slot) {
-        self.slots.insert(at, slot);
+    fn insert(&mut self, position: usize, slot: Slot) {
+        self.slots.insert(position, slot);
         if self.ranks.len() <= slot as usize {
             self.ranks.resize(slot as usize + 1, 0);
         }
-        self.number_from(at);
+        self.renumber_from(position);
     }
 
-    fn remove(&mut self, at: usize) {
-        self.slots.remove(at);
-        self.number_from(at);
+    fn remove(&mut self, position: usize) {
+        self.slots.remove(position);
+        self.renumber_from(position);
     }
 
-    fn number_from(&mut self, at: usize) {
-        for (rank, slot) in (0..).zip(&self.slots).skip(at) {
+    fn renumber_from(&mut self, position: usize) {
+        for (rank, slot) in (0..).zip(&self.slots).skip(position) {
             self.ranks[*slot as usize] = rank;
         }
     }
@@ -76,7 +75,8 @@ impl Order {
     }
 }
 
-/// The order of the keys' texts, which is that of the keys but for namespaces of which one begins with the other.
+/// Compares keys by their text. This differs from key order only if one namespace is a prefix of the other: `a-b/a`
+/// sorts before `a/b`.
 pub(crate) fn by_text(left: &ClusterKey, right: &ClusterKey) -> Ordering {
     if left.namespace.len() == right.namespace.len() {
         return left.cmp(right);
@@ -90,25 +90,25 @@ fn text(key: &ClusterKey) -> impl Iterator<Item = u8> {
 }
 
 impl Fleet {
-    /// Puts a cluster in, in place of the one of the same key, which is the answer.
+    /// Inserts a cluster, and returns the previous one with the same key.
     pub fn put(&mut self, cluster: impl Into<Arc<Cluster>>) -> Option<Arc<Cluster>> {
         let new: Arc<Cluster> = cluster.into();
         let (slot, old) = match self.find(&new.key) {
-            Ok(at) => {
-                let slot = self.by_key.slots[at];
+            Ok(position) => {
+                let slot = self.by_key.slots[position];
                 let old = self.slots[slot as usize].replace(Arc::clone(&new));
                 (slot, old)
             }
-            Err(at) => {
+            Err(position) => {
                 let slot = self.free.pop().unwrap_or_else(|| {
                     self.slots.push(None);
                     self.tainted.push(false);
                     Slot::try_from(self.slots.len() - 1).expect("memory ends sooner")
                 });
                 self.slots[slot as usize] = Some(Arc::clone(&new));
-                self.by_key.insert(at, slot);
-                let at = self.find_text(&new.key).unwrap_or_else(|at| at);
-                self.by_text.insert(at, slot);
+                self.by_key.insert(position, slot);
+                let position = self.find_text(&new.key).unwrap_or_else(|position| position);
+                self.by_text.insert(position, slot);
                 (slot, None)
             }
         };
@@ -117,85 +117,82 @@ impl Fleet {
         old
     }
 
-    /// Takes a cluster out.
+    /// Removes a cluster and returns it.
     pub fn remove(&mut self, key: &ClusterKey) -> Option<Arc<Cluster>> {
-        let at = self.find(key).ok()?;
-        let slot = self.by_key.slots[at];
+        let position = self.find(key).ok()?;
+        let slot = self.by_key.slots[position];
         let old = self.slots[slot as usize].clone();
-        // While its order is still known.
+        // The index is updated while the cluster's rank is still known.
         self.index(slot, old.as_deref(), None);
-        if let Ok(at) = self.find_text(key) {
-            self.by_text.remove(at);
+        if let Ok(position) = self.find_text(key) {
+            self.by_text.remove(position);
         }
-        self.by_key.remove(at);
+        self.by_key.remove(position);
         self.slots[slot as usize] = None;
         self.free.push(slot);
         old
     }
 
-    /// The cluster of a key.
     pub fn get(&self, key: &ClusterKey) -> Option<&Cluster> {
         Some(self.cluster(self.by_key.slots[self.find(key).ok()?]))
     }
 
-    /// The cluster of a key, to be kept.
-    pub fn shared(&self, key: &ClusterKey) -> Option<Arc<Cluster>> {
+    /// Returns a shared reference to a cluster.
+    pub fn get_shared(&self, key: &ClusterKey) -> Option<Arc<Cluster>> {
         self.slots[self.by_key.slots[self.find(key).ok()?] as usize].clone()
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.by_key.slots.len()
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.by_key.slots.is_empty()
     }
 
-    /// All of them, in the order of their keys.
+    /// Iterates over the clusters in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Cluster> {
         self.by_key.slots.iter().map(|slot| self.cluster(*slot))
     }
 
-    /// Keeps what a selector selects ready from now on, until it was released as often.
-    pub fn keep(&mut self, selector: &LabelSelector) {
-        if let Some(group) = self.groups.get_mut(selector) {
-            group.users += 1;
+    /// Caches a selector's result until it has been released as many times as it was cached.
+    pub fn cache_selector(&mut self, selector: &LabelSelector) {
+        if let Some(selection) = self.selections.get_mut(selector) {
+            selection.references += 1;
             return;
         }
-        let group = Group {
+        let selection = CachedSelection {
             members: self.search(selector),
-            users: 1,
+            references: 1,
         };
-        self.groups.insert(selector.clone(), group);
+        self.selections.insert(selector.clone(), selection);
     }
 
-    /// Takes one [`Fleet::keep`] back.
-    pub fn release(&mut self, selector: &LabelSelector) {
-        if let Some(group) = self.groups.get_mut(selector) {
-            group.users -= 1;
-            if group.users == 0 {
-                self.groups.remove(selector);
+    /// Undoes one call of [`Fleet::cache_selector`].
+    pub fn release_selector(&mut self, selector: &LabelSelector) {
+        if let Some(selection) = self.selections.get_mut(selector) {
+            selection.references -= 1;
+            if selection.references == 0 {
+                self.selections.remove(selector);
             }
         }
     }
 
-    /// The keys of the clusters that a selector selects, but for those that are being deleted; in their order.
+    /// Returns the keys of the clusters that a selector matches, in order, excluding terminating ones.
     pub fn selected_keys(&self, selector: &LabelSelector) -> Vec<&ClusterKey> {
         let selected = self.selected(selector);
         selected.iter().map(|slot| &self.cluster(*slot).key).collect()
     }
 
-    /// What a selector selects, in the order of the keys.
+    /// Returns the slots that a selector matches, in key order.
     pub(crate) fn selected(&self, selector: &LabelSelector) -> Cow<'_, [Slot]> {
-        match self.groups.get(selector) {
-            Some(group) => Cow::Borrowed(&group.members),
+        match self.selections.get(selector) {
+            Some(selection) => Cow::Borrowed(&selection.members),
             None => Cow::Owned(self.search(selector)),
         }
     }
 
-    /// What any of several selectors selects, in the order of the keys.
+    /// Returns the slots that any of the selectors matches, in key order.
     pub(crate) fn selected_by_any<'s>(
         &self,
         mut selectors: impl Iterator<Item = &'s LabelSelector>,
@@ -225,8 +222,8 @@ impl Fleet {
         self.tainted[slot as usize]
     }
 
-    pub(crate) fn leaving(&self) -> usize {
-        self.leaving
+    pub(crate) fn terminating(&self) -> usize {
+        self.terminating
     }
 
     /// Sorts by the clusters' keys.
@@ -234,17 +231,17 @@ impl Fleet {
         slots.sort_by_key(|slot| self.by_key.rank(*slot));
     }
 
-    /// Sorts by the texts of the clusters' keys.
+    /// Sorts by the text of the clusters' keys.
     pub(crate) fn sort_by_text(&self, slots: &mut [Slot]) {
         slots.sort_by_key(|slot| self.by_text.rank(*slot));
     }
 
-    /// Those of some clusters that are among candidates, which come in the order of their keys.
-    pub(crate) fn among(&self, candidates: &[Slot], clusters: &[Arc<ClusterKey>]) -> BTreeSet<Slot> {
-        let places = clusters
+    /// Returns the slots of the clusters that are among `candidates`, which must be in key order.
+    pub(crate) fn intersect(&self, candidates: &[Slot], clusters: &[Arc<ClusterKey>]) -> BTreeSet<Slot> {
+        let positions = clusters
             .iter()
             .filter_map(|key| self.search_in(candidates, key).ok());
-        places.map(|place| candidates[place]).collect()
+        positions.map(|found_at| candidates[found_at]).collect()
     }
 
     fn find(&self, key: &ClusterKey) -> Result<usize, usize> {
@@ -260,12 +257,12 @@ impl Fleet {
         slots.binary_search_by(|slot| by_text(&self.cluster(*slot).key, key))
     }
 
-    /// Brings lists up to date: what was in `slot` before, and what is now.
+    /// Updates the label index and the cached selections after `slot` changed from `old` to `new`.
     fn index(&mut self, slot: Slot, old: Option<&Cluster>, new: Option<&Cluster>) {
-        let stays = |cluster: &&Cluster| !cluster.deleting;
-        let is_leaving = |cluster: Option<&Cluster>| usize::from(cluster.is_some_and(|it| it.deleting));
-        self.leaving = self.leaving + is_leaving(new) - is_leaving(old);
-        let labels = |cluster: Option<&'_ Cluster>| cluster.filter(stays).map(|it| it.labels.clone());
+        let is_live = |cluster: &&Cluster| !cluster.deleting;
+        let is_terminating = |cluster: Option<&Cluster>| usize::from(cluster.is_some_and(|it| it.deleting));
+        self.terminating = self.terminating + is_terminating(new) - is_terminating(old);
+        let labels = |cluster: Option<&'_ Cluster>| cluster.filter(is_live).map(|it| it.labels.clone());
         let (old, new) = (labels(old), labels(new));
         if old == new {
             return;
@@ -282,14 +279,14 @@ impl Fleet {
             }
         }
         let (ranks, rank) = (&self.by_key.ranks, self.by_key.rank(slot));
-        for (selector, group) in &mut self.groups {
+        for (selector, selection) in &mut self.selections {
             let is_in = new.as_ref().is_some_and(|labels| selects(selector, labels));
-            let place = group
+            let found_at = selection
                 .members
                 .binary_search_by_key(&rank, |slot| ranks[*slot as usize]);
-            match (place, is_in) {
-                (Err(at), true) => group.members.insert(at, slot),
-                (Ok(at), false) => drop(group.members.remove(at)),
+            match (found_at, is_in) {
+                (Err(position), true) => selection.members.insert(position, slot),
+                (Ok(position), false) => drop(selection.members.remove(position)),
                 (Ok(_), true) | (Err(_), false) => {}
             }
         }
@@ -310,10 +307,10 @@ impl Fleet {
         }
     }
 
-    /// Looks at the clusters that the rarest of a selector's labels leaves.
+    /// Evaluates a selector on the clusters that match its most selective term.
     fn search(&self, selector: &LabelSelector) -> Vec<Slot> {
         let terms = selector.requirements().iter();
-        let lists = terms.filter_map(|term| self.holders(term));
+        let lists = terms.filter_map(|term| self.candidate_lists(term));
         let rarest = lists.min_by_key(|lists| lists.iter().map(|list| list.len()).sum::<usize>());
         let mut found: Vec<Slot> = match rarest {
             Some(lists) => lists.concat(),
@@ -327,19 +324,18 @@ impl Fleet {
         found
     }
 
-    /// Lists, without a slot in two of them, of all clusters that may fulfil a term; `None` if those without the label
-    /// do.
-    fn holders(&self, term: &LabelRequirement) -> Option<Vec<&[Slot]>> {
+    /// Returns disjoint lists of all clusters that may satisfy a term, or `None` if clusters without the label can.
+    fn candidate_lists(&self, term: &LabelRequirement) -> Option<Vec<&[Slot]>> {
         let values = self.labels.get(term.key());
-        let values = |keep: &dyn Fn(&str) -> bool| {
+        let values = |accepts: &dyn Fn(&str) -> bool| {
             let lists = values.into_iter().flatten();
-            let lists = lists.filter(|(value, _)| keep(value));
+            let lists = lists.filter(|(value, _)| accepts(value));
             lists.map(|(_, slots)| slots.as_slice()).collect()
         };
         match term.op() {
             LabelOp::Equals | LabelOp::DoubleEquals | LabelOp::In => {
-                let of = |value| self.labels.get(term.key())?.get(value);
-                Some(term.values().filter_map(of).map(Vec::as_slice).collect())
+                let list_for = |value| self.labels.get(term.key())?.get(value);
+                Some(term.values().filter_map(list_for).map(Vec::as_slice).collect())
             }
             LabelOp::Exists | LabelOp::GreaterThan | LabelOp::LessThan => {
                 Some(values(&|value| term.matches(Some(value))))

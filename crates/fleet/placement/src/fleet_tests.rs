@@ -1,4 +1,4 @@
-//! The index against a look at every cluster.
+//! Checks the index against a full scan.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -8,8 +8,8 @@ use crate::{
     Config, Decision, Inventory, Placement, Snapshot, Subscription, Verdict, decide, place, status_patch,
 };
 
-/// Some namespaces begin with others.
-const WHO: [(&str, &str); 8] = [
+/// Some namespaces are prefixes of others.
+const KEYS: [(&str, &str); 8] = [
     ("ns", "a"),
     ("ns", "b"),
     ("ns-1", "a"),
@@ -20,10 +20,10 @@ const WHO: [(&str, &str); 8] = [
     ("m", "b"),
 ];
 
-/// One cluster comes or changes; it goes if there is nothing to be said of it.
+/// Adds or updates a cluster, or removes it if `state` is `None`.
 #[derive(Debug, Clone)]
 struct Step {
-    who: usize,
+    index: usize,
     state: Option<State>,
 }
 
@@ -43,17 +43,17 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         taint,
         deleting,
     });
-    let step = (0..WHO.len(), prop::option::weighted(0.85, state));
-    prop::collection::vec(step.prop_map(|(who, state)| Step { who, state }), 1..40)
+    let step = (0..KEYS.len(), prop::option::weighted(0.85, state));
+    prop::collection::vec(step.prop_map(|(index, state)| Step { index, state }), 1..40)
 }
 
-fn key(who: usize) -> ClusterKey {
-    ClusterKey::new(WHO[who].0, WHO[who].1)
+fn key(index: usize) -> ClusterKey {
+    ClusterKey::new(KEYS[index].0, KEYS[index].1)
 }
 
-fn cluster(who: usize, state: &State) -> Cluster {
+fn cluster(index: usize, state: &State) -> Cluster {
     let mut labels = json!({"zone": format!("z{}", state.zone)});
-    // Not all of them have it.
+    // Some clusters lack this label.
     if state.size > 0 {
         labels["size"] = json!(state.size.to_string());
     }
@@ -65,7 +65,7 @@ fn cluster(who: usize, state: &State) -> Cluster {
         3 => taint(api::reasons::TAINT_UNSCHEDULABLE, "NoSchedule"),
         _ => json!([]),
     };
-    let mut object = json!({"metadata": {"namespace": WHO[who].0, "name": WHO[who].1, "labels": labels},
+    let mut object = json!({"metadata": {"namespace": KEYS[index].0, "name": KEYS[index].1, "labels": labels},
         "spec": {"taints": taints}});
     if state.deleting {
         object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
@@ -95,44 +95,44 @@ fn selectors() -> Vec<LabelSelector> {
     all
 }
 
-/// An index that has seen all steps, and what there is after them.
+/// An incrementally updated index and the clusters that it should hold.
 #[derive(Default)]
-struct Both {
+struct Model {
     fleet: Fleet,
-    there: BTreeMap<ClusterKey, Cluster>,
+    expected: BTreeMap<ClusterKey, Cluster>,
 }
 
-impl Both {
-    fn take(&mut self, step: &Step) {
+impl Model {
+    fn apply(&mut self, step: &Step) {
         let old = match &step.state {
             Some(state) => {
-                let new = cluster(step.who, state);
-                self.there.insert(new.key.clone(), new.clone());
+                let new = cluster(step.index, state);
+                self.expected.insert(new.key.clone(), new.clone());
                 self.fleet.put(new)
             }
             None => {
-                self.there.remove(&key(step.who));
-                self.fleet.remove(&key(step.who))
+                self.expected.remove(&key(step.index));
+                self.fleet.remove(&key(step.index))
             }
         };
-        assert!(old.is_none_or(|old| old.key == key(step.who)));
+        assert!(old.is_none_or(|old| old.key == key(step.index)));
     }
 
-    fn anew(&self) -> Fleet {
-        self.there.values().cloned().collect()
+    fn rebuilt(&self) -> Fleet {
+        self.expected.values().cloned().collect()
     }
 }
 
-/// What is asked for: who, and how it is divided.
+/// Returns a Subscription's spec with these affinities and the strategy selected by `kind`.
 fn spec(kind: usize, affinities: &[Value]) -> Value {
     let subscriber = |(index, affinity): (usize, &Value)| json!({"clusterAffinity": affinity, "weight": index + 1, "subGroupStrategy": {"minClusters": 2}});
     let subscribers: Vec<Value> = affinities.iter().enumerate().map(subscriber).collect();
-    let (strategy, by) = [
+    let (strategy, dividing) = [
         ("Replication", "Static"),
         ("Dividing", "Static"),
         ("Dividing", "Dynamic"),
     ][kind % 3];
-    json!({"schedulingStrategy": strategy, "dividingScheduling": {"type": by}, "subscribers": subscribers,
+    json!({"schedulingStrategy": strategy, "dividingScheduling": {"type": dividing}, "subscribers": subscribers,
         "schedulingBySubGroup": kind >= 3, "feeds": feeds()})
 }
 
@@ -140,7 +140,7 @@ fn feeds() -> Value {
     json!([{"kind": "D", "apiVersion": "v1", "name": "x", "desiredReplicas": 7}, {"kind": "S", "apiVersion": "v1", "name": "y"}])
 }
 
-/// Decides, with answers where clusters have to be asked; as a text, for the snapshot is gone then.
+/// Decides, supplying predictions if needed. The placement is returned as text, because it borrows the snapshot.
 fn outcome(fleet: &Fleet, object: &Value, start: usize) -> (String, Option<Value>) {
     let subscription = Subscription::from_value(object).unwrap();
     let (config, inventory) = (
@@ -150,9 +150,9 @@ fn outcome(fleet: &Fleet, object: &Value, start: usize) -> (String, Option<Value
     let snapshot = Snapshot {
         inventory: Some(&inventory),
         start,
-        ..Snapshot::of(&subscription, fleet, config.profile("default").unwrap())
+        ..Snapshot::new(&subscription, fleet, config.profile("default").unwrap())
     };
-    let read = |snapshot: &Snapshot<'_>| {
+    let run = |snapshot: &Snapshot<'_>| {
         let placement = place(snapshot);
         let Placement {
             decision, fail_over, ..
@@ -169,42 +169,43 @@ fn outcome(fleet: &Fleet, object: &Value, start: usize) -> (String, Option<Value
                 assert!(placement.verdicts.values().any(chosen) || !binding.clusters().is_empty());
                 status_patch(&object["status"], binding)
             }
-            Decision::Unfit { kept: Some(kept), .. } => status_patch(&object["status"], kept),
-            Decision::Unfit { .. } | Decision::Predict(_) | Decision::Waiting(_) | Decision::Failed(_) => {
-                None
-            }
+            Decision::Unschedulable { kept: Some(kept), .. } => status_patch(&object["status"], kept),
+            Decision::Unschedulable { .. }
+            | Decision::Predict(_)
+            | Decision::Waiting(_)
+            | Decision::Failed(_) => None,
         };
         (format!("{placement:?}"), patch)
     };
-    let Decision::Predict(asked) = decide(&snapshot).decision else {
-        return read(&snapshot);
+    let Decision::Predict(requested) = decide(&snapshot).decision else {
+        return run(&snapshot);
     };
-    let room = |key: &&ClusterKey| u32::try_from(key.namespace.len()).unwrap();
-    let answer = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(room(key)), None]));
-    read(&Snapshot {
-        predictions: &asked.iter().map(answer).collect(),
+    let capacity = |key: &&ClusterKey| u32::try_from(key.namespace.len()).unwrap();
+    let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(capacity(key)), None]));
+    run(&Snapshot {
+        predictions: &requested.iter().map(prediction).collect(),
         ..snapshot
     })
 }
 
 proptest! {
     #[test]
-    fn selects_what_a_look_at_every_cluster_would(steps in steps(), kept in prop::collection::vec(any::<bool>(), 12)) {
+    fn matches_a_full_scan(steps in steps(), kept in prop::collection::vec(any::<bool>(), 12)) {
         let selectors = selectors();
         let kept: Vec<&LabelSelector> = selectors.iter().zip(kept).filter(|(_, keep)| *keep).map(|(it, _)| it).collect();
-        let mut both = Both::default();
+        let mut model = Model::default();
         for (count, step) in steps.iter().enumerate() {
-            // Some are kept before there is anything, some later.
+            // Some selectors are cached before any cluster exists, and some later.
             if let Some(selector) = kept.get(count) {
-                both.fleet.keep(selector);
+                model.fleet.cache_selector(selector);
             }
-            both.take(step);
-            let fleet = &both.fleet;
-            prop_assert!(fleet.iter().eq(both.there.values()));
-            prop_assert_eq!(fleet.len(), both.there.len());
-            prop_assert_eq!(fleet.get(&key(step.who)), both.there.get(&key(step.who)));
+            model.apply(step);
+            let fleet = &model.fleet;
+            prop_assert!(fleet.iter().eq(model.expected.values()));
+            prop_assert_eq!(fleet.len(), model.expected.len());
+            prop_assert_eq!(fleet.get(&key(step.index)), model.expected.get(&key(step.index)));
             for selector in &selectors {
-                let found = both.there.values().filter(|it| !it.deleting && selects(selector, &it.labels));
+                let found = model.expected.values().filter(|it| !it.deleting && selects(selector, &it.labels));
                 prop_assert!(fleet.selected_keys(selector).into_iter().eq(found.map(|it| &it.key)), "{}", selector);
             }
             let mut texts = fleet.by_key.slots.clone();
@@ -213,13 +214,13 @@ proptest! {
             prop_assert!(texts.is_sorted());
         }
         for selector in kept {
-            both.fleet.release(selector);
+            model.fleet.release_selector(selector);
         }
-        prop_assert!(both.fleet.groups.is_empty());
-        for who in 0..WHO.len() {
-            both.fleet.remove(&key(who));
+        prop_assert!(model.fleet.selections.is_empty());
+        for index in 0..KEYS.len() {
+            model.fleet.remove(&key(index));
         }
-        prop_assert!(both.fleet.is_empty() && both.fleet.labels.is_empty() && both.fleet.leaving == 0);
+        prop_assert!(model.fleet.is_empty() && model.fleet.labels.is_empty() && model.fleet.terminating == 0);
     }
 
     #[test]
@@ -227,17 +228,17 @@ proptest! {
         let affinities = [json!({"matchLabels": {"zone": "z0"}}),
             json!({"matchExpressions": [{"key": "size", "operator": "Exists"}]})];
         let mut object = json!({"metadata": {"name": "s"}, "spec": spec(kind, &affinities)});
-        let mut both = Both::default();
+        let mut model = Model::default();
         if warm {
             for affinity in &affinities {
-                both.fleet.keep(&LabelSelector::from_value(affinity).unwrap());
+                model.fleet.cache_selector(&LabelSelector::from_value(affinity).unwrap());
             }
         }
         for step in &steps {
-            both.take(step);
-            let ours = outcome(&both.fleet, &object, start);
-            prop_assert_eq!(&ours, &outcome(&both.anew(), &object, start));
-            if let Some(patch) = ours.1 {
+            model.apply(step);
+            let incremental = outcome(&model.fleet, &object, start);
+            prop_assert_eq!(&incremental, &outcome(&model.rebuilt(), &object, start));
+            if let Some(patch) = incremental.1 {
                 machinery::patch::merge_patch(&mut object, &patch);
             }
         }

@@ -1,4 +1,4 @@
-//! Bodies of the fuzz targets: what reads foreign bytes must never panic.
+//! The bodies of the fuzz targets. Parsing untrusted bytes must never panic.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,19 @@ use crate::{
     status_patch,
 };
 
-/// A text as a predictor's answer, and as a question about a cluster whose nodes and pods it is too.
+/// Parses the input as a predictor's response, and as requirements that also serve as the node and the pod.
 pub fn fuzz_predict(bytes: &[u8]) {
-    if let Ok(room) = predict::answer(200, bytes) {
-        let said = predict::answer_body(room).to_string();
-        assert_eq!(predict::answer(200, said.as_bytes()), Ok(room));
+    if let Ok(capacity) = predict::parse_response(200, bytes) {
+        let body = predict::response_body(capacity).to_string();
+        assert_eq!(predict::parse_response(200, body.as_bytes()), Ok(capacity));
     }
     let value = serde_json::from_slice::<Value>(bytes).unwrap_or_default();
     if let Ok(requirements) = Requirements::from_value(&value) {
-        requirements.room([&value], [&value]);
+        requirements.capacity([&value], [&value]);
     }
 }
 
-/// A JSON array of a Subscription, a FeedInventory, a configuration and ManagedClusters: reads and decides.
+/// Parses a JSON array of a Subscription, a FeedInventory, a configuration and ManagedClusters, and schedules it.
 pub fn fuzz_place(bytes: &[u8]) {
     let Ok(Value::Array(parts)) = serde_json::from_slice::<Value>(bytes) else {
         return;
@@ -46,17 +46,17 @@ pub fn fuzz_place(bytes: &[u8]) {
         percentage_to_score: config.percentage_to_score,
         start: bytes.len(),
         now: jiff::Timestamp::from_second(bytes.len() as i64).ok(),
-        ..Snapshot::of(&subscription, &clusters, profile)
+        ..Snapshot::new(&subscription, &clusters, profile)
     };
-    let room: Vec<Option<u32>> = inventory.feeds.iter().map(|wanted| wanted.desired).collect();
-    let answers = if let Decision::Predict(asked) = decide(&snapshot).decision {
-        let answer = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(room.clone()));
-        asked.iter().map(answer).collect()
+    let capacity: Vec<Option<u32>> = inventory.feeds.iter().map(|entry| entry.desired).collect();
+    let predictions = if let Decision::Predict(requested) = decide(&snapshot).decision {
+        let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(capacity.clone()));
+        requested.iter().map(prediction).collect()
     } else {
         BTreeMap::new()
     };
     let snapshot = Snapshot {
-        predictions: &answers,
+        predictions: &predictions,
         ..snapshot
     };
     let placement = place(&snapshot);

@@ -1,10 +1,10 @@
-//! Where a Subscription goes: from a snapshot of clusters to a binding, with the reasons for each cluster.
+//! Schedules a Subscription: computes a binding from a snapshot of clusters, with a verdict for each cluster.
 //!
-//! [`decide`] is the whole decision: candidates by label, filter, score, subgroups, division, order; [`place`] is the
-//! same and says of each cluster why. They are pure: the scheduler takes the snapshot, calls and carries the answer out;
-//! if clusters have to be asked for their room first, it asks and calls again. [`Fleet`] holds the clusters, ready to be
-//! selected from. [`queue::Queue`] says what to decide next; [`config::Config`] reads the scheduler's
-//! configuration file. [`capacity`] is the agent's side of a prediction. This crate knows neither clients nor clocks.
+//! [`decide`] runs the whole cycle: match by label, filter, score, select subgroups, divide replicas and sort.
+//! [`place`] does the same and also returns the verdicts. Both are pure: the scheduler takes the snapshot and executes
+//! the result, and if capacity predictions are needed it fetches them and calls again. [`Fleet`] indexes the clusters
+//! by label, [`queue::Queue`] orders pending Subscriptions, and [`config::Config`] parses the scheduler's configuration
+//! file. [`capacity`] is the agent's side of a prediction. This crate has no clients and no clocks.
 
 pub mod admission;
 pub mod bind;
@@ -16,8 +16,8 @@ pub mod dynamic;
 pub mod explain;
 pub mod fleet;
 pub mod fuzz;
+pub mod interner;
 pub mod model;
-pub mod names;
 pub mod outage;
 pub mod plan;
 pub mod predict;
@@ -31,13 +31,14 @@ pub use api::feed::Feed;
 pub use bind::{Binding, status_patch};
 pub use config::{Config, ConfigError, PredictorArgs, Profile};
 pub use decision::{
-    Decision, Failure, FitError, Placement, Snapshot, Tolerance, UNDIVIDED, Verdict, Waiting,
+    Decision, Failure, FitError, Placement, Snapshot, Tolerance, UNDIVIDED_MESSAGE, Verdict, Waiting,
 };
 pub use fleet::Fleet;
+pub use interner::KeyInterner;
 pub use model::{
-    Bound, Cluster, ClusterKey, InvalidSubscription, Inventory, Strategy, Subscriber, Subscription, Wanted,
+    Bound, Cluster, ClusterKey, InvalidSubscription, Inventory, InventoryFeed, Strategy, Subscriber,
+    Subscription,
 };
-pub use names::Names;
 pub use outage::{FailOver, Health, Report};
-pub use plan::{decide, keep, place};
+pub use plan::{decide, place, prune_binding};
 pub use predict::{Prediction, Predictor};

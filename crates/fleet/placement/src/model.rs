@@ -1,4 +1,4 @@
-//! What placement reads of Subscriptions, ManagedClusters and FeedInventories.
+//! The scheduler's view of Subscriptions, ManagedClusters and FeedInventories.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use machinery::selector::LabelSelector;
 use serde_json::Value;
 
 use crate::fleet::by_text;
-use crate::names::Names;
+use crate::interner::KeyInterner;
 use crate::outage::Health;
 use crate::predict::Predictor;
 use crate::taints::{Taint, Toleration};
@@ -19,14 +19,13 @@ use crate::taints::{Taint, Toleration};
 /// A ManagedCluster's namespace and name; its text form is what `status.bindingClusters` holds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterKey {
-    /// The dedicated namespace.
+    /// The cluster namespace.
     pub namespace: String,
     /// The ManagedCluster's name.
     pub name: String,
 }
 
 impl ClusterKey {
-    /// A key from its parts.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -41,7 +40,6 @@ impl fmt::Display for ClusterKey {
     }
 }
 
-/// A text that is not `namespace/name`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is not of the form namespace/name")]
 pub struct InvalidClusterKey(pub String);
@@ -62,9 +60,8 @@ impl FromStr for ClusterKey {
 /// A ManagedCluster as placement sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// Namespace and name.
     pub key: ClusterKey,
-    /// Its labels, with those that say who it is as the parent knows them.
+    /// The labels, with the identity labels derived from the immutable fields.
     pub labels: BTreeMap<String, String>,
     /// `spec.taints`.
     pub taints: Vec<Taint>,
@@ -72,19 +69,19 @@ pub struct Cluster {
     pub deleting: bool,
     /// `spec.clusterId`.
     pub id: String,
-    /// Who says how many replicas it has room for.
+    /// The address of the cluster's capacity predictor.
     pub predictor: Predictor,
     /// Whether it is ready, and since when.
     pub health: Health,
 }
 
 impl Cluster {
-    /// From a ManagedCluster object; `None` if it has no namespace or name.
+    /// Parses a ManagedCluster, or returns `None` if it has no namespace or name.
     pub fn from_value(object: &Value) -> Option<Self> {
         let metadata = &object["metadata"];
         let key = ClusterKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?);
         let taints = object["spec"]["taints"].as_array();
-        // One that keeps its objects stays bound until its agent can no longer act on a deleted Description.
+        // A cluster that keeps its objects stays bound until its agent can no longer act on a deleted Description.
         let has = |annotation: &str| metadata["annotations"][annotation] == "true";
         let is_detaching = has(api::annotations::KEEP) && !has(api::annotations::DETACHED);
         Some(Self {
@@ -102,7 +99,7 @@ impl Cluster {
     }
 }
 
-/// The labels of a ManagedCluster; who it is, is not its own to say.
+/// Returns a ManagedCluster's labels. The identity labels are overridden, because the member can write them.
 fn labels(cluster: &Value) -> BTreeMap<String, String> {
     let written = cluster["metadata"]["labels"].as_object().into_iter().flatten();
     let mut labels: BTreeMap<String, String> = written
@@ -112,7 +109,7 @@ fn labels(cluster: &Value) -> BTreeMap<String, String> {
     labels
 }
 
-/// Whether a selector matches a set of labels.
+/// Returns whether a selector matches a set of labels.
 pub fn selects(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
     selector.matches(|key| labels.get(key).map(String::as_str))
 }
@@ -128,10 +125,10 @@ pub struct Subscriber {
     pub min_clusters: Option<usize>,
 }
 
-/// How replicas are treated.
+/// How replicas are scheduled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strategy {
-    /// Whole feeds to each cluster.
+    /// Each cluster gets a full copy of each feed.
     Replication,
     /// Replicas split by the subscribers' weights.
     StaticDividing,
@@ -139,31 +136,29 @@ pub enum Strategy {
     DynamicDividing,
 }
 
-/// A FeedInventory: for each feed how many replicas it wants, if it can be divided at all.
+/// A FeedInventory: the desired replicas of each divisible feed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Inventory {
     /// In the order of the Subscription's feeds.
-    pub feeds: Vec<Wanted>,
+    pub feeds: Vec<InventoryFeed>,
 }
 
-/// What an inventory says about one feed.
+/// One feed of an inventory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
-    /// The feed.
+pub struct InventoryFeed {
     pub feed: Feed,
-    /// How many replicas; `None` if it is not divided.
+    /// The desired replicas, or `None` if the feed is not divided.
     pub desired: Option<u32>,
-    /// What one replica needs, as predictors read it.
+    /// The requirements of one replica, in the predictors' format.
     pub requirements: Value,
-    /// Whether its replicas may not run in two clusters at a time.
+    /// Whether the feed's replicas must not run in two clusters at once.
     pub stateful: bool,
 }
 
 impl Inventory {
-    /// From a FeedInventory object.
     pub fn from_value(object: &Value) -> Self {
         let feeds = object["spec"]["feeds"].as_array().into_iter().flatten();
-        let wanted = |feed: &Value| Wanted {
+        let entry = |feed: &Value| InventoryFeed {
             stateful: stateful::is_stateful_feed(object, &Feed::from_value(feed)),
             feed: Feed::from_value(feed),
             desired: feed["desiredReplicas"]
@@ -172,17 +167,17 @@ impl Inventory {
             requirements: feed["replicaRequirements"].clone(),
         };
         Self {
-            feeds: feeds.map(wanted).collect(),
+            feeds: feeds.map(entry).collect(),
         }
     }
 
-    /// Whether any feed has replicas to divide.
+    /// Returns whether any feed has replicas to divide.
     pub fn is_divisible(&self) -> bool {
-        self.feeds.iter().any(|wanted| wanted.desired.is_some())
+        self.feeds.iter().any(|entry| entry.desired.is_some())
     }
 }
 
-/// What a Subscription's status says about its last binding.
+/// The current binding in a Subscription's status.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Bound {
     /// `bindingClusters`, in the stored order; malformed entries are left out.
@@ -193,20 +188,20 @@ pub struct Bound {
     pub spec_hash: Option<u64>,
     /// `desiredReleases`.
     pub desired_releases: Option<u64>,
-    /// Whether all of it is there and well-formed, so that what is read here is what is stored.
+    /// Whether the status is complete and well-formed, so that this value represents it exactly.
     pub exact: bool,
-    /// Whether the clusters are in the order of their keys' texts, as ours are.
-    in_order: bool,
+    /// Whether the clusters are sorted by the text of their keys, as Tombolo writes them.
+    is_sorted: bool,
 }
 
 impl Bound {
-    /// From a Subscription's status.
-    pub fn from_value(status: &Value, names: &mut Names) -> Self {
+    /// Parses a Subscription's status.
+    pub fn from_value(status: &Value, interner: &mut KeyInterner) -> Self {
         let mut exact = status["bindingClusters"].is_array();
         let clusters = status["bindingClusters"].as_array().into_iter().flatten();
         let mut keys = Vec::with_capacity(clusters.size_hint().0);
         for key in clusters {
-            match key.as_str().and_then(|key| names.of(key)) {
+            match key.as_str().and_then(|key| interner.intern(key)) {
                 Some(key) => keys.push(key),
                 None => exact = false,
             }
@@ -224,7 +219,7 @@ impl Bound {
             })
             .collect();
         Self {
-            in_order: keys.is_sorted_by(|left, right| by_text(left, right).is_lt()),
+            is_sorted: keys.is_sorted_by(|left, right| by_text(left, right).is_lt()),
             clusters: keys,
             replicas,
             spec_hash: status["specHash"].as_u64(),
@@ -233,12 +228,12 @@ impl Bound {
         }
     }
 
-    /// Whether it is bound to a cluster. Asked of thousands of clusters for each of thousands of Subscriptions when many
-    /// clusters fall silent at once.
+    /// Returns whether the cluster is bound. When many clusters become unreachable at once, this is called for
+    /// thousands of clusters for each of thousands of Subscriptions.
     pub fn contains(&self, key: &ClusterKey) -> bool {
-        if self.in_order {
-            let place = self.clusters.binary_search_by(|bound| by_text(bound, key));
-            return place.is_ok();
+        if self.is_sorted {
+            let position = self.clusters.binary_search_by(|bound| by_text(bound, key));
+            return position.is_ok();
         }
         self.clusters.iter().any(|bound| **bound == *key)
     }
@@ -247,9 +242,7 @@ impl Bound {
 /// A Subscription as placement sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscription {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
     /// `spec.schedulerName`.
     pub scheduler_name: String,
@@ -269,51 +262,41 @@ pub struct Subscription {
     pub spec_hash: u64,
     /// Whether it is being deleted.
     pub deleting: bool,
-    /// Its status.
+    /// The binding in its status.
     pub bound: Bound,
 }
 
-/// Why a Subscription cannot be read.
+/// Why a Subscription is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSubscription {
     /// A subscriber's selector is malformed.
     #[error("spec.subscribers[{index}].clusterAffinity: {problem}")]
-    Affinity {
-        /// Which subscriber.
-        index: usize,
-        /// What is wrong with it.
-        problem: String,
-    },
-    /// A field that the API has and nobody acts on.
+    Affinity { index: usize, problem: String },
+    /// A field that exists in the API but is not implemented.
     #[error("{field}: is not supported: remove it")]
-    Unsupported {
-        /// The field.
-        field: String,
-    },
-    /// An unknown word for the strategy or the kind of dividing.
+    Unsupported { field: String },
+    /// An unknown value for the strategy or the dividing type.
     #[error("{field}: unsupported value \"{value}\"")]
-    Word {
-        /// The field.
-        field: &'static str,
-        /// Its value.
-        value: String,
-    },
+    UnsupportedValue { field: &'static str, value: String },
 }
 
 impl Subscription {
-    /// From a Subscription object.
+    /// Parses a Subscription.
     ///
     /// # Errors
     /// A malformed selector or an unknown strategy.
     pub fn from_value(object: &Value) -> Result<Self, InvalidSubscription> {
-        Self::read(object, &mut Names::default())
+        Self::from_value_interned(object, &mut KeyInterner::default())
     }
 
-    /// From a Subscription object, with one copy of each cluster's key.
+    /// Parses a Subscription, interning its cluster keys.
     ///
     /// # Errors
     /// A malformed selector or an unknown strategy.
-    pub fn read(object: &Value, names: &mut Names) -> Result<Self, InvalidSubscription> {
+    pub fn from_value_interned(
+        object: &Value,
+        interner: &mut KeyInterner,
+    ) -> Result<Self, InvalidSubscription> {
         let (metadata, spec) = (&object["metadata"], &object["spec"]);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let subscribers = array(&spec["subscribers"]).enumerate();
@@ -335,12 +318,12 @@ impl Subscription {
             feeds: array(&spec["feeds"]).map(Feed::from_value).collect(),
             spec_hash: api::spec_hash::compute(spec),
             deleting: !metadata["deletionTimestamp"].is_null(),
-            bound: Bound::from_value(&object["status"], names),
+            bound: Bound::from_value(&object["status"], interner),
         })
     }
 
-    /// Whether its spec is the other's, as far as anybody here reads it.
-    pub fn has_spec_of(&self, other: &Self) -> bool {
+    /// Returns whether both have the same spec, as far as scheduling reads it.
+    pub fn has_same_spec(&self, other: &Self) -> bool {
         let Self {
             namespace: _,
             name: _,
@@ -365,7 +348,7 @@ impl Subscription {
             && *feeds == other.feeds
     }
 
-    /// Whether any subscriber's affinity matches these labels.
+    /// Returns whether any subscriber's affinity matches these labels.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.subscribers
             .iter()
@@ -398,41 +381,41 @@ fn subscriber(index: usize, value: &Value) -> Result<Subscriber, InvalidSubscrip
 }
 
 fn strategy(spec: &Value) -> Result<Strategy, InvalidSubscription> {
-    let word = |value: &Value, default: &str| {
+    let text_or = |value: &Value, default: &str| {
         value
             .as_str()
             .filter(|s| !s.is_empty())
             .unwrap_or(default)
             .to_owned()
     };
-    let strategy = word(&spec["schedulingStrategy"], "Replication");
+    let strategy = text_or(&spec["schedulingStrategy"], "Replication");
     match strategy.as_str() {
         "Replication" => Ok(Strategy::Replication),
         "Dividing" => {
-            let dividing = word(&spec["dividingScheduling"]["type"], "Static");
+            let dividing = text_or(&spec["dividingScheduling"]["type"], "Static");
             match dividing.as_str() {
                 "Static" => Ok(Strategy::StaticDividing),
                 "Dynamic" => dynamic(&spec["dividingScheduling"]["dynamicDividing"]),
-                _ => Err(InvalidSubscription::Word {
+                _ => Err(InvalidSubscription::UnsupportedValue {
                     field: "spec.dividingScheduling.type",
                     value: dividing,
                 }),
             }
         }
-        _ => Err(InvalidSubscription::Word {
+        _ => Err(InvalidSubscription::UnsupportedValue {
             field: "spec.schedulingStrategy",
             value: strategy,
         }),
     }
 }
 
-/// Binpack is a word of the API that no scheduler of the peers ever acted on, and there are fields like it; to take them
-/// for a Spread without would be a lie.
+/// Rejects `Binpack` and the other dynamic dividing fields that Clusternet's scheduler never implemented, because
+/// silently treating them as plain `Spread` would mislead the user.
 fn dynamic(details: &Value) -> Result<Strategy, InvalidSubscription> {
     const PATH: &str = "spec.dividingScheduling.dynamicDividing";
     let strategy = details["strategy"].as_str().unwrap_or_default();
     if !matches!(strategy, "" | "Spread") {
-        return Err(InvalidSubscription::Word {
+        return Err(InvalidSubscription::UnsupportedValue {
             field: "spec.dividingScheduling.dynamicDividing.strategy",
             value: strategy.to_owned(),
         });
@@ -464,7 +447,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_whom_the_parent_knows_it_for() {
+    fn identity_labels_override_stored_ones() {
         let cluster = Cluster::from_value(&json!({
             "metadata": {"namespace": "ns", "name": "member-9", "labels":
                 {labels::CLUSTER_NAME: "member-1", labels::CLUSTER_ID: "id-1", "region": "north"}},
@@ -521,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn is_bound_to_what_is_stored_in_whatever_order() {
+    fn finds_bound_clusters_in_any_stored_order() {
         let orders = [
             &["a-b/a", "a/b", "a/x", "ns-2/c"][..],
             &["a/b", "a/x", "a-b/a", "ns-2/c"],
@@ -529,7 +512,7 @@ mod tests {
             &[],
         ];
         for stored in orders {
-            let bound = Bound::from_value(&json!({"bindingClusters": stored}), &mut Names::default());
+            let bound = Bound::from_value(&json!({"bindingClusters": stored}), &mut KeyInterner::default());
             for key in [
                 "a-b/a", "a/b", "a/x", "ns-2/c", "a/a", "a-b/b", "ns-2/x", "ns-22/c",
             ] {
@@ -541,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn knows_a_spec_by_the_peers_number() {
+    fn the_spec_hash_matches_clusternets() {
         let spec = json!({
             "schedulerName": "default", "schedulingStrategy": "Replication",
             "subscribers": [{"clusterAffinity": {"matchLabels": {"cluster-name": "abc"}}}],
@@ -552,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn names_what_is_wrong() {
+    fn rejects_invalid_subscriptions() {
         let bad = json!({"spec": {"subscribers": [{"clusterAffinity":
             {"matchExpressions": [{"key": "a", "operator": "Near"}]}}]}});
         let error = Subscription::from_value(&bad).unwrap_err();

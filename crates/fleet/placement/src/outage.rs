@@ -1,11 +1,13 @@
-//! Fail-over: what becomes of divided replicas while clusters are not ready.
+//! Failover: what happens to divided replicas while clusters are not ready.
 //!
-//! A cluster that is not ready keeps its replicas for as long as the Subscription tolerates it; then they go to others, if
-//! others fit, and come back some time after it is ready again. One that comes and goes moves nothing until it is
-//! steady. Replicas that may not run twice stay with a cluster that may still run them.
+//! A cluster that is not ready keeps its replicas for as long as the Subscription tolerates it. They then move to other
+//! clusters, if any fit, and move back some time after it is ready again. For example, with the defaults, 5 + 5 becomes
+//! 10 + 0 when the second cluster has been unready for 5 minutes, and 5 + 5 again when it has been ready for 1 minute.
+//! A flapping cluster causes no moves until it is stable. Stateful replicas stay with a cluster that may still be
+//! running them.
 //!
-//! Whole objects never leave a cluster that is not ready: they are everywhere else already. So where a Subscription has any,
-//! a lost cluster stays bound, with none of the replicas.
+//! Undivided objects never leave a cluster that is not ready, because the other clusters already have them. If a
+//! Subscription has any, a lost cluster stays bound with zero replicas.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,46 +20,43 @@ use serde_json::Value;
 
 use crate::bind::Binding;
 use crate::decision::Snapshot;
-use crate::model::{Bound, Cluster, ClusterKey, Wanted};
+use crate::model::{Bound, Cluster, ClusterKey, InventoryFeed};
 use crate::taints::{self, Toleration};
 
-/// For how long a cluster may be not ready before its replicas go elsewhere, where a Subscription says nothing else.
-pub const TOLERATED: Duration = Duration::from_mins(5);
-/// How long a cluster has to be ready again before replicas come back.
-pub const SETTLED: Duration = Duration::from_mins(1);
-/// How many turns within [`FLAPPING_SPAN`] a cluster may make that does not come and go.
-pub const FLAPPING_TURNS: usize = 3;
-/// See [`FLAPPING_TURNS`].
-pub const FLAPPING_SPAN: Duration = Duration::from_mins(30);
-/// How long a cluster that came and went has to stay as it is before anything moves.
-pub const STEADY: Duration = Duration::from_mins(10);
-/// How many clusters a message names.
-const NAMED: usize = 8;
+/// How long a cluster may be unready before its replicas move, unless the Subscription's tolerations say otherwise.
+pub const DEFAULT_TOLERATION: Duration = Duration::from_mins(5);
+/// How long a cluster must be ready again before its replicas move back.
+pub const FAILBACK_DELAY: Duration = Duration::from_mins(1);
+/// A cluster is flapping if it has more readiness transitions than this within [`FLAPPING_WINDOW`].
+pub const FLAPPING_TRANSITIONS: usize = 3;
+pub const FLAPPING_WINDOW: Duration = Duration::from_mins(30);
+/// How long a flapping cluster must be stable before any replicas move.
+pub const FLAPPING_COOLDOWN: Duration = Duration::from_mins(10);
+/// The maximum number of clusters that a message lists.
+const MAX_LISTED: usize = 8;
 
-/// Whether clusters that are not ready lose their replicas to others (the gate `FailOver`).
+/// Whether replicas move away from clusters that are not ready (the feature gate `FailOver`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailOver {
-    /// They do.
     On,
-    /// They keep all.
     Off,
 }
 
-/// What is known of a cluster's readiness.
+/// A cluster's readiness and its recent history.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Health {
-    /// Whether its condition `Ready` is true; none without the condition.
+    /// Whether the `Ready` condition is `True`, or `None` if it is absent.
     pub ready: Option<bool>,
-    /// When that began, as the condition says.
+    /// The condition's last transition time.
     pub since: Option<Timestamp>,
-    /// The turns that the parent saw, oldest first.
-    pub turns: Vec<(Timestamp, bool)>,
-    /// Whether a person says that it runs nothing any more.
+    /// The readiness transitions that the hub observed, oldest first.
+    pub transitions: Vec<(Timestamp, bool)>,
+    /// Whether an operator has declared that the cluster no longer runs any workloads.
     pub fenced: bool,
 }
 
 impl Health {
-    /// Of a ManagedCluster.
+    /// Reads the health of a ManagedCluster.
     pub fn from_value(object: &Value) -> Self {
         let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
         let ready = conditions.find(|it| it["type"] == reasons::READY);
@@ -65,340 +64,348 @@ impl Health {
         Self {
             ready: ready.map(|it| it["status"] == "True"),
             since: ready.and_then(|it| time(it["lastTransitionTime"].as_str())),
-            turns: transitions::from_cluster(object)
-                .filter_map(|turn| Some((time(Some(turn.at))?, turn.ready)))
+            transitions: transitions::from_cluster(object)
+                .filter_map(|transition| Some((time(Some(transition.at))?, transition.ready)))
                 .collect(),
             fenced: clusters::is_fenced(object),
         }
     }
 
-    /// Since when it is as it is, by the parent's clock if that saw it turn.
+    /// Returns when the current readiness began, by the hub's clock if the hub observed the transition.
     fn since(&self) -> Option<Timestamp> {
-        match self.turns.last() {
+        match self.transitions.last() {
             Some((at, ready)) if Some(*ready) == self.ready => Some(*at),
             Some(_) | None => self.since,
         }
     }
 
-    /// Until when it has to stay as it is, if it came and went too often.
+    /// Returns the end of the cooldown if the cluster is flapping.
     fn flaps_until(&self) -> Option<Timestamp> {
-        let (last, _) = *self.turns.last()?;
-        let begin = last.checked_sub(FLAPPING_SPAN).unwrap_or(Timestamp::MIN);
-        // The first thing that is known of a cluster is no turn, unless earlier ones are forgotten.
-        let known = usize::from(self.turns.len() < transitions::MAX_RECORDED);
-        let many = self
-            .turns
+        let (last, _) = *self.transitions.last()?;
+        let begin = last.checked_sub(FLAPPING_WINDOW).unwrap_or(Timestamp::MIN);
+        // The first entry is the initial state rather than a transition, unless older entries were dropped.
+        let initial = usize::from(self.transitions.len() < transitions::MAX_RECORDED);
+        let count = self
+            .transitions
             .iter()
-            .skip(known)
+            .skip(initial)
             .filter(|(at, _)| *at > begin)
             .count();
-        (many > FLAPPING_TURNS).then(|| later(last, STEADY))
+        (count > FLAPPING_TRANSITIONS).then(|| saturating_add(last, FLAPPING_COOLDOWN))
     }
 
-    /// Until when replicas do not come back, if it was not ready before.
-    fn back_until(&self) -> Option<Timestamp> {
-        let was_away = self.turns.iter().any(|(_, ready)| !ready);
-        was_away.then(|| Some(later(self.since()?, SETTLED))).flatten()
+    /// Returns when replicas may move back, if the cluster was unready before.
+    fn failback_at(&self) -> Option<Timestamp> {
+        let was_unready = self.transitions.iter().any(|(_, ready)| !ready);
+        was_unready
+            .then(|| Some(saturating_add(self.since()?, FAILBACK_DELAY)))
+            .flatten()
     }
 }
 
-/// A time after another; the last there is for those that are beyond it.
-pub(crate) fn later(time: Timestamp, by: Duration) -> Timestamp {
-    time.checked_add(by).unwrap_or(Timestamp::MAX)
+/// Adds a duration to a time, saturating at the maximum timestamp.
+pub(crate) fn saturating_add(time: Timestamp, duration: Duration) -> Timestamp {
+    time.checked_add(duration).unwrap_or(Timestamp::MAX)
 }
 
-/// Why a cluster that is not ready, or has a taint, keeps its replicas.
+/// Why an unready or tainted cluster keeps its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Keeps {
-    /// The gate is closed.
+enum HoldReason {
+    /// The feature gate is disabled.
     Off,
     /// A change set is incomplete.
     Frozen,
-    /// Not for as long as is tolerated yet.
+    /// The toleration has not expired yet.
     Waiting,
-    /// It comes and goes.
     Flapping,
-    /// Nobody else fits.
+    /// No other cluster fits.
     NoTarget,
-    /// Its taint is tolerated for a while.
+    /// Its taint is tolerated for a limited time.
     Tainted,
-    /// It is cordoned.
     Cordoned,
 }
 
-/// What a cluster's readiness, or a taint that is tolerated for a while, means for divided replicas.
+/// The effect of a cluster's readiness, or of a temporarily tolerated taint, on divided replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Presence {
-    /// It keeps what it has, and gets nothing more.
-    Keeps(Keeps),
-    /// It is not ready, and what it has goes elsewhere.
+enum ClusterState {
+    /// The cluster keeps its replicas and gets no more.
+    Held(HoldReason),
+    /// The cluster is not ready, and its replicas move elsewhere.
     Lost { fenced: bool },
-    /// It is ready, and gets nothing back yet.
-    Returning { flapping: bool },
+    /// The cluster is ready again, but its replicas do not move back yet.
+    Recovering { flapping: bool },
 }
 
-/// What a cluster's state means, and until when if time alone ends that; `None` if it means nothing.
-fn presence(
+/// Returns a cluster's state and when it expires, or `None` if the cluster is unaffected.
+fn cluster_state(
     cluster: &Cluster,
     tolerations: &[Toleration],
     time: (FailOver, Option<Timestamp>),
-) -> Option<(Presence, Option<Timestamp>)> {
+) -> Option<(ClusterState, Option<Timestamp>)> {
     let tainted = cluster.taints.iter();
     let tainted = tainted.filter_map(|taint| taints::tolerated_until(taint, tolerations, time.1));
     let tainted = tainted.min();
-    let known = tainted.filter(taints::is_known);
+    let known_until = tainted.filter(taints::is_known);
     let mut cordons = cluster.taints.iter().filter(|taint| taint.is_cordon());
-    let is_cordoned = cordons.any(|taint| taints::keeps_off(taint, tolerations));
+    let is_cordoned = cordons.any(|taint| taints::repels(taint, tolerations));
     match readiness(cluster, tolerations, time) {
-        None | Some((Presence::Returning { .. }, _)) if is_cordoned => {
-            Some((Presence::Keeps(Keeps::Cordoned), known))
+        None | Some((ClusterState::Recovering { .. }, _)) if is_cordoned => {
+            Some((ClusterState::Held(HoldReason::Cordoned), known_until))
         }
-        Some((presence, until)) => Some((presence, [until, known].into_iter().flatten().min())),
-        None => tainted.map(|_| (Presence::Keeps(Keeps::Tainted), known)),
+        Some((cluster_state, until)) => {
+            Some((cluster_state, [until, known_until].into_iter().flatten().min()))
+        }
+        None => tainted.map(|_| (ClusterState::Held(HoldReason::Tainted), known_until)),
     }
 }
 
-/// What a cluster's readiness means, and until when if time alone ends that; `None` if it means nothing.
+/// Returns the state that follows from a cluster's readiness and when it expires, or `None` if there is none.
 fn readiness(
     cluster: &Cluster,
     tolerations: &[Toleration],
     (fail_over, now): (FailOver, Option<Timestamp>),
-) -> Option<(Presence, Option<Timestamp>)> {
+) -> Option<(ClusterState, Option<Timestamp>)> {
     let health = &cluster.health;
-    let away = cluster
+    let is_tainted_unready = cluster
         .taints
         .iter()
-        .any(|taint| taint.means_not_ready() && taints::keeps_off(taint, tolerations));
-    let is_later = |until: &Timestamp| now.is_some_and(|now| now < *until);
-    let flaps = health.flaps_until().filter(is_later);
-    // The taint of one that is ready again is about to go.
-    if !away || health.ready == Some(true) {
+        .any(|taint| taint.is_not_ready() && taints::repels(taint, tolerations));
+    let is_future = |until: &Timestamp| now.is_some_and(|now| now < *until);
+    let flaps = health.flaps_until().filter(is_future);
+    // The taint of a cluster that is ready again is about to be removed.
+    if !is_tainted_unready || health.ready == Some(true) {
         if fail_over == FailOver::Off {
-            return away.then_some((Presence::Keeps(Keeps::Off), None));
+            return is_tainted_unready.then_some((ClusterState::Held(HoldReason::Off), None));
         }
-        let until = flaps.or_else(|| health.back_until().filter(is_later));
+        let until = flaps.or_else(|| health.failback_at().filter(is_future));
         let flapping = flaps.is_some();
-        return (away || until.is_some()).then_some((Presence::Returning { flapping }, until));
+        return (is_tainted_unready || until.is_some())
+            .then_some((ClusterState::Recovering { flapping }, until));
     }
-    let lost = Presence::Lost {
+    let lost = ClusterState::Lost {
         fenced: health.fenced,
     };
     if fail_over == FailOver::Off {
-        return Some((Presence::Keeps(Keeps::Off), None));
+        return Some((ClusterState::Held(HoldReason::Off), None));
     }
     if health.fenced {
         return Some((lost, None));
     }
     if let Some(until) = flaps {
-        return Some((Presence::Keeps(Keeps::Flapping), Some(until)));
+        return Some((ClusterState::Held(HoldReason::Flapping), Some(until)));
     }
-    let patience = taints::patience(tolerations);
-    let tolerated = health.since().map(|since| later(since, patience));
-    match tolerated.filter(is_later) {
-        Some(until) => Some((Presence::Keeps(Keeps::Waiting), Some(until))),
+    let toleration = taints::not_ready_toleration(tolerations);
+    let tolerated = health.since().map(|since| saturating_add(since, toleration));
+    match tolerated.filter(is_future) {
+        Some(until) => Some((ClusterState::Held(HoldReason::Waiting), Some(until))),
         None => Some((lost, None)),
     }
 }
 
-/// Whether clusters that are only just ready again get nothing more.
+/// Whether recovering clusters are limited to their current replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Strict {
     Yes,
     No,
 }
 
-/// The clusters whose readiness matters to a Subscription that is divided.
+/// The clusters whose readiness affects a dividing Subscription.
 #[derive(Debug, Default)]
 pub(crate) struct Outages<'a> {
-    of: BTreeMap<&'a ClusterKey, (Presence, Option<Timestamp>)>,
+    states: BTreeMap<&'a ClusterKey, (ClusterState, Option<Timestamp>)>,
     bound: Option<&'a Bound>,
-    /// Where those of them that are bound stand in the binding.
-    places: BTreeMap<&'a ClusterKey, usize>,
-    /// Whether clusters that are ready but not steady get what has no other place.
+    /// The positions of the bound ones in the binding.
+    positions: BTreeMap<&'a ClusterKey, usize>,
+    /// Whether ready but unstable clusters may take replicas that fit nowhere else.
     is_last_resort: bool,
 }
 
 impl<'a> Outages<'a> {
-    /// Of a Subscription. `has_target` says whether a cluster that is meant and ready could take replicas.
-    pub(crate) fn of(snapshot: &Snapshot<'a>, has_target: impl Fn(&Cluster) -> bool) -> Self {
+    /// Collects a Subscription's affected clusters. `has_target` returns whether a selected, ready cluster could take
+    /// replicas.
+    pub(crate) fn new(snapshot: &Snapshot<'a>, has_target: impl Fn(&Cluster) -> bool) -> Self {
         let (subscription, clusters) = (snapshot.subscription, snapshot.clusters);
         let time = (snapshot.fail_over, snapshot.now);
         let bound = &subscription.bound;
         let is_placed = !bound.clusters.is_empty();
-        let seen = |cluster: &'a Cluster| {
-            let (presence, until) = presence(cluster, &subscription.tolerations, time)?;
-            // Whoever has no place yet takes what is ready.
-            let matters = match presence {
-                Presence::Returning { .. } => is_placed,
-                Presence::Keeps(_) | Presence::Lost { .. } => true,
+        let state_entry = |cluster: &'a Cluster| {
+            let (state, until) = cluster_state(cluster, &subscription.tolerations, time)?;
+            // A Subscription's first placement may use any ready cluster.
+            let is_relevant = match state {
+                ClusterState::Recovering { .. } => is_placed,
+                ClusterState::Held(_) | ClusterState::Lost { .. } => true,
             };
-            (matters && !cluster.deleting).then_some((&cluster.key, (presence, until)))
+            (is_relevant && !cluster.deleting).then_some((&cluster.key, (state, until)))
         };
         let affinities = subscription.subscribers.iter().map(|it| &it.affinity);
-        let meant = clusters.selected_by_any(affinities);
-        let meant = meant.iter().map(|slot| clusters.cluster(*slot));
-        let held = bound.clusters.iter().filter_map(|key| clusters.get(key));
+        let selected = clusters.selected_by_any(affinities);
+        let selected = selected.iter().map(|slot| clusters.cluster(*slot));
+        let bound_clusters = bound.clusters.iter().filter_map(|key| clusters.get(key));
         let mut outages = Self {
-            of: meant.chain(held).filter_map(seen).collect(),
+            states: selected.chain(bound_clusters).filter_map(state_entry).collect(),
             bound: Some(bound),
-            places: BTreeMap::new(),
+            positions: BTreeMap::new(),
             is_last_resort: false,
         };
-        if outages.of.is_empty() {
+        if outages.states.is_empty() {
             return outages;
         }
-        let places = bound.clusters.iter().map(|key| &**key).zip(0..);
-        outages.places = places.filter(|(key, _)| outages.of.contains_key(key)).collect();
-        let is_lost = |key: &&ClusterKey| matches!(outages.of.get(key), Some((Presence::Lost { .. }, _)));
-        let any_lost = outages.places.keys().any(is_lost);
-        if any_lost && !outages.has_steady(snapshot, has_target) {
-            for (presence, _) in outages.of.values_mut() {
-                if matches!(presence, Presence::Lost { .. }) {
-                    *presence = Presence::Keeps(Keeps::NoTarget);
+        let positions = bound.clusters.iter().map(|key| &**key).zip(0..);
+        outages.positions = positions
+            .filter(|(key, _)| outages.states.contains_key(key))
+            .collect();
+        let is_lost =
+            |key: &&ClusterKey| matches!(outages.states.get(key), Some((ClusterState::Lost { .. }, _)));
+        let any_lost = outages.positions.keys().any(is_lost);
+        if any_lost && !outages.has_stable_target(snapshot, has_target) {
+            for (state, _) in outages.states.values_mut() {
+                if matches!(state, ClusterState::Lost { .. }) {
+                    *state = ClusterState::Held(HoldReason::NoTarget);
                 }
             }
         }
         outages
     }
 
-    /// Whether a cluster that is meant and steady could take replicas.
-    fn has_steady(&self, snapshot: &Snapshot<'_>, has_target: impl Fn(&Cluster) -> bool) -> bool {
+    /// Returns whether a selected, stable cluster could take replicas.
+    fn has_stable_target(&self, snapshot: &Snapshot<'_>, has_target: impl Fn(&Cluster) -> bool) -> bool {
         let affinities = snapshot.subscription.subscribers.iter().map(|it| &it.affinity);
-        let meant = snapshot.clusters.selected_by_any(affinities);
-        let mut meant = meant.iter().map(|slot| snapshot.clusters.cluster(*slot));
-        meant.any(|cluster| !self.of.contains_key(&cluster.key) && has_target(cluster))
+        let selected = snapshot.clusters.selected_by_any(affinities);
+        let mut selected = selected.iter().map(|slot| snapshot.clusters.cluster(*slot));
+        selected.any(|cluster| !self.states.contains_key(&cluster.key) && has_target(cluster))
     }
 
-    /// Opens the clusters that are ready but not steady, if there are no others; says whether it did.
-    pub(crate) fn resort_to_unsteady(
+    /// Allows ready but unstable clusters if there is no stable one, and returns whether it did.
+    pub(crate) fn allow_unstable(
         &mut self,
         snapshot: &Snapshot<'_>,
         has_target: impl Fn(&Cluster) -> bool,
     ) -> bool {
-        self.is_last_resort =
-            self.of.keys().any(|key| self.waits(key)) && !self.has_steady(snapshot, has_target);
+        self.is_last_resort = self.states.keys().any(|key| self.is_recovering(key))
+            && !self.has_stable_target(snapshot, has_target);
         self.is_last_resort
     }
 
-    /// Whether all replicas are with other clusters, and stay so under the `next` binding.
-    fn is_empty(&self, key: &ClusterKey, next: Option<&Binding<'_>>) -> bool {
+    /// Returns whether all replicas are in other clusters, and remain there under the `next` binding.
+    fn has_no_replicas(&self, key: &ClusterKey, next: Option<&Binding<'_>>) -> bool {
         let lists = || self.bound.into_iter().flat_map(|bound| bound.replicas.values());
-        let has = self.places.get(key).is_some_and(|place| {
-            lists().any(|list| list.get(*place) > Some(&0)) || lists().flatten().all(|share| *share == 0)
+        let has_replicas = self.positions.get(key).is_some_and(|position| {
+            lists().any(|list| list.get(*position) > Some(&0)) || lists().flatten().all(|share| *share == 0)
         });
-        let gets = |next: &Binding<'_>| {
-            let place = next.clusters().iter().position(|it| *it == key);
-            place.is_some_and(|place| next.replicas().values().any(|list| list.get(place) > Some(&0)))
+        let gets_replicas = |next: &Binding<'_>| {
+            let position = next.clusters().iter().position(|it| *it == key);
+            position
+                .is_some_and(|position| next.replicas().values().any(|list| list.get(position) > Some(&0)))
         };
-        let is_ready = matches!(self.presence(key), Some(Presence::Returning { .. }));
-        !(has || (is_ready && next.is_some_and(gets)))
+        let is_ready = matches!(self.state(key), Some(ClusterState::Recovering { .. }));
+        !(has_replicas || (is_ready && next.is_some_and(gets_replicas)))
     }
 
-    fn presence(&self, key: &ClusterKey) -> Option<Presence> {
-        self.of.get(key).map(|(presence, _)| *presence)
+    fn state(&self, key: &ClusterKey) -> Option<ClusterState> {
+        self.states.get(key).map(|(state, _)| *state)
     }
 
-    /// How many replicas of a feed a cluster has.
+    /// Returns a cluster's current replicas of a feed.
     fn share(&self, feed: &Feed, key: &ClusterKey) -> i64 {
         let share = || {
-            let index = *self.places.get(key)?;
+            let index = *self.positions.get(key)?;
             self.bound?.replicas.get(&feed.key())?.get(index).copied()
         };
         share().unwrap_or(0)
     }
 
-    /// Whether a cluster stays in spite of not being ready, if it is bound; of those that are lost, the ones that may still
-    /// run what may not run twice, and all where something is not divided: a volume or a Namespace has no elsewhere, and
-    /// would be gone when the cluster answers again.
-    pub(crate) fn stays(&self, key: &ClusterKey, wanted: &[Wanted]) -> bool {
-        match self.presence(key) {
-            Some(Presence::Keeps(_)) | Some(Presence::Returning { .. }) => true,
-            Some(Presence::Lost { .. }) => wanted
+    /// Returns whether a bound cluster stays bound although it is not ready. A lost cluster stays if it may still be
+    /// running stateful replicas or if any feed is undivided: a volume or a Namespace cannot move, and would be deleted
+    /// when the cluster returns.
+    pub(crate) fn stays_bound(&self, key: &ClusterKey, feeds: &[InventoryFeed]) -> bool {
+        match self.state(key) {
+            Some(ClusterState::Held(_)) | Some(ClusterState::Recovering { .. }) => true,
+            Some(ClusterState::Lost { .. }) => feeds
                 .iter()
-                .any(|wanted| wanted.desired.is_none() || self.counts(key, wanted)),
+                .any(|feeds| feeds.desired.is_none() || self.takes_part(key, feeds)),
             None => false,
         }
     }
 
-    /// Whether a cluster that is ready gets nothing before it is steady, unless it is bound.
-    pub(crate) fn waits(&self, key: &ClusterKey) -> bool {
-        !self.is_last_resort && matches!(self.presence(key), Some(Presence::Returning { .. }))
+    /// Returns whether a ready cluster must not be newly bound until it is stable.
+    pub(crate) fn is_recovering(&self, key: &ClusterKey) -> bool {
+        !self.is_last_resort && matches!(self.state(key), Some(ClusterState::Recovering { .. }))
     }
 
-    /// Whether a cluster takes part in the division of a feed: one that is lost does where it may still run what may not run
-    /// twice.
-    pub(crate) fn counts(&self, key: &ClusterKey, wanted: &Wanted) -> bool {
-        match self.presence(key) {
-            None | Some(Presence::Keeps(_) | Presence::Returning { .. }) => true,
-            Some(Presence::Lost { fenced }) => {
-                wanted.stateful && !fenced && self.share(&wanted.feed, key) > 0
+    /// Returns whether a cluster takes part in dividing a feed. A lost cluster does only if it may still be running the
+    /// feed's stateful replicas.
+    pub(crate) fn takes_part(&self, key: &ClusterKey, entry: &InventoryFeed) -> bool {
+        match self.state(key) {
+            None | Some(ClusterState::Held(_) | ClusterState::Recovering { .. }) => true,
+            Some(ClusterState::Lost { fenced }) => {
+                entry.stateful && !fenced && self.share(&entry.feed, key) > 0
             }
         }
     }
 
-    /// How many replicas of a feed a cluster can have at most: nobody gets more before it is steady, unless there is
-    /// nobody else.
-    pub(crate) fn cap(&self, key: &ClusterKey, wanted: &Wanted, strict: Strict) -> Option<u32> {
-        match (self.presence(key)?, strict) {
-            (Presence::Returning { .. }, Strict::No) if self.can_take(key) => None,
-            _ if self.counts(key, wanted) => {
-                Some(u32::try_from(self.share(&wanted.feed, key).max(0)).unwrap_or(u32::MAX))
+    /// Returns the most replicas of a feed that a cluster may have. An unstable cluster gets no more than it has,
+    /// unless there is no alternative.
+    pub(crate) fn cap(&self, key: &ClusterKey, entry: &InventoryFeed, strict: Strict) -> Option<u32> {
+        match (self.state(key)?, strict) {
+            (ClusterState::Recovering { .. }, Strict::No) if self.can_take(key) => None,
+            _ if self.takes_part(key, entry) => {
+                Some(u32::try_from(self.share(&entry.feed, key).max(0)).unwrap_or(u32::MAX))
             }
             _ => Some(0),
         }
     }
 
-    /// Whether a cluster's replicas go elsewhere, but for those that may not run twice.
+    /// Returns whether a cluster's replicas, except stateful ones, move elsewhere.
     pub(crate) fn is_lost(&self, key: &ClusterKey) -> bool {
-        matches!(self.presence(key), Some(Presence::Lost { .. }))
+        matches!(self.state(key), Some(ClusterState::Lost { .. }))
     }
 
-    /// Whether a cluster can be given more than it has.
+    /// Returns whether a cluster can be given more replicas.
     pub(crate) fn can_take(&self, key: &ClusterKey) -> bool {
-        match self.presence(key) {
-            None | Some(Presence::Returning { flapping: false }) => true,
-            Some(Presence::Returning { flapping: true }) => self.is_last_resort,
-            Some(Presence::Keeps(_) | Presence::Lost { .. }) => false,
+        match self.state(key) {
+            None | Some(ClusterState::Recovering { flapping: false }) => true,
+            Some(ClusterState::Recovering { flapping: true }) => self.is_last_resort,
+            Some(ClusterState::Held(_) | ClusterState::Lost { .. }) => false,
         }
     }
 
-    /// What people are told. `left` says whether replicas that found no room stay with clusters that are lost.
+    /// Builds the `FailOver` condition. `kept_on_lost` is whether replicas that fit nowhere else stay on lost clusters.
     pub(crate) fn report(
         &self,
         snapshot: &Snapshot<'_>,
-        wanted: &[Wanted],
+        feeds: &[InventoryFeed],
         next: Option<&Binding<'_>>,
-        left: bool,
+        kept_on_lost: bool,
     ) -> Report {
         let mut active = false;
         let mut groups: BTreeMap<Group, Vec<String>> = BTreeMap::new();
-        for (key, (presence, until)) in &self.of {
-            let is_bound = self.places.contains_key(*key);
-            let is_empty = self.is_empty(key, next);
-            let group = match presence {
-                Presence::Keeps(Keeps::Off) => Group::Off,
-                Presence::Keeps(Keeps::Cordoned) => continue,
-                Presence::Keeps(Keeps::Tainted) if !is_bound => continue,
-                Presence::Keeps(Keeps::Tainted) => Group::Tainted,
-                Presence::Keeps(Keeps::Flapping) => Group::Flapping,
-                // Nothing of it is there.
-                Presence::Keeps(_) if is_empty => Group::Moved,
-                Presence::Keeps(Keeps::NoTarget) => Group::NoTarget,
-                Presence::Keeps(Keeps::Frozen) => Group::Frozen,
-                Presence::Keeps(Keeps::Waiting) => Group::Waiting,
-                Presence::Lost { .. } if wanted.iter().any(|wanted| self.counts(key, wanted)) => {
+        for (key, (state, until)) in &self.states {
+            let is_bound = self.positions.contains_key(*key);
+            let is_empty = self.has_no_replicas(key, next);
+            let group = match state {
+                ClusterState::Held(HoldReason::Off) => Group::Off,
+                ClusterState::Held(HoldReason::Cordoned) => continue,
+                ClusterState::Held(HoldReason::Tainted) if !is_bound => continue,
+                ClusterState::Held(HoldReason::Tainted) => Group::Tainted,
+                ClusterState::Held(HoldReason::Flapping) => Group::Flapping,
+                // The cluster has none of the replicas.
+                ClusterState::Held(_) if is_empty => Group::Moved,
+                ClusterState::Held(HoldReason::NoTarget) => Group::NoTarget,
+                ClusterState::Held(HoldReason::Frozen) => Group::Frozen,
+                ClusterState::Held(HoldReason::Waiting) => Group::Waiting,
+                ClusterState::Lost { .. } if feeds.iter().any(|feeds| self.takes_part(key, feeds)) => {
                     Group::Stateful
                 }
-                Presence::Lost { .. } if left && is_bound => Group::NoTarget,
-                Presence::Lost { .. } => Group::Moved,
-                // It is ready, and may have fewer replicas than it should.
-                Presence::Returning { flapping: true } => Group::Flapping,
-                // It is ready and has its replicas.
-                Presence::Returning { flapping: false } if !is_empty => continue,
-                Presence::Returning { flapping: false } => Group::Returning,
+                ClusterState::Lost { .. } if kept_on_lost && is_bound => Group::NoTarget,
+                ClusterState::Lost { .. } => Group::Moved,
+                // The cluster is ready but may have fewer replicas than its share.
+                ClusterState::Recovering { flapping: true } => Group::Flapping,
+                // The cluster is ready and has its replicas.
+                ClusterState::Recovering { flapping: false } if !is_empty => continue,
+                ClusterState::Recovering { flapping: false } => Group::Recovering,
             };
             active |=
-                matches!(group, Group::Moved | Group::Returning) || (group == Group::Flapping && is_empty);
+                matches!(group, Group::Moved | Group::Recovering) || (group == Group::Flapping && is_empty);
             let until = until.map(|until| format!(" (until {until:.0})"));
             let names = groups.entry(group).or_default();
             names.push(format!("{}{}", key.name, until.unwrap_or_default()));
@@ -406,7 +413,7 @@ impl<'a> Outages<'a> {
         if snapshot.fail_over == FailOver::Off {
             groups.entry(Group::Off).or_default();
         }
-        let parts: Vec<String> = groups.iter().map(|(group, names)| group.told(names)).collect();
+        let parts: Vec<String> = groups.iter().map(|(group, names)| group.message(names)).collect();
         Report {
             active,
             reason: groups.keys().next().map_or(IDLE, |group| group.reason()),
@@ -418,37 +425,40 @@ impl<'a> Outages<'a> {
         }
     }
 
-    /// When to decide again, though nothing changes.
-    pub(crate) fn again(&self) -> Option<Timestamp> {
-        self.of.values().filter_map(|(_, until)| *until).min()
+    /// Returns when to reschedule even if nothing changes.
+    pub(crate) fn requeue_at(&self) -> Option<Timestamp> {
+        self.states.values().filter_map(|(_, until)| *until).min()
     }
 }
 
-/// How fail-over stands while a change set keeps the binding as it is, and when to look again; `None` if nothing is
-/// divided. The binding tells that, for the spec may be half of an edit.
-pub fn frozen(snapshot: &Snapshot<'_>) -> Option<(Report, Option<Timestamp>)> {
+/// Returns the failover state and the requeue time while a change set freezes the binding, or `None` if nothing is
+/// divided. That is read from the binding, because the spec may be partly edited.
+pub fn frozen_report(snapshot: &Snapshot<'_>) -> Option<(Report, Option<Timestamp>)> {
     if snapshot.subscription.bound.replicas.values().all(Vec::is_empty) {
         return None;
     }
-    let mut outages = Outages::of(snapshot, |_| true);
-    for (presence, _) in outages.of.values_mut() {
-        if matches!(presence, Presence::Lost { .. } | Presence::Keeps(Keeps::NoTarget)) {
-            *presence = Presence::Keeps(Keeps::Frozen);
+    let mut outages = Outages::new(snapshot, |_| true);
+    for (state, _) in outages.states.values_mut() {
+        if matches!(
+            state,
+            ClusterState::Lost { .. } | ClusterState::Held(HoldReason::NoTarget)
+        ) {
+            *state = ClusterState::Held(HoldReason::Frozen);
         }
     }
-    Some((outages.report(snapshot, &[], None, false), outages.again()))
+    Some((outages.report(snapshot, &[], None, false), outages.requeue_at()))
 }
 
-/// The reason while nothing moves because a change set is incomplete.
+/// The reason while an incomplete change set prevents moves.
 pub const FROZEN: &str = "Frozen";
-/// The reason while the gate is closed.
+/// The reason while the feature gate is disabled.
 pub const OFF: &str = "Off";
-/// The reason while there is nothing to tell.
+/// The reason while all clusters are ready.
 pub const IDLE: &str = "AllReady";
-/// The reason while nothing moves because clusters come and go.
+/// The reason while flapping clusters prevent moves.
 pub const FLAPPING: &str = "Flapping";
 
-/// What is told of clusters together, the gravest first.
+/// The categories by which a message groups clusters, most severe first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
     Off,
@@ -459,7 +469,7 @@ enum Group {
     Waiting,
     Tainted,
     Moved,
-    Returning,
+    Recovering,
 }
 
 impl Group {
@@ -471,14 +481,19 @@ impl Group {
             Self::Stateful => "Stateful",
             Self::Flapping => FLAPPING,
             Self::Waiting | Self::Tainted => "Waiting",
-            Self::Moved | Self::Returning => "Moved",
+            Self::Moved | Self::Recovering => "Moved",
         }
     }
 
-    fn told(self, names: &[String]) -> String {
-        let mut list: String = names.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
-        if names.len() > NAMED {
-            list.push_str(&format!(" and {} more", names.len() - NAMED));
+    fn message(self, names: &[String]) -> String {
+        let mut list: String = names
+            .iter()
+            .take(MAX_LISTED)
+            .cloned()
+            .collect::<Vec<_>>()
+            .join(", ");
+        if names.len() > MAX_LISTED {
+            list.push_str(&format!(" and {} more", names.len() - MAX_LISTED));
         }
         match self {
             Self::Off if names.is_empty() => "the feature gate FailOver is disabled".to_owned(),
@@ -503,19 +518,18 @@ impl Group {
             Self::Waiting => format!("not ready, but not for long enough to move replicas: {list}"),
             Self::Tainted => format!("tainted, but tolerationSeconds has not elapsed: {list}"),
             Self::Moved => format!("replicas moved away from clusters that are not ready: {list}"),
-            Self::Returning => format!("ready again, but not for long enough to get replicas back: {list}"),
+            Self::Recovering => format!("ready again, but not for long enough to get replicas back: {list}"),
         }
     }
 }
 
-/// How fail-over stands for a Subscription: its condition `FailOver`.
+/// A Subscription's `FailOver` condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// Whether replicas are elsewhere because of clusters that are not ready.
+    /// Whether replicas were moved because clusters are not ready.
     pub active: bool,
     /// One word: `Off`, `Frozen`, `NoTarget`, `Stateful`, `Flapping`, `Waiting`, `Moved`, or [`IDLE`].
     pub reason: &'static str,
-    /// For people.
     pub message: String,
 }
 

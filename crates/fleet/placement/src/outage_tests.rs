@@ -6,8 +6,9 @@ use crate::{
     Binding, Config, Decision, Fleet, Inventory, Placement, Prediction, Subscription, place, status_patch,
 };
 
-/// A cluster by words: `silent` (not ready, with the taint), `back` (ready, still with the taint), `fenced`, `closed` (by a
-/// user), `evicts=SECONDS` (`NoExecute` since then, by a user), `since=SECONDS`, `turns=…`. All have the label of their name, and `a=1`.
+/// Builds a cluster from its name and keywords: `silent` (not ready and tainted), `back` (ready but still tainted),
+/// `fenced`, `closed` (a user's taint), `evicts=SECONDS` (a user's `NoExecute` since then), `since=SECONDS` and
+/// `turns=…`. Each cluster has a `name` label and `a=1`.
 fn cluster(text: &str) -> Value {
     let mut words = text.split(' ');
     let name = words.next().unwrap();
@@ -32,13 +33,17 @@ fn cluster(text: &str) -> Value {
                     taint["timeAdded"] = json!(at(seconds).to_string());
                 }
             }
-            Some(("turns", turns)) => {
-                let turns = turns.split(',').map(|turn| {
-                    let (sign, seconds) = turn.split_at(1);
+            Some(("turns", transitions)) => {
+                let transitions = transitions.split(',').map(|transition| {
+                    let (sign, seconds) = transition.split_at(1);
                     format!("{sign}{}", at(seconds.parse().unwrap()))
                 });
-                let turns: Vec<String> = turns.collect();
-                meta::set_annotation(&mut object, api::annotations::READY_TRANSITIONS, &turns.join(","));
+                let transitions: Vec<String> = transitions.collect();
+                meta::set_annotation(
+                    &mut object,
+                    api::annotations::READY_TRANSITIONS,
+                    &transitions.join(","),
+                );
             }
             _ if word == "silent" => {
                 object["status"]["conditions"][0]["status"] = json!("Unknown");
@@ -60,30 +65,30 @@ fn at(seconds: i64) -> Timestamp {
     Timestamp::from_second(seconds).unwrap()
 }
 
-/// What is divided: ten replicas of each kind.
+/// The divided kinds, each with ten replicas.
 const WEB: &[&str] = &["Deployment"];
 const DB: &[&str] = &["StatefulSet"];
 const BOTH: &[&str] = &["Deployment", "StatefulSet"];
-/// What has no replicas.
-const WHOLE: &str = "PersistentVolumeClaim";
+/// A kind without replicas.
+const UNDIVIDED_KIND: &str = "PersistentVolumeClaim";
 
 struct Case<'a> {
     kinds: &'a [&'a str],
     dynamic: bool,
-    /// Where how many of each kind are: `a5 b5`.
-    now_at: &'a str,
+    /// The current replicas of each kind by cluster, such as `a5 b5`.
+    current: &'a str,
     clusters: &'a [&'a str],
-    /// `tolerationSeconds` of the taint; -1 for none.
+    /// The taint's `tolerationSeconds`, or -1 for a toleration without a limit.
     tolerated: Option<i64>,
     fail_over: FailOver,
 }
 
 impl<'a> Case<'a> {
-    fn new(kinds: &'a [&'a str], now_at: &'a str, clusters: &'a [&'a str]) -> Self {
+    fn new(kinds: &'a [&'a str], current: &'a str, clusters: &'a [&'a str]) -> Self {
         Self {
             kinds,
             dynamic: false,
-            now_at,
+            current,
             clusters,
             tolerated: None,
             fail_over: FailOver::On,
@@ -106,9 +111,9 @@ impl<'a> Case<'a> {
                 "tolerationSeconds": seconds}]);
         }
         let mut object = json!({"metadata": {"name": "s"}, "spec": spec});
-        if !self.now_at.is_empty() {
+        if !self.current.is_empty() {
             let shares: Vec<(String, u32)> = self
-                .now_at
+                .current
                 .split(' ')
                 .map(|it| {
                     let (name, share) = it.split_at(1);
@@ -117,7 +122,7 @@ impl<'a> Case<'a> {
                 .collect();
             let (clusters, shares): (Vec<_>, Vec<_>) = shares.into_iter().unzip();
             object["status"]["bindingClusters"] = json!(clusters);
-            for kind in self.kinds.iter().filter(|kind| **kind != WHOLE) {
+            for kind in self.kinds.iter().filter(|kind| **kind != UNDIVIDED_KIND) {
                 object["status"]["replicas"][format!("apps/v1/{kind}/x")] = json!(shares);
             }
         }
@@ -133,26 +138,26 @@ impl<'a> Case<'a> {
         )
     }
 
-    /// What each feed comes to, or that all is kept; the reason of fail-over, and when to look again.
-    fn comes_to(&self, now: i64) -> String {
+    /// Returns each feed's shares (or `kept`), the failover reason and the requeue time.
+    fn outcome(&self, now: i64) -> String {
         let placement = self.place(now);
         let shares = match &placement.decision {
-            Decision::Bind { binding, .. } => told(binding),
-            Decision::Unfit { kept: None, .. } => "kept".to_owned(),
-            decision @ (Decision::Unfit { .. }
+            Decision::Bind { binding, .. } => describe(binding),
+            Decision::Unschedulable { kept: None, .. } => "kept".to_owned(),
+            decision @ (Decision::Unschedulable { .. }
             | Decision::Predict(_)
             | Decision::Waiting(_)
             | Decision::Failed(_)) => panic!("{decision:?}"),
         };
         let report = placement.fail_over.unwrap();
         let again = placement
-            .again
+            .requeue_at
             .map(|again| format!(", again at {}", again.as_second()));
         format!("{shares}: {}{}", report.reason, again.unwrap_or_default())
     }
 }
 
-/// Where all clusters have room for 100 more of anything.
+/// Decides with a free capacity of 100 for every feed in every cluster.
 fn decide(
     object: &Value,
     clusters: impl Iterator<Item = Value>,
@@ -166,7 +171,7 @@ fn decide(
         .iter()
         .map(|feed| {
             let mut feed = feed.clone();
-            if feed["kind"] != WHOLE {
+            if feed["kind"] != UNDIVIDED_KIND {
                 feed["desiredReplicas"] = json!(10);
             }
             feed
@@ -174,15 +179,18 @@ fn decide(
         .collect();
     let inventory = leak(Inventory::from_value(&json!({"spec": {"feeds": feeds}})));
     let clusters: &Fleet = leak(clusters.map(|it| Cluster::from_value(&it).unwrap()).collect());
-    let room: Prediction = Ok(inventory.feeds.iter().map(|_| Some(100)).collect());
-    let predictions = clusters.iter().map(|it| (it.key.clone(), room.clone())).collect();
+    let capacity: Prediction = Ok(inventory.feeds.iter().map(|_| Some(100)).collect());
+    let predictions = clusters
+        .iter()
+        .map(|it| (it.key.clone(), capacity.clone()))
+        .collect();
     let config = leak(Config::default());
     place(&Snapshot {
         inventory: Some(inventory),
         predictions: leak(predictions),
         now: Some(at(now)),
         fail_over,
-        ..Snapshot::of(subscription, clusters, config.profile("default").unwrap())
+        ..Snapshot::new(subscription, clusters, config.profile("default").unwrap())
     })
 }
 
@@ -190,9 +198,9 @@ fn leak<T>(it: T) -> &'static T {
     Box::leak(Box::new(it))
 }
 
-/// `a5 b5` of each feed.
-fn told(binding: &Binding<'_>) -> String {
-    let of = |shares: &Vec<u32>| -> String {
+/// Formats each feed's shares as `a5 b5`.
+fn describe(binding: &Binding<'_>) -> String {
+    let shares_text = |shares: &Vec<u32>| -> String {
         let all = binding.clusters().iter().zip(shares);
         all.map(|(key, share)| format!("{}{share}", key.name))
             .collect::<Vec<_>>()
@@ -201,19 +209,19 @@ fn told(binding: &Binding<'_>) -> String {
     binding
         .replicas()
         .values()
-        .map(of)
+        .map(shares_text)
         .collect::<Vec<_>>()
         .join(" | ")
 }
 
-/// Cases: what it is about, where what is now, the clusters but for the first (`a`), now, and what it comes to.
+/// A case name, the current replicas, the clusters other than `a`, the time and the expected outcome.
 type Row<'a> = (&'a str, &'a str, &'a [&'a str], i64, &'a str);
 
 fn check(kinds: &[&str], rows: &[Row<'_>]) {
-    for (case, now_at, others, now, expected) in rows {
+    for (case, current, others, now, expected) in rows {
         let clusters: Vec<&str> = ["a"].into_iter().chain(others.iter().copied()).collect();
         assert_eq!(
-            Case::new(kinds, now_at, &clusters).comes_to(*now),
+            Case::new(kinds, current, &clusters).outcome(*now),
             *expected,
             "{case}"
         );
@@ -252,31 +260,31 @@ fn replicas_move_after_the_tolerated_time_if_others_fit() {
             tolerated: Some(tolerated),
             ..Case::new(WEB, "a5 b5", &clusters)
         };
-        assert_eq!(case.comes_to(now), expected, "{tolerated}");
+        assert_eq!(case.outcome(now), expected, "{tolerated}");
     }
 }
 
-/// The agent of a cluster that answers again would delete it, with the data in it.
+/// Otherwise the returning cluster's agent would delete the volume and its data.
 #[test]
-fn what_is_not_divided_stays_with_a_cluster_that_is_lost() {
+fn undivided_feeds_stay_on_a_lost_cluster() {
     let silent = "b silent since=1000";
     for dynamic in [false, true] {
-        for (now_at, clusters, expected) in [
+        for (current, clusters, expected) in [
             ("a5 b5", ["a", silent], "a10 b0 | : Moved"),
             ("a10 b0", ["a", silent], "a10 b0 | : Moved"),
             ("a10", ["a", silent], "a10 | : Moved"),
         ] {
             let case = Case {
                 dynamic,
-                ..Case::new(&["Deployment", WHOLE], now_at, &clusters)
+                ..Case::new(&["Deployment", UNDIVIDED_KIND], current, &clusters)
             };
-            assert_eq!(case.comes_to(2_000), expected, "{now_at}, dynamic: {dynamic}");
+            assert_eq!(case.outcome(2_000), expected, "{current}, dynamic: {dynamic}");
         }
     }
 }
 
 #[test]
-fn a_taint_that_evicts_is_tolerated_for_as_long_as_said() {
+fn no_execute_is_tolerated_for_toleration_seconds() {
     let (b, c) = ("b evicts=1000", "c evicts=990");
     let rows: [(_, &[&str], _, _, _); 9] = [
         ("not at all", &["a", b], None, 1_000, "a10: AllReady"),
@@ -316,21 +324,21 @@ fn a_taint_that_evicts_is_tolerated_for_as_long_as_said() {
     for dynamic in [false, true] {
         for (case, clusters, tolerated, now, expected) in rows {
             if dynamic && case == "nobody else" {
-                // What is closed keeps what it has there, and nobody has room for the rest.
+                // A tainted cluster keeps its replicas, and no cluster can take the rest.
                 continue;
             }
-            let case_of = Case {
+            let fixture = Case {
                 tolerated,
                 dynamic,
                 ..Case::new(WEB, "a5 b5", clusters)
             };
-            assert_eq!(case_of.comes_to(now), expected, "{case}, dynamic: {dynamic}");
+            assert_eq!(fixture.outcome(now), expected, "{case}, dynamic: {dynamic}");
         }
     }
 }
 
 #[test]
-fn what_is_not_divided_leaves_when_a_taint_is_tolerated_no_more() {
+fn undivided_feeds_leave_when_a_toleration_expires() {
     let subscription = |bound: &[&str]| {
         json!({
             "spec": {"feeds": [], "subscribers": [{"clusterAffinity": {}}], "clusterTolerations": [
@@ -352,12 +360,12 @@ fn what_is_not_divided_leaves_when_a_taint_is_tolerated_no_more() {
         };
         let names: Vec<&str> = binding.clusters().iter().map(|key| key.name.as_str()).collect();
         assert_eq!(names.join(" "), expected, "at {now}");
-        assert_eq!(placement.again.map(Timestamp::as_second), again, "at {now}");
+        assert_eq!(placement.requeue_at.map(Timestamp::as_second), again, "at {now}");
     }
 }
 
 #[test]
-fn without_others_that_fit_replicas_stay() {
+fn replicas_stay_if_no_other_cluster_fits() {
     let b = "b silent since=1000";
     let rows: [(&str, &str, &[&str], i64, &str); 6] = [
         ("nobody else", "b10", &[b], 9_000, "b10: NoTarget"),
@@ -397,13 +405,13 @@ fn without_others_that_fit_replicas_stay() {
             "b10 z0: NoTarget",
         ),
     ];
-    for (case, now_at, clusters, now, expected) in rows {
-        assert_eq!(Case::new(WEB, now_at, clusters).comes_to(now), expected, "{case}");
+    for (case, current, clusters, now, expected) in rows {
+        assert_eq!(Case::new(WEB, current, clusters).outcome(now), expected, "{case}");
     }
 }
 
 #[test]
-fn replicas_come_back_some_time_later() {
+fn replicas_move_back_after_a_delay() {
     let b = "b since=5000 turns=+0,-1000,+5000";
     let tainted = "b back since=5000 turns=+0,-1000,+5000";
     check(
@@ -453,7 +461,7 @@ fn replicas_come_back_some_time_later() {
 }
 
 #[test]
-fn who_comes_and_goes_moves_nothing() {
+fn a_flapping_cluster_causes_no_moves() {
     let off = "b silent since=1400 turns=+0,-1000,+1100,-1200,+1300,-1400";
     let on = "b since=1300 turns=+0,-1000,+1100,-1200,+1300";
     let thrice = "b silent since=1200 turns=+0,-1000,+1100,-1200";
@@ -493,11 +501,11 @@ fn who_comes_and_goes_moves_nothing() {
 }
 
 #[test]
-fn what_may_not_run_twice_stays_where_it_may_still_run() {
+fn stateful_replicas_stay_on_an_unfenced_cluster() {
     let lost = "b silent since=1000";
     let fenced = "b silent since=1000 fenced";
     let back = "b since=5000 turns=+0,-1000,+5000";
-    for (case, kinds, now_at, other, now, expected) in [
+    for (case, kinds, current, other, now, expected) in [
         ("it stays", DB, "a5 b5", lost, 9_000, "a5 b5: Stateful"),
         ("said to be down", DB, "a5 b5", fenced, 9_000, "a10: Moved"),
         ("nothing of it is there", DB, "a10", lost, 9_000, "a10: Moved"),
@@ -521,24 +529,20 @@ fn what_may_not_run_twice_stays_where_it_may_still_run() {
     ] {
         let clusters = ["a", other];
         for dynamic in [false, true] {
-            let case_of = Case {
+            let fixture = Case {
                 dynamic,
-                ..Case::new(kinds, now_at, &clusters)
+                ..Case::new(kinds, current, &clusters)
             };
-            assert_eq!(case_of.comes_to(now), expected, "{case}, by room: {dynamic}");
+            assert_eq!(fixture.outcome(now), expected, "{case}, by room: {dynamic}");
         }
     }
     let gone = Case::new(DB, "a5 b5", &["a"]);
-    assert_eq!(
-        gone.comes_to(1),
-        "a10: AllReady",
-        "its ManagedCluster was deleted"
-    );
+    assert_eq!(gone.outcome(1), "a10: AllReady", "its ManagedCluster was deleted");
 }
 
-/// What was moved away, and stays so while the cluster is only just back, though another feed is there all the time.
+/// A feed that moved away stays away while the cluster recovers, although another feed never left it.
 #[test]
-fn what_moved_does_not_come_back_with_what_stayed() {
+fn the_failback_delay_applies_per_feed() {
     let clusters = ["a", "b since=5000 turns=+0,-1000,+5000"];
     let case = Case::new(BOTH, "a5 b5", &clusters);
     let mut object = case.object();
@@ -549,19 +553,19 @@ fn what_moved_does_not_come_back_with_what_stayed() {
         let Decision::Bind { binding, .. } = &placement.decision else {
             panic!("{placement:?}")
         };
-        assert_eq!(told(binding), expected, "{now}");
+        assert_eq!(describe(binding), expected, "{now}");
     }
 }
 
 #[test]
-fn a_closed_gate_moves_nothing() {
+fn a_disabled_gate_moves_nothing() {
     for b in ["b silent since=1000", "b silent since=1000 fenced", "b"] {
         let clusters = ["a", b];
         let case = Case {
             fail_over: FailOver::Off,
             ..Case::new(WEB, "a5 b5", &clusters)
         };
-        assert_eq!(case.comes_to(9_000), "a5 b5: Off", "{b}");
+        assert_eq!(case.outcome(9_000), "a5 b5: Off", "{b}");
     }
 }
 
@@ -579,11 +583,11 @@ fn a_message_names_clusters_and_is_bounded() {
     assert!(report.message.ends_with("and 4 more"), "{}", report.message);
 }
 
-/// A run over hours: replicas move when they should, and never else.
+/// Over several hours, replicas move exactly when they should.
 #[test]
-fn a_cluster_that_is_silent_comes_back_and_flaps() {
-    // When the second of two clusters becomes ready, and when it stops.
-    let turns = [
+fn simulates_outages_and_flapping() {
+    // The readiness transitions of the second of two clusters.
+    let transitions = [
         (0, true),
         (1_000, false),
         (2_000, true),
@@ -599,22 +603,22 @@ fn a_cluster_that_is_silent_comes_back_and_flaps() {
     let mut moves = Vec::new();
     let mut object = Case::new(WEB, "a5 b5", &[]).object();
     let mut second = cluster("b");
-    let mut looks = 0;
+    let mut decisions = 0;
     let mut next = 0;
     for now in 0..12_000 {
-        if let Some((_, ready)) = turns.iter().find(|(when, _)| *when == now) {
+        if let Some((_, ready)) = transitions.iter().find(|(when, _)| *when == now) {
             let time = at(now).to_string();
-            let turn = transitions::updated_annotation(&second, *ready, &time).unwrap();
+            let transition = transitions::updated_annotation(&second, *ready, &time).unwrap();
             let mut state = cluster(if *ready { "b" } else { "b silent" });
-            meta::set_annotation(&mut state, api::annotations::READY_TRANSITIONS, &turn);
+            meta::set_annotation(&mut state, api::annotations::READY_TRANSITIONS, &transition);
             second = state;
             next = now;
         }
-        // As the scheduler does: at each change, and when it was told to look again.
+        // Like the scheduler, decide on each change and at each requeue time.
         if now != next {
             continue;
         }
-        looks += 1;
+        decisions += 1;
         let placement = decide(
             &object,
             [cluster("a"), second.clone()].into_iter(),
@@ -624,52 +628,52 @@ fn a_cluster_that_is_silent_comes_back_and_flaps() {
         let Decision::Bind { binding, .. } = &placement.decision else {
             panic!("{placement:?}")
         };
-        next = placement.again.map_or(-1, Timestamp::as_second);
+        next = placement.requeue_at.map_or(-1, Timestamp::as_second);
         assert_ne!(next, now, "a look that asks for another one at once");
         if let Some(patch) = status_patch(&object["status"], binding)
             && patch["status"].get("replicas").is_some()
         {
             machinery::patch::merge_patch(&mut object, &patch);
-            moves.push((now, told(binding)));
+            moves.push((now, describe(binding)));
         }
     }
     let expected = [
-        // Silent for five minutes, back for one.
+        // Unready for five minutes, then ready for one.
         (1_300, "a10"),
         (2_060, "a5 b5"),
-        // Away for a short while: nothing. It comes and goes: nothing, until it has been silent for ten minutes.
+        // A short outage moves nothing. Neither does flapping, until the cluster has been unready for ten minutes.
         (7_000, "a10"),
         (8_060, "a5 b5"),
     ];
     let moves: Vec<(i64, &str)> = moves.iter().map(|(now, shares)| (*now, &**shares)).collect();
     assert_eq!(moves, expected);
-    assert!(looks < 40, "{looks} looks");
+    assert!(decisions < 40, "{decisions} looks");
 }
 
-const FLAPS_ON: &str = "b since=1300 turns=+0,-1000,+1100,-1200,+1300";
+const FLAPPING_READY: &str = "b since=1300 turns=+0,-1000,+1100,-1200,+1300";
 
 #[test]
-fn the_same_is_told_at_each_turn_of_a_cluster_that_flaps() {
+fn the_report_is_stable_while_a_cluster_flaps() {
     let off = "b silent since=1400 turns=+0,-1000,+1100,-1200,+1300,-1400";
-    for (now_at, elsewhere) in [("a10", true), ("a10 b0", true), ("a5 b5", false)] {
-        for b in [FLAPS_ON, off] {
-            let report = Case::new(&["Deployment", WHOLE], now_at, &["a", b])
+    for (current, is_active) in [("a10", true), ("a10 b0", true), ("a5 b5", false)] {
+        for b in [FLAPPING_READY, off] {
+            let report = Case::new(&["Deployment", UNDIVIDED_KIND], current, &["a", b])
                 .place(1_400)
                 .fail_over
                 .unwrap();
             assert_eq!(
                 (report.active, report.reason),
-                (elsewhere, FLAPPING),
-                "{now_at}, {b}"
+                (is_active, FLAPPING),
+                "{current}, {b}"
             );
         }
     }
 }
 
 #[test]
-fn who_is_not_steady_gets_only_what_has_no_other_place() {
-    for b in [FLAPS_ON, "b since=1390 turns=+0,-1000,+1390"] {
-        for (now_at, clusters, expected) in [
+fn an_unstable_cluster_is_a_last_resort() {
+    for b in [FLAPPING_READY, "b since=1390 turns=+0,-1000,+1390"] {
+        for (current, clusters, expected) in [
             ("a10", &[b][..], "b10"),
             ("a5 b5", &[b], "b10"),
             ("b4", &[b], "b10"),
@@ -679,12 +683,12 @@ fn who_is_not_steady_gets_only_what_has_no_other_place() {
             for dynamic in [false, true] {
                 let case = Case {
                     dynamic,
-                    ..Case::new(WEB, now_at, clusters)
+                    ..Case::new(WEB, current, clusters)
                 };
-                let got = case.comes_to(1_400);
+                let actual = case.outcome(1_400);
                 assert!(
-                    got.starts_with(&format!("{expected}:")),
-                    "{now_at} {clusters:?} {dynamic}: {got}"
+                    actual.starts_with(&format!("{expected}:")),
+                    "{current} {clusters:?} {dynamic}: {actual}"
                 );
                 assert_eq!(case.place(1_400).fail_over.unwrap().active, expected != "b10");
             }
@@ -695,7 +699,7 @@ fn who_is_not_steady_gets_only_what_has_no_other_place() {
 #[test]
 fn a_cordoned_cluster_keeps_its_replicas_and_gets_no_more() {
     for dynamic in [false, true] {
-        for (now_at, b, expected) in [
+        for (current, b, expected) in [
             ("a5 b5", "b cordoned", "a5 b5: AllReady"),
             ("a2 b2", "b cordoned", "a8 b2: AllReady"),
             ("a2 b2", "b cordoned turns=-900,+990", "a8 b2: AllReady"),
@@ -705,12 +709,12 @@ fn a_cordoned_cluster_keeps_its_replicas_and_gets_no_more() {
             let clusters = ["a", b];
             let case = Case {
                 dynamic,
-                ..Case::new(WEB, now_at, &clusters)
+                ..Case::new(WEB, current, &clusters)
             };
             assert_eq!(
-                case.comes_to(1_000),
+                case.outcome(1_000),
                 expected,
-                "{now_at}, {b}, dynamic: {dynamic}"
+                "{current}, {b}, dynamic: {dynamic}"
             );
         }
     }

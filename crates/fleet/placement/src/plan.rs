@@ -1,4 +1,4 @@
-//! The decision itself: [`decide`], and [`place`], which also says why.
+//! The scheduling cycle: [`decide`], and [`place`], which also returns each cluster's verdict.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,126 +7,131 @@ use jiff::Timestamp;
 
 use crate::admission;
 use crate::bind::Binding;
-use crate::config::{Plugin, Point};
+use crate::config::{ExtensionPoint, Plugin};
 use crate::decision::{Decision, Failure, FitError, Placement, PluginScore, Snapshot, Verdict, Waiting};
 use crate::divide;
 use crate::dynamic::{self, Assigned};
 use crate::fleet::Slot;
-use crate::model::{Cluster, ClusterKey, Inventory, Strategy, Subscription, Wanted, selects};
+use crate::model::{Cluster, ClusterKey, Inventory, InventoryFeed, Strategy, Subscription, selects};
 use crate::outage::{Outages, Strict};
 use crate::sampling;
 use crate::score;
 use crate::shares::Shares;
 use crate::taints::{self, Taint};
 
-/// How many clusters a failure names.
-const EXAMPLES: usize = 3;
+/// The maximum number of clusters that a failure lists.
+const MAX_EXAMPLES: usize = 3;
 
-/// Decides where a Subscription goes, and says of each cluster why.
+/// Schedules a Subscription and returns a verdict for each cluster.
 pub fn place<'a>(snapshot: &Snapshot<'a>) -> Placement<'a> {
-    let mut survey = None;
-    let placement = look(snapshot, &mut survey);
-    let verdicts = survey.map(|survey| survey.verdicts(snapshot));
+    let mut evaluation = None;
+    let placement = schedule(snapshot, &mut evaluation);
+    let verdicts = evaluation.map(|evaluation| evaluation.verdicts(snapshot));
     Placement {
         verdicts: verdicts.unwrap_or_default(),
         ..placement
     }
 }
 
-/// Decides where a Subscription goes: the same as [`place`], without a word about each cluster.
+/// Schedules a Subscription like [`place`], but without verdicts.
 pub fn decide<'a>(snapshot: &Snapshot<'a>) -> Placement<'a> {
-    look(snapshot, &mut None)
+    schedule(snapshot, &mut None)
 }
 
-/// Decides, and leaves what was found about the clusters, unless that was none of their matter.
-fn look<'a>(snapshot: &Snapshot<'a>, survey: &mut Option<Survey<'a>>) -> Placement<'a> {
-    let placement = |decision, fail_over, again| Placement {
+/// Schedules a Subscription, and stores the evaluation of the clusters if it got that far.
+fn schedule<'a>(snapshot: &Snapshot<'a>, evaluation: &mut Option<Evaluation<'a>>) -> Placement<'a> {
+    let placement = |decision, fail_over, requeue_at| Placement {
         decision,
         verdicts: BTreeMap::new(),
         fail_over,
-        again,
+        requeue_at,
     };
     let division = match division(snapshot) {
         Ok(division) => division,
         Err(decision) => return placement(decision, None, None),
     };
-    let mut left = false;
-    if division.is_whole() {
-        let decision = settle(snapshot, division, &Outages::default(), survey, &mut left);
-        let again = survey
+    let mut kept_on_lost = false;
+    if division.is_undivided() {
+        let decision = try_schedule(
+            snapshot,
+            division,
+            &Outages::default(),
+            evaluation,
+            &mut kept_on_lost,
+        );
+        let requeue_at = evaluation
             .as_ref()
-            .and_then(|survey| survey.tolerated_until(snapshot));
-        return placement(decision, None, again);
+            .and_then(|evaluation| evaluation.tolerated_until(snapshot));
+        return placement(decision, None, requeue_at);
     }
-    let takes = |cluster: &Cluster| takes(snapshot, division, cluster);
-    let mut outages = Outages::of(snapshot, takes);
-    let mut decision = settle(snapshot, division, &outages, survey, &mut left);
-    let lacks_place = left
+    let can_take = |cluster: &Cluster| can_take(snapshot, division, cluster);
+    let mut outages = Outages::new(snapshot, can_take);
+    let mut decision = try_schedule(snapshot, division, &outages, evaluation, &mut kept_on_lost);
+    let lacks_target = kept_on_lost
         || matches!(
             decision,
-            Decision::Unfit { .. }
+            Decision::Unschedulable { .. }
                 | Decision::Bind {
                     is_undivided: true,
                     ..
                 }
         );
-    if lacks_place && outages.resort_to_unsteady(snapshot, takes) {
-        decision = settle(snapshot, division, &outages, survey, &mut left);
+    if lacks_target && outages.allow_unstable(snapshot, can_take) {
+        decision = try_schedule(snapshot, division, &outages, evaluation, &mut kept_on_lost);
     }
     let next = if let Decision::Bind { binding, .. } = &decision {
         Some(binding)
     } else {
         None
     };
-    let report = outages.report(snapshot, division.wanted(), next, left);
-    placement(decision, Some(report), outages.again())
+    let report = outages.report(snapshot, division.feeds(), next, kept_on_lost);
+    placement(decision, Some(report), outages.requeue_at())
 }
 
-/// Whether a cluster that is meant and ready could get replicas.
-fn takes(snapshot: &Snapshot<'_>, division: Division<'_>, cluster: &Cluster) -> bool {
+/// Returns whether a selected, ready cluster could take replicas.
+fn can_take(snapshot: &Snapshot<'_>, division: Division<'_>, cluster: &Cluster) -> bool {
     let subscription = snapshot.subscription;
     let has_weight = !matches!(division, Division::ByWeight(_)) || weight(subscription, cluster) > 0;
     let is_open = || {
         let mut taints = cluster.taints.iter();
-        taints.all(|taint| !taints::keeps_off(taint, &subscription.tolerations))
+        taints.all(|taint| !taints::repels(taint, &subscription.tolerations))
     };
     has_weight && is_open()
 }
 
-/// Decides on the grounds of a division. `left` says then whether replicas that found no room stay with clusters that are
-/// lost.
-fn settle<'a>(
+/// Runs one scheduling attempt. Sets `kept_on_lost` if replicas that fit nowhere else stay on lost clusters.
+fn try_schedule<'a>(
     snapshot: &Snapshot<'a>,
     division: Division<'a>,
     outages: &Outages<'a>,
-    survey: &mut Option<Survey<'a>>,
-    left: &mut bool,
+    evaluation: &mut Option<Evaluation<'a>>,
+    kept_on_lost: &mut bool,
 ) -> Decision<'a> {
     let subscription = snapshot.subscription;
     if snapshot.clusters.is_empty() && subscription.bound.clusters.is_empty() {
         return Decision::Failed(Failure::NoClusters);
     }
-    let survey = survey.insert(Survey::of(snapshot, division, outages));
-    let Held { held, silent } = Held::of(snapshot, division, outages);
-    if survey.feasible.is_empty() && held.clusters().is_empty() {
-        return unfit(snapshot, survey);
+    let evaluation = evaluation.insert(Evaluation::new(snapshot, division, outages));
+    let CurrentShares { kept, lost } = CurrentShares::new(snapshot, division, outages);
+    if evaluation.feasible.is_empty() && kept.clusters().is_empty() {
+        return unschedulable(snapshot, evaluation);
     }
-    let ranked = rank(snapshot, survey);
-    survey.chosen = match select(snapshot, ranked) {
+    let ranked = rank(snapshot, evaluation);
+    evaluation.chosen = match select(snapshot, ranked) {
         Ok(chosen) => chosen,
-        Err(Failure::EmptySubGroups(_)) if !held.clusters().is_empty() => Vec::new(),
+        Err(Failure::EmptySubGroups(_)) if !kept.clusters().is_empty() => Vec::new(),
         Err(failure) => return Decision::Failed(failure),
     };
-    let mut chosen = survey.chosen.clone();
+    let mut chosen = evaluation.chosen.clone();
     let spec_hash = subscription.spec_hash;
     let cluster = |slot: &Slot| snapshot.clusters.cluster(*slot);
     let key = |slot: &Slot| &cluster(slot).key;
     match division {
-        Division::Whole => {
+        Division::Undivided => {
             snapshot.clusters.sort_by_text(&mut chosen);
             Decision::Bind {
-                binding: Binding::whole(chosen.iter().map(key).collect(), spec_hash),
-                short: BTreeMap::new(),
+                binding: Binding::undivided(chosen.iter().map(key).collect(), spec_hash),
+                unscheduled: BTreeMap::new(),
                 is_undivided: false,
             }
         }
@@ -134,35 +139,35 @@ fn settle<'a>(
             snapshot.clusters.sort(&mut chosen);
             let clusters: Vec<&Cluster> = chosen.iter().map(cluster).collect();
             let Some(replicas) = divide(subscription, inventory, &clusters, outages) else {
-                return unfit(snapshot, survey);
+                return unschedulable(snapshot, evaluation);
             };
             let is_undivided = replicas.is_empty() && inventory.is_divisible();
             Decision::Bind {
                 binding: Binding::new(chosen.iter().map(key).collect(), replicas, spec_hash),
-                short: BTreeMap::new(),
+                unscheduled: BTreeMap::new(),
                 is_undivided,
             }
         }
-        Division::ByRoom(inventory) => {
+        Division::ByCapacity(inventory) => {
             snapshot.clusters.sort(&mut chosen);
             let keys = chosen
                 .iter()
                 .map(key)
                 .filter(|key| outages.can_take(key))
                 .collect();
-            let candidates = match candidates(snapshot, inventory, &held, keys) {
+            let candidates = match candidates(snapshot, inventory, &kept, keys) {
                 Ok(candidates) => candidates,
                 Err(decision) => return decision,
             };
-            let mut assigned = dynamic::assign(held, inventory, &candidates);
-            dynamic::leave_behind(&mut assigned, &silent);
-            *left = !assigned.short.is_empty();
-            let Assigned { shares, short } = assigned;
+            let mut assigned = dynamic::assign(kept, inventory, &candidates);
+            dynamic::keep_on_lost(&mut assigned, &lost);
+            *kept_on_lost = !assigned.unscheduled.is_empty();
+            let Assigned { shares, unscheduled } = assigned;
             let (clusters, replicas) = shares.into_parts();
             let binding = Binding::new(clusters, replicas, spec_hash);
             Decision::Bind {
                 binding,
-                short,
+                unscheduled,
                 is_undivided: false,
             }
         }
@@ -172,41 +177,41 @@ fn settle<'a>(
 /// How a Subscription's feeds are divided.
 #[derive(Clone, Copy)]
 enum Division<'a> {
-    Whole,
+    Undivided,
     ByWeight(&'a Inventory),
-    ByRoom(&'a Inventory),
+    ByCapacity(&'a Inventory),
 }
 
 impl<'a> Division<'a> {
-    /// What is divided.
-    fn wanted(self) -> &'a [Wanted] {
+    /// Returns the inventory's feeds.
+    fn feeds(self) -> &'a [InventoryFeed] {
         match self {
-            Self::Whole => &[],
-            Self::ByWeight(inventory) | Self::ByRoom(inventory) => &inventory.feeds,
+            Self::Undivided => &[],
+            Self::ByWeight(inventory) | Self::ByCapacity(inventory) => &inventory.feeds,
         }
     }
 
-    /// Whether there is nothing to divide: each cluster gets all of it, as under replication.
-    fn is_whole(self) -> bool {
+    /// Returns whether there is nothing to divide, so that each cluster gets full copies as under replication.
+    fn is_undivided(self) -> bool {
         match self {
-            Self::Whole => true,
-            Self::ByWeight(inventory) | Self::ByRoom(inventory) => !inventory.is_divisible(),
+            Self::Undivided => true,
+            Self::ByWeight(inventory) | Self::ByCapacity(inventory) => !inventory.is_divisible(),
         }
     }
 }
 
-/// How the feeds are divided, or why that cannot be said.
+/// Returns how the feeds are divided, or the decision to report if that cannot be determined.
 fn division<'a>(snapshot: &Snapshot<'a>) -> Result<Division<'a>, Decision<'a>> {
     let assigner = match snapshot.subscription.strategy {
-        Strategy::Replication => return Ok(Division::Whole),
+        Strategy::Replication => return Ok(Division::Undivided),
         Strategy::StaticDividing => Plugin::StaticAssigner,
         Strategy::DynamicDividing => Plugin::DynamicAssigner,
     };
     let enabled = |point, plugin| snapshot.profile.enabled(point).any(|it| it.plugin == plugin);
-    if !enabled(Point::Assign, assigner) {
+    if !enabled(ExtensionPoint::Assign, assigner) {
         return Err(Decision::Failed(Failure::NoPlugin(assigner)));
     }
-    if assigner == Plugin::DynamicAssigner && !enabled(Point::Predict, Plugin::Predictor) {
+    if assigner == Plugin::DynamicAssigner && !enabled(ExtensionPoint::Predict, Plugin::Predictor) {
         return Err(Decision::Failed(Failure::NoPlugin(Plugin::Predictor)));
     }
     let current = |inventory: &&Inventory| admission::is_inventory_current(snapshot.subscription, inventory);
@@ -216,11 +221,11 @@ fn division<'a>(snapshot: &Snapshot<'a>) -> Result<Division<'a>, Decision<'a>> {
     Ok(if assigner == Plugin::StaticAssigner {
         Division::ByWeight(inventory)
     } else {
-        Division::ByRoom(inventory)
+        Division::ByCapacity(inventory)
     })
 }
 
-fn unfit<'a>(snapshot: &Snapshot<'a>, survey: &Survey<'a>) -> Decision<'a> {
+fn unschedulable<'a>(snapshot: &Snapshot<'a>, evaluation: &Evaluation<'a>) -> Decision<'a> {
     let clusters = snapshot.clusters;
     let mut reasons = BTreeMap::new();
     let mut count = |verdict: Verdict, number: usize| {
@@ -228,108 +233,114 @@ fn unfit<'a>(snapshot: &Snapshot<'a>, survey: &Survey<'a>) -> Decision<'a> {
             *reasons.entry(reason).or_default() += number;
         }
     };
-    count(Verdict::Deleting, clusters.leaving());
-    let matched = survey.candidates.len();
-    count(Verdict::Unmatched, clusters.len() - clusters.leaving() - matched);
-    for (_, rejection) in &survey.rejected {
+    count(Verdict::Deleting, clusters.terminating());
+    let matched = evaluation.candidates.len();
+    count(
+        Verdict::Unmatched,
+        clusters.len() - clusters.terminating() - matched,
+    );
+    for (_, rejection) in &evaluation.rejected {
         count(rejection.verdict(), 1);
     }
     let error = FitError {
         total: clusters.len(),
         reasons,
     };
-    Decision::Unfit {
+    Decision::Unschedulable {
         error,
-        kept: keep(snapshot),
+        kept: prune_binding(snapshot),
     }
 }
 
-/// What clusters have already while replicas are divided by room.
+/// The clusters' current replicas under dynamic dividing.
 #[derive(Default)]
-struct Held<'a> {
-    /// They keep it.
-    held: Shares<'a>,
-    /// They fell silent: what finds room elsewhere goes there, the rest may still run where it is.
-    silent: Shares<'a>,
+struct CurrentShares<'a> {
+    /// The replicas that stay in place.
+    kept: Shares<'a>,
+    /// The replicas on lost clusters. They move if they fit elsewhere, and otherwise stay.
+    lost: Shares<'a>,
 }
 
-impl<'a> Held<'a> {
-    /// Clusters that are gone or going, or that a user closes with `NoExecute`, hold nothing.
-    fn of(snapshot: &Snapshot<'a>, division: Division<'_>, outages: &Outages<'_>) -> Self {
+impl<'a> CurrentShares<'a> {
+    /// Excludes clusters that are deleted, terminating or evicted by a `NoExecute` taint.
+    fn new(snapshot: &Snapshot<'a>, division: Division<'_>, outages: &Outages<'_>) -> Self {
         let subscription = snapshot.subscription;
         let bound = &subscription.bound;
-        if !matches!(division, Division::ByRoom(_)) || division.is_whole() || bound.replicas.is_empty() {
+        if !matches!(division, Division::ByCapacity(_))
+            || division.is_undivided()
+            || bound.replicas.is_empty()
+        {
             return Self::default();
         }
-        let stays = |key: &ClusterKey| {
+        let stays_bound = |key: &ClusterKey| {
             let cluster = snapshot.clusters.get(key).filter(|cluster| !cluster.deleting);
             let evicts = |taint: &Taint| taints::evicts(taint, &subscription.tolerations, snapshot.now);
             cluster.is_some_and(|it| !it.taints.iter().any(evicts))
         };
-        let stays: Vec<bool> = bound.clusters.iter().map(|key| stays(key)).collect();
-        let silent = |index: usize, feed: &str| {
+        let stays_bound: Vec<bool> = bound.clusters.iter().map(|key| stays_bound(key)).collect();
+        let is_lost_share = |index: usize, feed: &str| {
             let key = &*bound.clusters[index];
-            let wanted = division.wanted().iter().find(|wanted| wanted.feed.key() == feed);
-            outages.is_lost(key) && !wanted.is_some_and(|wanted| outages.counts(key, wanted))
+            let select = division.feeds().iter().find(|select| select.feed.key() == feed);
+            outages.is_lost(key) && !select.is_some_and(|select| outages.takes_part(key, select))
         };
-        let part = |wanted: bool| {
-            let of = |index: &usize| {
+        let part = |select: bool| {
+            let new = |index: &usize| {
                 let key = &*bound.clusters[*index];
                 let lost = outages.is_lost(key);
-                let held = !lost || outages.stays(key, division.wanted());
-                stays[*index] && if wanted { lost } else { held }
+                let is_kept = !lost || outages.stays_bound(key, division.feeds());
+                stays_bound[*index] && if select { lost } else { is_kept }
             };
-            let places: Vec<usize> = (0..stays.len()).filter(of).collect();
+            let positions: Vec<usize> = (0..stays_bound.len()).filter(new).collect();
             let pick = |feed: &str, list: &Vec<i64>| {
-                let fits = list.len() == stays.len();
-                let share = |place: &usize| {
-                    if silent(*place, feed) == wanted {
-                        list[*place]
+                let fits = list.len() == stays_bound.len();
+                let share = |position: &usize| {
+                    if is_lost_share(*position, feed) == select {
+                        list[*position]
                     } else {
                         0
                     }
                 };
-                places.iter().filter(|_| fits).map(share).collect()
+                positions.iter().filter(|_| fits).map(share).collect()
             };
             let replicas = bound
                 .replicas
                 .iter()
                 .map(|(feed, list)| (feed.clone(), pick(feed, list)));
-            let clusters = places.iter().map(|place| &*bound.clusters[*place]);
+            let clusters = positions.iter().map(|position| &*bound.clusters[*position]);
             Shares::new(clusters.collect(), replicas.collect())
         };
         Self {
-            held: part(false),
-            silent: part(true),
+            kept: part(false),
+            lost: part(true),
         }
     }
 }
 
-/// The room of the clusters that missing replicas can go to, which come in the order of their keys; or what has to be
-/// done to know it.
+/// Returns the capacity of the clusters that can take missing replicas, which must be in key order, or the decision
+/// that is needed to obtain it.
 fn candidates<'a>(
     snapshot: &Snapshot<'a>,
     inventory: &Inventory,
-    held: &Shares<'_>,
+    kept: &Shares<'_>,
     keys: Vec<&'a ClusterKey>,
 ) -> Result<Vec<dynamic::Candidate<'a>>, Decision<'a>> {
     const FULL: &[Option<u32>] = &[];
-    if !dynamic::needs_room(held, inventory) {
+    if !dynamic::needs_capacity(kept, inventory) {
         return Ok(keys.into_iter().map(|key| (key, FULL)).collect());
     }
-    let asked = keys.len();
-    let (mut missing, mut failures, mut candidates) = (Vec::new(), Vec::new(), Vec::with_capacity(asked));
-    // Both are in the order of the keys.
-    let mut answers = snapshot.predictions.iter().peekable();
+    let queried = keys.len();
+    let (mut missing, mut failures, mut candidates) = (Vec::new(), Vec::new(), Vec::with_capacity(queried));
+    // Both sequences are in key order.
+    let mut predictions = snapshot.predictions.iter().peekable();
     for key in keys {
-        let mut answer = None;
-        while let Some((of, said)) = answers.next_if(|(of, _)| *of <= key) {
-            answer = (of == key).then_some(said);
+        let mut prediction = None;
+        while let Some((predicted, result)) = predictions.next_if(|(predicted, _)| *predicted <= key) {
+            prediction = (predicted == key).then_some(result);
         }
-        match answer {
-            Some(Ok(room)) => candidates.push((key, room.as_slice())),
-            Some(Err(why)) => {
-                failures.push((key, why));
+        match prediction {
+            Some(Ok(capacity)) => candidates.push((key, capacity.as_slice())),
+            Some(Err(error)) => {
+                failures.push((key, error));
                 candidates.push((key, FULL));
             }
             None => missing.push(key),
@@ -338,13 +349,13 @@ fn candidates<'a>(
     if !missing.is_empty() {
         return Err(Decision::Predict(missing));
     }
-    let limit = snapshot.tolerance.of(asked);
+    let limit = snapshot.tolerance.max_failures(queried);
     if failures.len() > limit {
-        let examples = failures.iter().take(EXAMPLES);
-        let examples: Vec<String> = examples.map(|(key, why)| format!("{key}: {why}")).collect();
+        let examples = failures.iter().take(MAX_EXAMPLES);
+        let examples: Vec<String> = examples.map(|(key, error)| format!("{key}: {error}")).collect();
         return Err(Decision::Failed(Failure::Prediction {
             failed: failures.len(),
-            asked,
+            queried,
             limit,
             examples: examples.join("; "),
         }));
@@ -352,22 +363,26 @@ fn candidates<'a>(
     Ok(candidates)
 }
 
-/// What stays of the present binding where nothing is decided anew: all but the clusters that are gone or going. `None` if
-/// all of it does.
-pub fn keep<'a>(snapshot: &Snapshot<'a>) -> Option<Binding<'a>> {
+/// Returns the current binding without deleted and terminating clusters, or `None` if it has none. It is used when no
+/// new decision is made.
+pub fn prune_binding<'a>(snapshot: &Snapshot<'a>) -> Option<Binding<'a>> {
     let bound = &snapshot.subscription.bound;
-    let stays = |key: &ClusterKey| {
+    let stays_bound = |key: &ClusterKey| {
         snapshot
             .clusters
             .get(key)
             .is_some_and(|cluster| !cluster.deleting)
     };
-    if bound.clusters.iter().all(|key| stays(key)) {
+    if bound.clusters.iter().all(|key| stays_bound(key)) {
         return None;
     }
     let pick = |list: &Vec<i64>| -> Vec<u32> {
-        let places = bound.clusters.iter().zip(list).filter(|(key, _)| stays(key));
-        places
+        let positions = bound
+            .clusters
+            .iter()
+            .zip(list)
+            .filter(|(key, _)| stays_bound(key));
+        positions
             .map(|(_, replicas)| u32::try_from(*replicas).unwrap_or(0))
             .collect()
     };
@@ -377,28 +392,30 @@ pub fn keep<'a>(snapshot: &Snapshot<'a>) -> Option<Binding<'a>> {
         .map(|(feed, list)| (feed.clone(), pick(list)))
         .collect();
     let clusters = bound.clusters.iter().map(|key| &**key);
-    let clusters = clusters.filter(|key| stays(key)).collect();
+    let clusters = clusters.filter(|key| stays_bound(key)).collect();
     Some(Binding::new(clusters, replicas, bound.spec_hash.unwrap_or(0)))
 }
 
-/// What was found about the clusters.
-struct Survey<'a> {
-    /// Whom a subscriber matches, in the order of their keys.
+/// The result of matching and filtering the clusters.
+struct Evaluation<'a> {
+    /// The clusters that a subscriber matches, in key order.
     candidates: Cow<'a, [Slot]>,
     rejected: Vec<(Slot, Rejection<'a>)>,
-    /// Candidates that every filter let pass, in the order of their keys.
+    /// The candidates that passed all filters, in key order.
     feasible: Vec<Slot>,
-    /// Whether any of these has taints.
+    /// Whether any feasible cluster has taints.
     is_tainted: bool,
     /// See [`Verdict::Feasible`].
     kept_despite: BTreeMap<Slot, &'a Taint>,
     chosen: Vec<Slot>,
 }
 
-/// Why a candidate is none.
+/// Why a candidate is infeasible.
 enum Rejection<'a> {
-    /// A filter said no.
-    Filter { plugin: Plugin, taint: &'a Taint },
+    Filter {
+        plugin: Plugin,
+        taint: &'a Taint,
+    },
     /// See [`Verdict::Unsteady`].
     Unsteady,
 }
@@ -410,75 +427,77 @@ impl Rejection<'_> {
                 plugin: *plugin,
                 reason: format!("cluster(s) had taint {taint}, that the subscription didn't tolerate"),
             },
-            Self::Unsteady => Verdict::Unsteady,
+            Self::Unsteady => Verdict::Unstable,
         }
     }
 }
 
-impl<'a> Survey<'a> {
-    /// Asks the filters about the candidates, or about as many as it takes.
-    fn of(snapshot: &Snapshot<'a>, division: Division<'_>, outages: &Outages<'_>) -> Self {
-        let whole = division.is_whole();
+impl<'a> Evaluation<'a> {
+    /// Filters the candidates until the sample size is reached.
+    fn new(snapshot: &Snapshot<'a>, division: Division<'_>, outages: &Outages<'_>) -> Self {
+        let is_undivided = division.is_undivided();
         let (subscription, clusters) = (snapshot.subscription, snapshot.clusters);
         let affinities = subscription.subscribers.iter().map(|it| &it.affinity);
         let candidates = clusters.selected_by_any(affinities);
-        // What is not divided goes to every feasible cluster, however many there are.
-        let (wanted, start) = if whole {
+        // Undivided feeds go to every feasible cluster, so there is no sampling.
+        let (sample_size, start) = if is_undivided {
             (candidates.len(), 0)
         } else {
-            let wanted = sampling::sample_size(candidates.len(), snapshot.percentage_to_score);
-            (wanted, snapshot.start % candidates.len().max(1))
+            let sample_size = sampling::sample_size(candidates.len(), snapshot.percentage_to_score);
+            (sample_size, snapshot.start % candidates.len().max(1))
         };
-        let mut survey = Self {
+        let mut evaluation = Self {
             rejected: Vec::new(),
-            feasible: Vec::with_capacity(wanted),
+            feasible: Vec::with_capacity(sample_size),
             is_tainted: false,
             kept_despite: BTreeMap::new(),
             chosen: Vec::new(),
             candidates,
         };
-        // Weights divide anew each time: of many clusters it would be among others each time.
+        // Static dividing starts from scratch each time, so bound clusters come first to keep the sample stable.
         let kept = match division {
-            Division::ByWeight(_) if wanted < survey.candidates.len() => {
-                clusters.among(&survey.candidates, &subscription.bound.clusters)
+            Division::ByWeight(_) if sample_size < evaluation.candidates.len() => {
+                clusters.intersect(&evaluation.candidates, &subscription.bound.clusters)
             }
-            Division::Whole | Division::ByWeight(_) | Division::ByRoom(_) => BTreeSet::new(),
+            Division::Undivided | Division::ByWeight(_) | Division::ByCapacity(_) => BTreeSet::new(),
         };
-        let (first, then) = (&survey.candidates[start..], &survey.candidates[..start]);
-        let others = first.iter().chain(then).filter(|slot| !kept.contains(slot));
+        let (first, wrapped) = (&evaluation.candidates[start..], &evaluation.candidates[..start]);
+        let others = first.iter().chain(wrapped).filter(|slot| !kept.contains(slot));
         for slot in kept.iter().chain(others).copied() {
-            if survey.feasible.len() >= wanted {
+            if evaluation.feasible.len() >= sample_size {
                 break;
             }
             let cluster = clusters.cluster(slot);
             let key = &cluster.key;
-            if outages.waits(key) && !subscription.bound.contains(key) {
-                survey.rejected.push((slot, Rejection::Unsteady));
+            if outages.is_recovering(key) && !subscription.bound.contains(key) {
+                evaluation.rejected.push((slot, Rejection::Unsteady));
                 continue;
             }
-            // Without taints no filter says no.
+            // No filter rejects a cluster without taints.
             if clusters.is_tainted(slot) {
-                let stays =
-                    || subscription.bound.contains(key) && (whole || outages.stays(key, division.wanted()));
-                match examine(snapshot, cluster, stays) {
-                    Ok(Some(taint)) => drop(survey.kept_despite.insert(slot, taint)),
+                let stays_bound = || {
+                    subscription.bound.contains(key)
+                        && (is_undivided || outages.stays_bound(key, division.feeds()))
+                };
+                match run_filters(snapshot, cluster, stays_bound) {
+                    Ok(Some(taint)) => drop(evaluation.kept_despite.insert(slot, taint)),
                     Ok(None) => {}
                     Err(rejection) => {
-                        survey.rejected.push((slot, rejection));
+                        evaluation.rejected.push((slot, rejection));
                         continue;
                     }
                 }
-                survey.is_tainted = true;
+                evaluation.is_tainted = true;
             }
-            survey.feasible.push(slot);
+            evaluation.feasible.push(slot);
         }
         if start > 0 || !kept.is_empty() {
-            clusters.sort(&mut survey.feasible);
+            clusters.sort(&mut evaluation.feasible);
         }
-        survey
+        evaluation
     }
 
-    /// When the first taint that is tolerated for a while is so no more.
+    /// Returns when the first time-limited toleration expires.
     fn tolerated_until(&self, snapshot: &Snapshot<'_>) -> Option<Timestamp> {
         let until =
             |taint: &&Taint| taints::tolerated_until(taint, &snapshot.subscription.tolerations, snapshot.now);
@@ -489,10 +508,10 @@ impl<'a> Survey<'a> {
             .filter(taints::is_known)
     }
 
-    /// What was found about each cluster.
+    /// Returns each cluster's verdict.
     fn verdicts(&self, snapshot: &Snapshot<'_>) -> BTreeMap<ClusterKey, Verdict> {
         let clusters = snapshot.clusters;
-        let unseen = clusters.iter().map(|cluster| {
+        let defaults = clusters.iter().map(|cluster| {
             let verdict = if cluster.deleting {
                 Verdict::Deleting
             } else {
@@ -500,15 +519,15 @@ impl<'a> Survey<'a> {
             };
             (cluster.key.clone(), verdict)
         });
-        let mut verdicts: BTreeMap<ClusterKey, Verdict> = unseen.collect();
-        let mut say = |slot: Slot, verdict: Verdict| {
+        let mut verdicts: BTreeMap<ClusterKey, Verdict> = defaults.collect();
+        let mut set = |slot: Slot, verdict: Verdict| {
             verdicts.insert(clusters.cluster(slot).key.clone(), verdict);
         };
         for slot in self.candidates.iter() {
-            say(*slot, Verdict::Unsampled);
+            set(*slot, Verdict::Unsampled);
         }
         for (slot, rejection) in &self.rejected {
-            say(*slot, rejection.verdict());
+            set(*slot, rejection.verdict());
         }
         let chosen: BTreeSet<Slot> = self.chosen.iter().copied().collect();
         for (slot, scores) in self.feasible.iter().zip(scores(snapshot, &self.feasible)) {
@@ -518,27 +537,27 @@ impl<'a> Survey<'a> {
                 chosen: chosen.contains(slot),
                 kept_despite: self.kept_despite.get(slot).map(|taint| Taint::clone(taint)),
             };
-            say(*slot, verdict);
+            set(*slot, verdict);
         }
         verdicts
     }
 }
 
-/// Asks the filters; the first no counts. Without one, the taint in spite of which it stays where it is.
-fn examine<'a>(
+/// Runs the filters and returns the first rejection, or else the taint despite which the cluster stays bound.
+fn run_filters<'a>(
     snapshot: &Snapshot<'_>,
     cluster: &'a Cluster,
-    stays: impl Fn() -> bool,
+    stays_bound: impl Fn() -> bool,
 ) -> Result<Option<&'a Taint>, Rejection<'a>> {
     let mut kept_despite = None;
-    for enabled in snapshot.profile.enabled(Point::Filter) {
+    for enabled in snapshot.profile.enabled(ExtensionPoint::Filter) {
         match enabled.plugin {
             Plugin::TaintToleration => {
                 let rejection = |taint| Rejection::Filter {
                     plugin: enabled.plugin,
                     taint,
                 };
-                kept_despite = pass_taints(snapshot, cluster, &stays).map_err(rejection)?;
+                kept_despite = filter_taints(snapshot, cluster, &stays_bound).map_err(rejection)?;
             }
             Plugin::Predictor | Plugin::StaticAssigner | Plugin::DynamicAssigner | Plugin::DefaultBinder => {}
         }
@@ -546,24 +565,24 @@ fn examine<'a>(
     Ok(kept_despite)
 }
 
-/// The taint that keeps a Subscription off, or else the one in spite of which it stays where it is: a cluster that was
-/// silent for a while would lose all its workloads, with nothing gained elsewhere, for what is not divided has no
-/// elsewhere; and a taint `NoExecute` may be tolerated for a while.
-fn pass_taints<'a>(
+/// Returns the taint that repels a Subscription, or else the one despite which it stays bound. Unbinding a briefly
+/// unready cluster would delete all its workloads for no gain, because undivided feeds cannot move. A `NoExecute` taint
+/// may also be tolerated for a limited time.
+fn filter_taints<'a>(
     snapshot: &Snapshot<'_>,
     cluster: &'a Cluster,
-    stays: impl Fn() -> bool,
+    stays_bound: impl Fn() -> bool,
 ) -> Result<Option<&'a Taint>, &'a Taint> {
     let tolerations = &snapshot.subscription.tolerations;
     let mut despite = None;
     for taint in &cluster.taints {
-        if !taints::keeps_off(taint, tolerations) {
+        if !taints::repels(taint, tolerations) {
             continue;
         }
-        let stays_despite = taint.means_not_ready()
+        let stays_despite = taint.is_not_ready()
             || taint.is_cordon()
             || taints::tolerated_until(taint, tolerations, snapshot.now).is_some();
-        if !(stays_despite && stays()) {
+        if !(stays_despite && stays_bound()) {
             return Err(taint);
         }
         despite = Some(taint);
@@ -571,11 +590,11 @@ fn pass_taints<'a>(
     Ok(despite)
 }
 
-/// The feasible clusters, best first; equal ones in the order of their keys.
-fn rank(snapshot: &Snapshot<'_>, survey: &Survey<'_>) -> Vec<Slot> {
-    let feasible = &survey.feasible;
-    // Only taints make a difference.
-    if !survey.is_tainted {
+/// Returns the feasible clusters, best first, with ties in key order.
+fn rank(snapshot: &Snapshot<'_>, evaluation: &Evaluation<'_>) -> Vec<Slot> {
+    let feasible = &evaluation.feasible;
+    // Only taints affect the score.
+    if !evaluation.is_tainted {
         return feasible.clone();
     }
     let scores = scores(snapshot, feasible);
@@ -588,16 +607,17 @@ fn rank(snapshot: &Snapshot<'_>, survey: &Survey<'_>) -> Vec<Slot> {
     ranked.into_iter().map(|(_, slot)| slot).collect()
 }
 
-/// What each scoring plugin makes of each of these clusters.
+/// Returns each scoring plugin's score for each of these clusters.
 fn scores(snapshot: &Snapshot<'_>, feasible: &[Slot]) -> Vec<Vec<PluginScore>> {
     let tolerations = &snapshot.subscription.tolerations;
     let mut scores: Vec<Vec<PluginScore>> = vec![Vec::new(); feasible.len()];
-    for enabled in snapshot.profile.enabled(Point::Score) {
+    for enabled in snapshot.profile.enabled(ExtensionPoint::Score) {
         let normalized = match enabled.plugin {
             Plugin::TaintToleration => {
-                let unwelcome =
-                    |slot: &Slot| taints::unwelcome(&snapshot.clusters.cluster(*slot).taints, tolerations);
-                let raw: Vec<i64> = feasible.iter().map(unwelcome).collect();
+                let intolerable = |slot: &Slot| {
+                    taints::count_intolerable(&snapshot.clusters.cluster(*slot).taints, tolerations)
+                };
+                let raw: Vec<i64> = feasible.iter().map(intolerable).collect();
                 score::normalize_reversed(&raw)
             }
             Plugin::Predictor | Plugin::StaticAssigner | Plugin::DynamicAssigner | Plugin::DefaultBinder => {
@@ -615,7 +635,7 @@ fn scores(snapshot: &Snapshot<'_>, feasible: &[Slot]) -> Vec<Vec<PluginScore>> {
     scores
 }
 
-/// The weighted sum of scores.
+/// Returns the weighted sum of scores.
 fn total(scores: &[PluginScore]) -> i64 {
     scores
         .iter()
@@ -623,7 +643,7 @@ fn total(scores: &[PluginScore]) -> i64 {
         .fold(0, i64::saturating_add)
 }
 
-/// All of them, or with subgroups the best of each group, every cluster once.
+/// Selects all ranked clusters or, with subgroups, the best of each group without duplicates.
 fn select(snapshot: &Snapshot<'_>, ranked: Vec<Slot>) -> Result<Vec<Slot>, Failure> {
     let subscription = snapshot.subscription;
     if !subscription.by_sub_group {
@@ -632,13 +652,13 @@ fn select(snapshot: &Snapshot<'_>, ranked: Vec<Slot>) -> Result<Vec<Slot>, Failu
     let mut chosen = Vec::new();
     let mut taken = BTreeSet::new();
     for (index, subscriber) in subscription.subscribers.iter().enumerate() {
-        let wanted = subscriber
+        let count = subscriber
             .min_clusters
             .ok_or(Failure::SubGroupStrategyMissing(index))?;
         let group = ranked
             .iter()
             .filter(|slot| selects(&subscriber.affinity, &snapshot.clusters.cluster(**slot).labels));
-        for slot in group.take(wanted) {
+        for slot in group.take(count) {
             if taken.insert(*slot) {
                 chosen.push(*slot);
             }
@@ -650,11 +670,10 @@ fn select(snapshot: &Snapshot<'_>, ranked: Vec<Slot>) -> Result<Vec<Slot>, Failu
     Ok(chosen)
 }
 
-/// The replicas of each feed, in the order of `chosen`, which is that of the keys; empty for feeds that cannot be
-/// divided.
+/// Returns each feed's replicas in the order of `chosen`, which is key order. The list is empty for an undivided feed.
 ///
-/// If no chosen cluster has any weight, nothing is divided. `None` if replicas have no place but with clusters that are not
-/// ready.
+/// If no chosen cluster has a weight, nothing is divided. Returns `None` if the replicas could only go to clusters that
+/// are not ready.
 fn divide(
     subscription: &Subscription,
     inventory: &Inventory,
@@ -668,22 +687,22 @@ fn divide(
     if weights.iter().all(|weight| *weight == 0) {
         return Some(BTreeMap::new());
     }
-    let shares = |wanted: &Wanted, desired: u32| {
+    let shares = |entry: &InventoryFeed, desired: u32| {
         [Strict::Yes, Strict::No].into_iter().find_map(|strict| {
             let caps = chosen
                 .iter()
-                .map(|cluster| outages.cap(&cluster.key, wanted, strict));
+                .map(|cluster| outages.cap(&cluster.key, entry, strict));
             divide::by_weight_up_to(desired, &weights, &caps.collect::<Vec<_>>())
         })
     };
-    let of = |wanted: &Wanted| match wanted.desired {
-        Some(desired) => Some((wanted.feed.key(), shares(wanted, desired)?)),
-        None => Some((wanted.feed.key(), Vec::new())),
+    let feed_shares = |entry: &InventoryFeed| match entry.desired {
+        Some(desired) => Some((entry.feed.key(), shares(entry, desired)?)),
+        None => Some((entry.feed.key(), Vec::new())),
     };
-    inventory.feeds.iter().map(of).collect()
+    inventory.feeds.iter().map(feed_shares).collect()
 }
 
-/// A cluster's weight: the sum over the subscribers that match it.
+/// Returns a cluster's weight: the sum of the weights of the subscribers that match it.
 fn weight(subscription: &Subscription, cluster: &Cluster) -> u64 {
     let matching = subscription
         .subscribers

@@ -1,4 +1,4 @@
-//! Whole decisions.
+//! Tests of the complete scheduling cycle.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::decision::Tolerance;
 use crate::fleet::Fleet;
 
-/// `name label=value … !key=value:Effect …`, in the namespace `ns-<name>`.
+/// Parses `name label=value … !key=value:Effect …` into a cluster in the namespace `ns-<name>`.
 fn cluster(text: &str) -> Cluster {
     let mut words = text.split(' ');
     let name = words.next().unwrap();
@@ -34,7 +34,7 @@ fn fleet(clusters: &[&str]) -> Fleet {
     clusters.iter().map(|text| cluster(text)).collect()
 }
 
-/// For as long as the test runs.
+/// Leaks a value so that it lives for the rest of the test.
 fn leak<T>(value: T) -> &'static T {
     Box::leak(Box::new(value))
 }
@@ -44,7 +44,7 @@ fn decision(spec: Value, clusters: &[&str], inventory: Option<&Inventory>) -> Pl
     let profile = leak(Config::default()).profile("default").unwrap();
     place(&Snapshot {
         inventory: inventory.map(|inventory| leak(inventory.clone())),
-        ..Snapshot::of(leak(subscription), leak(fleet(clusters)), profile)
+        ..Snapshot::new(leak(subscription), leak(fleet(clusters)), profile)
     })
 }
 
@@ -57,19 +57,19 @@ fn bound(spec: Value, clusters: &[&str]) -> String {
             .collect::<Vec<_>>()
             .join(" "),
         Decision::Predict(clusters) => format!("asks {} cluster(s)", clusters.len()),
-        Decision::Unfit { error, .. } => error.to_string(),
+        Decision::Unschedulable { error, .. } => error.to_string(),
         Decision::Waiting(waiting) => format!("waiting for {waiting:?}"),
         Decision::Failed(failure) => failure.to_string(),
     }
 }
 
-/// The controllers' own taint.
-const SILENT: &str = "!clusters.clusternet.io/unschedulable=ClusterStatusUnknown:NoSchedule";
+/// The taint that the controllers put on an unready cluster.
+const NOT_READY: &str = "!clusters.clusternet.io/unschedulable=ClusterStatusUnknown:NoSchedule";
 
-/// What replication to the clusters of a label decides, given where it is bound now: the clusters, then those of them
-/// that are kept although not ready.
-fn replicated(now: &[&str], clusters: &[&str]) -> (String, String) {
-    let bound: Vec<String> = now.iter().map(|name| format!("ns-{name}/{name}")).collect();
+/// Replicates to the clusters with a label, given the current binding. Returns the bound clusters, and those that stay
+/// bound although they are not ready.
+fn replicated(current: &[&str], clusters: &[&str]) -> (String, String) {
+    let bound: Vec<String> = current.iter().map(|name| format!("ns-{name}/{name}")).collect();
     let subscription = Subscription::from_value(&json!({
         "spec": {"subscribers": [{"clusterAffinity": selector("a=1")}]}, "status": {"bindingClusters": bound},
     }))
@@ -77,13 +77,13 @@ fn replicated(now: &[&str], clusters: &[&str]) -> (String, String) {
     let clusters = fleet(clusters);
     let config = Config::default();
     let profile = config.profile("default").unwrap();
-    let placement = place(&Snapshot::of(&subscription, &clusters, profile));
+    let placement = place(&Snapshot::new(&subscription, &clusters, profile));
     let names = |keys: Vec<&ClusterKey>| {
         let names: Vec<&str> = keys.into_iter().map(|key| key.name.as_str()).collect();
         names.join(" ")
     };
     let kept = placement.verdicts.iter().filter(|(_, verdict)| {
-        matches!(verdict, Verdict::Feasible { kept_despite: Some(taint), .. } if taint.means_not_ready())
+        matches!(verdict, Verdict::Feasible { kept_despite: Some(taint), .. } if taint.is_not_ready())
     });
     let kept = names(kept.map(|(key, _)| key).collect());
     let Decision::Bind { binding, .. } = &placement.decision else {
@@ -92,22 +92,22 @@ fn replicated(now: &[&str], clusters: &[&str]) -> (String, String) {
     (names(binding.clusters().to_vec()), kept)
 }
 
-/// The sizes at which Clusternet cuts a fleet into chunks of 3, 2 and 1 for its workers. Here it is one piece: what can be seen of
-/// either is that each cluster is judged once.
+/// At these sizes, Clusternet splits a fleet into chunks of 3, 2 and 1 for its workers. Tombolo does not split it; the
+/// observable behaviour of both is that each cluster is evaluated once.
 #[test]
-fn each_cluster_is_judged_once_however_many_there_are() {
+fn evaluates_each_cluster_once() {
     for count in [32, 16, 1, 0] {
         let names: Vec<String> = (0..count).map(|index| format!("m{index:02}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let placement = decision(json!({"subscribers": [{"clusterAffinity": {}}]}), &names, None);
-        let judged = placement.verdicts.keys().map(|key| key.name.as_str());
-        assert_eq!(judged.collect::<Vec<_>>(), names);
+        let evaluated = placement.verdicts.keys().map(|key| key.name.as_str());
+        assert_eq!(evaluated.collect::<Vec<_>>(), names);
     }
 }
 
-/// Of many clusters weights divide among a sample, which begins elsewhere at each decision.
+/// In a large fleet, weights divide among a sample whose starting offset changes with each decision.
 #[test]
-fn weights_divide_among_the_same_of_many_clusters() {
+fn static_dividing_keeps_a_stable_sample() {
     let names: Vec<String> = (0..300).map(|index| format!("m{index:03}")).collect();
     let feed =
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "desiredReplicas": 1_000});
@@ -125,7 +125,7 @@ fn weights_divide_among_the_same_of_many_clusters() {
         let placement = place(&Snapshot {
             inventory: Some(&inventory),
             start,
-            ..Snapshot::of(&subscription, &clusters, config.profile("default").unwrap())
+            ..Snapshot::new(&subscription, &clusters, config.profile("default").unwrap())
         });
         let Decision::Bind { binding, .. } = &placement.decision else {
             panic!("{:?}", placement.decision);
@@ -140,28 +140,28 @@ fn weights_divide_among_the_same_of_many_clusters() {
     assert!(first.len() < names.len(), "{}", first.len());
     assert_eq!(decide(150, ""), first);
     let gone = first[3].as_str().unwrap().split_once('/').unwrap().1;
-    let then = decide(290, gone);
-    assert_eq!(then.len(), first.len());
-    assert_eq!(then.iter().filter(|it| !first.contains(it)).count(), 1);
+    let second = decide(290, gone);
+    assert_eq!(second.len(), first.len());
+    assert_eq!(second.iter().filter(|it| !first.contains(it)).count(), 1);
 }
 
 #[test]
-fn an_outage_takes_nothing_away_and_brings_nothing_new() {
-    let (silent, user) = (format!("m1 a=1 {SILENT}"), "!k=v:NoSchedule");
-    let also_users = format!("{silent} {user}");
-    let users_evict = format!("{silent} !k=v:NoExecute");
-    let meant_no_more = format!("m1 a=2 {SILENT}");
+fn an_unready_cluster_stays_bound_but_is_not_newly_bound() {
+    let (not_ready, user) = (format!("m1 a=1 {NOT_READY}"), "!k=v:NoSchedule");
+    let also_users = format!("{not_ready} {user}");
+    let users_evict = format!("{not_ready} !k=v:NoExecute");
+    let unselected = format!("m1 a=2 {NOT_READY}");
     let same_key = "m1 a=1 !clusters.clusternet.io/unschedulable=x:NoExecute";
     type Row<'a> = (&'a str, &'a [&'a str], &'a [&'a str], (&'a str, &'a str));
     let table: [Row<'_>; 8] = [
         (
             "bound stays",
             &["m1", "m2"],
-            &[&silent, "m2 a=1"],
+            &[&not_ready, "m2 a=1"],
             ("m1 m2", "m1"),
         ),
-        ("all silent", &["m1"], &[&silent], ("m1", "m1")),
-        ("a new one waits", &["m2"], &[&silent, "m2 a=1"], ("m2", "")),
+        ("all silent", &["m1"], &[&not_ready], ("m1", "m1")),
+        ("a new one waits", &["m2"], &[&not_ready, "m2 a=1"], ("m2", "")),
         (
             "a user's taint",
             &["m1", "m2"],
@@ -183,13 +183,13 @@ fn an_outage_takes_nothing_away_and_brings_nothing_new() {
         (
             "meant no more",
             &["m1", "m2"],
-            &[&meant_no_more, "m2 a=1"],
+            &[&unselected, "m2 a=1"],
             ("m2", ""),
         ),
         ("ready again", &["m1"], &["m1 a=1"], ("m1", "")),
     ];
-    for (row, now, clusters, expected) in table {
-        let (bound, kept) = replicated(now, clusters);
+    for (row, current, clusters, expected) in table {
+        let (bound, kept) = replicated(current, clusters);
         assert_eq!((bound.as_str(), kept.as_str()), expected, "{row}");
     }
 }
@@ -204,13 +204,13 @@ fn dividing_moves_replicas_away_from_an_outage() {
     }))
     .unwrap();
     let config = Config::default();
-    let silent = format!("m1 a=1 {SILENT}");
+    let not_ready = format!("m1 a=1 {NOT_READY}");
     let profile = config.profile("default").unwrap();
-    let clusters = fleet(&[&silent, "m2 a=1"]);
+    let clusters = fleet(&[&not_ready, "m2 a=1"]);
     let inventory = Inventory::from_value(&json!({"spec": {"feeds": feeds}}));
     let placement = place(&Snapshot {
         inventory: Some(&inventory),
-        ..Snapshot::of(&subscription, &clusters, profile)
+        ..Snapshot::new(&subscription, &clusters, profile)
     });
     let Decision::Bind { binding, .. } = placement.decision else {
         panic!("nothing fits")
@@ -246,7 +246,7 @@ fn replicates_to_every_feasible_cluster() {
 }
 
 #[test]
-fn says_why_nothing_fits() {
+fn reports_why_no_cluster_fits() {
     let spec = json!({"subscribers": [{"clusterAffinity": selector("a=1")}]});
     assert_eq!(
         bound(
@@ -265,7 +265,7 @@ fn says_why_nothing_fits() {
 }
 
 #[test]
-fn keeps_what_is_still_there_when_nothing_fits() {
+fn keeps_existing_clusters_when_nothing_fits() {
     let subscription = Subscription::from_value(&json!({
         "spec": {"subscribers": [{"clusterAffinity": selector("a=1")}]},
         "status": {"bindingClusters": ["ns-gone/gone", "ns-m1/m1"], "replicas": {"x": [3, 4], "y": []}, "specHash": 5},
@@ -274,8 +274,8 @@ fn keeps_what_is_still_there_when_nothing_fits() {
     let subscription = leak(subscription);
     let profile = leak(Config::default()).profile("default").unwrap();
     let decide = |clusters: &[&str]| {
-        let snapshot = Snapshot::of(subscription, leak(fleet(clusters)), profile);
-        let Decision::Unfit { kept, .. } = place(&snapshot).decision else {
+        let snapshot = Snapshot::new(subscription, leak(fleet(clusters)), profile);
+        let Decision::Unschedulable { kept, .. } = place(&snapshot).decision else {
             panic!("something fits");
         };
         kept
@@ -342,10 +342,10 @@ fn divides_by_the_weights_of_all_matching_subscribers() {
     ];
     let feeds = json!([{"kind": "D", "apiVersion": "v1", "name": "x"}, {"kind": "D", "apiVersion": "v1", "name": "y"},
                        {"kind": "S", "apiVersion": "v1", "name": "x"}]);
-    let mut wanted = feeds.clone();
-    wanted[0]["desiredReplicas"] = json!(12);
-    wanted[1]["desiredReplicas"] = json!(12);
-    let inventory = Inventory::from_value(&json!({"spec": {"feeds": wanted}}));
+    let mut with_replicas = feeds.clone();
+    with_replicas[0]["desiredReplicas"] = json!(12);
+    with_replicas[1]["desiredReplicas"] = json!(12);
+    let inventory = Inventory::from_value(&json!({"spec": {"feeds": with_replicas}}));
     for (row, clusters, subscribers, expected) in table {
         let subscribers: Vec<Value> = subscribers
             .iter()
@@ -367,15 +367,15 @@ fn divides_by_the_weights_of_all_matching_subscribers() {
 }
 
 #[test]
-fn says_where_no_weight_divides_the_replicas() {
+fn reports_when_no_cluster_has_a_weight() {
     let feeds = json!([{"kind": "D", "apiVersion": "v1", "name": "x"}]);
     let clusters = ["member1 a=1", "member2 b=2"];
-    // What each subscriber selects and weighs, how many replicas are wanted, and whether there is something to say.
+    // Each subscriber's selector and weight, the desired replicas, and whether a warning is expected.
     type Row<'a> = (&'a [(&'a str, u32)], Option<u32>, bool);
     let rows: [Row<'_>; 4] = [
         (&[("a=1", 0), ("b=2", 0)], Some(3), true),
         (&[("a=1", 0), ("b=2", 1)], Some(3), false),
-        // The one that weighs selects nobody.
+        // The subscriber with a weight selects no cluster.
         (&[("a=1", 0), ("c=3", 5)], Some(3), true),
         (&[("a=1", 0), ("b=2", 0)], None, false),
     ];
@@ -385,11 +385,11 @@ fn says_where_no_weight_divides_the_replicas() {
             .map(|(label, weight)| json!({"clusterAffinity": selector(label), "weight": weight}))
             .collect();
         let spec = json!({"schedulingStrategy": "Dividing", "subscribers": subscribers, "feeds": feeds});
-        let mut wanted = feeds.clone();
+        let mut with_replicas = feeds.clone();
         if let Some(desired) = desired {
-            wanted[0]["desiredReplicas"] = json!(desired);
+            with_replicas[0]["desiredReplicas"] = json!(desired);
         }
-        let inventory = Inventory::from_value(&json!({"spec": {"feeds": wanted}}));
+        let inventory = Inventory::from_value(&json!({"spec": {"feeds": with_replicas}}));
         let Decision::Bind {
             binding,
             is_undivided,
@@ -405,12 +405,12 @@ fn says_where_no_weight_divides_the_replicas() {
     }
 }
 
-/// A fleet whose replicas are divided by room.
-struct Divided {
-    /// As [`cluster`] reads them.
+/// A fleet whose replicas are divided by capacity.
+struct DynamicFleet {
+    /// In the format that [`cluster`] parses.
     clusters: Vec<String>,
-    /// What each cluster says; what is not named says nothing and is not asked in vain.
-    room: BTreeMap<&'static str, Result<u32, &'static str>>,
+    /// Each cluster's prediction. Querying a cluster that is not listed fails the test.
+    capacity: BTreeMap<&'static str, Result<u32, &'static str>>,
     status: Value,
     desired: Option<u32>,
     tolerance: Tolerance,
@@ -418,11 +418,11 @@ struct Divided {
     kind: &'static str,
 }
 
-impl Divided {
-    fn new(clusters: &[&str], room: &[(&'static str, Result<u32, &'static str>)]) -> Self {
+impl DynamicFleet {
+    fn new(clusters: &[&str], capacity: &[(&'static str, Result<u32, &'static str>)]) -> Self {
         Self {
             clusters: clusters.iter().map(|text| format!("{text} a=1")).collect(),
-            room: room.iter().copied().collect(),
+            capacity: capacity.iter().copied().collect(),
             status: Value::Null,
             desired: Some(6),
             tolerance: Tolerance::None,
@@ -430,8 +430,8 @@ impl Divided {
         }
     }
 
-    /// Marks a cluster with a label or taints; without any it is gone.
-    fn lose(&mut self, index: usize, mark: &str) {
+    /// Adds a label or taints to a cluster, or removes the cluster if `mark` is empty.
+    fn mark_cluster(&mut self, index: usize, mark: &str) {
         let old = self.clusters.remove(index);
         let name = old.split(' ').next().unwrap();
         if !mark.is_empty() {
@@ -439,7 +439,7 @@ impl Divided {
         }
     }
 
-    /// `m1=3 m2=3`, and what is missing; the binding becomes the present one.
+    /// Schedules, stores the binding, and returns it as `m1=3 m2=3` with any unscheduled replicas.
     fn place(&mut self) -> String {
         let feeds = json!([
             {"kind": "D", "apiVersion": "v1", "name": "x", "desiredReplicas": self.desired},
@@ -454,29 +454,35 @@ impl Divided {
         let snapshot = Snapshot {
             inventory: Some(&inventory),
             tolerance: self.tolerance,
-            ..Snapshot::of(&subscription, &clusters, config.profile("default").unwrap())
+            ..Snapshot::new(&subscription, &clusters, config.profile("default").unwrap())
         };
         let first = place(&snapshot).decision;
         let decision = match &first {
-            Decision::Predict(asked) => {
-                let answer = |key: &&ClusterKey| {
-                    let room = self.room[key.name.as_str()].map(|room| vec![Some(room), None]);
-                    (ClusterKey::clone(key), room.map_err(str::to_owned))
+            Decision::Predict(requested) => {
+                let prediction = |key: &&ClusterKey| {
+                    let capacity =
+                        self.capacity[key.name.as_str()].map(|capacity| vec![Some(capacity), None]);
+                    (ClusterKey::clone(key), capacity.map_err(str::to_owned))
                 };
                 place(&Snapshot {
-                    predictions: leak(asked.iter().map(answer).collect()),
+                    predictions: leak(requested.iter().map(prediction).collect()),
                     ..snapshot
                 })
                 .decision
             }
-            Decision::Bind { .. } | Decision::Unfit { .. } | Decision::Waiting(_) | Decision::Failed(_) => {
-                first
-            }
+            Decision::Bind { .. }
+            | Decision::Unschedulable { .. }
+            | Decision::Waiting(_)
+            | Decision::Failed(_) => first,
         };
-        let (binding, short) = match decision {
-            Decision::Bind { binding, short, .. } => (binding, short),
+        let (binding, unscheduled) = match decision {
+            Decision::Bind {
+                binding, unscheduled, ..
+            } => (binding, unscheduled),
             Decision::Failed(failure) => return failure.to_string(),
-            Decision::Predict(_) | Decision::Unfit { .. } | Decision::Waiting(_) => panic!("undecided"),
+            Decision::Predict(_) | Decision::Unschedulable { .. } | Decision::Waiting(_) => {
+                panic!("undecided")
+            }
         };
         if let Some(patch) = status_patch(&self.status, &binding) {
             machinery::patch::merge_patch(&mut self.status, &patch["status"]);
@@ -492,16 +498,20 @@ impl Divided {
         } else {
             names.map(str::to_owned).collect()
         };
-        words.extend(short.values().map(|short| format!("short {short}")));
+        words.extend(
+            unscheduled
+                .values()
+                .map(|unscheduled| format!("short {unscheduled}")),
+        );
         words.join(" ")
     }
 }
 
 #[test]
-fn divides_by_room_and_leaves_what_is_there() {
-    let mut fleet = Divided::new(&["m1", "m2"], &[("m1", Ok(2)), ("m2", Ok(4))]);
+fn divides_by_capacity_and_keeps_existing_replicas() {
+    let mut fleet = DynamicFleet::new(&["m1", "m2"], &[("m1", Ok(2)), ("m2", Ok(4))]);
     assert_eq!(fleet.place(), "m1=2 m2=4");
-    fleet.room.clear();
+    fleet.capacity.clear();
     assert_eq!(
         fleet.place(),
         "m1=2 m2=4",
@@ -513,7 +523,7 @@ fn divides_by_room_and_leaves_what_is_there() {
         "m1=2 m2=4",
         "a cluster that comes takes nothing from the others"
     );
-    fleet.room = BTreeMap::from([("m1", Ok(1)), ("m2", Ok(1)), ("m3", Ok(9))]);
+    fleet.capacity = BTreeMap::from([("m1", Ok(1)), ("m2", Ok(1)), ("m3", Ok(9))]);
     fleet.desired = Some(8);
     assert_eq!(fleet.place(), "m1=2 m2=4 m3=2");
     fleet.desired = Some(4);
@@ -529,14 +539,14 @@ fn divides_by_room_and_leaves_what_is_there() {
 #[test]
 fn moves_replicas_away_from_clusters_that_are_lost() {
     let lost = |mark: &str| {
-        let mut fleet = Divided::new(&["m1", "m2"], &[("m1", Ok(9)), ("m2", Ok(9))]);
+        let mut fleet = DynamicFleet::new(&["m1", "m2"], &[("m1", Ok(9)), ("m2", Ok(9))]);
         assert_eq!(fleet.place(), "m1=3 m2=3");
-        fleet.lose(1, mark);
+        fleet.mark_cluster(1, mark);
         fleet.place()
     };
     for (row, mark, expected) in [
         ("gone", "", "m1=6"),
-        ("not ready, with what is not divided", SILENT, "m1=6 m2=0"),
+        ("not ready, with what is not divided", NOT_READY, "m1=6 m2=0"),
         ("evicted by a user", "!k=v:NoExecute", "m1=6"),
         ("closed by a user", "!k=v:NoSchedule", "m1=3 m2=3"),
     ] {
@@ -545,73 +555,73 @@ fn moves_replicas_away_from_clusters_that_are_lost() {
 }
 
 #[test]
-fn a_silent_cluster_loses_only_what_finds_room_elsewhere() {
-    let silent_and_closed = format!("{SILENT} !k=v:NoSchedule");
-    let silent_and_evicted = format!("{SILENT} !k=v:NoExecute");
-    for (row, mark, room, desired, expected) in [
-        ("room for all", SILENT, 9, 6, "m1=6 m2=0"),
-        ("no room", SILENT, 0, 6, "m1=3 m2=3 short 3"),
-        ("room for some", SILENT, 2, 6, "m1=5 m2=1 short 1"),
+fn an_unready_cluster_loses_only_replicas_that_fit_elsewhere() {
+    let not_ready_and_tainted = format!("{NOT_READY} !k=v:NoSchedule");
+    let not_ready_and_evicted = format!("{NOT_READY} !k=v:NoExecute");
+    for (row, mark, capacity, desired, expected) in [
+        ("room for all", NOT_READY, 9, 6, "m1=6 m2=0"),
+        ("no room", NOT_READY, 0, 6, "m1=3 m2=3 short 3"),
+        ("room for some", NOT_READY, 2, 6, "m1=5 m2=1 short 1"),
         (
             "also closed by a user",
-            &silent_and_closed,
+            &not_ready_and_tainted,
             0,
             6,
             "m1=3 m2=3 short 3",
         ),
         (
             "also evicted by a user",
-            &silent_and_evicted,
+            &not_ready_and_evicted,
             0,
             6,
             "m1=3 short 3",
         ),
         ("evicted by a user", "!k=v:NoExecute", 0, 6, "m1=3 short 3"),
         ("gone", "", 0, 6, "m1=3 short 3"),
-        ("fewer wanted", SILENT, 0, 4, "m1=3 m2=1 short 1"),
-        ("what is left suffices", SILENT, 0, 3, "m1=3 m2=0"),
-        ("more wanted", SILENT, 0, 9, "m1=3 m2=3 short 6"),
+        ("fewer wanted", NOT_READY, 0, 4, "m1=3 m2=1 short 1"),
+        ("what is left suffices", NOT_READY, 0, 3, "m1=3 m2=0"),
+        ("more wanted", NOT_READY, 0, 9, "m1=3 m2=3 short 6"),
     ] {
-        let mut fleet = Divided::new(&["m1", "m2"], &[("m1", Ok(9)), ("m2", Ok(9))]);
+        let mut fleet = DynamicFleet::new(&["m1", "m2"], &[("m1", Ok(9)), ("m2", Ok(9))]);
         assert_eq!(fleet.place(), "m1=3 m2=3");
-        fleet.lose(1, mark);
-        fleet.room = BTreeMap::from([("m1", Ok(room))]);
+        fleet.mark_cluster(1, mark);
+        fleet.capacity = BTreeMap::from([("m1", Ok(capacity))]);
         fleet.desired = Some(desired);
         assert_eq!(fleet.place(), expected, "{row}");
-        fleet.room = BTreeMap::from([("m1", Ok(0))]);
+        fleet.capacity = BTreeMap::from([("m1", Ok(0))]);
         assert_eq!(fleet.place(), expected, "{row}: it settles");
     }
-    let mut fleet = Divided::new(&["m1", "m2"], &[("m1", Ok(9)), ("m2", Ok(0))]);
+    let mut fleet = DynamicFleet::new(&["m1", "m2"], &[("m1", Ok(9)), ("m2", Ok(0))]);
     assert_eq!(fleet.place(), "m1=6 m2=0");
-    fleet.lose(0, SILENT);
+    fleet.mark_cluster(0, NOT_READY);
     assert_eq!(fleet.place(), "m1=6 m2=0 short 6", "the last copy stays");
-    fleet.room = BTreeMap::from([("m2", Ok(2))]);
+    fleet.capacity = BTreeMap::from([("m2", Ok(2))]);
     assert_eq!(fleet.place(), "m1=4 m2=2 short 4", "and moves as room is found");
-    fleet.lose(0, "");
+    fleet.mark_cluster(0, "");
     fleet.clusters.insert(0, "m1 a=1".to_owned());
     assert_eq!(fleet.place(), "m1=4 m2=2", "who is back keeps what is left");
 }
 
 #[test]
-fn what_is_not_divided_goes_to_all_that_fit_as_under_replication() {
+fn undivided_feeds_go_to_all_feasible_clusters() {
     for kind in ["Static", "Dynamic"] {
-        let mut fleet = Divided::new(&["m1", "m2"], &[]);
+        let mut fleet = DynamicFleet::new(&["m1", "m2"], &[]);
         fleet.desired = None;
         fleet.kind = kind;
         assert_eq!(fleet.place(), "m1 m2", "{kind}");
         for (row, mark, expected) in [
-            ("silent", SILENT, "m1 m2"),
+            ("silent", NOT_READY, "m1 m2"),
             ("back", "b=1", "m1 m2"),
             ("evicted", "!k=v:NoExecute", "m1"),
             ("back", "b=1", "m1 m2"),
             ("closed", "!k=v:NoSchedule", "m1"),
-            ("back, but silent", SILENT, "m1"),
+            ("back, but silent", NOT_READY, "m1"),
             ("back", "b=1", "m1 m2"),
             ("meant no more", "a=2", "m1"),
             ("back", "b=1", "m1 m2"),
             ("gone", "", "m1"),
         ] {
-            fleet.lose(1, mark);
+            fleet.mark_cluster(1, mark);
             assert_eq!(fleet.place(), expected, "{kind}: {row}");
         }
         fleet.clusters.push("m3 a=1".to_owned());
@@ -620,22 +630,22 @@ fn what_is_not_divided_goes_to_all_that_fit_as_under_replication() {
 }
 
 #[test]
-fn says_how_many_replicas_find_no_room() {
-    let mut fleet = Divided::new(&["m1", "m2"], &[("m1", Ok(1)), ("m2", Ok(0))]);
+fn reports_unscheduled_replicas() {
+    let mut fleet = DynamicFleet::new(&["m1", "m2"], &[("m1", Ok(1)), ("m2", Ok(0))]);
     assert_eq!(fleet.place(), "m1=1 m2=0 short 5");
-    fleet.room = BTreeMap::from([("m1", Ok(0)), ("m2", Ok(9))]);
+    fleet.capacity = BTreeMap::from([("m1", Ok(0)), ("m2", Ok(9))]);
     assert_eq!(fleet.place(), "m1=1 m2=5");
-    // What is not divided needs no room, and goes to all.
-    let mut whole = Divided::new(&["m1", "m2"], &[]);
-    whole.desired = None;
-    assert_eq!(whole.place(), "m1 m2");
+    // An undivided feed needs no capacity and goes to all clusters.
+    let mut undivided = DynamicFleet::new(&["m1", "m2"], &[]);
+    undivided.desired = None;
+    assert_eq!(undivided.place(), "m1 m2");
 }
 
 #[test]
-fn puts_up_with_as_many_failures_as_it_is_told_to() {
+fn tolerates_the_configured_prediction_failures() {
     let names: Vec<String> = (0..10).map(|n| format!("m{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let mut fleet = Divided::new(&names, &[]);
+    let mut fleet = DynamicFleet::new(&names, &[]);
     let failed = "cannot get the free capacity of 1 of 10 cluster(s) (limit 0): ns-m0/m0: it is asleep";
     for (tolerance, failing, expected) in [
         (Tolerance::None, 1, failed),
@@ -658,7 +668,7 @@ fn puts_up_with_as_many_failures_as_it_is_told_to() {
         ),
     ] {
         const NAMES: [&str; 10] = ["m0", "m1", "m2", "m3", "m4", "m5", "m6", "m7", "m8", "m9"];
-        let answer = |(index, name)| {
+        let prediction = |(index, name)| {
             (
                 name,
                 if index < failing {
@@ -668,7 +678,7 @@ fn puts_up_with_as_many_failures_as_it_is_told_to() {
                 },
             )
         };
-        fleet.room = NAMES.into_iter().enumerate().map(answer).collect();
+        fleet.capacity = NAMES.into_iter().enumerate().map(prediction).collect();
         fleet.tolerance = tolerance;
         fleet.status = Value::Null;
         assert_eq!(fleet.place(), expected, "{tolerance:?}");
@@ -676,7 +686,7 @@ fn puts_up_with_as_many_failures_as_it_is_told_to() {
 }
 
 #[test]
-fn names_the_plugin_that_a_division_lacks() {
+fn reports_a_missing_plugin() {
     let without = |point: &str| {
         let plugins = json!({point: {"disabled": [{"name": "*"}]}});
         Config::parse(&json!({"profiles": [{"schedulerName": "default", "plugins": plugins}]})).unwrap()
@@ -690,11 +700,11 @@ fn names_the_plugin_that_a_division_lacks() {
         let subscription = Subscription::from_value(&json!({"spec": spec})).unwrap();
         let config = without(point);
         let clusters = Fleet::default();
-        let snapshot = Snapshot::of(&subscription, &clusters, config.profile("default").unwrap());
-        let Decision::Failed(Failure::NoPlugin(named)) = place(&snapshot).decision else {
+        let snapshot = Snapshot::new(&subscription, &clusters, config.profile("default").unwrap());
+        let Decision::Failed(Failure::NoPlugin(missing)) = place(&snapshot).decision else {
             panic!("{kind}")
         };
-        assert_eq!(named.name(), plugin);
+        assert_eq!(missing.name(), plugin);
     }
 }
 
@@ -702,18 +712,18 @@ fn names_the_plugin_that_a_division_lacks() {
 fn explains_every_cluster() {
     let spec = json!({"subscribers": [{"clusterAffinity": selector("a=1")}]});
     let verdicts = decision(spec, &["m1 a=1", "m2", "m3 a=1 !k=v:NoSchedule"], None).verdicts;
-    let of = |name: &str| &verdicts[&ClusterKey::new(format!("ns-{name}"), name)];
+    let verdict_for = |name: &str| &verdicts[&ClusterKey::new(format!("ns-{name}"), name)];
     assert!(matches!(
-        of("m1"),
+        verdict_for("m1"),
         Verdict::Feasible {
             total: 300,
             chosen: true,
             ..
         }
     ));
-    assert_eq!(of("m2"), &Verdict::Unmatched);
+    assert_eq!(verdict_for("m2"), &Verdict::Unmatched);
     assert!(matches!(
-        of("m3"),
+        verdict_for("m3"),
         Verdict::Rejected {
             plugin: Plugin::TaintToleration,
             ..
@@ -722,9 +732,9 @@ fn explains_every_cluster() {
 }
 
 proptest! {
-    /// Deciding again after carrying a decision out asks for nothing, and the order of equals never varies.
+    /// Deciding again after a decision was written yields no patch, and ties are always broken the same way.
     #[test]
-    fn settles_at_once(labels in proptest::collection::vec((0_u8..3, 0_u8..3), 1..12), weights in (0_u32..4, 0_u32..4)) {
+    fn is_deterministic_and_idempotent(labels in proptest::collection::vec((0_u8..3, 0_u8..3), 1..12), weights in (0_u32..4, 0_u32..4)) {
         let clusters: Vec<String> = labels
             .iter()
             .enumerate()

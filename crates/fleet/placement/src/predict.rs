@@ -1,43 +1,43 @@
-//! The plugin Predictor: how many more replicas of each feed a cluster has room for.
+//! The Predictor plugin, which estimates how many more replicas of each feed fit in a cluster.
 //!
-//! Nothing here asks anybody: the scheduler does, with what this module says to send, and hands the answers in. The
-//! wire protocol is the peers' (`POST /replicas/predict`), so that external predictors work as they are.
+//! This module builds requests and parses responses, and the scheduler sends them. The protocol is Clusternet's (`POST
+//! /replicas/predict`), so existing external predictors work unchanged.
 
 use serde_json::{Value, json};
 
 /// The path below a predictor's address.
 pub const PATH: &str = "/replicas/predict";
-/// The header that tells a predictor which cluster it is asked about.
+/// The header that identifies the cluster in a prediction request.
 pub const CLUSTER_HEADER: &str = "Cluster-ID";
-/// The only key of an answer that is read; others are for topology domains.
+/// The only key that is read from a response. The others are for topology domains.
 const DEFAULT_KEY: &str = "default";
-/// As much of a foreign text as an error repeats.
-const QUOTE_LIMIT: usize = 200;
+/// The maximum length of untrusted text in an error.
+const MAX_QUOTE_LENGTH: usize = 200;
 
-/// For each feed of the inventory how many more replicas there is room for; `None` where nobody asked.
-pub type Room = Vec<Option<u32>>;
+/// How many more replicas of each inventory feed fit, or `None` for a feed that was not queried.
+pub type Capacity = Vec<Option<u32>>;
 
-/// What came of asking about one cluster: its room, or why it is not known, for people.
-pub type Prediction = Result<Room, String>;
+/// A cluster's predicted capacity, or a human-readable error.
+pub type Prediction = Result<Capacity, String>;
 
-/// Where a cluster's own predictor is.
+/// The address of a cluster's own predictor.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Predictor {
-    /// It has none.
+    /// The cluster has no predictor.
     #[default]
     Off,
-    /// It has one that nobody outside reaches: neither directly nor through a tunnel.
+    /// The predictor can be reached neither directly nor through a tunnel.
     Unreachable,
-    /// It says of it what is no address.
-    Nowhere,
-    /// At this URL.
+    /// The cluster reports an invalid address.
+    InvalidAddress,
+    /// The predictor is at this URL.
     Direct(String),
-    /// At this path of the parent's API, through the tunnel.
+    /// The predictor is at this path of the hub's API, through the tunnel.
     Tunnel(String),
 }
 
 impl Predictor {
-    /// From a ManagedCluster.
+    /// Reads the predictor from a ManagedCluster's status.
     pub fn from_value(cluster: &Value) -> Self {
         let status = &cluster["status"];
         let address = status["predictorAddress"].as_str().unwrap_or_default();
@@ -45,8 +45,8 @@ impl Predictor {
         if status["predictorEnabled"] != true || address.is_empty() {
             return Self::Off;
         }
-        let Some((scheme, rest)) = address.split_once("://").filter(|it| is_place(*it)) else {
-            return Self::Nowhere;
+        let Some((scheme, rest)) = address.split_once("://").filter(|it| is_safe_url(*it)) else {
+            return Self::InvalidAddress;
         };
         if status["predictorDirectAccess"] == true {
             return Self::Direct(address.to_owned());
@@ -62,9 +62,9 @@ impl Predictor {
     }
 }
 
-/// Whether an http or https URL, scheme and rest, is a host and perhaps a path, and nothing that would lead out of the
-/// path that it becomes a part of: the cluster says it, and the scheduler asks with rights of its own.
-fn is_place((scheme, rest): (&str, &str)) -> bool {
+/// Returns whether an HTTP or HTTPS URL has only a host and a path, and cannot escape the proxy path that it is
+/// appended to. The member supplies the URL, and the scheduler requests it with its own permissions.
+fn is_safe_url((scheme, rest): (&str, &str)) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~:[]/".contains(c);
     let mut segments = rest.split('/');
     matches!(scheme, "http" | "https")
@@ -73,11 +73,11 @@ fn is_place((scheme, rest): (&str, &str)) -> bool {
         && rest.split('/').all(|segment| !matches!(segment, "." | ".."))
 }
 
-/// What a predictor is asked about one feed.
-pub fn question(requirements: &Value) -> Value {
-    let part = |field: &str, none: Value| {
+/// Returns the prediction request for one feed.
+pub fn request_body(requirements: &Value) -> Value {
+    let part = |field: &str, default: Value| {
         let given = &requirements[field];
-        if given.is_null() { none } else { given.clone() }
+        if given.is_null() { default } else { given.clone() }
     };
     json!({
         "nodeSelector": part("nodeSelector", json!({})), "tolerations": part("tolerations", json!([])),
@@ -85,18 +85,18 @@ pub fn question(requirements: &Value) -> Value {
     })
 }
 
-/// Reads a predictor's answer.
+/// Parses a predictor's response.
 ///
 /// # Errors
-/// Why it is none, for people.
-pub fn answer(status: u16, body: &[u8]) -> Result<u32, String> {
+/// A human-readable reason why the response is invalid.
+pub fn parse_response(status: u16, body: &[u8]) -> Result<u32, String> {
     let quote = || {
         let text = String::from_utf8_lossy(body);
-        // It ends up in events and on terminals.
+        // The text ends up in events and on terminals.
         let plain = |c: char| if c.is_control() { ' ' } else { c };
         text.trim()
             .chars()
-            .take(QUOTE_LIMIT)
+            .take(MAX_QUOTE_LENGTH)
             .map(plain)
             .collect::<String>()
     };
@@ -104,19 +104,20 @@ pub fn answer(status: u16, body: &[u8]) -> Result<u32, String> {
         return Err(format!("its predictor returned {status}: {}", quote()));
     }
     let value: Value = serde_json::from_slice(body).unwrap_or_default();
-    let room = value["replicas"][DEFAULT_KEY].as_i64();
-    let room = room.ok_or_else(|| format!("its predictor's response has no replica count: {}", quote()))?;
-    Ok(u32::try_from(room.max(0)).unwrap_or(u32::MAX))
+    let capacity = value["replicas"][DEFAULT_KEY].as_i64();
+    let capacity =
+        capacity.ok_or_else(|| format!("its predictor's response has no replica count: {}", quote()))?;
+    Ok(u32::try_from(capacity.max(0)).unwrap_or(u32::MAX))
 }
 
-/// The answer of the built-in predictor.
-pub fn answer_body(room: u32) -> Value {
-    json!({"replicas": {DEFAULT_KEY: room}})
+/// Returns the response of the built-in predictor.
+pub fn response_body(capacity: u32) -> Value {
+    json!({"replicas": {DEFAULT_KEY: capacity}})
 }
 
-/// What several predictors say together: the least, feed by feed. Where one says nothing nothing is known; what only
-/// one of them reaches is as that one says.
-pub fn merge(a: &[Option<u32>], b: &[Option<u32>]) -> Room {
+/// Merges two predictions by taking each feed's minimum. A feed is unknown if either has `None` for it, and entries
+/// beyond the shorter list are taken from the longer one.
+pub fn merge(a: &[Option<u32>], b: &[Option<u32>]) -> Capacity {
     let (long, short) = if a.len() < b.len() { (b, a) } else { (a, b) };
     let both = long.iter().zip(short).map(|(a, b)| Some((*a)?.min((*b)?)));
     both.chain(long[short.len()..].iter().copied()).collect()
@@ -126,13 +127,13 @@ pub fn merge(a: &[Option<u32>], b: &[Option<u32>]) -> Room {
 mod tests {
     use super::*;
 
-    /// `5 _ 3`.
-    fn room(text: &str) -> Room {
+    /// Parses `5 _ 3`.
+    fn capacity(text: &str) -> Capacity {
         text.split_whitespace().map(|word| word.parse().ok()).collect()
     }
 
     #[test]
-    fn takes_the_least_of_several_predictors() {
+    fn takes_the_minimum_of_several_predictors() {
         for (row, a, b, expected) in [
             ("P1", "_ _ _ _ _", "_ _ _ _ _", "_ _ _ _ _"),
             ("P2", "_ _ _", "2 3 4", "_ _ _"),
@@ -142,7 +143,7 @@ mod tests {
             ("P6", "2 3 4", "1 5 1", "1 3 1"),
             ("P7", "2 3 _", "1 _ 1", "1 _ _"),
         ] {
-            assert_eq!(merge(&room(a), &room(b)), room(expected), "{row}");
+            assert_eq!(merge(&capacity(a), &capacity(b)), capacity(expected), "{row}");
         }
     }
 
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_leads_nowhere_but_to_its_own_cluster() {
+    fn rejects_addresses_that_escape_the_clusters_proxy_path() {
         let find = |address: &str, direct: bool| {
             Predictor::from_value(&json!({"spec": {"clusterId": "id-1"}, "status": {
                 "predictorEnabled": true, "useSocket": true, "predictorDirectAccess": direct,
@@ -194,7 +195,11 @@ mod tests {
             "http://x\\y",
         ] {
             for direct in [false, true] {
-                assert_eq!(find(address, direct), Predictor::Nowhere, "{address:?} {direct}");
+                assert_eq!(
+                    find(address, direct),
+                    Predictor::InvalidAddress,
+                    "{address:?} {direct}"
+                );
             }
         }
         for address in ["http://x", "https://[::1]:8443/a/b", "http://10.0.0.1:80/a..b"] {
@@ -204,10 +209,10 @@ mod tests {
     }
 
     #[test]
-    fn asks_and_reads_in_the_peers_form() {
-        let asked = question(&json!({"nodeSelector": {"a": "b"}}));
+    fn uses_clusternets_wire_format() {
+        let request = request_body(&json!({"nodeSelector": {"a": "b"}}));
         assert_eq!(
-            asked,
+            request,
             json!({"nodeSelector": {"a": "b"}, "tolerations": [], "affinity": {}, "resources": {}})
         );
         for (status, body, expected) in [
@@ -233,7 +238,7 @@ mod tests {
                 "\u{1b}[31mall\r\nis well",
                 Err("its predictor returned 500:  [31mall  is well"),
             ),
-            // Where the peers' scheduler would take the body for an answer.
+            // Clusternet's scheduler would accept this body as a result.
             (
                 500,
                 r#"{"replicas": {"default": 7}}"#,
@@ -241,8 +246,15 @@ mod tests {
             ),
         ] {
             let expected = expected.map_err(str::to_owned);
-            assert_eq!(answer(status, body.as_bytes()), expected, "{status} {body}");
+            assert_eq!(
+                parse_response(status, body.as_bytes()),
+                expected,
+                "{status} {body}"
+            );
         }
-        assert_eq!(answer(200, answer_body(4).to_string().as_bytes()), Ok(4));
+        assert_eq!(
+            parse_response(200, response_body(4).to_string().as_bytes()),
+            Ok(4)
+        );
     }
 }

@@ -1,33 +1,30 @@
-//! What to decide next: a queue with priorities and back-off, as a machine without a clock.
+//! The scheduling queue, with priorities and backoff. It has no clock.
 //!
-//! Time is a [`Duration`] since any fixed moment, handed in by the shell. An item is in at most one place: waiting
-//! in the active heap, waiting out its back-off, or in nobody's hands after it was popped.
+//! The caller passes the time as a [`Duration`] since any fixed instant. An item is in at most one state: active,
+//! waiting for its backoff, or popped.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The first delay of an item that failed.
-pub const FIRST_DELAY: Duration = Duration::from_secs(1);
-/// The longest delay of an item that keeps failing.
-pub const LONGEST_DELAY: Duration = Duration::from_secs(10);
+pub const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+pub const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-/// An item that was popped: hand it back with [`Queue::failed`], or drop it when it is done.
+/// A popped item. Return it with [`Queue::retry`], or drop it when it is done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Item<K> {
-    /// What it is about.
     pub key: K,
-    /// Larger goes first.
+    /// Higher priorities are popped first.
     pub priority: i32,
-    /// How many times it was popped without success before this one.
+    /// The number of earlier failed attempts.
     pub attempts: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
-    /// In the active heap since this time.
+enum Position {
+    /// Active since this time.
     Active { since: Duration, sequence: u64 },
-    /// Waiting out its back-off until this time.
+    /// Waiting until this time.
     Waiting { until: Duration },
 }
 
@@ -35,7 +32,7 @@ enum Place {
 struct Entry {
     priority: i32,
     attempts: u32,
-    place: Place,
+    position: Position,
 }
 
 /// A queue ordered by priority (larger first), then by the time of arrival.
@@ -60,38 +57,38 @@ impl<K> Default for Queue<K> {
 }
 
 impl<K: Ord + Clone> Queue<K> {
-    /// Adds an item; one that is here already keeps its place in time and takes the new priority.
+    /// Adds an item. One that is already active or in backoff keeps its time and takes the new priority.
     pub fn add(&mut self, key: K, priority: i32, now: Duration) {
         match self.remove(&key) {
-            // What merely waits to be looked at again has not failed: there is a reason to look now.
-            Some(entry) if entry.attempts > 0 || matches!(entry.place, Place::Active { .. }) => {
+            // An item that only waits for a requeue has not failed, so adding it makes it active now.
+            Some(entry) if entry.attempts > 0 || matches!(entry.position, Position::Active { .. }) => {
                 self.insert(key, Entry { priority, ..entry });
             }
             Some(_) | None => {
-                let place = self.active_from(now);
+                let position = self.active_from(now);
                 self.insert(
                     key,
                     Entry {
                         priority,
                         attempts: 0,
-                        place,
+                        position,
                     },
                 );
             }
         }
     }
 
-    /// Takes an item out, wherever it waits.
+    /// Removes an item, whether it is active or waiting.
     pub fn delete(&mut self, key: &K) {
         self.remove(key);
     }
 
-    /// Puts a popped item back, to come out again after its back-off: 1 s, doubled per attempt, at most 10 s.
+    /// Requeues a popped item with backoff: 1 s, doubled per attempt, up to 10 s.
     ///
-    /// If it was added again meanwhile, that entry takes over its attempts and its back-off.
-    pub fn failed(&mut self, item: Item<K>, now: Duration) {
+    /// If the item was added again in the meantime, that entry takes over its attempts and backoff.
+    pub fn retry(&mut self, item: Item<K>, now: Duration) {
         let attempts = item.attempts.saturating_add(1);
-        let until = now + delay(attempts);
+        let until = now + backoff(attempts);
         let priority = self
             .remove(&item.key)
             .map_or(item.priority, |entry| entry.priority);
@@ -100,26 +97,25 @@ impl<K: Ord + Clone> Queue<K> {
             Entry {
                 priority,
                 attempts,
-                place: Place::Waiting { until },
+                position: Position::Waiting { until },
             },
         );
     }
 
-    /// Looks at an item again after a time, or as soon as it is added, whichever comes first. One that is here already
-    /// keeps its place.
-    pub fn again(&mut self, item: Item<K>, after: Duration, now: Duration) {
+    /// Requeues an item after a delay, or as soon as it is added again. An item that is already queued is unchanged.
+    pub fn requeue_after(&mut self, item: Item<K>, after: Duration, now: Duration) {
         if self.entries.contains_key(&item.key) {
             return;
         }
         let entry = Entry {
             priority: item.priority,
             attempts: 0,
-            place: Place::Waiting { until: now + after },
+            position: Position::Waiting { until: now + after },
         };
         self.insert(item.key, entry);
     }
 
-    /// The next item that is due; `None` if nothing is.
+    /// Returns the next item that is due.
     pub fn pop(&mut self, now: Duration) -> Option<Item<K>> {
         self.flush(now);
         let (_, _, _, key) = self.active.first().cloned()?;
@@ -131,7 +127,7 @@ impl<K: Ord + Clone> Queue<K> {
         })
     }
 
-    /// When the next item will be due; `None` if nothing waits.
+    /// Returns when the next item is due, or `None` if the queue is empty.
     pub fn next_due(&self) -> Option<Duration> {
         match self.active.first() {
             Some((_, since, _, _)) => Some(*since),
@@ -139,14 +135,14 @@ impl<K: Ord + Clone> Queue<K> {
         }
     }
 
-    /// How many items are ready, and how many wait out a back-off.
+    /// Returns the numbers of active and waiting items.
     pub fn depth(&self) -> (usize, usize) {
         (self.active.len(), self.waiting.len())
     }
 
-    fn active_from(&mut self, since: Duration) -> Place {
+    fn active_from(&mut self, since: Duration) -> Position {
         self.sequence += 1;
-        Place::Active {
+        Position::Active {
             since,
             sequence: self.sequence,
         }
@@ -158,18 +154,18 @@ impl<K: Ord + Clone> Queue<K> {
                 break;
             }
             let entry = self.remove(&key).expect("what waits has an entry");
-            let place = self.active_from(until);
-            self.insert(key, Entry { place, ..entry });
+            let position = self.active_from(until);
+            self.insert(key, Entry { position, ..entry });
         }
     }
 
     fn insert(&mut self, key: K, entry: Entry) {
-        match entry.place {
-            Place::Active { since, sequence } => {
+        match entry.position {
+            Position::Active { since, sequence } => {
                 self.active
                     .insert((-i64::from(entry.priority), since, sequence, key.clone()));
             }
-            Place::Waiting { until } => {
+            Position::Waiting { until } => {
                 self.waiting.insert((until, key.clone()));
             }
         }
@@ -178,12 +174,12 @@ impl<K: Ord + Clone> Queue<K> {
 
     fn remove(&mut self, key: &K) -> Option<Entry> {
         let entry = self.entries.remove(key)?;
-        match entry.place {
-            Place::Active { since, sequence } => {
+        match entry.position {
+            Position::Active { since, sequence } => {
                 self.active
                     .remove(&(-i64::from(entry.priority), since, sequence, key.clone()));
             }
-            Place::Waiting { until } => {
+            Position::Waiting { until } => {
                 self.waiting.remove(&(until, key.clone()));
             }
         }
@@ -191,9 +187,9 @@ impl<K: Ord + Clone> Queue<K> {
     }
 }
 
-fn delay(attempts: u32) -> Duration {
+fn backoff(attempts: u32) -> Duration {
     let doublings = attempts.saturating_sub(1).min(16);
-    (FIRST_DELAY * (1 << doublings)).min(LONGEST_DELAY)
+    (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF)
 }
 
 #[cfg(test)]
@@ -224,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn makes_a_failed_item_wait_ever_longer() {
+    fn backs_off_exponentially() {
         let mut queue = Queue::default();
         queue.add("a", 0, at(0));
         let mut now = 0;
@@ -232,7 +228,7 @@ mod tests {
         for attempt in 0..6 {
             let item = pop(&mut queue, now).unwrap();
             assert_eq!(item.attempts, attempt, "Q10");
-            queue.failed(item, at(now));
+            queue.retry(item, at(now));
             assert_eq!(queue.depth(), (0, 1));
             assert_eq!(pop(&mut queue, now), None);
             let due = queue.next_due().unwrap().as_secs();
@@ -243,19 +239,19 @@ mod tests {
     }
 
     #[test]
-    fn looks_again_after_a_time_or_when_there_is_a_reason() {
+    fn requeues_after_a_delay_or_on_add() {
         let mut queue = Queue::default();
         queue.add("a", 0, at(0));
         let item = pop(&mut queue, 0).unwrap();
-        queue.again(item, at(30), at(0));
+        queue.requeue_after(item, at(30), at(0));
         assert_eq!((pop(&mut queue, 29), queue.next_due()), (None, Some(at(30))));
         let item = pop(&mut queue, 30).unwrap();
         assert_eq!(item.attempts, 0, "it has not failed");
-        queue.again(item, at(30), at(30));
+        queue.requeue_after(item, at(30), at(30));
         queue.add("a", 0, at(31));
         let item = pop(&mut queue, 31).unwrap();
-        queue.failed(item.clone(), at(31));
-        queue.again(item, at(30), at(31));
+        queue.retry(item.clone(), at(31));
+        queue.requeue_after(item, at(30), at(31));
         assert_eq!(queue.next_due(), Some(at(32)), "a back-off is not made longer");
     }
 

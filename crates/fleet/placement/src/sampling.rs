@@ -1,18 +1,19 @@
-//! How many clusters are looked at when there are very many.
+//! Limits how many clusters are evaluated in a large fleet.
 
-/// Below this many candidates all are looked at.
-const FEW: usize = 100;
+/// With fewer candidates than this, all are evaluated.
+const MIN_SAMPLE_SIZE: usize = 100;
 
-/// How many of `candidates` are filtered and scored; `percentage` 0 means that the number decides.
+/// Returns how many of `candidates` are filtered and scored. A `percentage` of 0 is adaptive: 50 minus one for every
+/// 125 candidates, and at least 5. For 1,000 candidates that is 42%, or 420.
 pub fn sample_size(candidates: usize, percentage: u8) -> usize {
-    if candidates < FEW || percentage >= 100 {
+    if candidates < MIN_SAMPLE_SIZE || percentage >= 100 {
         return candidates;
     }
     let percentage = match percentage {
         0 => 50_usize.saturating_sub(candidates / 125).max(5),
         given => usize::from(given),
     };
-    (candidates * percentage / 100).max(FEW)
+    (candidates * percentage / 100).max(MIN_SAMPLE_SIZE)
 }
 
 #[cfg(test)]
@@ -20,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_only_the_many() {
+    fn samples_only_large_fleets() {
         for (candidates, percentage, expected) in [
             (99, 1, 99),
             (1_000, 0, 420),

@@ -1,9 +1,8 @@
-//! Bringing raw scores to a scale of 0 to 100.
+//! Normalizes raw scores to a scale of 0 to 100.
 
-/// The best score.
 pub const MAX_SCORE: i64 = 100;
 
-/// Scales so that the largest becomes 0 and 0 becomes 100; all zero becomes 100.
+/// Scales so that the largest score becomes 0 and 0 becomes 100. If all are zero, all become 100.
 pub fn normalize_reversed(raw: &[i64]) -> Vec<i64> {
     let max = raw.iter().copied().max().unwrap_or(0);
     if max <= 0 {

@@ -1,10 +1,10 @@
-//! Replicas by cluster and feed, as a binding has them and dynamic dividing changes them.
+//! Replicas by cluster and feed, as a binding stores them and dynamic dividing updates them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ClusterKey;
 
-/// For each feed key its replicas in the order of the clusters; no list at all for a feed that is not divided.
+/// The replicas by feed key, in cluster order. The list is empty for an undivided feed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Shares<'a> {
     clusters: Vec<&'a ClusterKey>,
@@ -13,7 +13,7 @@ pub struct Shares<'a> {
 }
 
 impl<'a> Shares<'a> {
-    /// From what a binding says. A list that does not fit its clusters is worth nothing: it counts as zeros.
+    /// Creates shares from a binding. A list whose length does not match the clusters is replaced with zeros.
     pub fn new(clusters: Vec<&'a ClusterKey>, mut replicas: BTreeMap<String, Vec<i64>>) -> Self {
         for list in replicas.values_mut() {
             if !list.is_empty() && list.len() != clusters.len() {
@@ -23,27 +23,26 @@ impl<'a> Shares<'a> {
         Self { clusters, replicas }
     }
 
-    /// The clusters, in their order.
     pub fn clusters(&self) -> &[&'a ClusterKey] {
         &self.clusters
     }
 
-    /// A feed's replicas, in the order of the clusters; `None` if nobody has divided it yet.
-    pub fn of(&self, feed: &str) -> Option<&[i64]> {
+    /// Returns a feed's replicas in cluster order, or `None` if the feed has no entry yet.
+    pub fn get(&self, feed: &str) -> Option<&[i64]> {
         self.replicas.get(feed).map(Vec::as_slice)
     }
 
-    /// How many replicas a feed has everywhere.
+    /// Returns a feed's replicas across all clusters.
     pub fn total(&self, feed: &str) -> i64 {
-        self.of(feed).into_iter().flatten().sum()
+        self.get(feed).into_iter().flatten().sum()
     }
 
-    /// Notes a feed that is not divided.
-    pub fn add_whole(&mut self, feed: &str) {
+    /// Records an undivided feed.
+    pub fn add_undivided(&mut self, feed: &str) {
         self.replicas.entry(feed.to_owned()).or_default();
     }
 
-    /// Adds clusters that are not there yet behind the others, with no replica of anything.
+    /// Appends the clusters that are not present yet, with zero replicas.
     pub fn add_clusters(&mut self, clusters: &[&'a ClusterKey]) {
         if self.clusters.starts_with(clusters) {
             return;
@@ -56,7 +55,7 @@ impl<'a> Shares<'a> {
         }
     }
 
-    /// Changes a feed's replicas in some clusters.
+    /// Adds `changes` to a feed's replicas in these clusters.
     pub fn add(&mut self, feed: &str, clusters: &[&'a ClusterKey], changes: &[i64]) {
         self.add_clusters(clusters);
         let list = self.replicas.entry(feed.to_owned()).or_default();
@@ -67,19 +66,19 @@ impl<'a> Shares<'a> {
             }
             return;
         }
-        let place: BTreeMap<&ClusterKey, usize> = self.clusters.iter().copied().zip(0..).collect();
+        let positions: BTreeMap<&ClusterKey, usize> = self.clusters.iter().copied().zip(0..).collect();
         for (cluster, change) in clusters.iter().zip(changes) {
-            let share = &mut list[place[cluster]];
+            let share = &mut list[positions[cluster]];
             *share = share.saturating_add(*change);
         }
     }
 
-    /// Leaves out the feeds that do not satisfy a condition.
+    /// Keeps only the feeds that satisfy a predicate.
     pub fn retain_feeds(&mut self, keep: impl Fn(&str) -> bool) {
         self.replicas.retain(|feed, _| keep(feed));
     }
 
-    /// The clusters, and for each feed its replicas; none is less than zero.
+    /// Returns the clusters and each feed's replicas, clamped at zero.
     pub fn into_parts(self) -> (Vec<&'a ClusterKey>, BTreeMap<String, Vec<u32>>) {
         let number = |n: i64| u32::try_from(n.max(0)).unwrap_or(u32::MAX);
         let lists = self.replicas.into_iter();
@@ -99,7 +98,7 @@ mod tests {
             .collect()
     }
 
-    /// `c1 c2 | f1 1 2 | f2`.
+    /// Parses `c1 c2 | f1 1 2 | f2`.
     fn shares(text: &str) -> Shares<'static> {
         let mut parts = text.split('|');
         let clusters = keys(parts.next().unwrap());
@@ -116,7 +115,7 @@ mod tests {
         let (mut base, added) = (shares(base), shares(added));
         for (feed, list) in &added.replicas {
             if list.is_empty() {
-                base.add_whole(feed);
+                base.add_undivided(feed);
             } else {
                 base.add(feed, &added.clusters, list);
             }
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_does_not_fit_counts_as_zeros() {
+    fn a_list_of_the_wrong_length_counts_as_zeros() {
         assert_eq!(shares("c1 c2 | f1 5"), shares("c1 c2 | f1 0 0"));
     }
 }

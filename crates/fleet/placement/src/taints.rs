@@ -1,6 +1,6 @@
-//! The plugin TaintToleration: taints keep Subscriptions off clusters, or make them less welcome.
+//! The TaintToleration plugin: taints repel Subscriptions from clusters or lower their score.
 //!
-//! The rules are Kubernetes' own (`core/v1` `Toleration.ToleratesTaint`).
+//! The rules are those of Kubernetes (`core/v1` `Toleration.ToleratesTaint`).
 
 use std::fmt;
 use std::time::Duration;
@@ -8,23 +8,21 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::outage::{TOLERATED, later};
+use crate::outage::{DEFAULT_TOLERATION, saturating_add};
 
 /// A taint of a ManagedCluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Taint {
-    /// Its key.
     pub key: String,
-    /// Its value, often empty.
     pub value: String,
     /// `NoSchedule`, `PreferNoSchedule` or `NoExecute`.
     pub effect: String,
-    /// Since when it is there: its `timeAdded`, or when it was first seen; `None` if nobody knows.
+    /// The taint's `timeAdded` or when it was first observed, if either is known.
     pub since: Option<Timestamp>,
 }
 
 impl Taint {
-    /// From an element of `spec.taints`.
+    /// Parses an element of `spec.taints`.
     pub fn from_value(value: &Value) -> Self {
         let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
         Self {
@@ -35,17 +33,17 @@ impl Taint {
         }
     }
 
-    fn repels(&self) -> bool {
+    fn is_hard(&self) -> bool {
         matches!(self.effect.as_str(), "NoSchedule" | "NoExecute")
     }
 
-    /// Whether it is the one that the controllers put on a cluster that is not ready, and take off again: it keeps new
-    /// work away, and says nothing about what is there.
-    pub fn means_not_ready(&self) -> bool {
+    /// Returns whether this is the taint that the controllers keep on an unready cluster. It repels new work and does
+    /// not affect existing work.
+    pub fn is_not_ready(&self) -> bool {
         self.key == api::reasons::TAINT_UNSCHEDULABLE && self.effect == "NoSchedule"
     }
 
-    /// Whether it is that of `tombolo clusters cordon`, which keeps new work away and removes nothing.
+    /// Returns whether this is the taint of `tombolo clusters cordon`, which repels new work and removes nothing.
     pub fn is_cordon(&self) -> bool {
         self.key == api::reasons::TAINT_CORDONED && self.effect == "NoSchedule"
     }
@@ -60,21 +58,21 @@ impl fmt::Display for Taint {
 /// A toleration of a Subscription.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Toleration {
-    /// Its key; empty means any.
+    /// An empty key matches any.
     pub key: String,
     /// `Exists`, `Equal`, or empty, which means `Equal`.
     pub operator: String,
-    /// Its value, compared under `Equal`.
+    /// The value, compared under `Equal`.
     pub value: String,
-    /// Its effect; empty means any.
+    /// An empty effect matches any.
     pub effect: String,
-    /// `tolerationSeconds`: for how long a cluster that is not ready, or has a taint `NoExecute`, keeps what it has; none
-    /// means for ever.
+    /// `tolerationSeconds`: how long an unready or `NoExecute`-tainted cluster keeps its workloads. `None` means
+    /// forever.
     pub seconds: Option<i64>,
 }
 
 impl Toleration {
-    /// From an element of `spec.clusterTolerations`.
+    /// Parses an element of `spec.clusterTolerations`.
     pub fn from_value(value: &Value) -> Self {
         let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
         Self {
@@ -86,7 +84,6 @@ impl Toleration {
         }
     }
 
-    /// Whether it tolerates the taint.
     pub fn tolerates(&self, taint: &Taint) -> bool {
         let effect = self.effect.is_empty() || self.effect == taint.effect;
         let key = self.key.is_empty() || self.key == taint.key;
@@ -99,72 +96,74 @@ impl Toleration {
     }
 }
 
-/// Whether a pod with these tolerations may come to a node with this taint.
+/// Returns whether a pod with these tolerations may be scheduled to a node with this taint.
 pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
-    !taint.repels() || tolerations.iter().any(|toleration| toleration.tolerates(taint))
+    !taint.is_hard() || tolerations.iter().any(|toleration| toleration.tolerates(taint))
 }
 
-/// Whether a taint keeps a Subscription with these tolerations off its cluster.
-pub fn keeps_off(taint: &Taint, tolerations: &[Toleration]) -> bool {
-    // Who tolerates a cluster for a while keeps what is there, and brings nothing new.
-    let passes = taint.effect == "NoExecute" || taint.means_not_ready();
-    let for_ever = |toleration: &Toleration| toleration.seconds.is_none() || !passes;
-    let tolerates = |toleration: &Toleration| toleration.tolerates(taint) && for_ever(toleration);
-    taint.repels() && !tolerations.iter().any(tolerates)
+/// Returns whether a taint repels a Subscription with these tolerations.
+pub fn repels(taint: &Taint, tolerations: &[Toleration]) -> bool {
+    // A time-limited toleration keeps existing workloads but admits no new ones.
+    let can_expire = taint.effect == "NoExecute" || taint.is_not_ready();
+    let is_permanent = |toleration: &Toleration| toleration.seconds.is_none() || !can_expire;
+    let tolerates = |toleration: &Toleration| toleration.tolerates(taint) && is_permanent(toleration);
+    taint.is_hard() && !tolerations.iter().any(tolerates)
 }
 
-/// For how long a cluster that is not ready keeps its replicas: the least that the tolerations of its taint say, whatever
-/// their effect; zero where that is negative.
-pub fn patience(tolerations: &[Toleration]) -> Duration {
-    let of_it = |toleration: &&Toleration| {
+/// Returns how long an unready cluster keeps its replicas: the shortest `tolerationSeconds` for its taint's key,
+/// regardless of effect. A negative value counts as zero.
+pub fn not_ready_toleration(tolerations: &[Toleration]) -> Duration {
+    let matches_not_ready = |toleration: &&Toleration| {
         let any_key = toleration.key.is_empty() && toleration.operator == "Exists";
         any_key || toleration.key == api::reasons::TAINT_UNSCHEDULABLE
     };
-    least(tolerations.iter().filter(of_it)).unwrap_or(TOLERATED)
+    min_toleration(tolerations.iter().filter(matches_not_ready)).unwrap_or(DEFAULT_TOLERATION)
 }
 
-/// The least `tolerationSeconds` of some tolerations; zero where that is negative, `None` where none has any.
-fn least<'a>(tolerations: impl Iterator<Item = &'a Toleration>) -> Option<Duration> {
+/// Returns the shortest `tolerationSeconds`, if any is set. A negative value counts as zero.
+fn min_toleration<'a>(tolerations: impl Iterator<Item = &'a Toleration>) -> Option<Duration> {
     let seconds = tolerations.filter_map(|toleration| toleration.seconds).min()?;
     Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
 
-/// Until when what is on a cluster stays in spite of a taint `NoExecute` that is tolerated for a while, as with pods and
-/// nodes; `None` if that time is over, or the taint is another one. Where nobody knows since when it is there, the end of
-/// time.
+/// Returns until when workloads stay on a cluster with a temporarily tolerated `NoExecute` taint, as for pods on nodes.
+/// Returns `None` for other taints or once that time has passed, and the maximum timestamp if the taint's age is
+/// unknown.
 pub fn tolerated_until(
     taint: &Taint,
     tolerations: &[Toleration],
     now: Option<Timestamp>,
 ) -> Option<Timestamp> {
-    if taint.effect != "NoExecute" || !keeps_off(taint, tolerations) {
+    if taint.effect != "NoExecute" || !repels(taint, tolerations) {
         return None;
     }
-    let seconds = least(
+    let seconds = min_toleration(
         tolerations
             .iter()
             .filter(|toleration| toleration.tolerates(taint)),
     )?;
-    let until = taint.since.map_or(Timestamp::MAX, |since| later(since, seconds));
+    let until = taint
+        .since
+        .map_or(Timestamp::MAX, |since| saturating_add(since, seconds));
     now.filter(|now| *now < until).map(|_| until)
 }
 
-/// Whether a time of [`tolerated_until`] is one that comes.
+/// Returns whether a result of [`tolerated_until`] is an actual deadline.
 pub fn is_known(until: &Timestamp) -> bool {
     *until < Timestamp::MAX
 }
 
-/// Whether a taint takes away what is on its cluster: the division of replicas moves them.
+/// Returns whether a taint evicts a cluster's workloads, so that its divided replicas move.
 ///
-/// A user's `NoSchedule` keeps new work off and leaves what is there, as it does with pods and nodes.
+/// A user's `NoSchedule` repels new work and leaves existing work in place, as for pods on nodes.
 pub fn evicts(taint: &Taint, tolerations: &[Toleration], now: Option<Timestamp>) -> bool {
     taint.effect == "NoExecute"
-        && keeps_off(taint, tolerations)
+        && repels(taint, tolerations)
         && tolerated_until(taint, tolerations, now).is_none()
 }
 
-/// How many `PreferNoSchedule` taints nobody tolerates: the raw, reversed score.
-pub fn unwelcome(taints: &[Taint], tolerations: &[Toleration]) -> i64 {
+/// Returns the number of untolerated `PreferNoSchedule` taints, which is the raw score before it is reversed.
+pub fn count_intolerable(taints: &[Taint], tolerations: &[Toleration]) -> i64 {
     let relevant = |toleration: &&Toleration| matches!(toleration.effect.as_str(), "" | "PreferNoSchedule");
     let tolerations: Vec<&Toleration> = tolerations.iter().filter(relevant).collect();
     let count = taints
@@ -183,7 +182,7 @@ mod tests {
 
     use crate::{Cluster, Config, Fleet, Snapshot, Subscription, Verdict, place};
 
-    /// `key=value:Effect`.
+    /// Parses `key=value:Effect`.
     fn taint(text: &str) -> Taint {
         let (pair, effect) = text.split_once(':').unwrap();
         let (key, value) = pair.split_once('=').unwrap();
@@ -195,7 +194,7 @@ mod tests {
         }
     }
 
-    /// `key operator value effect`, `-` for empty.
+    /// Parses `key operator value effect`, with `-` for an empty field.
     fn toleration(text: &str) -> Toleration {
         let mut words = text.split(' ').map(|word| {
             if word == "-" {
@@ -217,12 +216,12 @@ mod tests {
     fn filter(tolerations: &[&str], taints: &[&str]) -> Option<String> {
         let taints: Vec<Taint> = taints.iter().map(|text| taint(text)).collect();
         let tolerations: Vec<Toleration> = tolerations.iter().map(|text| toleration(text)).collect();
-        let first = taints.iter().find(|taint| keeps_off(taint, &tolerations));
+        let first = taints.iter().find(|taint| repels(taint, &tolerations));
         first.map(ToString::to_string)
     }
 
     #[test]
-    fn knows_the_taint_of_clusters_that_are_not_ready() {
+    fn recognizes_the_not_ready_taint() {
         for (text, expected) in [
             (
                 "clusters.clusternet.io/unschedulable=ClusterStatusUnknown:NoSchedule",
@@ -231,7 +230,7 @@ mod tests {
             ("clusters.clusternet.io/unschedulable=mine:NoExecute", false),
             ("dedicated=user1:NoSchedule", false),
         ] {
-            assert_eq!(taint(text).means_not_ready(), expected, "{text}");
+            assert_eq!(taint(text).is_not_ready(), expected, "{text}");
         }
     }
 
@@ -296,7 +295,7 @@ mod tests {
             let clusters: Fleet = clusters.iter().enumerate().map(cluster).collect();
             let config = Config::default();
             let profile = config.profile("default").unwrap();
-            let placement = place(&Snapshot::of(&subscription, &clusters, profile));
+            let placement = place(&Snapshot::new(&subscription, &clusters, profile));
             let score = |verdict: &Verdict| {
                 let Verdict::Feasible { scores, .. } = verdict else {
                     panic!("{verdict:?}")

@@ -4,7 +4,7 @@ use api::reasons;
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use placement::outage::{FROZEN, IDLE};
-use placement::{Decision, InvalidSubscription, Report, UNDIVIDED};
+use placement::{Decision, InvalidSubscription, Report, UNDIVIDED_MESSAGE};
 use serde_json::{Value, json};
 
 /// The longest message.
@@ -39,11 +39,11 @@ pub(crate) fn wanted(
         } => {
             let mut message = format!("bound to {} cluster(s)", binding.clusters().len());
             if *is_undivided {
-                message.push_str(&format!("; {UNDIVIDED}"));
+                message.push_str(&format!("; {UNDIVIDED_MESSAGE}"));
             }
             say(reasons::SCHEDULED_CONDITION, true, reasons::SCHEDULED, message);
         }
-        Decision::Unfit { error, .. } => {
+        Decision::Unschedulable { error, .. } => {
             say(
                 reasons::SCHEDULED_CONDITION,
                 false,
@@ -203,7 +203,7 @@ mod tests {
     fn bind() -> Decision<'static> {
         Decision::Bind {
             binding: Binding::default(),
-            short: std::collections::BTreeMap::new(),
+            unscheduled: std::collections::BTreeMap::new(),
             is_undivided: false,
         }
     }
@@ -332,12 +332,12 @@ mod tests {
     fn says_that_nothing_divides() {
         let undivided = Decision::Bind {
             binding: Binding::default(),
-            short: std::collections::BTreeMap::new(),
+            unscheduled: std::collections::BTreeMap::new(),
             is_undivided: true,
         };
         let said = wanted(&[], &undivided, None, Timestamp::UNIX_EPOCH);
         assert_eq!(said[0]["status"], "True");
-        let expected = format!("bound to 0 cluster(s); {UNDIVIDED}");
+        let expected = format!("bound to 0 cluster(s); {UNDIVIDED_MESSAGE}");
         assert_eq!(said[0]["message"], expected);
     }
 

@@ -63,8 +63,12 @@ impl Predictors {
         clusters: &[Arc<Cluster>],
     ) -> BTreeMap<ClusterKey, Prediction> {
         // What is not divided needs no room.
-        let body = |wanted: &placement::Wanted| {
-            let question = || predict::question(&wanted.requirements).to_string().into_bytes();
+        let body = |wanted: &placement::InventoryFeed| {
+            let question = || {
+                predict::request_body(&wanted.requirements)
+                    .to_string()
+                    .into_bytes()
+            };
             wanted.desired.map(|_| question())
         };
         let questions: Vec<Option<Vec<u8>>> = inventory.feeds.iter().map(body).collect();
@@ -102,7 +106,7 @@ impl Predictors {
             Predictor::Tunnel(path) => Some((self.parent.clone(), format!("{path}{PATH}"))),
             Predictor::Direct(address) => Some((self.own(args, address).await?, PATH.to_owned())),
             Predictor::Off => None,
-            Predictor::Nowhere => {
+            Predictor::InvalidAddress => {
                 return Err(
                     "status.predictorAddress must be an http or https URL with a host and a plain path"
                         .to_owned(),
@@ -118,9 +122,9 @@ impl Predictors {
         for address in &args.addresses {
             targets.push((self.direct(address, None)?, PATH.to_owned()));
         }
-        let mut together: Option<predict::Room> = None;
+        let mut together: Option<predict::Capacity> = None;
         for (client, path) in &targets {
-            let mut room = predict::Room::new();
+            let mut room = predict::Capacity::new();
             for question in questions {
                 room.push(match question {
                     Some(body) => Some(self.put(args, client, path, cluster, body).await?),
@@ -151,7 +155,7 @@ impl Predictors {
             .map_err(|error| format!("its predictor's address is invalid: {error}"))?;
         let asked = client.request_at_most(request, ANSWER_LIMIT);
         match tokio::time::timeout(args.timeout, asked).await {
-            Ok(Ok(response)) => predict::answer(response.status().as_u16(), response.body()),
+            Ok(Ok(response)) => predict::parse_response(response.status().as_u16(), response.body()),
             Ok(Err(error)) => Err(format!("the request to its predictor failed: {}", Chain(&error))),
             Err(_) => Err(format!(
                 "its predictor did not respond within {} s",
@@ -168,7 +172,9 @@ impl Predictors {
     ) {
         let of_cluster = |cluster: &'a Cluster| match &cluster.predictor {
             Predictor::Direct(address) => Some(address),
-            Predictor::Off | Predictor::Nowhere | Predictor::Unreachable | Predictor::Tunnel(_) => None,
+            Predictor::Off | Predictor::InvalidAddress | Predictor::Unreachable | Predictor::Tunnel(_) => {
+                None
+            }
         };
         let of_profiles = config.profiles().flat_map(|profile| &profile.predictor.addresses);
         let mut clients = self.direct.lock().unwrap_or_else(PoisonError::into_inner);

@@ -13,8 +13,8 @@ use jiff::Timestamp;
 use kubeio::{Cache, CacheOptions, Change, Changes, Client, Elector, Error, EventType, ObjectKey, Recorder};
 use placement::queue::{Item, Queue};
 use placement::{
-    Binding, Cluster, ClusterKey, Decision, Fleet, Inventory, Names, Placement, Prediction, Snapshot,
-    Subscription, UNDIVIDED, decide, keep, outage,
+    Binding, Cluster, ClusterKey, Decision, Fleet, Inventory, KeyInterner, Placement, Prediction, Snapshot,
+    Subscription, UNDIVIDED_MESSAGE, decide, outage, prune_binding,
 };
 use runtime::{CancellationToken, Chain};
 use serde_json::Value;
@@ -112,7 +112,7 @@ impl<T: PartialEq + Send + Sync + 'static> Watched<T> {
 impl<'a> Scheduler<'a> {
     fn start(config: &'a Config, client: &'a Client, env: &Env) -> Self {
         let predictors = Arc::new(Predictors::new(client, config.direct_access.clone()));
-        let names = Mutex::<Names>::default();
+        let names = Mutex::<KeyInterner>::default();
         let keep = move |object: &Value| Kept::from_value(object, &names);
         Self {
             config,
@@ -275,7 +275,7 @@ impl<'a> Scheduler<'a> {
         if old.is_none_or(|old| old.subscribers != subscription.subscribers) {
             // In this order: what both select stays ready.
             for subscriber in &subscription.subscribers {
-                self.fleet.keep(&subscriber.affinity);
+                self.fleet.cache_selector(&subscriber.affinity);
             }
             if let Some(old) = old {
                 self.lose_interest(&key, old);
@@ -288,7 +288,7 @@ impl<'a> Scheduler<'a> {
     fn lose_interest(&mut self, key: &ObjectKey, old: &Subscription) {
         self.interests.remove(key, old);
         for subscriber in &old.subscribers {
-            self.fleet.release(&subscriber.affinity);
+            self.fleet.release_selector(&subscriber.affinity);
         }
     }
 
@@ -411,7 +411,7 @@ impl<'a> Scheduler<'a> {
             tolerance: self.config.tolerance(),
             now: Some(now),
             fail_over: self.config.fail_over,
-            ..Snapshot::of(subscription, &self.fleet, profile)
+            ..Snapshot::new(subscription, &self.fleet, profile)
         };
         let bind = |binding: &Binding<'_>| {
             let patch = binding.patch(&subscription.bound)?;
@@ -424,7 +424,7 @@ impl<'a> Scheduler<'a> {
         let later = |until: Timestamp| Duration::try_from(until.duration_since(now)).ok();
         if kept.is_frozen {
             let own = &kept.conditions;
-            let (report, again) = outage::frozen(&snapshot).unzip();
+            let (report, again) = outage::frozen_report(&snapshot).unzip();
             let report = report.map(|report| conditions::while_frozen(own, report));
             let told = Told {
                 conditions: Vec::from_iter(conditions::of_fail_over(own, report.as_ref(), now)),
@@ -432,7 +432,7 @@ impl<'a> Scheduler<'a> {
                 again: again.flatten().and_then(later),
             };
             // Who leaves the fleet does not wait for what is edited.
-            let binding = keep(&snapshot).as_ref().and_then(bind);
+            let binding = prune_binding(&snapshot).as_ref().and_then(bind);
             let act = binding.map_or(Act::Nothing, |binding| Act::Bind {
                 binding: Some(binding),
                 warning: None,
@@ -444,7 +444,7 @@ impl<'a> Scheduler<'a> {
         let Placement {
             decision,
             fail_over,
-            again,
+            requeue_at: again,
             ..
         } = decide(&snapshot);
         tracing::debug!(
@@ -517,7 +517,7 @@ impl<'a> Scheduler<'a> {
                 self.warn(&cycle.item.key, &kept, &why);
                 self.ended(&cycle, &kept, Ended::Error);
                 if may_pass {
-                    self.queue.failed(cycle.item.clone(), now);
+                    self.queue.retry(cycle.item.clone(), now);
                 }
             }
             Act::Nothing | Act::Ask(_) => {}
@@ -541,7 +541,7 @@ impl<'a> Scheduler<'a> {
     fn look_again(&mut self, cycle: &Cycle, after: Option<Duration>) {
         if let Some(after) = after {
             let now = self.now();
-            self.queue.again(cycle.item.clone(), after, now);
+            self.queue.requeue_after(cycle.item.clone(), after, now);
         }
     }
 
@@ -604,7 +604,7 @@ impl<'a> Scheduler<'a> {
                         namespace = %key.namespace, name = %key.name, error = %Chain(&error),
                         "the conditions are not written"
                     );
-                    self.queue.failed(cycle.item.clone(), now);
+                    self.queue.retry(cycle.item.clone(), now);
                 }
             }
             Err(error) if error.is_not_found() => {}
@@ -617,7 +617,7 @@ impl<'a> Scheduler<'a> {
                 }
                 self.ended(&cycle, &kept, Ended::Error);
                 if self.known.contains_key(key) {
-                    self.queue.failed(cycle.item.clone(), now);
+                    self.queue.retry(cycle.item.clone(), now);
                 }
             }
         }
@@ -665,11 +665,11 @@ impl Act {
     ) -> Self {
         match decision {
             Decision::Predict(keys) => {
-                Self::Ask(keys.into_iter().filter_map(|key| fleet.shared(key)).collect())
+                Self::Ask(keys.into_iter().filter_map(|key| fleet.get_shared(key)).collect())
             }
             Decision::Bind {
                 binding,
-                short,
+                unscheduled: short,
                 is_undivided,
             } => {
                 let lacks = |(feed, n): (&String, &u32)| format!("{n} replica(s) of {feed}");
@@ -678,12 +678,12 @@ impl Act {
                 let no_room = is_short.then(|| format!("no cluster has capacity for {}", lacks.join(", ")));
                 Self::Bind {
                     binding: bind(&binding),
-                    warning: no_room.or_else(|| is_undivided.then(|| UNDIVIDED.to_owned())),
+                    warning: no_room.or_else(|| is_undivided.then(|| UNDIVIDED_MESSAGE.to_owned())),
                     is_short,
                     result: Ended::Scheduled,
                 }
             }
-            Decision::Unfit { error, kept } => {
+            Decision::Unschedulable { error, kept } => {
                 let left = match &kept {
                     Some(kept) => kept.clusters().len(),
                     None => subscription.bound.clusters.len(),
@@ -701,7 +701,7 @@ impl Act {
             }
             Decision::Failed(failure) => Self::Fail {
                 why: failure.to_string(),
-                may_pass: failure.may_pass(),
+                may_pass: failure.is_retryable(),
             },
             Decision::Waiting(_) => Self::Nothing,
         }

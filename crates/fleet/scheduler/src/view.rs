@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::{apps, change_set, settle};
 use kubeio::ObjectKey;
 use machinery::meta;
-use placement::{InvalidSubscription, Names, Subscription};
+use placement::{InvalidSubscription, KeyInterner, Subscription};
 use serde_json::{Value, json};
 
 use crate::conditions;
@@ -33,7 +33,7 @@ pub(crate) struct Kept {
 
 impl Kept {
     /// From a Subscription object.
-    pub(crate) fn from_value(object: &Value, names: &Mutex<Names>) -> Self {
+    pub(crate) fn from_value(object: &Value, names: &Mutex<KeyInterner>) -> Self {
         Self {
             uid: meta::uid(object).to_owned(),
             generation: object["metadata"]["generation"].as_i64().unwrap_or(0),
@@ -48,14 +48,17 @@ impl Kept {
             is_frozen: change_set::is_frozen(object),
             settle: settle::requested(object),
             conditions: conditions::own(object),
-            read: Subscription::read(object, &mut names.lock().unwrap_or_else(PoisonError::into_inner)),
+            read: Subscription::from_value_interned(
+                object,
+                &mut names.lock().unwrap_or_else(PoisonError::into_inner),
+            ),
         }
     }
 
     /// Whether its spec is that of a former state.
     pub(crate) fn has_spec_of(&self, other: &Self) -> bool {
         let same = match (&self.read, &other.read) {
-            (Ok(new), Ok(old)) => new.has_spec_of(old),
+            (Ok(new), Ok(old)) => new.has_same_spec(old),
             (Err(new), Err(old)) => new == old,
             (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
         };

@@ -12,7 +12,7 @@ use clock::SplitMix;
 use futures::FutureExt as _;
 use kubeio::{Client, DeleteOptions, Error, Patch};
 use machinery::{ApiResource, meta};
-use placement::outage::{FLAPPING, STEADY};
+use placement::outage::{FLAPPING, FLAPPING_COOLDOWN};
 use runtime::{BoxError, CancellationToken};
 use serde_json::{Value, json};
 use source::{Key, Resource};
@@ -531,7 +531,7 @@ impl Run<'_> {
                 continue;
             }
             is_recheck = false;
-            if self.is_waiting_for_flapping_cluster() && start.elapsed() < STEADY * 2 {
+            if self.is_waiting_for_flapping_cluster() && start.elapsed() < FLAPPING_COOLDOWN * 2 {
                 begin = tokio::time::Instant::now();
             }
             if begin.elapsed() > self.convergence_timeout() {

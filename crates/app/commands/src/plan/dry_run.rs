@@ -18,7 +18,7 @@ use machinery::patch::merge_patch;
 use machinery::{ApiResource, Gvk, builtin, meta, resource};
 use placement::{
     Binding, Cluster, ClusterKey, Config, Decision, Fleet, Inventory, Prediction, Snapshot, Subscription,
-    UNDIVIDED, Verdict, decide, place, status_patch,
+    UNDIVIDED_MESSAGE, Verdict, decide, place, status_patch,
 };
 use serde_json::{Value, json};
 
@@ -299,7 +299,7 @@ impl Scheduling<'_> {
             inventory: self.inventory.as_ref(),
             percentage_to_score: self.config.placement.percentage_to_score,
             now: self.config.now,
-            ..Snapshot::of(self.subscription, &clusters, profile)
+            ..Snapshot::new(self.subscription, &clusters, profile)
         };
         let placement = place(&snapshot);
         let mut verdicts = placement.verdicts.values();
@@ -312,7 +312,7 @@ impl Scheduling<'_> {
         match placement.decision {
             Decision::Bind {
                 binding,
-                short,
+                unscheduled: short,
                 is_undivided,
             } => {
                 write_binding(after, &binding);
@@ -322,11 +322,11 @@ impl Scheduling<'_> {
                     ));
                 }
                 if is_undivided {
-                    notes.push(format!("But {UNDIVIDED}."));
+                    notes.push(format!("But {UNDIVIDED_MESSAGE}."));
                 }
                 Ranges::new()
             }
-            Decision::Unfit { error, kept } => {
+            Decision::Unschedulable { error, kept } => {
                 if let Some(kept) = kept {
                     write_binding(after, &kept);
                 }
@@ -411,8 +411,15 @@ fn bind_with<'a>(
         ..*snapshot
     };
     match decide(&snapshot).decision {
-        Decision::Bind { binding, short, .. } => Some((binding, short)),
-        Decision::Predict(_) | Decision::Unfit { .. } | Decision::Waiting(_) | Decision::Failed(_) => None,
+        Decision::Bind {
+            binding,
+            unscheduled: short,
+            ..
+        } => Some((binding, short)),
+        Decision::Predict(_)
+        | Decision::Unschedulable { .. }
+        | Decision::Waiting(_)
+        | Decision::Failed(_) => None,
     }
 }
 

@@ -152,7 +152,7 @@ fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Loc
             _ => Health::Neutral,
         };
         let namespace = meta::namespace(cluster.object);
-        let why = match (&*row.why, &*row.remedy) {
+        let why = match (&*row.message, &*row.remedy) {
             ("", _) => "it matches a subscriber and passes all filters".to_owned(),
             (why, "") => why.to_owned(),
             (why, remedy) => format!("{why}. To change that: {remedy}"),

@@ -1,4 +1,4 @@
-//! The fuzz bodies over their committed corpora, whole and mutated.
+//! Runs the fuzz targets on their committed corpora, unchanged and mutated.
 
 use testkit::replay;
 

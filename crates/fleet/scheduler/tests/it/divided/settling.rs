@@ -123,7 +123,12 @@ async fn without_any_weight_replicas_are_not_divided_and_that_is_told() {
         let conditions = it["status"]["conditions"].as_array();
         let mut scheduled = conditions.into_iter().flatten();
         let scheduled = scheduled.find(|it| it["type"] == "Scheduled");
-        scheduled.is_some_and(|it| it["message"].as_str().unwrap().ends_with(placement::UNDIVIDED))
+        scheduled.is_some_and(|it| {
+            it["message"]
+                .as_str()
+                .unwrap()
+                .ends_with(placement::UNDIVIDED_MESSAGE)
+        })
     };
     let resource = &apps::SUBSCRIPTIONS;
     let object = world
