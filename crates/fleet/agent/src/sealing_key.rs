@@ -20,7 +20,7 @@ pub(crate) async fn ring(member: &Client, namespace: &str, env: &Env) -> Arc<Key
 /// Loads the stored key into `ring`, creating it if needed. A failure changes nothing, and the next report retries.
 pub(crate) async fn refresh(member: &Client, namespace: &str, ring: &KeyRing, env: &Env) {
     match load_or_create(member, namespace, env).await {
-        Ok(pair) => ring.put(pair),
+        Ok(pair) => ring.rotate(pair),
         Err(error) => tracing::warn!(
             namespace,
             name = names::AGENT_KEY_SECRET,

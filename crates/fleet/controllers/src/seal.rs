@@ -71,7 +71,7 @@ impl Sealer {
         Ok(Self {
             fingerprints: Fingerprints::new(&fingerprint).map_err(invalid)?,
             own: pair.public().clone(),
-            ring: Arc::new(KeyRing::of(pair)),
+            ring: Arc::new(KeyRing::new(pair)),
         })
     }
 }
@@ -107,6 +107,6 @@ impl Seal for Sealer {
 
     fn matches(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool {
         let has_same_key = key.parse::<PublicKey>().is_ok_and(|key| key.id() == sealed.key);
-        has_same_key && self.fingerprints.holds(sealed, json)
+        has_same_key && self.fingerprints.verify(sealed, json)
     }
 }

@@ -321,11 +321,11 @@ mod tests {
             .await
             .unwrap_err();
         let other = sealing::KeyPair::from_random([2; 32]).unwrap();
-        let other = contents(KeyRing::of(other))
+        let other = contents(KeyRing::new(other))
             .object(&key, good.clone())
             .await
             .unwrap_err();
-        let ours = contents(KeyRing::of(pair));
+        let ours = contents(KeyRing::new(pair));
         assert_eq!(ours.object(&key, good).await, Ok(secret));
         let wrong = ours.object(&key, wrong).await.unwrap_err();
         for (error, reason) in [

@@ -1,9 +1,10 @@
-//! Encrypts objects to the key of whoever applies them, and decrypts them there.
+//! Encrypts objects to the key of the component that applies them, and decrypts them there.
 //!
-//! HPKE (RFC 9180) in base mode: DHKEM(X25519, HKDF-SHA256), HKDF-SHA256, AES-256-GCM. Which object it is goes along in
-//! clear, and is authenticated: a content opens as the object that it was sealed as, or not at all. Sealing is random,
-//! so a [`Fingerprints`] tells its maker, and nobody else, whether something that was sealed has the same content still.
-//! No file, no client, no clock; of the randomness only that of each sealing is the provider's.
+//! It uses HPKE (RFC 9180) in base mode: DHKEM(X25519, HKDF-SHA256), HKDF-SHA256 and AES-256-GCM. The object's identity
+//! is sent in the clear as associated data, so content opens only as the object that it was sealed as. Sealing is
+//! randomized, so [`Fingerprints`] lets the sender, and nobody else, check whether a sealed object still has the same
+//! content. This crate uses no files, clients or clocks, and takes randomness from the crypto provider only for
+//! sealing.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,76 +21,75 @@ use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePrivateKey, HpkePu
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
-/// What both ends agree on beside the keys.
+/// The HPKE `info` parameter.
 const INFO: &[u8] = b"apps.tombolo.io/v1alpha1 Sealed";
-/// Bytes of a key, of either kind.
-const KEY: usize = 32;
-/// The halves of a pair in a Secret.
-const PUBLIC: &str = "publicKey";
-const PRIVATE: &str = "privateKey";
-/// Hexadecimal digits of a key's id.
-const ID: usize = 16;
+/// The length of a public or private key, in bytes.
+const KEY_LENGTH: usize = 32;
+/// The keys in a Secret's data that hold a key pair.
+const PUBLIC_KEY_FIELD: &str = "publicKey";
+const PRIVATE_KEY_FIELD: &str = "privateKey";
+/// The length of a key id, in hexadecimal digits.
+const ID_LENGTH: usize = 16;
 
-/// Why something is not sealed or opened. Nothing of the content is in it.
+/// Why sealing or opening failed. It never contains the object's content.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A text or bytes that are no key.
-    #[error("invalid key: expected {KEY} bytes of X25519 in base64")]
+    /// The key is malformed.
+    #[error("invalid key: expected {KEY_LENGTH} bytes of X25519 in base64")]
     Key,
-    /// No key pair is made.
     #[error("cannot generate a key pair: {0}")]
     Generate(String),
-    /// It is not encrypted.
-    #[error("it cannot be encrypted to key {key}: {why}")]
+    /// Encryption failed.
+    #[error("it cannot be encrypted to key {key}: {message}")]
     Seal {
         /// The id of the recipient's key.
         key: String,
-        /// What the provider says.
-        why: String,
+        /// The crypto provider's error.
+        message: String,
     },
-    /// Another's.
+    /// The object is encrypted to another key.
     #[error(
-        "it is encrypted to key {sealed}, but the current key is {own}; waiting for it to be re-encrypted"
+        "it is encrypted to key {sealed}, but the current key is {current}; waiting for it to be re-encrypted"
     )]
     OtherKey {
         /// The id of the key that it is encrypted to.
         sealed: String,
-        /// The id of the key that is here.
-        own: String,
+        /// The id of the current key.
+        current: String,
     },
-    /// There is no key to open anything with.
+    /// No decryption key is available.
     #[error("it is encrypted, and no decryption key is available")]
     NoKey,
-    /// It was changed on its way, or was sealed as another object.
+    /// The object was modified in transit, or was sealed as another object.
     #[error("decryption failed: it was modified in transit")]
-    Broken,
+    Tampered,
 }
 
-/// The public half of a recipient's key.
+/// A recipient's public key.
 #[derive(Clone, PartialEq, Eq)]
-pub struct PublicKey([u8; KEY]);
+pub struct PublicKey([u8; KEY_LENGTH]);
 
 impl PublicKey {
-    /// The id of the key: the first digits of its SHA-256.
+    /// Returns the key's id: the first digits of its SHA-256.
     pub fn id(&self) -> String {
         let digits: String = Sha256::digest(self.0)
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        digits[..ID].to_owned()
+        digits[..ID_LENGTH].to_owned()
     }
 
-    /// Encrypts the JSON of an object; `fingerprints` are its maker's own.
+    /// Encrypts an object's JSON, and fingerprints it with the sender's `fingerprints`.
     ///
     /// # Errors
     /// [`Error::Seal`].
     pub fn seal(&self, object: &Feed, json: &[u8], fingerprints: &Fingerprints) -> Result<Sealed, Error> {
         let recipient = HpkePublicKey(self.0.to_vec());
         let (enc, ciphertext) = HPKE
-            .seal(INFO, &identity(object), json, &recipient)
+            .seal(INFO, &associated_data(object), json, &recipient)
             .map_err(|error| Error::Seal {
                 key: self.id(),
-                why: error.to_string(),
+                message: error.to_string(),
             })?;
         let mut sealed = Sealed {
             object: object.clone(),
@@ -98,7 +98,7 @@ impl PublicKey {
             enc: enc.0,
             ciphertext,
         };
-        sealed.fingerprint = fingerprints.of(&sealed, json);
+        sealed.fingerprint = fingerprints.compute(&sealed, json);
         Ok(sealed)
     }
 }
@@ -124,7 +124,7 @@ impl fmt::Debug for PublicKey {
     }
 }
 
-/// A recipient's key. It does not show its private half.
+/// A recipient's key pair. Its `Debug` output omits the private key.
 pub struct KeyPair {
     public: PublicKey,
     private: HpkePrivateKey,
@@ -137,32 +137,32 @@ impl fmt::Debug for KeyPair {
 }
 
 impl KeyPair {
-    /// A new one, whose private half are these random bytes.
+    /// Creates a key pair from the random bytes of its private key.
     ///
     /// # Errors
     /// [`Error::Generate`].
-    pub fn from_random(private: [u8; KEY]) -> Result<Self, Error> {
-        let made = |error: aws_lc_rs::error::Unspecified| Error::Generate(error.to_string());
+    pub fn from_random(private: [u8; KEY_LENGTH]) -> Result<Self, Error> {
+        let generate_error = |error: aws_lc_rs::error::Unspecified| Error::Generate(error.to_string());
         let key = agreement::PrivateKey::from_private_key(&agreement::X25519, &private)
             .map_err(|error| Error::Generate(error.to_string()))?;
-        let public = key.compute_public_key().map_err(made)?;
+        let public = key.compute_public_key().map_err(generate_error)?;
         Self::from_parts(public.as_ref(), private.to_vec())
     }
 
-    /// One that was kept in a Secret.
+    /// Loads a key pair from a Secret.
     ///
     /// # Errors
     /// [`Error::Key`].
     pub fn from_secret(object: &Value) -> Result<Self, Error> {
         let bytes = |key: &str| secret::bytes(object, key).unwrap_or_default();
-        Self::from_parts(&bytes(PUBLIC), bytes(PRIVATE))
+        Self::from_parts(&bytes(PUBLIC_KEY_FIELD), bytes(PRIVATE_KEY_FIELD))
     }
 
-    /// Both halves as the data of a Secret, which is the place to keep them.
+    /// Returns both keys as the data of a Secret.
     pub fn to_secret_data(&self) -> Map<String, Value> {
         let data = [
-            (PUBLIC, secret::encode(self.public.0)),
-            (PRIVATE, secret::encode(self.private.secret_bytes())),
+            (PUBLIC_KEY_FIELD, secret::encode(self.public.0)),
+            (PRIVATE_KEY_FIELD, secret::encode(self.private.secret_bytes())),
         ];
         data.into_iter()
             .map(|(key, value)| (key.to_owned(), Value::String(value)))
@@ -170,7 +170,7 @@ impl KeyPair {
     }
 
     fn from_parts(public: &[u8], private: Vec<u8>) -> Result<Self, Error> {
-        if private.len() != KEY {
+        if private.len() != KEY_LENGTH {
             return Err(Error::Key);
         }
         Ok(Self {
@@ -179,46 +179,45 @@ impl KeyPair {
         })
     }
 
-    /// The half that others may know.
     pub fn public(&self) -> &PublicKey {
         &self.public
     }
 
-    /// The JSON of the object that was sealed.
+    /// Decrypts a sealed object and returns its JSON.
     ///
     /// # Errors
-    /// [`Error::OtherKey`] or [`Error::Broken`].
+    /// [`Error::OtherKey`] or [`Error::Tampered`].
     pub fn open(&self, sealed: &Sealed) -> Result<Vec<u8>, Error> {
         if sealed.key != self.public.id() {
             return Err(Error::OtherKey {
                 sealed: sealed.key.clone(),
-                own: self.public.id(),
+                current: self.public.id(),
             });
         }
         let enc = EncapsulatedSecret(sealed.enc.clone());
         HPKE.open(
             &enc,
             INFO,
-            &identity(&sealed.object),
+            &associated_data(&sealed.object),
             &sealed.ciphertext,
             &self.private,
         )
-        .map_err(|_| Error::Broken)
+        .map_err(|_| Error::Tampered)
     }
 }
 
-/// The keys of a recipient: the one that it tells, and the one before, to which something may still be on its way.
+/// A recipient's keys: the published one and the previous one, to which objects in flight may still be encrypted.
 #[derive(Debug, Default)]
 pub struct KeyRing(Mutex<Vec<Arc<KeyPair>>>);
 
 impl KeyRing {
-    /// A ring with one key.
-    pub fn of(pair: KeyPair) -> Self {
+    /// Creates a ring with one key.
+    pub fn new(pair: KeyPair) -> Self {
         Self(Mutex::new(vec![Arc::new(pair)]))
     }
 
-    /// Makes a key the one that is told, if it is another.
-    pub fn put(&self, pair: KeyPair) {
+    /// Makes `pair` the published key, unless it already is.
+    pub fn rotate(&self, pair: KeyPair) {
         let mut pairs = self.0.lock().expect("no holder panics");
         if pairs.first().is_none_or(|first| first.public != pair.public) {
             pairs.insert(0, Arc::new(pair));
@@ -226,24 +225,24 @@ impl KeyRing {
         }
     }
 
-    /// The key that is told.
+    /// Returns the published key.
     pub fn public(&self) -> Option<PublicKey> {
         let pairs = self.0.lock().expect("no holder panics");
         pairs.first().map(|pair| pair.public.clone())
     }
 
-    /// The JSON of the object that was sealed to one of the keys.
+    /// Decrypts an object that was sealed to one of the keys, and returns its JSON.
     ///
     /// # Errors
     /// As [`KeyPair::open`], and [`Error::NoKey`].
     pub fn open(&self, sealed: &Sealed) -> Result<Vec<u8>, Error> {
         let pairs = self.0.lock().expect("no holder panics").clone();
-        let named = pairs.iter().find(|pair| pair.public.id() == sealed.key);
-        named.or(pairs.first()).ok_or(Error::NoKey)?.open(sealed)
+        let matching = pairs.iter().find(|pair| pair.public.id() == sealed.key);
+        matching.or(pairs.first()).ok_or(Error::NoKey)?.open(sealed)
     }
 }
 
-/// Tells its maker whether something that was sealed is still what it was, and has the same content.
+/// An HMAC key with which a sender checks that a sealed object is unmodified and has the expected content.
 pub struct Fingerprints(hmac::Key);
 
 impl fmt::Debug for Fingerprints {
@@ -253,27 +252,27 @@ impl fmt::Debug for Fingerprints {
 }
 
 impl Fingerprints {
-    /// With a key of at least 32 random bytes.
+    /// Creates fingerprints with a key of at least 32 random bytes.
     ///
     /// # Errors
-    /// [`Error::Key`] for fewer.
+    /// [`Error::Key`] if the key is shorter.
     pub fn new(key: &[u8]) -> Result<Self, Error> {
-        if key.len() < KEY {
+        if key.len() < KEY_LENGTH {
             return Err(Error::Key);
         }
         Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, key)))
     }
 
-    /// Whether something sealed has this content, and is as it was made.
-    pub fn holds(&self, sealed: &Sealed, json: &[u8]) -> bool {
-        self.of(sealed, json) == sealed.fingerprint
+    /// Returns whether a sealed object is unmodified and has this content.
+    pub fn verify(&self, sealed: &Sealed, json: &[u8]) -> bool {
+        self.compute(sealed, json) == sealed.fingerprint
     }
 
-    fn of(&self, sealed: &Sealed, json: &[u8]) -> String {
+    fn compute(&self, sealed: &Sealed, json: &[u8]) -> String {
         let mut context = hmac::Context::with_key(&self.0);
         for part in [
             sealed.key.as_bytes(),
-            &identity(&sealed.object),
+            &associated_data(&sealed.object),
             &sealed.enc,
             &sealed.ciphertext,
             json,
@@ -285,8 +284,8 @@ impl Fingerprints {
     }
 }
 
-/// Which object it is, as authenticated.
-fn identity(object: &Feed) -> Vec<u8> {
+/// Returns the object's identity as associated data.
+fn associated_data(object: &Feed) -> Vec<u8> {
     object.to_value().to_string().into_bytes()
 }
 
@@ -299,11 +298,11 @@ mod tests {
     const JSON: &[u8] = br#"{"kind":"Secret"}"#;
 
     fn pair(random: u8) -> KeyPair {
-        KeyPair::from_random([random; KEY]).unwrap()
+        KeyPair::from_random([random; KEY_LENGTH]).unwrap()
     }
 
-    /// The same, out of a Secret.
-    fn kept(pair: &KeyPair) -> KeyPair {
+    /// Stores a key pair in a Secret and loads it again.
+    fn round_trip(pair: &KeyPair) -> KeyPair {
         KeyPair::from_secret(&json!({"data": pair.to_secret_data()})).unwrap()
     }
 
@@ -317,65 +316,65 @@ mod tests {
     }
 
     #[test]
-    fn only_its_recipient_reads_it_and_only_as_it_was_sealed() {
-        let (ours, other) = (pair(1), pair(2));
+    fn only_the_recipient_opens_an_unmodified_object() {
+        let (recipient, other) = (pair(1), pair(2));
         let fingerprints = Fingerprints::new(&[7; 32]).unwrap();
-        let sealed = ours.public().seal(&feed("a"), JSON, &fingerprints).unwrap();
+        let sealed = recipient.public().seal(&feed("a"), JSON, &fingerprints).unwrap();
         let changed = |change: fn(&mut Sealed)| {
             let mut sealed = sealed.clone();
             change(&mut sealed);
             sealed
         };
         assert!(!sealed.ciphertext.windows(JSON.len()).any(|part| part == JSON));
-        for (case, by, sealed, expected) in [
-            ("as it is", &ours, sealed.clone(), Ok(JSON.to_vec())),
+        for (case, opener, sealed, expected) in [
+            ("as it is", &recipient, sealed.clone(), Ok(JSON.to_vec())),
             (
                 "by another",
                 &other,
                 sealed.clone(),
                 Err(Error::OtherKey {
-                    sealed: ours.public().id(),
-                    own: other.public().id(),
+                    sealed: recipient.public().id(),
+                    current: other.public().id(),
                 }),
             ),
             (
                 "as another object",
-                &ours,
+                &recipient,
                 changed(|it| it.object = feed("b")),
-                Err(Error::Broken),
+                Err(Error::Tampered),
             ),
             (
                 "changed",
-                &ours,
+                &recipient,
                 changed(|it| it.ciphertext[0] ^= 1),
-                Err(Error::Broken),
+                Err(Error::Tampered),
             ),
             (
                 "cut",
-                &ours,
+                &recipient,
                 changed(|it| it.ciphertext.clear()),
-                Err(Error::Broken),
+                Err(Error::Tampered),
             ),
             (
                 "of no key",
-                &ours,
+                &recipient,
                 changed(|it| it.enc.clear()),
-                Err(Error::Broken),
+                Err(Error::Tampered),
             ),
         ] {
-            assert_eq!(by.open(&sealed), expected, "{case}");
+            assert_eq!(opener.open(&sealed), expected, "{case}");
             assert_eq!(
-                fingerprints.holds(&sealed, JSON),
+                fingerprints.verify(&sealed, JSON),
                 ["as it is", "by another"].contains(&case),
                 "{case}"
             );
         }
-        assert!(!fingerprints.holds(&sealed, b"{}"));
-        assert!(!Fingerprints::new(&[8; 32]).unwrap().holds(&sealed, JSON));
+        assert!(!fingerprints.verify(&sealed, b"{}"));
+        assert!(!Fingerprints::new(&[8; 32]).unwrap().verify(&sealed, JSON));
     }
 
     #[test]
-    fn a_ring_opens_with_the_key_before_too() {
+    fn a_ring_also_opens_with_the_previous_key() {
         let ring = KeyRing::default();
         let fingerprints = Fingerprints::new(&[9; 32]).unwrap();
         let mut sealed = Vec::new();
@@ -385,9 +384,9 @@ mod tests {
             if sealed.len() == 1 {
                 assert_eq!(ring.open(&sealed[0]), Err(Error::NoKey));
             }
-            let again = kept(&pair);
-            ring.put(pair);
-            ring.put(again);
+            let again = round_trip(&pair);
+            ring.rotate(pair);
+            ring.rotate(again);
         }
         assert!(matches!(ring.open(&sealed[0]), Err(Error::OtherKey { .. })));
         assert_eq!(ring.open(&sealed[1]).unwrap(), JSON);
@@ -396,16 +395,16 @@ mod tests {
     }
 
     #[test]
-    fn keys_survive_being_kept() {
+    fn keys_round_trip() {
         let pair = pair(1);
-        let again = kept(&pair);
-        let told: PublicKey = pair.public().to_string().parse().unwrap();
-        assert_eq!(&told, pair.public());
+        let again = round_trip(&pair);
+        let published: PublicKey = pair.public().to_string().parse().unwrap();
+        assert_eq!(&published, pair.public());
         let fingerprints = Fingerprints::new(&[7; 32]).unwrap();
-        let sealed = told.seal(&feed("a"), JSON, &fingerprints).unwrap();
+        let sealed = published.seal(&feed("a"), JSON, &fingerprints).unwrap();
         assert_eq!(again.open(&sealed).unwrap(), JSON);
-        let shown = format!("{pair:?} {fingerprints:?} {told:?}");
-        assert!(shown.len() < 100 && shown.contains(&told.id()), "{shown}");
+        let debug = format!("{pair:?} {fingerprints:?} {published:?}");
+        assert!(debug.len() < 100 && debug.contains(&published.id()), "{debug}");
         for text in ["", "?", "AAAA"] {
             assert_eq!(text.parse::<PublicKey>(), Err(Error::Key), "{text}");
         }
@@ -413,8 +412,8 @@ mod tests {
     }
 
     #[test]
-    fn the_same_randomness_gives_the_same_key_and_it_opens() {
-        let pair = || KeyPair::from_random([7; KEY]).unwrap();
+    fn key_generation_is_deterministic() {
+        let pair = || KeyPair::from_random([7; KEY_LENGTH]).unwrap();
         assert_eq!(pair().to_secret_data(), pair().to_secret_data());
         let fingerprints = Fingerprints::new(&[9; 32]).unwrap();
         let sealed = pair().public().seal(&feed("a"), JSON, &fingerprints).unwrap();
