@@ -27,7 +27,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
     let (bases, policies) = ([Arc::clone(&a_base)], [policy]);
     let (descriptions, clusters) = ([Arc::clone(&a_description)], [cluster]);
     let division = division::for_cluster(Some(&sub), Some(&a_base), &namespace);
-    let situation = MoveContext {
+    let context = MoveContext {
         subscription: &sub,
         inventory: Some(&a_base),
         namespace: &namespace,
@@ -42,8 +42,8 @@ pub fn fuzz_plans(bytes: &[u8]) {
     };
     let listed = crate::Feed::all_from_spec(&a_base);
     let templates: Vec<_> = listed.iter().map(|feed| (feed, &*template)).collect();
-    let (division, _) = stateful::delay(&situation, &templates, division);
-    let (division, _) = min_available::hold(&situation, division);
+    let (division, _) = stateful::delay(&context, &templates, division);
+    let (division, _) = min_available::hold(&context, division);
     let overrides = Overrides {
         globalizations: &policies,
         localizations: &policies,
@@ -57,9 +57,9 @@ pub fn fuzz_plans(bytes: &[u8]) {
             bases: &bases,
             template: &|feed| feeds.get(feed).cloned(),
             hold_reason: &|base| {
-                let mut situation = situation;
-                situation.namespace = machinery::meta::namespace(base);
-                let held = min_available::holds_for_unbound(&situation, &templates, &CustomKinds::default());
+                let mut context = context;
+                context.namespace = machinery::meta::namespace(base);
+                let held = min_available::holds_for_unbound(&context, &templates, &CustomKinds::default());
                 held.first().map(ToString::to_string)
             },
             is_taken: &|_, _| false,
@@ -109,7 +109,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         }),
         status::plan(&status::View {
             subscription: &sub,
-            descriptions: &(situation.all)(),
+            descriptions: &(context.all)(),
             bases: &bases,
             is_outdated: &|_| false,
             cluster: &|_, _| clusters.first().cloned(),

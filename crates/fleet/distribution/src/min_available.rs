@@ -104,8 +104,8 @@ impl fmt::Display for Hold {
 }
 
 /// Raises the cluster's shares, up to its current replicas, while too few replicas are ready elsewhere.
-pub fn hold(situation: &MoveContext<'_>, division: Division) -> (Division, Vec<Hold>) {
-    let Some(min_available) = MinAvailable::from_subscription(situation.subscription) else {
+pub fn hold(context: &MoveContext<'_>, division: Division) -> (Division, Vec<Hold>) {
+    let Some(min_available) = MinAvailable::from_subscription(context.subscription) else {
         return (division, Vec::new());
     };
     let Division::Shares(mut shares) = division else {
@@ -113,10 +113,10 @@ pub fn hold(situation: &MoveContext<'_>, division: Division) -> (Division, Vec<H
     };
     let mut held = Vec::new();
     for share in &mut shares {
-        let Some(current) = delivered(situation.descriptions, &share.feed, &share.path) else {
+        let Some(current) = delivered(context.descriptions, &share.feed, &share.path) else {
             continue;
         };
-        if let Some(hold) = keep_divided(situation, &share.feed, (share.replicas, current), min_available) {
+        if let Some(hold) = keep_divided(context, &share.feed, (share.replicas, current), min_available) {
             share.replicas = hold.kept;
             held.push(hold);
         }
@@ -127,14 +127,14 @@ pub fn hold(situation: &MoveContext<'_>, division: Division) -> (Division, Vec<H
 /// Returns why an unbound cluster must keep its Base for now, or an empty list if the Base can be deleted. `version`
 /// holds the feeds and templates that a Rollout assigned to the cluster.
 pub fn holds_for_unbound(
-    situation: &MoveContext<'_>,
+    context: &MoveContext<'_>,
     version: &[(&Feed, &Value)],
-    own_kinds: &CustomKinds,
+    custom_kinds: &CustomKinds,
 ) -> Vec<Hold> {
-    let Some(min_available) = MinAvailable::from_subscription(situation.subscription) else {
+    let Some(min_available) = MinAvailable::from_subscription(context.subscription) else {
         return Vec::new();
     };
-    let entries = situation.inventory.and_then(|it| it["spec"]["feeds"].as_array());
+    let entries = context.inventory.and_then(|it| it["spec"]["feeds"].as_array());
     let divided = entries
         .into_iter()
         .flatten()
@@ -142,18 +142,18 @@ pub fn holds_for_unbound(
     let divided = divided.filter_map(|entry| {
         let feed = Feed::from_value(entry);
         let path = entry["replicaJsonPath"].as_str()?;
-        let current = delivered(situation.descriptions, &feed, path)?;
-        let held = keep_divided(situation, &feed, (0, current), min_available)?;
+        let current = delivered(context.descriptions, &feed, path)?;
+        let held = keep_divided(context, &feed, (0, current), min_available)?;
         // While the Base stays, so do all of its replicas.
         Some(Hold {
             kept: current,
             ..held
         })
     });
-    let objects = situation.descriptions.iter().flat_map(|it| moves::objects(it));
+    let objects = context.descriptions.iter().flat_map(|it| moves::objects(it));
     let others = objects.filter_map(|object| {
-        let path = own_kinds.paths(&Feed::from_object(&object), &object)?.replicas;
-        keep_undivided(situation, (&object, &path), version, min_available)
+        let path = custom_kinds.paths(&Feed::from_object(&object), &object)?.replicas;
+        keep_undivided(context, (&object, &path), version, min_available)
     });
     divided.chain(others).collect()
 }
@@ -164,51 +164,51 @@ pub fn holds_for_unbound(
 /// For example, 5 replicas that are replicated to two bound clusters make 10 desired. With `50%`, the unbound cluster
 /// keeps its 5 until the other two have 5 ready between them.
 fn keep_undivided(
-    situation: &MoveContext<'_>,
+    context: &MoveContext<'_>,
     (object, path): (&Value, &str),
     version: &[(&Feed, &Value)],
     min_available: MinAvailable,
 ) -> Option<Hold> {
     let feed = &Feed::from_object(object);
-    let feeds = Feed::all_from_spec(situation.subscription);
+    let feeds = Feed::all_from_spec(context.subscription);
     let listed = feeds.iter().find(|it| it.is_same(feed));
     let is_undivided = match listed {
-        Some(feed) => shares(situation, feed).is_none(),
-        None => situation
+        Some(feed) => shares(context, feed).is_none(),
+        None => context
             .descriptions
             .iter()
             .any(|it| meta::annotation(it, VERSION).is_some()),
     };
-    if !is_undivided || !has_readiness(situation, feed) {
+    if !is_undivided || !has_readiness(context, feed) {
         return None;
     }
-    let all = (situation.all)();
+    let all = (context.all)();
     let by_cluster = by_namespace(&all);
-    let tallies = |namespace: &str| by_cluster.get(namespace).into_iter().flatten();
-    let is_dividing = situation.subscription["spec"]["schedulingStrategy"] == "Dividing";
+    let counts_in = |namespace: &str| by_cluster.get(namespace).into_iter().flatten();
+    let is_dividing = context.subscription["spec"]["schedulingStrategy"] == "Dividing";
     let lacks_feed =
-        |namespace: &str| !tallies(namespace).any(|it| moves::contains_feed(it.description(), feed));
+        |namespace: &str| !counts_in(namespace).any(|it| moves::contains_feed(it.description(), feed));
     // A cluster that takes over a stateful feed waits for this one, so holding would deadlock.
-    if stateful::is_stateful_object(object) && (is_dividing || situation.bound().any(lacks_feed)) {
+    if stateful::is_stateful_object(object) && (is_dividing || context.bound().any(lacks_feed)) {
         return None;
     }
-    let is_available = |tally: &&ReplicaCounts| {
+    let is_available = |replicas: &&ReplicaCounts| {
         let mut workloads = feeds.iter().filter(|it| reports_readiness(it));
-        workloads.all(|it| tally.ready(it) >= tally.delivered_replicas(it, REPLICAS_PATH).unwrap_or(0))
+        workloads.all(|it| replicas.ready(it) >= replicas.delivered_replicas(it, REPLICAS_PATH).unwrap_or(0))
     };
     let has_replaced = |namespace: &str| {
-        by_cluster.contains_key(namespace) && lacks_feed(namespace) && tallies(namespace).all(is_available)
+        by_cluster.contains_key(namespace) && lacks_feed(namespace) && counts_in(namespace).all(is_available)
     };
-    let mut ready_clusters = situation
+    let mut ready_clusters = context
         .bound()
-        .filter(|namespace| situation.is_ready(namespace))
+        .filter(|namespace| context.is_ready(namespace))
         .peekable();
     if listed.is_none() && ready_clusters.peek().is_some() && ready_clusters.all(has_replaced) {
         return None;
     }
     let current = object.pointer(path).and_then(Value::as_u64).unwrap_or(1);
-    let assigned = |namespace: &str| tallies(namespace).find_map(|it| it.delivered_replicas(feed, path));
-    let bound = situation
+    let assigned = |namespace: &str| counts_in(namespace).find_map(|it| it.delivered_replicas(feed, path));
+    let bound = context
         .bound()
         .map(|namespace| (namespace, assigned(namespace).unwrap_or(current)));
     let shares: Vec<(&str, u64)> = bound.collect();
@@ -224,9 +224,9 @@ fn keep_undivided(
         // If the version cannot be read, there is no evidence that the other clusters have taken over.
         None => sum.saturating_add(current),
     };
-    let ready = ready_elsewhere(situation, feed, shares, &by_cluster);
+    let ready = ready_elsewhere(context, feed, shares, &by_cluster);
     let held = hold_back(
-        situation,
+        context,
         feed,
         (0, current),
         (min_available.resolve(desired), ready),
@@ -238,41 +238,41 @@ fn keep_undivided(
 }
 
 /// Returns each bound cluster's share of a feed, or `None` if it is not divided.
-fn shares<'a>(situation: &MoveContext<'a>, feed: &Feed) -> Option<Vec<(&'a str, u64)>> {
-    moves::shares(situation.subscription, feed).filter(|shares| !shares.is_empty())
+fn shares<'a>(context: &MoveContext<'a>, feed: &Feed) -> Option<Vec<(&'a str, u64)>> {
+    moves::shares(context.subscription, feed).filter(|shares| !shares.is_empty())
 }
 
 /// Returns the hold for scaling a feed from `current` to `desired`, or `None` if it can scale immediately.
 fn keep_divided(
-    situation: &MoveContext<'_>,
+    context: &MoveContext<'_>,
     feed: &Feed,
     (desired, current): (u64, u64),
     min_available: MinAvailable,
 ) -> Option<Hold> {
     // A stateful feed moves in the opposite order: it scales down first.
     if current <= desired
-        || !has_readiness(situation, feed)
-        || stateful::is_stateful_feed(situation.inventory?, feed)
+        || !has_readiness(context, feed)
+        || stateful::is_stateful_feed(context.inventory?, feed)
     {
         return None;
     }
-    let min_available = min_available.resolve(situation.desired(feed)?);
-    let (shares, all) = (shares(situation, feed)?, (situation.all)());
-    let ready = ready_elsewhere(situation, feed, shares, &by_namespace(&all));
-    hold_back(situation, feed, (desired, current), (min_available, ready))
+    let min_available = min_available.resolve(context.desired(feed)?);
+    let (shares, all) = (shares(context, feed)?, (context.all)());
+    let ready = ready_elsewhere(context, feed, shares, &by_namespace(&all));
+    hold_back(context, feed, (desired, current), (min_available, ready))
 }
 
 /// Returns the number of ready replicas in other clusters, each counted up to its share. A cluster with 5 ready
 /// replicas and a share of 2 counts as 2, because the rest are about to be removed.
 fn ready_elsewhere(
-    situation: &MoveContext<'_>,
+    context: &MoveContext<'_>,
     feed: &Feed,
     shares: Vec<(&str, u64)>,
     reports: &BTreeMap<&str, Vec<&ReplicaCounts>>,
 ) -> u64 {
     let elsewhere = shares
         .into_iter()
-        .filter(|(namespace, _)| *namespace != situation.namespace);
+        .filter(|(namespace, _)| *namespace != context.namespace);
     let ready = elsewhere.map(|(namespace, share)| {
         let reported = reports
             .get(namespace)
@@ -280,7 +280,7 @@ fn ready_elsewhere(
             .flatten()
             .map(|it| it.ready(feed));
         let counted = share.min(reported.max().unwrap_or(0));
-        if counted > 0 && situation.is_ready(namespace) {
+        if counted > 0 && context.is_ready(namespace) {
             counted
         } else {
             0
@@ -292,7 +292,7 @@ fn ready_elsewhere(
 /// Returns the hold that maintains the minimum. With 8 current replicas, a share of 2, a minimum of 8 and 5 ready
 /// elsewhere, the cluster keeps 8 - 5 = 3.
 fn hold_back(
-    situation: &MoveContext<'_>,
+    context: &MoveContext<'_>,
     feed: &Feed,
     (desired, current): (u64, u64),
     (min_available, ready): (u64, u64),
@@ -300,7 +300,7 @@ fn hold_back(
     let kept = desired.max(current.min(min_available.saturating_sub(ready)));
     (kept > desired).then(|| Hold {
         feed: feed.clone(),
-        namespace: situation.namespace.to_owned(),
+        namespace: context.namespace.to_owned(),
         kept,
         desired,
         ready,
@@ -309,9 +309,9 @@ fn hold_back(
 }
 
 /// Returns whether other clusters will report a feed's ready replicas: its kind always does, or this cluster does.
-fn has_readiness(situation: &MoveContext<'_>, feed: &Feed) -> bool {
+fn has_readiness(context: &MoveContext<'_>, feed: &Feed) -> bool {
     reports_readiness(feed)
-        || situation
+        || context
             .descriptions
             .iter()
             .any(|it| ReplicaCounts::new(it).ready(feed) > 0)
@@ -397,7 +397,7 @@ mod tests {
         let inventory = inventory(10);
         let division = division::for_cluster(Some(subscription), Some(&inventory), namespace);
         let descriptions = current.map(description);
-        let situation = MoveContext {
+        let context = MoveContext {
             subscription,
             inventory: Some(&inventory),
             namespace,
@@ -405,7 +405,7 @@ mod tests {
             all: &|| reports(ready),
             clusters: &|namespace| cluster(namespace, lost),
         };
-        let (division, _) = hold(&situation, division);
+        let (division, _) = hold(&context, division);
         let Division::Shares(shares) = division else {
             panic!("{division:?}")
         };
@@ -521,7 +521,7 @@ mod tests {
         moved["status"]["bindingClusters"] = json!(["ns-b/b"]);
         moved["status"]["replicas"] = json!({WEB: [10]});
         let held = |moved: &Value, inventory: Option<&Value>, ready: u64| {
-            let situation = MoveContext {
+            let context = MoveContext {
                 subscription: moved,
                 inventory,
                 namespace: "ns-a",
@@ -529,7 +529,7 @@ mod tests {
                 all: &|| reports([0, ready, 0]),
                 clusters: &|namespace| cluster(namespace, ""),
             };
-            holds_for_unbound(&situation, &[], &CustomKinds::default())
+            holds_for_unbound(&context, &[], &CustomKinds::default())
         };
         assert_eq!(
             held(&moved, Some(&inventory), 3)[0].to_string(),
@@ -585,7 +585,7 @@ mod tests {
             let own = [Arc::new(
                 json!({"spec": {"raw": [BASE64.encode(feed.to_string())]}}),
             )];
-            let situation = MoveContext {
+            let context = MoveContext {
                 subscription: &subscription,
                 inventory: None,
                 namespace: "ns-a",
@@ -593,7 +593,7 @@ mod tests {
                 all: &|| reports([5, ready, ready]),
                 clusters: &|namespace| cluster(namespace, ""),
             };
-            let held = holds_for_unbound(&situation, &[], &CustomKinds::default());
+            let held = holds_for_unbound(&context, &[], &CustomKinds::default());
             let actual = held.first().map(|it| (it.ready, it.min_available));
             assert_eq!(actual, expected, "{case}");
             assert!(held.iter().all(|it| (it.kept, it.desired) == (5, 0)), "{case}");
@@ -629,7 +629,7 @@ mod tests {
             entry["replicaJsonPath"] = json!(REPLICAS_PATH);
         }
         let inventory = json!({"spec": {"feeds": [entry]}});
-        let situation = MoveContext {
+        let context = MoveContext {
             subscription: &subscription,
             inventory: Some(&inventory),
             namespace: "a",
@@ -637,9 +637,9 @@ mod tests {
             all: &|| all.iter().map(|it| Arc::new(ReplicaCounts::new(it))).collect(),
             clusters: &|namespace| cluster(namespace, ""),
         };
-        let own_kinds = CustomKinds::from_iter(["Shard.x.io=/spec/replicas".parse().unwrap()]);
+        let custom_kinds = CustomKinds::from_iter(["Shard.x.io=/spec/replicas".parse().unwrap()]);
         let template = json!({"template": object("old", 6)});
-        !holds_for_unbound(&situation, &[(&feed("old"), &template)], &own_kinds).is_empty()
+        !holds_for_unbound(&context, &[(&feed("old"), &template)], &custom_kinds).is_empty()
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl fmt::Display for Delayed {
 /// Lowers a cluster's shares of stateful feeds while other clusters may still be running those replicas. A delayed feed
 /// without a share must not be delivered at all.
 pub fn delay(
-    situation: &MoveContext<'_>,
+    context: &MoveContext<'_>,
     templates: &[(&Feed, &Value)],
     mut division: Division,
 ) -> (Division, Vec<Delayed>) {
@@ -63,21 +63,21 @@ pub fn delay(
     let mut delayed = Vec::new();
     for (feed, template) in templates {
         let object = &template["template"];
-        if !is_stateful(situation.inventory, feed, object) {
+        if !is_stateful(context.inventory, feed, object) {
             continue;
         }
         if let Some(share) = shares.iter_mut().find(|it| it.feed.is_same(feed)) {
-            if let Some(delay) = delay_share(situation, share) {
+            if let Some(delay) = delay_share(context, share) {
                 share.replicas = delay.allowed;
                 delayed.push(delay);
             }
-        } else if !situation
+        } else if !context
             .descriptions
             .iter()
             .any(|it| moves::contains_feed(it, feed))
         {
             let desired = object.pointer(REPLICAS_PATH).and_then(Value::as_u64).unwrap_or(1);
-            delayed.extend(delay_for_unbound(situation, feed, REPLICAS_PATH, (0, desired)));
+            delayed.extend(delay_for_unbound(context, feed, REPLICAS_PATH, (0, desired)));
         }
     }
     (division, delayed)
@@ -96,22 +96,22 @@ fn max_running(counts: &ReplicaCounts, feed: &Feed, path: &str) -> u64 {
 
 /// Holds the cluster at `allowed` replicas while an unbound cluster may be running the feed.
 fn delay_for_unbound(
-    situation: &MoveContext<'_>,
+    context: &MoveContext<'_>,
     feed: &Feed,
     path: &str,
     (allowed, desired): (u64, u64),
 ) -> Option<Delayed> {
-    let bound: BTreeSet<&str> = situation.bound().collect();
-    let all = (situation.all)();
+    let bound: BTreeSet<&str> = context.bound().collect();
+    let all = (context.all)();
     let unbound = all
         .iter()
-        .filter(|it| !bound.contains(it.namespace()) && situation.may_run(it.namespace()));
+        .filter(|it| !bound.contains(it.namespace()) && context.may_run(it.namespace()));
     let elsewhere = unbound
         .map(|it| max_running(it, feed, path))
         .fold(0, u64::saturating_add);
     (elsewhere > 0).then(|| Delayed {
         feed: feed.clone(),
-        namespace: situation.namespace.to_owned(),
+        namespace: context.namespace.to_owned(),
         allowed,
         desired,
         elsewhere,
@@ -138,25 +138,25 @@ pub fn possibly_running(inventory: Option<&Value>, description: &Arc<Value>) -> 
 
 /// Grants the free replicas to clusters below their share in binding order, so that every cluster's reconcile computes
 /// the same result. With 3 free replicas, if B lacks 2 and C lacks 4, B gets 2 and C gets 1.
-fn delay_share(situation: &MoveContext<'_>, share: &Share) -> Option<Delayed> {
+fn delay_share(context: &MoveContext<'_>, share: &Share) -> Option<Delayed> {
     let Share {
         feed,
         path,
         replicas: target,
     } = share;
-    let current = delivered(situation.descriptions, feed, path).unwrap_or(0);
+    let current = delivered(context.descriptions, feed, path).unwrap_or(0);
     if current >= *target {
         return None;
     }
-    let shares = moves::shares(situation.subscription, feed).filter(|it| !it.is_empty());
-    let Some((desired, shares)) = situation.desired(feed).zip(shares) else {
-        return delay_for_unbound(situation, feed, path, (current, *target));
+    let shares = moves::shares(context.subscription, feed).filter(|it| !it.is_empty());
+    let Some((desired, shares)) = context.desired(feed).zip(shares) else {
+        return delay_for_unbound(context, feed, path, (current, *target));
     };
-    let all = (situation.all)();
+    let all = (context.all)();
     let by_cluster = by_namespace(&all);
     let assigned = |namespace: &str| {
-        let mut tallies = by_cluster.get(namespace).into_iter().flatten();
-        tallies
+        let mut reports = by_cluster.get(namespace).into_iter().flatten();
+        reports
             .find_map(|it| it.delivered_replicas(feed, path))
             .unwrap_or(0)
     };
@@ -164,13 +164,13 @@ fn delay_share(situation: &MoveContext<'_>, share: &Share) -> Option<Delayed> {
         let others = by_cluster
             .iter()
             .filter(|(namespace, _)| Some(**namespace) != except);
-        let running = others.map(|(namespace, tallies)| {
-            let count = tallies
+        let running = others.map(|(namespace, reports)| {
+            let count = reports
                 .iter()
                 .map(|it| it.max_running(feed, path))
                 .max()
                 .unwrap_or(0);
-            if count > 0 && situation.may_run(namespace) {
+            if count > 0 && context.may_run(namespace) {
                 count
             } else {
                 0
@@ -183,7 +183,7 @@ fn delay_share(situation: &MoveContext<'_>, share: &Share) -> Option<Delayed> {
         let current = assigned(namespace);
         let granted = target.saturating_sub(current).min(free);
         free -= granted;
-        if namespace == situation.namespace {
+        if namespace == context.namespace {
             let allowed = current + granted;
             return (allowed < target).then(|| Delayed {
                 feed: feed.clone(),
@@ -263,7 +263,7 @@ mod tests {
             let division = division::for_cluster(Some(&subscription), Some(&inventory), namespace);
             let own = descriptions.iter().filter(|it| meta::namespace(it) == namespace);
             let own: Vec<_> = own.cloned().collect();
-            let situation = MoveContext {
+            let context = MoveContext {
                 subscription: &subscription,
                 inventory: Some(&inventory),
                 namespace,
@@ -277,7 +277,7 @@ mod tests {
                 clusters: &clusters,
             };
             let templates = [(&Feed::from_value(&feed(kind)), &Value::Null)];
-            let (Division::Shares(shares), _) = delay(&situation, &templates, division) else {
+            let (Division::Shares(shares), _) = delay(&context, &templates, division) else {
                 panic!("it is divided")
             };
             shares[0].replicas
@@ -427,7 +427,7 @@ mod tests {
             let [a, b] = [("a", &states[0]), ("b", &states[1])].map(|it| description(it, kind));
             let bound = ["b/b", if case == "bound" { "a/a" } else { "c/c" }];
             let cluster = Arc::new(json!({"metadata": {"labels": {FENCED: (case == "fenced").to_string()}}}));
-            let situation = MoveContext {
+            let context = MoveContext {
                 subscription: &json!({"status": {"bindingClusters": bound}}),
                 inventory: None,
                 namespace: "b",
@@ -452,7 +452,7 @@ mod tests {
                 replicas,
             };
             let division = share_in_b.map_or(Division::Undivided, |it| Division::Shares(vec![share(it)]));
-            let (_, delayed) = delay(&situation, &[(&db, &template)], division);
+            let (_, delayed) = delay(&context, &[(&db, &template)], division);
             assert_eq!(
                 delayed.first().map(|it| it.allowed),
                 expected,

@@ -16,14 +16,13 @@ use crate::replicas::CustomKinds;
 
 /// Adds a share for each divisible feed in `templates` that the division lacks.
 pub fn fill_missing_shares(
-    situation: &MoveContext<'_>,
+    context: &MoveContext<'_>,
     templates: &[(&Feed, &Value)],
     custom_kinds: &CustomKinds,
     division: Division,
 ) -> Division {
-    let entries = situation.inventory.and_then(|it| it["spec"]["feeds"].as_array());
-    let Some(entries) =
-        entries.filter(|_| situation.subscription["spec"]["schedulingStrategy"] == "Dividing")
+    let entries = context.inventory.and_then(|it| it["spec"]["feeds"].as_array());
+    let Some(entries) = entries.filter(|_| context.subscription["spec"]["schedulingStrategy"] == "Dividing")
     else {
         return division;
     };
@@ -48,7 +47,7 @@ pub fn fill_missing_shares(
         if let Some((desired, path)) = desired {
             shares.push(Share {
                 feed: (*feed).clone(),
-                replicas: fallback_share(situation, feed, &path, desired),
+                replicas: fallback_share(context, feed, &path, desired),
                 path,
             });
         }
@@ -58,22 +57,22 @@ pub fn fill_missing_shares(
 
 /// Returns the cluster's current replicas plus its part of the unassigned ones. The result does not depend on the order
 /// in which clusters are reconciled.
-fn fallback_share(situation: &MoveContext<'_>, feed: &Feed, path: &str, desired: u64) -> u64 {
-    let current = delivered(situation.descriptions, feed, path);
-    let all = (situation.all)();
+fn fallback_share(context: &MoveContext<'_>, feed: &Feed, path: &str, desired: u64) -> u64 {
+    let current = delivered(context.descriptions, feed, path);
+    let all = (context.all)();
     let by_cluster = by_namespace(&all);
     let assigned = |namespace: &str| {
         let mut counts = by_cluster.get(namespace).into_iter().flatten();
         counts.find_map(|it| it.delivered_replicas(feed, path))
     };
-    let lacking: Vec<&str> = situation
+    let lacking: Vec<&str> = context
         .bound()
         .filter(|namespace| assigned(namespace).is_none())
         .collect();
-    let placed = situation.bound().filter_map(assigned);
+    let placed = context.bound().filter_map(assigned);
     let mut unassigned = desired.saturating_sub(placed.fold(0, u64::saturating_add));
     let (receivers, total) = match current {
-        _ if lacking.is_empty() => (situation.bound().collect(), desired),
+        _ if lacking.is_empty() => (context.bound().collect(), desired),
         // The clusters that lack the feed are about to take the rest, or run its replacement.
         Some(current) => return current,
         None => (lacking, unassigned),
@@ -83,7 +82,7 @@ fn fallback_share(situation: &MoveContext<'_>, feed: &Feed, path: &str, desired:
         let current = assigned(namespace).unwrap_or(0);
         let equal = total / count + u64::from(index < total % count);
         let extra = equal.saturating_sub(current).min(unassigned);
-        if namespace == situation.namespace {
+        if namespace == context.namespace {
             return current + extra;
         }
         unassigned -= extra;
@@ -152,7 +151,7 @@ mod tests {
                 .filter(|it| meta::namespace(it) == namespace)
                 .cloned()
                 .collect();
-            let situation = MoveContext {
+            let context = MoveContext {
                 subscription: &subscription,
                 inventory: Some(&inventory),
                 namespace,
@@ -167,7 +166,7 @@ mod tests {
             };
             let division = division::for_cluster(Some(&subscription), Some(&inventory), namespace);
             let division = fill_missing_shares(
-                &situation,
+                &context,
                 &[(&api, &template), (&map, &plain)],
                 &CustomKinds::default(),
                 division,
