@@ -280,21 +280,21 @@ impl<'a> CurrentShares<'a> {
         let stays_bound: Vec<bool> = bound.clusters.iter().map(|key| stays_bound(key)).collect();
         let is_lost_share = |index: usize, feed: &str| {
             let key = &*bound.clusters[index];
-            let select = division.feeds().iter().find(|select| select.feed.key() == feed);
-            outages.is_lost(key) && !select.is_some_and(|select| outages.takes_part(key, select))
+            let entry = division.feeds().iter().find(|entry| entry.feed.key() == feed);
+            outages.is_lost(key) && !entry.is_some_and(|entry| outages.takes_part(key, entry))
         };
-        let part = |select: bool| {
-            let new = |index: &usize| {
+        let part = |select_lost: bool| {
+            let is_included = |index: &usize| {
                 let key = &*bound.clusters[*index];
                 let lost = outages.is_lost(key);
                 let is_kept = !lost || outages.stays_bound(key, division.feeds());
-                stays_bound[*index] && if select { lost } else { is_kept }
+                stays_bound[*index] && if select_lost { lost } else { is_kept }
             };
-            let positions: Vec<usize> = (0..stays_bound.len()).filter(new).collect();
+            let positions: Vec<usize> = (0..stays_bound.len()).filter(is_included).collect();
             let pick = |feed: &str, list: &Vec<i64>| {
                 let fits = list.len() == stays_bound.len();
                 let share = |position: &usize| {
-                    if is_lost_share(*position, feed) == select {
+                    if is_lost_share(*position, feed) == select_lost {
                         list[*position]
                     } else {
                         0
