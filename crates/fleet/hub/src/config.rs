@@ -1,10 +1,9 @@
-//! What a hub is told.
+//! The hub's configuration.
 
 use api::gates::{self, GateError};
 use machinery::names::is_dns1123_label;
 use tunnel::Limits;
 
-/// The hub's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Namespace of the Manifests. Default `clusternet-reserved`.
@@ -13,21 +12,15 @@ pub struct Config {
     pub socket_connection: bool,
     /// Whether the shadow API is on (Clusternet's gate `ShadowAPI`). Default on.
     pub shadow_api: bool,
-    /// Bounds of each tunnel.
+    /// Limits for each tunnel.
     pub tunnel: Limits,
 }
 
-/// Why a configuration cannot be used.
+/// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The reserved namespace is no namespace's name.
     #[error("invalid reserved namespace {name:?}: {problem}")]
-    ReservedNamespace {
-        /// The name.
-        name: String,
-        /// What is wrong with it.
-        problem: String,
-    },
+    ReservedNamespace { name: String, problem: String },
 }
 
 impl Default for Config {
@@ -42,10 +35,10 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Takes what `--feature-gates` says ([`api::gates`]).
+    /// Applies the value of `--feature-gates` ([`api::gates`]).
     ///
     /// # Errors
-    /// The first pair that makes no sense.
+    /// Fails on the first invalid pair.
     pub fn with_gates(mut self, text: &str) -> Result<Self, GateError> {
         let gates = gates::parse(text, &["ShadowAPI", "SocketConnection"])?;
         let gate = |name, default| gates.get(name).copied().unwrap_or(default);
@@ -54,10 +47,10 @@ impl Config {
         Ok(self)
     }
 
-    /// Checks the fields that can be wrong.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// The first problem.
+    /// Returns the first problem found.
     pub fn check(self) -> Result<Self, ConfigError> {
         match is_dns1123_label(&self.reserved_namespace) {
             Ok(()) => Ok(self),
@@ -74,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gates_switch_its_groups() {
+    fn feature_gates_toggle_api_groups() {
         for (text, expected) in [
             ("", (true, true)),
             (

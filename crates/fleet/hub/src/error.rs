@@ -1,27 +1,21 @@
-//! What goes wrong in a hub as a whole; single requests answer with a `Status`.
+//! Fatal errors of the hub. Individual requests fail with a `Status` instead.
 
 use std::io;
 use std::net::SocketAddr;
 
-/// Why a hub cannot run.
+/// An error that stops the hub.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The configuration cannot be used.
     #[error("invalid hub configuration")]
     Config(#[from] crate::ConfigError),
-    /// The parent does not answer.
     #[error("cannot reach the hub cluster's API server")]
-    Parent(#[from] kubeio::Error),
-    /// The port for other hubs cannot be listened on.
+    ApiServer(#[from] kubeio::Error),
     #[error("cannot listen for other hub replicas on {address}")]
     Peers {
-        /// Where it was tried.
         address: SocketAddr,
-        /// Why not.
         #[source]
         source: io::Error,
     },
-    /// The serving certificate or its authority cannot be used or made.
     #[error("cannot load or issue the hub's serving certificate")]
     Pki(#[from] rest::pki::PkiError),
 }

@@ -1,4 +1,4 @@
-//! Fuzz bodies: what callers put into URLs and extras, and what must hold after them.
+//! Fuzz targets for caller-supplied URLs, user extras, templates and peer addresses.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::peers::PeerAddress;
 use crate::proxy::{Credentials, Target};
 use crate::shadow::template;
 
-/// A URL below `sockets/{id}`: whatever is asked, an accepted place is a host and port without anything else in it.
+/// Checks that any accepted URL below `sockets/{id}` resolves to a bare host and port.
 pub fn fuzz_target(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -20,15 +20,15 @@ pub fn fuzz_target(bytes: &[u8]) {
     };
     let cluster = json!({"status": {"apiserverURL": text}});
     for cluster in [None, Some(&cluster)] {
-        if let Ok(found) = Target::parse(&uri).and_then(|target| target.resolve("id", cluster)) {
-            let plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
-            assert!(found.address().chars().all(plain), "{found:?}");
-            assert!(found.path_and_query.starts_with('/'), "{found:?}");
+        if let Ok(destination) = Target::parse(&uri).and_then(|target| target.resolve("id", cluster)) {
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
+            assert!(destination.address().chars().all(is_allowed), "{destination:?}");
+            assert!(destination.path_and_query.starts_with('/'), "{destination:?}");
         }
     }
 }
 
-/// Extras, one `KEY=VALUE` a line: what is accepted never frames a message or names a host.
+/// Checks that accepted extras (one `KEY=VALUE` per line) never set a framing or `Host` header.
 pub fn fuzz_extra(bytes: &[u8]) {
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for line in String::from_utf8_lossy(bytes).lines() {
@@ -45,14 +45,15 @@ pub fn fuzz_extra(bytes: &[u8]) {
     }
 }
 
-/// Two lines of JSON, an object and the Manifest that it was before: its Manifest stands for it and shows it again.
+/// Checks that an object round-trips through its Manifest. The input is two lines of JSON: the object and its previous
+/// Manifest.
 pub fn fuzz_template(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let mut values = text.lines().map(serde_json::from_str::<Value>);
     let Some(Ok(object)) = values.next() else {
         return;
     };
-    // The shadow API lets nothing else through.
+    // The shadow API rejects objects without metadata.
     if !object["metadata"].is_object() {
         return;
     }
@@ -63,8 +64,8 @@ pub fn fuzz_template(bytes: &[u8]) {
         ApiResource::cluster("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole"),
     ] {
         let manifest = template::to_manifest(&resource, "reserved", object.clone(), None);
-        let shown = template::to_object(&manifest);
-        assert_eq!(meta::name(&shown), meta::name(&object));
+        let restored = template::to_object(&manifest);
+        assert_eq!(meta::name(&restored), meta::name(&object));
         if let Some(old) = old.as_ref().filter(|old| old["metadata"].is_object()) {
             template::to_object(&template::to_manifest(
                 &resource,
@@ -76,10 +77,10 @@ pub fn fuzz_template(bytes: &[u8]) {
     }
 }
 
-/// What a Lease says of a hub: what is taken can be said again.
+/// Checks that a parsed Lease holder identity round-trips.
 pub fn fuzz_peer(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(peer) = PeerAddress::parse(&text) {
-        assert_eq!(PeerAddress::parse(&peer.holder()), Ok(peer));
+        assert_eq!(PeerAddress::parse(&peer.holder_identity()), Ok(peer));
     }
 }

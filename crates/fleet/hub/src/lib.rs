@@ -1,11 +1,11 @@
-//! The hub on the parent: where agents' tunnels end, the way into each cluster, and the store of templates.
+//! The hub's API: agent tunnels, the proxy into member clusters, and template storage.
 //!
-//! It answers two virtual API groups. `proxies.clusternet.io/v1alpha1` ([`proxy`]) takes tunnels and carries requests
-//! through them; `shadow/v1alpha1` ([`shadow`]) shows the parent's kinds once more, where what is written becomes a
-//! Manifest instead of a running object. The entry type is [`Hub`]: its handlers are plugged into the embedded API
-//! server, or served as an aggregated API beside a real one.
+//! It serves two virtual API groups. `proxies.clusternet.io/v1alpha1` ([`proxy`]) accepts tunnels and forwards requests
+//! through them. `shadow/v1alpha1` ([`shadow`]) mirrors the hub cluster's kinds and stores each object written to it as
+//! a Manifest. The entry type is [`Hub`]: its handlers are plugged into the embedded API server, or served as an
+//! aggregated API behind kube-apiserver.
 //!
-//! Deliberately absent: scheduling, what clusters get, registration (crates `scheduler`, `controllers`).
+//! Scheduling, delivery and registration are in the crates `scheduler` and `controllers`.
 
 pub mod config;
 mod error;
@@ -54,7 +54,7 @@ impl fmt::Debug for Hub {
 }
 
 impl Hub {
-    /// A hub that reads and writes the parent with `client`. Its tasks end with `shutdown`. Needs a Tokio runtime.
+    /// Creates a hub that accesses the hub cluster through `client` and runs until `shutdown`. Needs a Tokio runtime.
     pub fn new(client: Client, env: Env, config: Config, shutdown: CancellationToken) -> Self {
         let config = Arc::new(config);
         let registry = Registry::new(env.clone(), config.tunnel.clone());
@@ -80,7 +80,7 @@ impl Hub {
         }
     }
 
-    /// The groups to plug into an API server (`ApiServer::add_group`). One that is switched off answers 503 and says so.
+    /// Returns the groups for `ApiServer::add_group`. A disabled group responds with 503.
     pub fn groups(&self) -> Vec<Arc<dyn GroupHandler>> {
         vec![
             Arc::clone(&self.proxy) as Arc<dyn GroupHandler>,
@@ -88,44 +88,43 @@ impl Hub {
         ]
     }
 
-    /// The shadow API.
     pub fn shadow(&self) -> &Arc<Shadow> {
         &self.shadow
     }
 
-    /// The tunnels: a simulation hands its agents' pipes to it.
+    /// Returns the tunnel registry, to which a simulation attaches its agents' pipes.
     pub fn registry(&self) -> &Registry {
         &self.registry
     }
 
-    /// Asks other hubs for clusters whose tunnels end there. The first call counts.
-    pub fn ask_peers(&self, peers: Peers) {
-        self.proxy.ask_peers(peers);
+    /// Sets the replicas to try for clusters with no local tunnel. Only the first call has an effect.
+    pub fn set_peers(&self, peers: Peers) {
+        self.proxy.set_peers(peers);
     }
 
-    /// Answers another hub that asks for a stream; whoever calls has made sure that it is one.
-    pub fn answer_peer(&self, request: Request<Body>) -> Response<Body> {
-        peers::answer(&self.registry, request)
+    /// Handles a request from another hub replica, which the caller must have authenticated.
+    pub fn handle_peer(&self, request: Request<Body>) -> Response<Body> {
+        peers::handle_request(&self.registry, request)
     }
 
-    /// What Prometheus scrapes.
+    /// Renders the metrics in the Prometheus text format.
     pub fn metrics(&self) -> String {
         self.registry.metrics().render()
     }
 
-    /// Ends all tunnels and background tasks.
+    /// Closes all tunnels and stops the background tasks.
     pub fn close(&self) {
         self.shutdown.cancel();
         self.registry.close();
     }
 }
 
-/// Whether a key of a user's extras holds a credential for a child.
+/// Returns whether a user extra's key holds a member cluster credential.
 pub fn is_credential(key: &str) -> bool {
     key.to_ascii_lowercase().starts_with("clusternet-")
 }
 
-/// Asks the parent about callers, without their credentials for children.
+/// Returns a client for token and access reviews that withholds member cluster credentials.
 pub fn reviews(client: Client) -> extension::Reviews {
     extension::Reviews::of(client).withholding(is_credential)
 }

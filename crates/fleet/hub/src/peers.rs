@@ -1,8 +1,10 @@
-//! Several hubs of one parent: each says in a Lease where it is, and takes streams for the clusters whose tunnels end at
-//! it. A hub that is asked for a cluster without a tunnel here asks the others in turn.
+//! Forwarding between hub replicas.
 //!
-//! Between hubs is TLS with certificates of the hubs' own authority on both sides; each stream is an HTTP/1.1 request
-//! that is upgraded. A hub never passes on what a peer asks of it, so that nothing goes in circles.
+//! Each replica advertises its address in a Lease and serves streams to the clusters whose tunnels it holds. A replica
+//! with no tunnel to a cluster tries the others in turn.
+//!
+//! Replicas use mutual TLS with certificates from the hub's CA, and each stream is an upgraded HTTP/1.1 request. A
+//! peer's request is never forwarded again, which prevents loops.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,81 +35,80 @@ use tunnel::{BoxIo, Connector, DialFailure, Registry};
 
 use crate::respond;
 
-/// Names of the Leases, before the random part.
+/// The prefix of Lease names, followed by a random suffix.
 const LEASE_PREFIX: &str = "clusternet-hub-peer-";
 
-/// Between two renewals of a Lease.
-const RENEW: Duration = Duration::from_secs(5);
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a Lease counts that is not renewed, in seconds. Clocks may differ by a part of this.
+/// How long a Lease stays valid without renewal. Clock skew must be well below this.
 const LEASE_SECONDS: i64 = 30;
 
-/// Leases that were not renewed for that long are cleared away.
-const FORGOTTEN: SignedDuration = SignedDuration::from_mins(10);
+/// Leases not renewed for this long are deleted.
+const LEASE_GC_AGE: SignedDuration = SignedDuration::from_mins(10);
 
-/// How long another hub may take to answer whether it has a cluster.
-const ASK_DEADLINE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where a hub says which clusters have their tunnels to it.
-const CLUSTERS: &str = "/clusters";
+/// The path that lists the clusters connected to a replica.
+const CLUSTERS_PATH: &str = "/clusters";
 
-/// How long that answer may be, in bytes: some 400,000 clusters.
-const MAX_CLUSTERS: usize = 16 << 20;
+/// The size limit of that list, enough for about 400,000 clusters.
+const MAX_CLUSTERS_BYTES: usize = 16 << 20;
 
-/// The protocol between hubs.
+/// The `Upgrade` protocol between replicas.
 const PROTOCOL: HeaderValue = HeaderValue::from_static("tombolo-stream");
 
-/// Where a hub takes streams from others.
+/// The address at which a hub replica serves its peers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PeerAddress {
-    /// The hub's Lease; no two have the same.
+    /// The name of the replica's Lease, which is unique.
     pub id: String,
-    /// A host name or an address, as its certificate has it.
+    /// A host name or IP address that the replica's certificate covers.
     pub host: String,
-    /// The port.
     pub port: u16,
 }
 
-/// Why a Lease's holder is no hub.
+/// A Lease holder identity that is not a replica's address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid hub replica address {text:?}: missing {field}")]
-pub struct BadPeer {
+pub struct InvalidPeer {
     text: String,
     field: &'static str,
 }
 
 impl PeerAddress {
-    /// Reads a Lease's `holderIdentity`.
+    /// Parses a Lease's `holderIdentity`.
     ///
     /// # Errors
-    /// [`BadPeer`] with what is missing.
-    pub fn parse(text: &str) -> Result<Self, BadPeer> {
-        let bad = |field| BadPeer {
+    /// [`InvalidPeer`] names the missing field.
+    pub fn parse(text: &str) -> Result<Self, InvalidPeer> {
+        let missing = |field| InvalidPeer {
             text: text.to_owned(),
             field,
         };
-        let value: Value = serde_json::from_str(text).map_err(|_| bad("JSON object"))?;
-        let word = |field| {
-            let word = value[field].as_str().filter(|word| !word.is_empty());
-            word.map(str::to_owned).ok_or_else(|| bad(field))
+        let value: Value = serde_json::from_str(text).map_err(|_| missing("JSON object"))?;
+        let string_field = |field| {
+            let string_field = value[field]
+                .as_str()
+                .filter(|string_field| !string_field.is_empty());
+            string_field.map(str::to_owned).ok_or_else(|| missing(field))
         };
         let port = value["port"].as_u64().and_then(|port| u16::try_from(port).ok());
         Ok(Self {
-            id: word("id")?,
-            host: word("host")?,
-            port: port.filter(|port| *port > 0).ok_or_else(|| bad("port"))?,
+            id: string_field("id")?,
+            host: string_field("host")?,
+            port: port.filter(|port| *port > 0).ok_or_else(|| missing("port"))?,
         })
     }
 
-    pub(crate) fn holder(&self) -> String {
+    pub(crate) fn holder_identity(&self) -> String {
         let Self { id, host, port } = self;
         json!({"identity": id, "id": id, "host": host, "port": port}).to_string()
     }
 }
 
-/// The other hubs.
+/// A client for the other hub replicas.
 pub struct Peers {
-    others: Box<dyn Fn() -> Vec<PeerAddress> + Send + Sync>,
+    list_peers: Box<dyn Fn() -> Vec<PeerAddress> + Send + Sync>,
     connector: Arc<dyn Connector>,
 }
 
@@ -118,21 +119,21 @@ impl fmt::Debug for Peers {
 }
 
 impl Peers {
-    /// `others` says who they are now, `connector` reaches them.
+    /// `list_peers` returns the current replicas, and `connector` dials them.
     pub fn new(
-        others: impl Fn() -> Vec<PeerAddress> + Send + Sync + 'static,
+        list_peers: impl Fn() -> Vec<PeerAddress> + Send + Sync + 'static,
         connector: Arc<dyn Connector>,
     ) -> Self {
         Self {
-            others: Box::new(others),
+            list_peers: Box::new(list_peers),
             connector,
         }
     }
 
-    /// A stream to an address in a cluster, by way of the hub that has its tunnel; `None` if none has.
+    /// Opens a stream to an address in a cluster through the replica that holds its tunnel, if any does.
     pub(crate) async fn dial(&self, cluster_id: &str, address: &str) -> Option<BoxIo> {
-        for peer in (self.others)() {
-            let stream = in_time(&peer, self.stream(&peer, cluster_id, address)).await;
+        for peer in (self.list_peers)() {
+            let stream = with_timeout(&peer, self.stream(&peer, cluster_id, address)).await;
             if let Some(stream) = stream.flatten() {
                 return Some(stream);
             }
@@ -140,21 +141,21 @@ impl Peers {
         None
     }
 
-    /// The ids of the clusters whose tunnels end at other hubs; those of a hub that does not answer are missing.
+    /// Returns the IDs of the clusters connected to other replicas, skipping replicas that do not respond.
     pub(crate) async fn connected(&self) -> BTreeSet<String> {
-        let others = (self.others)();
-        let asked = others.iter().map(|peer| in_time(peer, self.clusters(peer)));
-        let answers = futures::future::join_all(asked).await;
-        answers.into_iter().flatten().flatten().collect()
+        let peers = (self.list_peers)();
+        let requests = peers.iter().map(|peer| with_timeout(peer, self.clusters(peer)));
+        let responses = futures::future::join_all(requests).await;
+        responses.into_iter().flatten().flatten().collect()
     }
 
     async fn clusters(&self, peer: &PeerAddress) -> io::Result<Vec<String>> {
-        let request = Request::get(CLUSTERS).header(HOST, &peer.host);
-        let response = self.ask(peer, request).await?;
+        let request = Request::get(CLUSTERS_PATH).header(HOST, &peer.host);
+        let response = self.send(peer, request).await?;
         if response.status() != StatusCode::OK {
             return Err(io::Error::other(format!("it answers {}", response.status())));
         }
-        let body = Body::new(response.into_body()).read(MAX_CLUSTERS).await;
+        let body = Body::new(response.into_body()).read(MAX_CLUSTERS_BYTES).await;
         Ok(serde_json::from_slice(&body.map_err(io::Error::other)?)?)
     }
 
@@ -166,7 +167,7 @@ impl Peers {
             .header(HOST, &peer.host)
             .header(CONNECTION, "Upgrade")
             .header(UPGRADE, PROTOCOL);
-        let response = self.ask(peer, request).await?;
+        let response = self.send(peer, request).await?;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
                 let stream = hyper::upgrade::on(response).await.map_err(io::Error::other)?;
@@ -177,7 +178,7 @@ impl Peers {
         }
     }
 
-    async fn ask(&self, peer: &PeerAddress, request: Builder) -> io::Result<Response<Incoming>> {
+    async fn send(&self, peer: &PeerAddress, request: Builder) -> io::Result<Response<Incoming>> {
         let socket = self.connector.connect(&peer.host, peer.port, true).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket))
             .await
@@ -188,29 +189,29 @@ impl Peers {
     }
 }
 
-/// What a hub answers, unless it does not, which is logged.
-async fn in_time<T>(peer: &PeerAddress, answer: impl Future<Output = io::Result<T>>) -> Option<T> {
-    let answer = tokio::time::timeout(ASK_DEADLINE, answer).await;
-    let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    answer
+/// Awaits a peer's response. Logs an error or a timeout and returns `None`.
+async fn with_timeout<T>(peer: &PeerAddress, response: impl Future<Output = io::Result<T>>) -> Option<T> {
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;
+    let response = response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    response
         .inspect_err(|error| {
             tracing::warn!(peer = peer.id, host = peer.host, error = %runtime::Chain(error), "a hub replica is unreachable");
         })
         .ok()
 }
 
-/// Takes streams from other hubs. Whoever reaches it has shown a certificate of the hubs' authority.
-pub(crate) struct Door(pub(crate) Registry);
+/// Serves other replicas. The listener has already verified their client certificates against the hub's CA.
+pub(crate) struct PeerHandler(pub(crate) Registry);
 
-impl Handle for Door {
+impl Handle for PeerHandler {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
-        Box::pin(std::future::ready(answer(&self.0, request)))
+        Box::pin(std::future::ready(handle_request(&self.0, request)))
     }
 }
 
-/// Answers another hub that asks which clusters have their tunnels here, or for a stream into one.
-pub(crate) fn answer(registry: &Registry, mut request: Request<Body>) -> Response<Body> {
-    if request.uri().path() == CLUSTERS {
+/// Handles a peer's request for the list of connected clusters, or for a stream into one of them.
+pub(crate) fn handle_request(registry: &Registry, mut request: Request<Body>) -> Response<Body> {
+    if request.uri().path() == CLUSTERS_PATH {
         let connected = registry.connected().into_iter();
         let ids: Vec<String> = connected.map(|connected| connected.cluster_id).collect();
         return rest::respond::json(StatusCode::OK, &json!(ids));
@@ -254,16 +255,16 @@ pub(crate) fn answer(registry: &Registry, mut request: Request<Body>) -> Respons
     response
 }
 
-/// The Leases of all hubs of a parent.
-pub(crate) struct Roll {
+/// Maintains this replica's Lease and watches those of the others.
+pub(crate) struct PeerLeases {
     client: Client,
     cache: Cache,
     own: PeerAddress,
     env: Env,
 }
 
-impl Roll {
-    /// `host` and `port` are where this hub takes streams.
+impl PeerLeases {
+    /// `host` and `port` are where this replica serves its peers.
     pub(crate) fn start(client: Client, host: String, port: u16, env: Env) -> Self {
         let mut options = CacheOptions::namespace(SYSTEM_NAMESPACE);
         options.label_selector = format!("{CREATED_BY}={CREATED_BY_HUB}");
@@ -276,15 +277,14 @@ impl Roll {
         }
     }
 
-    /// Where the other hubs are now.
-    pub(crate) fn others(&self) -> Vec<PeerAddress> {
+    pub(crate) fn peers(&self) -> Vec<PeerAddress> {
         let leases = self.cache.list();
-        others(leases.iter().map(AsRef::as_ref), &self.own.id, self.env.now())
+        live_peers(leases.iter().map(AsRef::as_ref), &self.own.id, self.env.now())
     }
 
-    /// Keeps this hub's Lease until `end`, then takes it away.
-    pub(crate) async fn keep(&self, end: impl Future<Output = ()>) {
-        tokio::pin!(end);
+    /// Renews this replica's Lease until `shutdown`, then deletes it.
+    pub(crate) async fn run(&self, shutdown: impl Future<Output = ()>) {
+        tokio::pin!(shutdown);
         loop {
             if let Err(error) = self.renew().await {
                 tracing::warn!(error = %runtime::Chain(&error), "failed to renew this replica's Lease; other hub replicas cannot find it");
@@ -292,7 +292,7 @@ impl Roll {
             tokio::select! {
                 biased;
                 () = &mut end => break,
-                () = tokio::time::sleep(RENEW) => {}
+                () = tokio::time::sleep(RENEW_INTERVAL) => {}
             }
         }
         self.remove(&self.own.id).await;
@@ -306,7 +306,7 @@ impl Roll {
                 "name": self.own.id, "namespace": SYSTEM_NAMESPACE, "labels": {CREATED_BY: CREATED_BY_HUB},
             },
             "spec": {
-                "holderIdentity": self.own.holder(), "leaseDurationSeconds": LEASE_SECONDS,
+                "holderIdentity": self.own.holder_identity(), "leaseDurationSeconds": LEASE_SECONDS,
                 "renewTime": now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string(),
             },
         });
@@ -319,7 +319,7 @@ impl Roll {
             .await?;
         for lease in self.cache.list() {
             if meta::name(&lease).starts_with(LEASE_PREFIX)
-                && renewed(&lease).is_some_and(|renewed| now.duration_since(renewed) > FORGOTTEN)
+                && renew_time(&lease).is_some_and(|renew_time| now.duration_since(renew_time) > LEASE_GC_AGE)
             {
                 self.remove(meta::name(&lease)).await;
             }
@@ -341,16 +341,16 @@ impl Roll {
     }
 }
 
-fn renewed(lease: &Value) -> Option<Timestamp> {
+fn renew_time(lease: &Value) -> Option<Timestamp> {
     lease["spec"]["renewTime"].as_str()?.parse().ok()
 }
 
-/// Who of the Leases' holders are other hubs that live, by id.
-fn others<'a>(leases: impl Iterator<Item = &'a Value>, own: &str, now: Timestamp) -> Vec<PeerAddress> {
+/// Returns the other replicas that hold unexpired Leases, sorted by ID.
+fn live_peers<'a>(leases: impl Iterator<Item = &'a Value>, own_id: &str, now: Timestamp) -> Vec<PeerAddress> {
     let limit = SignedDuration::from_secs(LEASE_SECONDS);
-    let mut others: Vec<PeerAddress> = leases
+    let mut live_peers: Vec<PeerAddress> = leases
         .filter(|lease| meta::name(lease).starts_with(LEASE_PREFIX))
-        .filter(|lease| renewed(lease).is_some_and(|renewed| now.duration_since(renewed) < limit))
+        .filter(|lease| renew_time(lease).is_some_and(|renew_time| now.duration_since(renew_time) < limit))
         .filter_map(|lease| {
             let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
             PeerAddress::parse(holder)
@@ -359,10 +359,10 @@ fn others<'a>(leases: impl Iterator<Item = &'a Value>, own: &str, now: Timestamp
                 )
                 .ok()
         })
-        .filter(|peer| peer.id != own)
+        .filter(|peer| peer.id != own_id)
         .collect();
-    others.sort();
-    others
+    live_peers.sort();
+    live_peers
 }
 
 #[cfg(test)]
@@ -370,13 +370,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_holder_says_where_a_hub_is_or_what_is_missing() {
+    fn parses_holder_identity() {
         let address = PeerAddress {
             id: "clusternet-hub-peer-abcde".to_owned(),
             host: "10.0.0.7".to_owned(),
             port: 8_123,
         };
-        assert_eq!(PeerAddress::parse(&address.holder()), Ok(address));
+        assert_eq!(PeerAddress::parse(&address.holder_identity()), Ok(address));
         for (text, field) in [
             ("junk", "JSON object"),
             ("{}", "id"),
@@ -390,10 +390,10 @@ mod tests {
     }
 
     #[test]
-    fn only_other_hubs_that_live_are_asked() {
-        let lease = |name: &str, id: &str, renewed: &str| {
+    fn lists_only_other_live_replicas() {
+        let lease = |name: &str, id: &str, renew_time: &str| {
             let holder = json!({"id": id, "host": "h", "port": 1}).to_string();
-            json!({"metadata": {"name": name}, "spec": {"holderIdentity": holder, "renewTime": renewed}})
+            json!({"metadata": {"name": name}, "spec": {"holderIdentity": holder, "renewTime": renew_time}})
         };
         let leases = [
             lease("clusternet-hub-peer-b", "b", "2026-01-01T00:00:50.000000Z"),
@@ -405,7 +405,7 @@ mod tests {
                 "renewTime": "2026-01-01T00:00:55Z"}}),
         ];
         let now = "2026-01-01T00:01:00Z".parse().unwrap();
-        let found = others(leases.iter(), "own", now);
+        let found = live_peers(leases.iter(), "own", now);
         let ids: Vec<&str> = found.iter().map(|peer| peer.id.as_str()).collect();
         assert_eq!(ids, ["a", "b"]);
     }

@@ -1,4 +1,4 @@
-//! The hub as an aggregated API server under a real parent, and its TLS connections to other hubs.
+//! Runs the hub as an aggregated API server behind kube-apiserver, with TLS between its replicas.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,42 +22,38 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tunnel::{BoxIo, Connector, TlsConnector};
 
-use crate::peers::{Door, Peers, Roll};
+use crate::peers::{PeerHandler, PeerLeases, Peers};
 use crate::{Config, Error, Hub};
 
-/// Secret of the serving CA.
+/// The Secret that holds the serving CA.
 const SERVING_SECRET: &str = "clusternet-hub-serving";
 
-/// The groups' registrations on the parent.
 const API_SERVICES: [&str; 2] = ["v1alpha1.proxies.clusternet.io", "v1alpha1.shadow"];
 
-/// What a serving hub is told.
+/// The configuration of [`serve`].
 #[derive(Debug, Clone, Default)]
 pub struct ServeConfig {
-    /// The hub itself.
     pub hub: Config,
-    /// Host names and addresses for its certificate, beside those of its Service.
+    /// Host names and addresses for the certificate, in addition to those of the Service.
     pub names: Vec<String>,
-    /// Bounds of the listener.
     pub limits: listen::Limits,
-    /// How it works together with other hubs of the parent; without it, it is alone.
+    /// `None` if there is a single replica.
     pub peers: Option<PeerConfig>,
 }
 
-/// How a hub works together with others.
+/// The configuration for traffic between hub replicas.
 #[derive(Debug, Clone)]
 pub struct PeerConfig {
-    /// Where it listens for them.
     pub listen: SocketAddr,
-    /// The host name or address under which they reach it.
+    /// The host name or address at which other replicas reach this one.
     pub advertise: String,
 }
 
-/// Serves a hub on a listener until shutdown. `client` has the rights of the hub's service account on the parent.
+/// Serves a hub on `listener` until shutdown. `client` has the RBAC permissions of the hub's service account. At
+/// startup it waits for the API server to become reachable.
 ///
 /// # Errors
-/// The configuration cannot be used, or the serving certificate cannot be made. While the parent is away at start it
-/// waits.
+/// Fails if the configuration is invalid or the serving certificate cannot be issued.
 pub async fn serve(
     config: ServeConfig,
     client: Client,
@@ -76,10 +72,10 @@ pub async fn serve(
         names: config.names.into_iter().chain(advertised).collect(),
     };
     let starting = Serving::start(registration, client.clone(), env.clone());
-    let Some(upkeep) = shutdown.run_until_cancelled(starting).await.transpose()? else {
+    let Some(certificates) = shutdown.run_until_cancelled(starting).await.transpose()? else {
         return Ok(());
     };
-    let (authority, certificate) = (upkeep.authority(), upkeep.certificate());
+    let (ca, certificate) = (certificates.authority(), certificates.certificate());
     let hub = Hub::new(client.clone(), env.clone(), hub_config, shutdown.clone());
     let delegated = Delegated::new(delegated::Config {
         groups: hub.groups(),
@@ -87,38 +83,38 @@ pub async fn serve(
         access: Arc::new(crate::reviews(client.clone())),
         env: env.clone(),
     });
-    let peering = match &config.peers {
+    let peer_server = match &config.peers {
         None => None,
         Some(peers) => {
             let address = peers.listen;
             let listener = listen::bind(address)
                 .await
                 .map_err(|source| Error::Peers { address, source })?;
-            // Port 0 is whichever was free.
+            // The configured port may be 0.
             let port = listener
                 .local_addr()
                 .map_err(|source| Error::Peers { address, source })?
                 .port();
-            let roll = Roll::start(client.clone(), peers.advertise.clone(), port, env.clone());
-            let roll = Arc::new(roll);
-            let known = Arc::clone(&roll);
-            hub.ask_peers(Peers::new(
-                move || known.others(),
-                Arc::new(ToPeers::new(authority, env.clone())?),
+            let leases = PeerLeases::start(client.clone(), peers.advertise.clone(), port, env.clone());
+            let leases = Arc::new(leases);
+            let peer_leases = Arc::clone(&leases);
+            hub.set_peers(Peers::new(
+                move || peer_leases.peers(),
+                Arc::new(PeerConnector::new(ca, env.clone())?),
             ));
-            Some(Peering {
+            Some(PeerServer {
                 listener,
-                tls: for_peers(authority, Arc::clone(&certificate))?,
-                door: Arc::new(Door(hub.registry().clone())),
+                tls: peer_server_config(ca, Arc::clone(&certificate))?,
+                handler: Arc::new(PeerHandler(hub.registry().clone())),
                 limits: config.limits,
-                roll,
+                leases,
             })
         }
     };
-    let metered = hub.clone();
+    let metrics_hub = hub.clone();
     delegated
         .metrics()
-        .hook(move |text| text.push_str(&metered.metrics()));
+        .hook(move |text| text.push_str(&metrics_hub.metrics()));
     let serving = listen::serve(
         listener,
         server_config(certificate, &[])?,
@@ -126,50 +122,50 @@ pub async fn serve(
         config.limits,
         shutdown.clone(),
     );
-    let peering = async move {
-        if let Some(peering) = peering {
-            peering.run(shutdown).await;
+    let peer_server = async move {
+        if let Some(peer_server) = peer_server {
+            peer_server.run(shutdown).await;
         }
     };
     tokio::select! {
         biased;
-        ((), ()) = async { tokio::join!(serving, peering) } => {}
-        () = upkeep.run(delegated) => {}
+        ((), ()) = async { tokio::join!(serving, peer_server) } => {}
+        () = certificates.run(delegated) => {}
     }
     hub.close();
     Ok(())
 }
 
-/// What is run for other hubs.
-struct Peering {
+/// The listener and Lease that serve other replicas.
+struct PeerServer {
     listener: TcpListener,
     tls: Arc<ServerConfig>,
-    door: Arc<Door>,
+    handler: Arc<PeerHandler>,
     limits: listen::Limits,
-    roll: Arc<Roll>,
+    leases: Arc<PeerLeases>,
 }
 
-impl Peering {
+impl PeerServer {
     async fn run(self, shutdown: CancellationToken) {
         let Self {
             listener,
             tls,
-            door,
+            handler,
             limits,
-            roll,
+            leases,
         } = self;
-        let serving = listen::serve(listener, tls, door, limits, shutdown.clone());
-        tokio::join!(serving, roll.keep(shutdown.cancelled()));
+        let serving = listen::serve(listener, tls, handler, limits, shutdown.clone());
+        tokio::join!(serving, leases.run(shutdown.cancelled()));
     }
 }
 
-/// TLS for other hubs: who shows no certificate of the hubs' authority gets no connection.
-fn for_peers(
-    authority: &Authority,
+/// Returns a TLS configuration that requires a client certificate from the hub's CA.
+fn peer_server_config(
+    ca: &Authority,
     certificate: Arc<ServingCertificate>,
 ) -> Result<Arc<ServerConfig>, PkiError> {
     let mut roots = RootCertStore::empty();
-    for trusted in CertificateDer::pem_slice_iter(authority.certificate_pem().as_bytes()).flatten() {
+    for trusted in CertificateDer::pem_slice_iter(ca.certificate_pem().as_bytes()).flatten() {
         roots.add(trusted)?;
     }
     let provider = pki::provider();
@@ -187,26 +183,26 @@ fn for_peers(
     Ok(Arc::new(config))
 }
 
-/// Reaches other hubs, each time with a certificate made for that.
-struct ToPeers {
-    authority: Authority,
+/// Dials other replicas, issuing a new client certificate for each connection.
+struct PeerConnector {
+    ca: Authority,
     env: Env,
 }
 
-impl ToPeers {
-    fn new(authority: &Authority, env: Env) -> Result<Self, PkiError> {
-        let authority = Authority::from_pem(authority.certificate_pem(), authority.key_pem().expose())?;
-        Ok(Self { authority, env })
+impl PeerConnector {
+    fn new(ca: &Authority, env: Env) -> Result<Self, PkiError> {
+        let ca = Authority::from_pem(ca.certificate_pem(), ca.key_pem().expose())?;
+        Ok(Self { ca, env })
     }
 
     fn config(&self) -> Result<ClientConfig, PkiError> {
         let lifetime = SignedDuration::from_hours(1);
-        let identity = self.authority.issue_client(HUB, &[], lifetime, &self.env)?;
-        pki::client_config(self.authority.certificate_pem(), Some(&identity))
+        let identity = self.ca.issue_client(HUB, &[], lifetime, &self.env)?;
+        pki::client_config(self.ca.certificate_pem(), Some(&identity))
     }
 }
 
-impl Connector for ToPeers {
+impl Connector for PeerConnector {
     fn connect(&self, host: &str, port: u16, tls: bool) -> BoxFuture<'static, io::Result<BoxIo>> {
         let config = self.config().map_err(io::Error::other);
         let host = host.to_owned();
@@ -223,11 +219,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_hubs_of_one_authority_talk_to_each_other() {
+    async fn accepts_only_peers_from_the_same_ca() {
         let env = Env::system();
-        let ours = Authority::create(HUB, env.now(), &env).unwrap();
-        let theirs = Authority::create(HUB, env.now(), &env).unwrap();
-        let identity = ours.issue_server(
+        let hub_ca = Authority::create(HUB, env.now(), &env).unwrap();
+        let other_ca = Authority::create(HUB, env.now(), &env).unwrap();
+        let identity = hub_ca.issue_server(
             HUB,
             &["localhost".to_owned()],
             SignedDuration::from_hours(1),
@@ -246,13 +242,13 @@ mod tests {
         );
         tokio::spawn(listen::serve(
             listener,
-            for_peers(&ours, certificate).unwrap(),
-            Arc::new(Door(hub.registry().clone())),
+            peer_server_config(&hub_ca, certificate).unwrap(),
+            Arc::new(PeerHandler(hub.registry().clone())),
             listen::Limits::default(),
             CancellationToken::new(),
         ));
-        let ask = async |config: ClientConfig| {
-            // With TLS 1.3 a client learns that it is refused when it reads.
+        let request_with = async |config: ClientConfig| {
+            // With TLS 1.3, a client sees the rejection only when it reads.
             let connector = TlsConnector::new(Arc::new(config));
             let stream = connector.connect("localhost", port, true).await?;
             let stream = hyper_util::rt::TokioIo::new(stream);
@@ -269,20 +265,29 @@ mod tests {
                 .map_err(io::Error::other)?;
             Ok::<_, io::Error>(response.status())
         };
-        let shown = |authority: &Authority| {
+        let config_from = |ca: &Authority| {
             let lifetime = SignedDuration::from_hours(1);
-            let identity = authority.issue_client(HUB, &[], lifetime, &env).unwrap();
-            pki::client_config(ours.certificate_pem(), Some(&identity)).unwrap()
+            let identity = ca.issue_client(HUB, &[], lifetime, &env).unwrap();
+            pki::client_config(hub_ca.certificate_pem(), Some(&identity)).unwrap()
         };
-        let peer = ToPeers::new(&ours, env.clone()).unwrap().config().unwrap();
+        let peer = PeerConnector::new(&hub_ca, env.clone())
+            .unwrap()
+            .config()
+            .unwrap();
         assert_eq!(
-            ask(peer).await.unwrap(),
+            request_with(peer).await.unwrap(),
             http::StatusCode::BAD_REQUEST,
             "it came to the door"
         );
-        assert!(ask(shown(&theirs)).await.is_err(), "of another authority");
-        let bare = pki::client_config(ours.certificate_pem(), None).unwrap();
-        assert!(ask(bare).await.is_err(), "without a certificate");
-        assert!(ask(shown(&ours)).await.is_ok(), "the refused have done no harm");
+        assert!(
+            request_with(config_from(&other_ca)).await.is_err(),
+            "of another authority"
+        );
+        let anonymous = pki::client_config(hub_ca.certificate_pem(), None).unwrap();
+        assert!(request_with(anonymous).await.is_err(), "without a certificate");
+        assert!(
+            request_with(config_from(&hub_ca)).await.is_ok(),
+            "the refused have done no harm"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What the proxy knows of clusters: their ManagedCluster, and the CA of their API server.
+//! The proxy's view of clusters: their ManagedClusters and their API servers' CAs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,25 +17,22 @@ use tokio::time::Instant;
 
 use crate::respond;
 
-/// How long a CA is used before the Secret is read again.
-const CA_FRESH: Duration = Duration::from_secs(30);
+const CA_TTL: Duration = Duration::from_secs(30);
 
 /// How long a request waits for the first list of clusters.
-const READY_DEADLINE: Duration = Duration::from_secs(10);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// CAs that are kept.
 const MAX_CAS: usize = 4_096;
 
-/// CA bundles by namespace, with when they were read.
-type Cas = BTreeMap<String, (Instant, Arc<[u8]>)>;
+/// CA bundles by namespace, with the time each was fetched.
+type CaCache = BTreeMap<String, (Instant, Arc<[u8]>)>;
 
-/// The clusters of the fleet.
 pub(crate) struct Clusters {
     client: Client,
     cache: Cache,
-    /// Those that were made for clusters.
+    /// The cluster namespaces.
     namespaces: Cache,
-    cas: Mutex<Cas>,
+    cas: Mutex<CaCache>,
 }
 
 impl Clusters {
@@ -44,37 +41,37 @@ impl Clusters {
             project,
             ..CacheOptions::default()
         };
-        let dedicated = CacheOptions {
+        let namespace_options = CacheOptions {
             project: project_namespace,
             ..CacheOptions::labels(format!("{}={}", labels::CREATED_BY, labels::CREATED_BY_AGENT))
         };
         Self {
             cache: Cache::start(client.clone(), MANAGED_CLUSTERS, options),
-            namespaces: Cache::start(client.clone(), NAMESPACES, dedicated),
+            namespaces: Cache::start(client.clone(), NAMESPACES, namespace_options),
             client,
             cas: Mutex::default(),
         }
     }
 
-    /// The ManagedCluster with an id.
+    /// Returns the ManagedCluster with the given cluster ID.
     pub(crate) async fn find(&self, id: &str) -> Result<Option<Arc<Value>>, ApiError> {
         let ready = async { tokio::join!(self.cache.ready(), self.namespaces.ready()) };
-        tokio::time::timeout(READY_DEADLINE, ready).await.map_err(|_| {
+        tokio::time::timeout(SYNC_TIMEOUT, ready).await.map_err(|_| {
             ApiError::new(
                 Reason::ServiceUnavailable,
                 "the hub's caches of clusters and namespaces have not synced yet",
             )
         })?;
-        Ok(pick(&self.namespaces.list(), id, |namespace| {
+        Ok(find_trusted(&self.namespaces.list(), id, |namespace| {
             self.cache.list_namespace(namespace)
         }))
     }
 
-    /// The CA bundle (PEM) of a cluster's API server, as its agent published it.
+    /// Returns the PEM CA bundle that a cluster's agent published for its API server.
     pub(crate) async fn ca(&self, cluster: &Value) -> Result<Arc<[u8]>, ApiError> {
         let namespace = cluster["metadata"]["namespace"].as_str().unwrap_or_default();
-        if let Some((at, ca)) = self.cas().get(namespace)
-            && at.elapsed() < CA_FRESH
+        if let Some((fetched_at, ca)) = self.cas().get(namespace)
+            && fetched_at.elapsed() < CA_TTL
         {
             return Ok(Arc::clone(ca));
         }
@@ -102,17 +99,17 @@ impl Clusters {
         Ok(ca)
     }
 
-    fn cas(&self) -> std::sync::MutexGuard<'_, Cas> {
+    fn cas(&self) -> std::sync::MutexGuard<'_, CaCache> {
         self.cas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The ManagedCluster in the namespace that was made for the cluster with an id; what a child says in another is not
-/// believed. Of several such namespaces the oldest counts, as for registration.
-fn pick(
+/// Returns the ManagedCluster in the cluster namespace of `id`. A member's claim to that ID in another namespace is not
+/// trusted. If several namespaces have the ID, the oldest wins, as in registration.
+fn find_trusted(
     namespaces: &[Arc<Value>],
     id: &str,
-    clusters_of: impl Fn(&str) -> Vec<Arc<Value>>,
+    clusters_in: impl Fn(&str) -> Vec<Arc<Value>>,
 ) -> Option<Arc<Value>> {
     let age = |namespace: &&Arc<Value>| {
         (
@@ -121,13 +118,13 @@ fn pick(
             meta::name(namespace).to_owned(),
         )
     };
-    let made_for = |namespace: &&Arc<Value>| meta::label(namespace, labels::CLUSTER_ID) == Some(id);
-    let home = namespaces.iter().filter(made_for).min_by_key(age)?;
-    let mut clusters = clusters_of(meta::name(home)).into_iter();
-    clusters.find(|cluster| trusted_id(cluster, Some(home)).is_some())
+    let has_id = |namespace: &&Arc<Value>| meta::label(namespace, labels::CLUSTER_ID) == Some(id);
+    let cluster_namespace = namespaces.iter().filter(has_id).min_by_key(age)?;
+    let mut clusters = clusters_in(meta::name(cluster_namespace)).into_iter();
+    clusters.find(|cluster| trusted_id(cluster, Some(cluster_namespace)).is_some())
 }
 
-/// What the proxy reads of a namespace.
+/// Keeps only the namespace fields that the proxy reads.
 fn project_namespace(namespace: Value) -> Value {
     let metadata = &namespace["metadata"];
     json!({"metadata": {
@@ -136,7 +133,7 @@ fn project_namespace(namespace: Value) -> Value {
     }})
 }
 
-/// What the proxy reads of a ManagedCluster.
+/// Keeps only the ManagedCluster fields that the proxy reads.
 fn project(cluster: Value) -> Value {
     json!({
         "metadata": {
@@ -153,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_cannot_pass_for_another() {
+    fn member_cannot_impersonate_another() {
         let namespace = |name: &str, id: &str, created: &str| {
             Arc::new(project_namespace(json!({"metadata": {"name": name,
                 "labels": {labels::CLUSTER_ID: id}, "creationTimestamp": created}})))
@@ -167,27 +164,27 @@ mod tests {
             namespace("bbb", "b", "2026-01-02T00:00:00Z"),
             namespace("late", "b", "2026-01-03T00:00:00Z"),
         ];
-        let found = |clusters: &[Arc<Value>], id: &str| {
-            let of = |namespace: &str| {
-                let here = clusters
+        let find = |clusters: &[Arc<Value>], id: &str| {
+            let clusters_in = |namespace: &str| {
+                let matching = clusters
                     .iter()
                     .filter(|cluster| meta::namespace(cluster) == namespace);
-                here.cloned().collect()
+                matching.cloned().collect()
             };
-            pick(&namespaces, id, of).map(|cluster| meta::namespace(&cluster).to_owned())
+            find_trusted(&namespaces, id, clusters_in).map(|cluster| meta::namespace(&cluster).to_owned())
         };
         let honest = [cluster("aaa", "a"), cluster("bbb", "b"), cluster("late", "b")];
-        let posing = [cluster("aaa", "b"), cluster("bbb", "b")];
-        let nobody = [cluster("aaa", "b"), cluster("elsewhere", "b")];
+        let spoofed = [cluster("aaa", "b"), cluster("bbb", "b")];
+        let unmatched = [cluster("aaa", "b"), cluster("elsewhere", "b")];
         for (clusters, id, expected) in [
             (&honest[..], "a", Some("aaa")),
             (&honest, "b", Some("bbb")),
-            (&posing, "a", None),
-            (&posing, "b", Some("bbb")),
-            (&nobody, "b", None),
+            (&spoofed, "a", None),
+            (&spoofed, "b", Some("bbb")),
+            (&unmatched, "b", None),
             (&honest, "c", None),
         ] {
-            assert_eq!(found(clusters, id).as_deref(), expected, "{clusters:?} {id}");
+            assert_eq!(find(clusters, id).as_deref(), expected, "{clusters:?} {id}");
         }
     }
 }

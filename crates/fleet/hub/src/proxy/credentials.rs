@@ -1,4 +1,4 @@
-//! What a caller hands over for the cluster, in the extras of the identity it impersonates.
+//! Member cluster credentials, which a caller passes in its impersonation extras.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,12 +23,11 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// What a request presents to the cluster.
+/// The credentials that a request presents to the cluster.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
-    /// For TLS.
     pub(crate) identity: Option<Identity>,
-    /// The authorization, and headers that are passed on with their prefix removed.
+    /// The `Authorization` header and the other extras, with their prefix removed.
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
 }
 
@@ -39,12 +38,12 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads extras, whatever the case of their keys (servers lower them; Clusternet forgets that for the last kind):
-    /// `clusternet-token`, `clusternet-certificate` with `clusternet-privatekey`, and any other `clusternet-NAME`,
-    /// which becomes the header `NAME`.
+    /// Parses `clusternet-token`, `clusternet-certificate` with `clusternet-privatekey`, and any other
+    /// `clusternet-NAME`, which becomes the header `NAME`. Keys are case-insensitive, because API servers lowercase
+    /// them (Clusternet overlooks this for `clusternet-NAME`).
     ///
     /// # Errors
-    /// 400 for what cannot be used.
+    /// 400 for an invalid extra.
     pub(crate) fn from_extra(extra: &BTreeMap<String, Vec<String>>) -> Result<Self, ApiError> {
         let mut credentials = Self::default();
         let (mut certificate, mut key) = (None, None);
@@ -117,7 +116,7 @@ fn decode(name: &str, text: &str) -> Result<Vec<u8>, ApiError> {
 mod tests {
     use super::*;
 
-    fn read(pairs: &[(&str, &[&str])]) -> Result<Credentials, ApiError> {
+    fn parse(pairs: &[(&str, &[&str])]) -> Result<Credentials, ApiError> {
         let extra = pairs
             .iter()
             .map(|(key, values)| {
@@ -138,23 +137,23 @@ mod tests {
     }
 
     #[test]
-    fn a_token_becomes_the_authorization() {
+    fn token_becomes_authorization_header() {
         for key in ["clusternet-token", "Clusternet-Token"] {
             assert_eq!(
-                headers(&read(&[(key, &["abc"])]).unwrap()),
+                headers(&parse(&[(key, &["abc"])]).unwrap()),
                 ["authorization: Bearer abc"]
             );
         }
         assert_eq!(
-            headers(&read(&[("scopes", &["x"])]).unwrap()),
+            headers(&parse(&[("scopes", &["x"])]).unwrap()),
             Vec::<String>::new()
         );
     }
 
-    /// clusternet#488: Clusternet compares these with their case and never passes them on.
+    /// Clusternet compares these keys case-sensitively, so it never forwards them.
     #[test]
-    fn other_extras_are_passed_on_without_their_prefix() {
-        let credentials = read(&[
+    fn forwards_other_extras_without_prefix() {
+        let credentials = parse(&[
             ("clusternet-impersonate-group", &["a", "b"]),
             ("Clusternet-Impersonate-User", &["jane"]),
         ]);
@@ -169,13 +168,13 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_needs_its_key_and_both_base64() {
-        let identity = read(&[
+    fn requires_base64_certificate_and_key() {
+        let identity = parse(&[
             ("clusternet-certificate", &["QQ=="]),
             ("clusternet-privatekey", &["Qg=="]),
         ]);
         assert_eq!(identity.unwrap().identity.unwrap().key, b"B");
-        for bad in [
+        for invalid in [
             &[("clusternet-certificate", &["QQ=="] as &[&str])] as &[(&str, &[&str])],
             &[("clusternet-privatekey", &["QQ=="])],
             &[
@@ -187,7 +186,7 @@ mod tests {
             &[("clusternet-transfer-encoding", &["chunked"])],
             &[("clusternet-host", &["a"])],
         ] {
-            assert_eq!(read(bad).unwrap_err().code, 400, "{bad:?}");
+            assert_eq!(parse(invalid).unwrap_err().code, 400, "{invalid:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One request through a tunnel.
+//! Forwards one request through a tunnel.
 
 use std::io;
 use std::pin::Pin;
@@ -28,31 +28,31 @@ use crate::peers::Peers;
 use crate::respond;
 
 /// How long dialing and the TLS handshake may take together.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a waiting connection may take to be ready for a request.
-const READY_DEADLINE: Duration = Duration::from_millis(100);
+/// How long an idle connection may take to become ready for a request.
+const READY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The ways into clusters.
+/// The sources of connections into clusters.
 #[derive(Clone, Copy)]
-pub(crate) struct Ways<'a> {
+pub(crate) struct Transport<'a> {
     pub(crate) registry: &'a Registry,
-    /// Other hubs, which may have a tunnel that this one has not.
+    /// Other hub replicas, which may hold a tunnel that this one lacks.
     pub(crate) peers: Option<&'a Peers>,
     pub(crate) pool: &'a Arc<Pool>,
 }
 
-/// What one request needs.
-pub(crate) struct Call<'a> {
+/// The destination and credentials of one request.
+pub(crate) struct ProxyRequest<'a> {
     pub(crate) cluster_id: &'a str,
     pub(crate) destination: &'a Destination,
     pub(crate) credentials: &'a Credentials,
-    /// The CA that the destination is verified by; there if it speaks TLS.
+    /// The CA that verifies the destination. Set only for TLS.
     pub(crate) ca: Option<Arc<[u8]>>,
 }
 
-impl Call<'_> {
-    fn failed(&self, what: &str, error: &dyn std::error::Error) -> ApiError {
+impl ProxyRequest<'_> {
+    fn gateway_error(&self, what: &str, error: &dyn std::error::Error) -> ApiError {
         let Self {
             cluster_id,
             destination,
@@ -66,7 +66,7 @@ impl Call<'_> {
     }
 }
 
-/// The innermost error's text: what the agent or the server said.
+/// Returns the innermost error's message, which comes from the agent or the server.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
@@ -75,62 +75,69 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-/// Sends a request into a cluster and gives the answer, both streaming; an upgrade is carried as bytes.
+/// Sends a request into a cluster, streaming both bodies. An upgraded connection is relayed as raw bytes.
 pub(crate) async fn forward(
-    ways: Ways<'_>,
-    call: &Call<'_>,
+    transport: Transport<'_>,
+    proxied: &ProxyRequest<'_>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrading = relay::upgrade(request.headers()).is_some();
     let caller = upgrading.then(|| hyper::upgrade::on(&mut request));
-    let request = prepare(call, request)?;
+    let request = prepare(proxied, request)?;
     let key = Key {
-        cluster_id: call.cluster_id.to_owned(),
-        tls: call.destination.tls,
-        address: call.destination.address(),
-        ca: call.ca.clone(),
-        identity: call.credentials.identity.clone(),
+        cluster_id: proxied.cluster_id.to_owned(),
+        tls: proxied.destination.tls,
+        address: proxied.destination.address(),
+        ca: proxied.ca.clone(),
+        identity: proxied.credentials.identity.clone(),
     };
-    let (response, sender) = send(ways, call, &key, request).await?;
-    // A client that follows would send its credentials for the hub and the cluster wherever the cluster says.
+    let (response, sender) = send(transport, proxied, &key, request).await?;
+    // A client that followed the redirect would send its hub and cluster credentials to a host of the cluster's
+    // choice.
     if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
         return Err(respond::bad_gateway(format!(
             "cluster {:?}: {} attempted to redirect this request, which is not permitted",
-            call.cluster_id,
-            call.destination.address()
+            proxied.cluster_id,
+            proxied.destination.address()
         )));
     }
-    Ok(answer(response, sender, caller, Arc::clone(ways.pool), key))
+    Ok(into_response(
+        response,
+        sender,
+        caller,
+        Arc::clone(transport.pool),
+        key,
+    ))
 }
 
-/// Makes the caller's request one to the cluster.
-fn prepare(call: &Call<'_>, request: Request<Body>) -> Result<Request<Body>, ApiError> {
+/// Rewrites the caller's request for the cluster.
+fn prepare(proxied: &ProxyRequest<'_>, request: Request<Body>) -> Result<Request<Body>, ApiError> {
     let (mut parts, body) = request.into_parts();
     parts.version = Version::HTTP_11;
     parts.extensions.clear();
-    let path = PathAndQuery::try_from(call.destination.path_and_query.as_str())
+    let path = PathAndQuery::try_from(proxied.destination.path_and_query.as_str())
         .map_err(|error| ApiError::bad_request(format!("cannot forward the path: {error}")))?;
     parts.uri = Uri::from(path);
     relay::for_backend(&mut parts.headers, &["clusternet-"]);
-    let host = HeaderValue::try_from(call.destination.authority.as_str())
+    let host = HeaderValue::try_from(proxied.destination.authority.as_str())
         .map_err(|_| ApiError::bad_request("cannot forward the host"))?;
     parts.headers.insert(HOST, host);
-    for (name, value) in &call.credentials.headers {
+    for (name, value) in &proxied.credentials.headers {
         parts.headers.append(name.clone(), value.clone());
     }
     Ok(Request::from_parts(parts, body))
 }
 
-/// Sends on a waiting connection, or on a new one if there is none (or it was closed before the request left).
+/// Sends on an idle connection, or on a new one if there is none or it closed before the request was written.
 async fn send(
-    ways: Ways<'_>,
-    call: &Call<'_>,
+    transport: Transport<'_>,
+    proxied: &ProxyRequest<'_>,
     key: &Key,
     mut request: Request<Body>,
 ) -> Result<(Response<Incoming>, SendRequest<Body>), ApiError> {
-    while let Some(mut sender) = ways.pool.take(key) {
-        // Just answered connections take a moment; one whose request was not read to its end never gets ready.
-        match tokio::time::timeout(READY_DEADLINE, sender.ready()).await {
+    while let Some(mut sender) = transport.pool.take(key) {
+        // A connection that just responded takes a moment. One whose request was not fully read never becomes ready.
+        match tokio::time::timeout(READY_TIMEOUT, sender.ready()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => continue,
         }
@@ -138,66 +145,79 @@ async fn send(
             Ok(response) => return Ok((response, sender)),
             Err(mut error) => match error.take_message() {
                 Some(unsent) => request = unsent,
-                None => return Err(call.failed("no response from", error.error())),
+                None => return Err(proxied.gateway_error("no response from", error.error())),
             },
         }
     }
-    let mut sender = match tokio::time::timeout(CONNECT_DEADLINE, connect(ways, call)).await {
+    let mut sender = match tokio::time::timeout(CONNECT_TIMEOUT, connect(transport, proxied)).await {
         Ok(sender) => sender?,
-        Err(_) => return Err(call.failed("cannot connect to", &io::Error::from(io::ErrorKind::TimedOut))),
+        Err(_) => {
+            return Err(proxied.gateway_error("cannot connect to", &io::Error::from(io::ErrorKind::TimedOut)));
+        }
     };
     let response = sender
         .send_request(request)
         .await
-        .map_err(|error| call.failed("no response from", &error))?;
+        .map_err(|error| proxied.gateway_error("no response from", &error))?;
     Ok((response, sender))
 }
 
-async fn connect(ways: Ways<'_>, call: &Call<'_>) -> Result<SendRequest<Body>, ApiError> {
-    let address = call.destination.address();
-    let stream: BoxIo = match (ways.registry.dial(call.cluster_id, "tcp", &address), ways.peers) {
+async fn connect(
+    transport: Transport<'_>,
+    proxied: &ProxyRequest<'_>,
+) -> Result<SendRequest<Body>, ApiError> {
+    let address = proxied.destination.address();
+    let stream: BoxIo = match (
+        transport.registry.dial(proxied.cluster_id, "tcp", &address),
+        transport.peers,
+    ) {
         (Ok(stream), _) => Box::new(stream),
-        (Err(DialFailure::Session { source, .. }), _) => return Err(call.failed("cannot reach", &source)),
-        (Err(DialFailure::NotConnected { .. }), None) => return Err(super::not_connected(call.cluster_id)),
-        (Err(DialFailure::NotConnected { .. }), Some(peers)) => {
-            peers
-                .dial(call.cluster_id, &address)
-                .await
-                .ok_or_else(|| super::not_connected(call.cluster_id))?
+        (Err(DialFailure::Session { source, .. }), _) => {
+            return Err(proxied.gateway_error("cannot reach", &source));
         }
+        (Err(DialFailure::NotConnected { .. }), None) => {
+            return Err(super::not_connected(proxied.cluster_id));
+        }
+        (Err(DialFailure::NotConnected { .. }), Some(peers)) => peers
+            .dial(proxied.cluster_id, &address)
+            .await
+            .ok_or_else(|| super::not_connected(proxied.cluster_id))?,
     };
-    match &call.ca {
-        None => handshake(call, stream).await,
+    match &proxied.ca {
+        None => handshake(proxied, stream).await,
         Some(ca) => {
-            let config = ways.pool.tls.get(ca, call.credentials.identity.as_ref())?;
-            let stream = secure(call, config, stream).await?;
-            handshake(call, stream).await
+            let config = transport
+                .pool
+                .tls
+                .get(ca, proxied.credentials.identity.as_ref())?;
+            let stream = connect_tls(proxied, config, stream).await?;
+            handshake(proxied, stream).await
         }
     }
 }
 
-async fn secure(
-    call: &Call<'_>,
+async fn connect_tls(
+    proxied: &ProxyRequest<'_>,
     config: Arc<rustls::ClientConfig>,
     stream: BoxIo,
 ) -> Result<tokio_rustls::client::TlsStream<BoxIo>, ApiError> {
-    let name = ServerName::try_from(call.destination.host.clone()).map_err(|_| {
-        ApiError::bad_request(format!("{:?} is not a valid host name", call.destination.host))
+    let name = ServerName::try_from(proxied.destination.host.clone()).map_err(|_| {
+        ApiError::bad_request(format!("{:?} is not a valid host name", proxied.destination.host))
     })?;
     tokio_rustls::TlsConnector::from(config)
         .connect(name, stream)
         .await
-        .map_err(|error| call.failed("no verified TLS connection to", &error))
+        .map_err(|error| proxied.gateway_error("no verified TLS connection to", &error))
 }
 
-async fn handshake<S>(call: &Call<'_>, stream: S) -> Result<SendRequest<Body>, ApiError>
+async fn handshake<S>(proxied: &ProxyRequest<'_>, stream: S) -> Result<SendRequest<Body>, ApiError>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (sender, connection) = http1::handshake(TokioIo::new(stream))
         .await
-        .map_err(|error| call.failed("no HTTP with", &error))?;
-    let cluster_id = call.cluster_id.to_owned();
+        .map_err(|error| proxied.gateway_error("no HTTP with", &error))?;
+    let cluster_id = proxied.cluster_id.to_owned();
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(cluster = cluster_id, %error, "proxied connection failed");
@@ -206,7 +226,7 @@ where
     Ok(sender)
 }
 
-fn answer(
+fn into_response(
     mut response: Response<Incoming>,
     sender: SendRequest<Body>,
     caller: Option<OnUpgrade>,
@@ -225,28 +245,28 @@ fn answer(
     if switching {
         return Response::from_parts(parts, Body::empty());
     }
-    let body = Streaming {
+    let body = PooledBody {
         body,
-        done: Some((pool, key, sender)),
+        connection: Some((pool, key, sender)),
     };
     Response::from_parts(parts, Body::new(body))
 }
 
-/// An answer's body; at its end the connection waits in the pool for the next request. Dropped earlier, it closes.
-struct Streaming {
+/// A response body that returns its connection to the pool when fully read. Dropping it earlier closes the connection.
+struct PooledBody {
     body: Incoming,
-    done: Option<(Arc<Pool>, Key, SendRequest<Body>)>,
+    connection: Option<(Arc<Pool>, Key, SendRequest<Body>)>,
 }
 
-impl Streaming {
-    fn finish(&mut self) {
-        if let Some((pool, key, sender)) = self.done.take() {
+impl PooledBody {
+    fn release(&mut self) {
+        if let Some((pool, key, sender)) = self.connection.take() {
             pool.put(key, sender);
         }
     }
 }
 
-impl http_body::Body for Streaming {
+impl http_body::Body for PooledBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -256,10 +276,10 @@ impl http_body::Body for Streaming {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         match &frame {
-            None => self.finish(),
-            Some(Ok(_)) if http_body::Body::is_end_stream(&self.body) => self.finish(),
+            None => self.release(),
+            Some(Ok(_)) if http_body::Body::is_end_stream(&self.body) => self.release(),
             Some(Ok(_)) => {}
-            Some(Err(_)) => self.done = None,
+            Some(Err(_)) => self.connection = None,
         }
         Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
     }
@@ -273,10 +293,10 @@ impl http_body::Body for Streaming {
     }
 }
 
-impl Drop for Streaming {
+impl Drop for PooledBody {
     fn drop(&mut self) {
         if http_body::Body::is_end_stream(&self.body) {
-            self.finish();
+            self.release();
         }
     }
 }

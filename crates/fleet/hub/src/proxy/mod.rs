@@ -1,11 +1,12 @@
-//! `proxies.clusternet.io/v1alpha1`: the tunnels' end, and requests through them.
+//! `proxies.clusternet.io/v1alpha1`: accepts tunnels and proxies requests through them.
 //!
-//! - `GET sockets/{id}` with a WebSocket upgrade is an agent's tunnel; who may open it is RBAC on `sockets` by name.
-//! - `sockets/{id}/proxy/direct/…`, `…/proxy/http/{host[:port]}/…` and `…/proxy/https/{host[:port]}/…` carry a request
-//!   into the cluster. Whose authority it has there is in the child credential that the caller hands over as
-//!   impersonation extras ([`credentials`]); nothing of the caller's own credential goes along.
-//! - `GET sockets/{id}/payloads/{digest}?description=NAME` is what a Description of the cluster refers to.
-//! - `GET sockets/{id}/demand` is what the Subscriptions want in the cluster ([`deployer::demand`]).
+//! - `GET sockets/{id}` with a WebSocket upgrade opens an agent's tunnel. RBAC on `sockets` authorizes it by name.
+//! - `sockets/{id}/proxy/direct/…`, `…/proxy/http/{host[:port]}/…` and `…/proxy/https/{host[:port]}/…` forward a
+//!   request into the cluster. It authenticates with the member credential in the caller's impersonation extras
+//!   ([`credentials`]). The caller's own credential is never forwarded.
+//! - `GET sockets/{id}/payloads/{digest}?description=NAME` returns a payload that one of the cluster's Descriptions
+//!   references.
+//! - `GET sockets/{id}/demand` returns the objects that Subscriptions require in the cluster ([`deployer::demand`]).
 //! - `templates/{name}/proxy/…` is the [templates endpoint](crate::shadow::endpoint_path).
 
 mod clusters;
@@ -40,12 +41,11 @@ use crate::respond;
 use crate::shadow::{ENDPOINT, Shadow};
 
 /// How long an agent's HTTP connection may take to become a WebSocket.
-const UPGRADE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(5);
+const UPGRADE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The longest cluster id that is looked at.
-const MAX_ID: usize = 253;
+const MAX_ID_LEN: usize = 253;
 
-/// The handler of the group.
+/// The handler of `proxies.clusternet.io`.
 pub struct Proxy {
     config: Arc<Config>,
     registry: Registry,
@@ -79,14 +79,14 @@ impl Proxy {
         }
     }
 
-    /// Asks other hubs for clusters whose tunnels do not end here. Once; later calls change nothing.
-    pub(crate) fn ask_peers(&self, peers: Peers) {
+    /// Sets the replicas to try for clusters with no local tunnel. Later calls have no effect.
+    pub(crate) fn set_peers(&self, peers: Peers) {
         if self.peers.set(peers).is_err() {
             tracing::debug!("the peers are known already");
         }
     }
 
-    async fn answer(
+    async fn dispatch(
         &self,
         info: RequestInfo,
         user: UserInfo,
@@ -126,19 +126,19 @@ impl Proxy {
                 _ => Err(ApiError::bad_request("the cluster id is empty")),
             };
         }
-        if id.len() > MAX_ID {
+        if id.len() > MAX_ID_LEN {
             return Err(ApiError::bad_request(format!(
-                "the cluster id is longer than {MAX_ID} bytes"
+                "the cluster id is longer than {MAX_ID_LEN} bytes"
             )));
         }
         match info.subresource.as_str() {
             "" if request.method() != Method::GET => Err(rest::error::no_such_verb()),
-            "" if tunnel::is_upgrade(request.headers()) => self.take_tunnel(id, request),
+            "" if tunnel::is_upgrade(request.headers()) => self.accept_tunnel(id, request),
             "" => self.get(id).await,
             "proxy" => match self.forward(id, user, request).await {
-                // Whatever is missing besides, and however many hubs there are.
+                // A missing tunnel takes precedence over other errors, regardless of the number of replicas.
                 Err(_) if !self.is_connected(id).await => Err(not_connected(id)),
-                answer => answer,
+                result => result,
             },
             other => Err(ApiError::not_found(
                 api::proxies::GROUP,
@@ -148,9 +148,9 @@ impl Proxy {
         }
     }
 
-    /// Every failure is a 503: after a 403 or 404 an agent would delete without the answer.
+    /// Fails only with 503, because after a 403 or 404 an agent would delete objects without this check.
     async fn demand(&self, id: &str) -> Result<Response<Body>, ApiError> {
-        let unavailable = |why: String| ApiError::new(Reason::ServiceUnavailable, why);
+        let unavailable = |message: String| ApiError::new(Reason::ServiceUnavailable, message);
         let cluster = self.clusters.find(id).await?;
         let cluster = cluster.ok_or_else(|| unavailable(format!("cluster {id:?} has no ManagedCluster")))?;
         let demand = self
@@ -161,8 +161,8 @@ impl Proxy {
         Ok(rest::respond::json(StatusCode::OK, &json!(demand)))
     }
 
-    /// Answers 101 and serves the tunnel on the connection.
-    fn take_tunnel(&self, id: &str, mut request: Request<Body>) -> Result<Response<Body>, ApiError> {
+    /// Responds with 101 and serves the tunnel on the upgraded connection.
+    fn accept_tunnel(&self, id: &str, mut request: Request<Body>) -> Result<Response<Body>, ApiError> {
         let response = tunnel::switch_protocols(request.headers())
             .map_err(|error| ApiError::bad_request(format!("no tunnel for cluster {id:?}: {error}")))?;
         let upgrade = hyper::upgrade::on(&mut request);
@@ -170,7 +170,7 @@ impl Proxy {
         let shutdown = self.shutdown.clone();
         let id = id.to_owned();
         tokio::spawn(async move {
-            let upgraded = match tokio::time::timeout(UPGRADE_DEADLINE, upgrade).await {
+            let upgraded = match tokio::time::timeout(UPGRADE_TIMEOUT, upgrade).await {
                 Ok(Ok(upgraded)) => upgraded,
                 Ok(Err(error)) => return tracing::warn!(cluster = id, %error, "tunnel was not upgraded"),
                 Err(_) => {
@@ -186,13 +186,12 @@ impl Proxy {
         Ok(response.map(|()| Body::empty()))
     }
 
-    /// Whether a cluster has a tunnel to this hub or another.
+    /// Returns whether a cluster has a tunnel to any replica.
     async fn is_connected(&self, id: &str) -> bool {
-        self.registry.is_connected(id) || self.elsewhere().await.contains(id)
+        self.registry.is_connected(id) || self.connected_to_peers().await.contains(id)
     }
 
-    /// The clusters with tunnels to other hubs.
-    async fn elsewhere(&self) -> BTreeSet<String> {
+    async fn connected_to_peers(&self) -> BTreeSet<String> {
         match self.peers.get() {
             Some(peers) => peers.connected().await,
             None => BTreeSet::new(),
@@ -212,9 +211,9 @@ impl Proxy {
     }
 
     async fn list(&self) -> Value {
-        let mut ids = self.elsewhere().await;
-        let here = self.registry.connected().into_iter();
-        ids.extend(here.map(|connected| connected.cluster_id));
+        let mut ids = self.connected_to_peers().await;
+        let local = self.registry.connected().into_iter();
+        ids.extend(local.map(|connected| connected.cluster_id));
         let items: Vec<Value> = ids.iter().map(|id| socket(id)).collect();
         json!({
             "apiVersion": api::proxies::SOCKETS.api_version(), "kind": "SocketList",
@@ -228,18 +227,18 @@ impl Proxy {
         user: UserInfo,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let asked = Target::parse(request.uri())?;
-        let ways = forward::Ways {
+        let target = Target::parse(request.uri())?;
+        let transport = forward::Transport {
             registry: &self.registry,
             peers: self.peers.get(),
             pool: &self.pool,
         };
-        if !self.registry.is_connected(id) && ways.peers.is_none() {
+        if !self.registry.is_connected(id) && transport.peers.is_none() {
             return Err(not_connected(id));
         }
         let credentials = Credentials::from_extra(&user.extra)?;
         let cluster = self.clusters.find(id).await?;
-        let destination = asked.resolve(id, cluster.as_deref())?;
+        let destination = target.resolve(id, cluster.as_deref())?;
         let ca = match (&cluster, destination.tls) {
             (Some(cluster), true) => Some(self.clusters.ca(cluster).await?),
             (None, true) => {
@@ -251,13 +250,13 @@ impl Proxy {
             }
             (_, false) => None,
         };
-        let call = forward::Call {
+        let proxied = forward::ProxyRequest {
             cluster_id: id,
             destination: &destination,
             credentials: &credentials,
             ca,
         };
-        forward::forward(ways, &call, request).await
+        forward::forward(transport, &proxied, request).await
     }
 }
 
@@ -268,7 +267,7 @@ fn socket(id: &str) -> Value {
     })
 }
 
-/// 400, as existing clients expect it.
+/// Returns a 400 error, which existing clients expect.
 pub(crate) fn not_connected(id: &str) -> ApiError {
     ApiError::bad_request(format!(
         "cluster {id:?} is not connected: its agent has no tunnel to any hub replica; check that the agent is running, can \
@@ -277,8 +276,8 @@ pub(crate) fn not_connected(id: &str) -> ApiError {
     .about(api::proxies::GROUP, "sockets", id)
 }
 
-/// Stands in for the [`Proxy`] in a server that listens before its hub runs. From a 404 an agent would conclude that there
-/// is no hub to ask before it deletes.
+/// A placeholder for [`Proxy`] in a server that listens before its hub runs. On a 404 an agent would assume that there
+/// is no hub to consult before it deletes objects.
 #[derive(Debug)]
 pub struct Starting;
 
@@ -341,7 +340,7 @@ impl GroupHandler for Proxy {
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         Box::pin(async move {
-            match self.answer(info, user, request).await {
+            match self.dispatch(info, user, request).await {
                 Ok(response) => response,
                 Err(error) => respond::error(&error),
             }

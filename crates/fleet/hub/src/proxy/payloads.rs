@@ -1,7 +1,7 @@
-//! What a cluster's Descriptions refer to, for the agent of that cluster.
+//! Serves an agent the payloads that its cluster's Descriptions reference.
 //!
-//! Payloads are kept once for all clusters. Which of them a cluster may have is what the Descriptions in the namespace
-//! that was made for it say; that a caller is this cluster is RBAC on `sockets/payloads` by name.
+//! Payloads are stored once for all clusters. A cluster may read only those referenced by the Descriptions in its
+//! cluster namespace. RBAC on `sockets/payloads` checks by name that the caller is that cluster.
 
 use api::apps::DESCRIPTIONS;
 use api::entry::{self, Digest, Entry, Reference};
@@ -15,10 +15,9 @@ use serde_json::Value;
 
 use super::Clusters;
 
-/// The largest payload that is handed out.
-const LARGEST: u64 = 8 << 20;
+const MAX_PAYLOAD_BYTES: u64 = 8 << 20;
 
-/// Answers `GET sockets/{id}/payloads/{digest}?description=NAME`.
+/// Handles `GET sockets/{id}/payloads/{digest}?description=NAME`.
 pub(super) async fn get(
     client: &Client,
     clusters: &Clusters,
@@ -28,7 +27,7 @@ pub(super) async fn get(
 ) -> Result<Response<Body>, ApiError> {
     let digest: Digest = digest
         .parse()
-        .map_err(|why: entry::InvalidDigest| ApiError::bad_request(why.to_string()))?;
+        .map_err(|error: entry::InvalidDigest| ApiError::bad_request(error.to_string()))?;
     let name = description_name(uri)
         .ok_or_else(|| ApiError::bad_request("the query parameter description=NAME is required"))?;
     let cluster = clusters
@@ -41,7 +40,7 @@ pub(super) async fn get(
         .await
         .map_err(extension::from_parent)?
         .ok_or_else(|| ApiError::not_found(DESCRIPTIONS.group.as_ref(), &DESCRIPTIONS.plural, name))?;
-    let reference = reference(&description, &digest)
+    let reference = find_reference(&description, &digest)
         .ok_or_else(|| ApiError::not_found(PAYLOADS.group.as_ref(), &PAYLOADS.plural, &digest.to_string()))?;
     let bytes = read(client, &reference).await?;
     let mut response = Response::new(Body::from(bytes));
@@ -51,19 +50,18 @@ pub(super) async fn get(
     Ok(response)
 }
 
-/// The Description that a query names. Names need no percent-encoding.
+/// Returns the `description` query parameter. Valid names need no percent-encoding.
 fn description_name(uri: &Uri) -> Option<&str> {
     let pairs = uri.query()?.split('&');
-    let named = pairs.filter_map(|pair| pair.strip_prefix("description="));
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
-    named
+    let names = pairs.filter_map(|pair| pair.strip_prefix("description="));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
+    names
         .into_iter()
         .next()
-        .filter(|name| !name.is_empty() && name.bytes().all(plain))
+        .filter(|name| !name.is_empty() && name.bytes().all(is_allowed))
 }
 
-/// What a Description says of a payload, if it refers to it.
-fn reference(description: &Value, digest: &Digest) -> Option<Reference> {
+fn find_reference(description: &Value, digest: &Digest) -> Option<Reference> {
     entry::entries(description).find_map(|entry| match entry {
         Entry::Reference(reference) if reference.digest == *digest => Some(reference),
         Entry::Reference(_) | Entry::Object(_) | Entry::Sealed(_) => None,
@@ -72,19 +70,19 @@ fn reference(description: &Value, digest: &Digest) -> Option<Reference> {
 
 async fn read(client: &Client, reference: &Reference) -> Result<Vec<u8>, ApiError> {
     let Reference { digest, size, .. } = reference;
-    if *size > LARGEST {
+    if *size > MAX_PAYLOAD_BYTES {
         return Err(ApiError::bad_request(format!(
-            "payload {digest} declares {size} bytes (limit {LARGEST})"
+            "payload {digest} declares {size} bytes (limit {MAX_PAYLOAD_BYTES})"
         )));
     }
     let mut bytes = Vec::new();
     for index in 0..payloads::count(*size) {
         let name = payloads::name(digest, index);
-        let piece = client
+        let chunk = client
             .get_opt(&PAYLOADS, Some(NAMESPACE), &name)
             .await
             .map_err(extension::from_parent)?;
-        let data = piece.as_ref().and_then(payloads::data).ok_or_else(|| {
+        let data = chunk.as_ref().and_then(payloads::data).ok_or_else(|| {
             ApiError::new(
                 Reason::ServiceUnavailable,
                 format!("piece {name} of payload {digest} was not found"),
@@ -103,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_which_description_is_meant() {
+    fn parses_description_name() {
         for (query, expected) in [
             ("?description=app-1.x-generic", Some("app-1.x-generic")),
             ("?a=b&description=d", Some("d")),
@@ -118,10 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_description_refers_to_is_its_own() {
-        let (ours, other) = (Digest::from_bytes(b"a"), Digest::from_bytes(b"b"));
+    fn finds_only_referenced_payloads() {
+        let (referenced, other) = (Digest::from_bytes(b"a"), Digest::from_bytes(b"b"));
         let entry = Entry::Reference(Reference {
-            digest: ours.clone(),
+            digest: referenced.clone(),
             size: 1,
             object: Feed {
                 api_version: "v1".to_owned(),
@@ -131,7 +129,10 @@ mod tests {
             },
         });
         let description = json!({"spec": {"raw": ["?", entry.to_raw()]}});
-        assert_eq!(reference(&description, &ours).map(|it| it.size), Some(1));
-        assert_eq!(reference(&description, &other), None);
+        assert_eq!(
+            find_reference(&description, &referenced).map(|it| it.size),
+            Some(1)
+        );
+        assert_eq!(find_reference(&description, &other), None);
     }
 }

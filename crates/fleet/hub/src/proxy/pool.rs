@@ -1,4 +1,4 @@
-//! HTTP connections through tunnels that wait for their next request.
+//! A pool of idle HTTP connections through tunnels.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,16 +11,15 @@ use tokio::time::Instant;
 use super::credentials::Identity;
 use super::tls::Configs;
 
-/// Waiting connections for one destination.
-const MAX_IDLE_EACH: usize = 8;
+const MAX_IDLE_PER_KEY: usize = 8;
 
-/// Waiting connections in all.
 const MAX_IDLE: usize = 512;
 
-/// How long a connection waits; servers close theirs after 60 s or more.
-const IDLE_FOR: Duration = Duration::from_secs(30);
+/// Servers close idle connections after 60 s or more.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a connection is good for. A token is part of a request and may change; a client certificate is not.
+/// Identifies interchangeable connections. A client certificate is bound to the connection, while a token is sent per
+/// request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     pub(crate) cluster_id: String,
@@ -35,7 +34,7 @@ struct Idle {
     since: Instant,
 }
 
-/// Waiting connections, newest last.
+/// Idle connections, newest last.
 #[derive(Default)]
 pub(crate) struct Pool {
     idle: Mutex<BTreeMap<Key, Vec<Idle>>>,
@@ -43,12 +42,12 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// A connection that was used before and may still be good.
+    /// Takes an idle connection, which may turn out to be closed.
     pub(crate) fn take(&self, key: &Key) -> Option<SendRequest<Body>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = idle.get_mut(key)?;
-        while let Some(Idle { sender, since }) = waiting.pop() {
-            if !sender.is_closed() && since.elapsed() < IDLE_FOR {
+        let connections = idle.get_mut(key)?;
+        while let Some(Idle { sender, since }) = connections.pop() {
+            if !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT {
                 return Some(sender);
             }
         }
@@ -56,27 +55,27 @@ impl Pool {
         None
     }
 
-    /// Keeps a connection whose answer was read to its end.
+    /// Stores a connection whose response was fully read.
     pub(crate) fn put(&self, key: Key, sender: SendRequest<Body>) {
         if sender.is_closed() {
             return;
         }
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let all: usize = idle.values().map(Vec::len).sum();
-        if all >= MAX_IDLE {
-            idle.retain(|_, waiting| {
-                waiting.retain(|idle| !idle.sender.is_closed() && idle.since.elapsed() < IDLE_FOR);
-                !waiting.is_empty()
+        let total: usize = idle.values().map(Vec::len).sum();
+        if total >= MAX_IDLE {
+            idle.retain(|_, connections| {
+                connections.retain(|idle| !idle.sender.is_closed() && idle.since.elapsed() < IDLE_TIMEOUT);
+                !connections.is_empty()
             });
             if idle.values().map(Vec::len).sum::<usize>() >= MAX_IDLE {
                 return;
             }
         }
-        let waiting = idle.entry(key).or_default();
-        if waiting.len() >= MAX_IDLE_EACH {
-            waiting.remove(0);
+        let connections = idle.entry(key).or_default();
+        if connections.len() >= MAX_IDLE_PER_KEY {
+            connections.remove(0);
         }
-        waiting.push(Idle {
+        connections.push(Idle {
             sender,
             since: Instant::now(),
         });

@@ -1,15 +1,15 @@
-//! Where in a cluster a request is to go, read from its URL.
+//! Parses a proxy URL into a destination inside a cluster.
 
 use http::Uri;
 use machinery::ApiError;
 use serde_json::Value;
 
-/// What a URL asks for.
+/// The target named by a proxy URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
     /// The cluster's own API server.
     Direct { path_and_query: String },
-    /// An address that the agent reaches.
+    /// An address that the agent can reach.
     Address {
         tls: bool,
         authority: String,
@@ -17,21 +17,21 @@ pub(crate) enum Target {
     },
 }
 
-/// A place to dial in a cluster.
+/// A resolved target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Destination {
     pub(crate) tls: bool,
     /// Without brackets around an IPv6 address.
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// As the `Host` header says it.
+    /// The value of the `Host` header.
     pub(crate) authority: String,
     /// As sent, never decoded.
     pub(crate) path_and_query: String,
 }
 
 impl Destination {
-    /// As the agent dials it.
+    /// Returns the `host:port` that the agent dials.
     pub(crate) fn address(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -42,7 +42,7 @@ impl Destination {
 }
 
 impl Target {
-    /// Reads `…/sockets/{id}/proxy/…`. What follows the target's own parts is passed on as it was sent.
+    /// Parses `…/sockets/{id}/proxy/…`. The rest of the URL is preserved verbatim.
     pub(crate) fn parse(uri: &Uri) -> Result<Self, ApiError> {
         const FORMS: &str =
             "the path after \"proxy\" must be direct/…, http/HOST[:PORT]/… or https/HOST[:PORT]/…";
@@ -77,7 +77,7 @@ impl Target {
         }
     }
 
-    /// Finds the place; `cluster` is the ManagedCluster, needed for `direct` only.
+    /// Resolves the target. Only `direct` needs the ManagedCluster `cluster`.
     pub(crate) fn resolve(self, id: &str, cluster: Option<&Value>) -> Result<Destination, ApiError> {
         match self {
             Self::Address {
@@ -99,18 +99,18 @@ impl Target {
                 let cluster = cluster
                     .ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
                 let url = cluster["status"]["apiserverURL"].as_str().unwrap_or_default();
-                let bad = || {
+                let invalid = || {
                     let text = format!("cluster {id:?} reports an invalid API server URL: {url:?}");
                     ApiError::new(machinery::Reason::ServiceUnavailable, text)
                 };
-                let uri: Uri = url.parse().map_err(|_| bad())?;
+                let uri: Uri = url.parse().map_err(|_| invalid())?;
                 let tls = match uri.scheme_str() {
                     Some("https") => true,
                     Some("http") => false,
-                    _ => return Err(bad()),
+                    _ => return Err(invalid()),
                 };
-                let authority = uri.authority().ok_or_else(bad)?.as_str().to_owned();
-                let (host, port) = split_authority(&authority, tls).ok_or_else(bad)?;
+                let authority = uri.authority().ok_or_else(invalid)?.as_str().to_owned();
+                let (host, port) = split_authority(&authority, tls).ok_or_else(invalid)?;
                 let path_and_query = format!("{}{path_and_query}", uri.path().trim_end_matches('/'));
                 Ok(Destination {
                     tls,
@@ -124,7 +124,7 @@ impl Target {
     }
 }
 
-/// Host (without brackets) and port.
+/// Returns the host, without brackets, and the port.
 fn split_authority(text: &str, tls: bool) -> Option<(String, u16)> {
     let default = if tls { 443 } else { 80 };
     let (host, port) = if let Some(rest) = text.strip_prefix('[') {
@@ -143,8 +143,8 @@ fn split_authority(text: &str, tls: bool) -> Option<(String, u16)> {
             None => (text, None),
         }
     };
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':');
-    if host.is_empty() || !host.chars().all(plain) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':');
+    if host.is_empty() || !host.chars().all(is_allowed) {
         return None;
     }
     let port = match port {
@@ -165,21 +165,21 @@ mod tests {
     fn check(rest: &str, expected: &str) {
         let uri: Uri = format!("{ROOT}{rest}").parse().unwrap();
         let cluster = json!({"status": {"apiserverURL": "https://10.0.0.1:6443"}});
-        let got = match Target::parse(&uri).and_then(|target| target.resolve("abc", Some(&cluster))) {
-            Ok(found) => format!(
+        let actual = match Target::parse(&uri).and_then(|target| target.resolve("abc", Some(&cluster))) {
+            Ok(destination) => format!(
                 "{} {} {} {}",
-                found.tls,
-                found.address(),
-                found.authority,
-                found.path_and_query
+                destination.tls,
+                destination.address(),
+                destination.authority,
+                destination.path_and_query
             ),
             Err(error) => format!("{}", error.code),
         };
-        assert_eq!(got, expected, "{rest}");
+        assert_eq!(actual, expected, "{rest}");
     }
 
     #[test]
-    fn urls_name_a_place_and_keep_path_and_query_as_sent() {
+    fn resolves_urls_and_preserves_path_and_query() {
         check("/proxy/direct", "true 10.0.0.1:6443 10.0.0.1:6443 /");
         check("/proxy/direct/", "true 10.0.0.1:6443 10.0.0.1:6443 /");
         check(
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_refused() {
+    fn rejects_invalid_targets() {
         for rest in [
             "/proxy",
             "/proxy/",
@@ -219,8 +219,8 @@ mod tests {
             path_and_query: "/".to_owned(),
         };
         assert_eq!(direct.clone().resolve("abc", None).unwrap_err().code, 404);
-        let silent = json!({"status": {}});
-        let error = direct.clone().resolve("abc", Some(&silent)).unwrap_err();
+        let no_url = json!({"status": {}});
+        let error = direct.clone().resolve("abc", Some(&no_url)).unwrap_err();
         assert_eq!((error.code, error.message.contains("abc")), (503, true));
         let prefixed = json!({"status": {"apiserverURL": "http://h/k8s/"}});
         assert_eq!(

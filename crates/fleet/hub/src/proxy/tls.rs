@@ -1,4 +1,4 @@
-//! TLS to servers in a cluster: always verified, by the cluster's own CA.
+//! TLS to servers in a cluster, always verified against the cluster's own CA.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,46 +11,51 @@ use rustls::{ClientConfig, RootCertStore};
 use super::credentials::Identity;
 use crate::respond;
 
-/// Configurations that are kept; making one parses keys.
-const MAX_KEPT: usize = 256;
+/// Configurations are cached because building one parses keys.
+const MAX_CACHED: usize = 256;
 
 type Key = (Arc<[u8]>, Option<Identity>);
 
 /// Configurations by CA and identity.
 #[derive(Default)]
 pub(crate) struct Configs {
-    kept: Mutex<BTreeMap<Key, Arc<ClientConfig>>>,
+    cache: Mutex<BTreeMap<Key, Arc<ClientConfig>>>,
 }
 
 impl Configs {
-    /// The configuration for a CA bundle and a client certificate.
+    /// Returns the configuration for a CA bundle and a client certificate.
     ///
     /// # Errors
-    /// 400 for a certificate or key that cannot be used, 502 for a CA that cannot.
+    /// 400 for an invalid certificate or key, 502 for an invalid CA.
     pub(crate) fn get(
         &self,
         ca: &Arc<[u8]>,
         identity: Option<&Identity>,
     ) -> Result<Arc<ClientConfig>, ApiError> {
         let key = (Arc::clone(ca), identity.cloned());
-        if let Some(config) = self.kept.lock().unwrap_or_else(PoisonError::into_inner).get(&key) {
+        if let Some(config) = self
+            .cache
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&key)
+        {
             return Ok(Arc::clone(config));
         }
-        let config = Arc::new(make(ca, identity)?);
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() >= MAX_KEPT {
-            kept.clear();
+        let config = Arc::new(build_config(ca, identity)?);
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= MAX_CACHED {
+            cache.clear();
         }
-        kept.insert(key, Arc::clone(&config));
+        cache.insert(key, Arc::clone(&config));
         Ok(config)
     }
 }
 
-fn make(ca: &[u8], identity: Option<&Identity>) -> Result<ClientConfig, ApiError> {
+fn build_config(ca: &[u8], identity: Option<&Identity>) -> Result<ClientConfig, ApiError> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca).flatten() {
         if let Err(error) = roots.add(certificate) {
-            // One certificate that is not understood does not spoil the bundle.
+            // One invalid certificate does not invalidate the bundle.
             tracing::debug!(%error, "skipping an invalid certificate in a cluster's CA bundle");
         }
     }
@@ -67,17 +72,18 @@ fn make(ca: &[u8], identity: Option<&Identity>) -> Result<ClientConfig, ApiError
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
-            let bad = |what: &str| ApiError::bad_request(format!("invalid client certificate: {what}"));
+            let invalid = |what: &str| ApiError::bad_request(format!("invalid client certificate: {what}"));
             let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&identity.certificate)
                 .collect::<Result<_, _>>()
-                .map_err(|_| bad("it is not PEM"))?;
+                .map_err(|_| invalid("it is not PEM"))?;
             if chain.is_empty() {
-                return Err(bad("it is not PEM"));
+                return Err(invalid("it is not PEM"));
             }
-            let key = PrivateKeyDer::from_pem_slice(&identity.key).map_err(|_| bad("its key is not PEM"))?;
+            let key =
+                PrivateKeyDer::from_pem_slice(&identity.key).map_err(|_| invalid("its key is not PEM"))?;
             builder
                 .with_client_auth_cert(chain, key)
-                .map_err(|error| bad(&error.to_string()))?
+                .map_err(|error| invalid(&error.to_string()))?
         }
     };
     config.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -7,33 +7,31 @@ use rest::Body;
 use rest::decode::{self, BodyFormat};
 use serde_json::Value;
 
-/// A change to an object.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Patch {
     /// RFC 6902.
     Json(Value),
     /// RFC 7386.
     Merge(Value),
-    /// Kubernetes' own.
+    /// A Kubernetes strategic merge patch.
     Strategic(Value),
-    /// The fields that one manager wants (server-side apply).
+    /// A server-side apply configuration.
     Apply(Value),
 }
 
-/// What a body holds, and what is to be said of fields that it names twice.
-pub(crate) struct Read<T> {
+/// A decoded body, with a message for each duplicate field.
+pub(crate) struct Decoded<T> {
     pub(crate) value: T,
-    pub(crate) repeated: Vec<String>,
+    pub(crate) duplicates: Vec<String>,
 }
 
-/// An object.
-pub(crate) async fn read(user: &str, headers: &HeaderMap, body: Body) -> Result<Read<Value>, ApiError> {
+pub(crate) async fn read(user: &str, headers: &HeaderMap, body: Body) -> Result<Decoded<Value>, ApiError> {
     let bytes = rest::read_body(body, user).await?;
-    let (value, repeated) = decode::decode(BodyFormat::from_content_type(media_type(headers))?, &bytes)?;
-    Ok(Read { value, repeated })
+    let (value, duplicates) = decode::decode(BodyFormat::from_content_type(media_type(headers))?, &bytes)?;
+    Ok(Decoded { value, duplicates })
 }
 
-/// Options, which may be missing.
+/// Reads a body of options. An empty body is `null`.
 pub(crate) async fn read_optional(user: &str, headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
     let bytes = rest::read_body(body, user).await?;
     if bytes.is_empty() {
@@ -43,37 +41,40 @@ pub(crate) async fn read_optional(user: &str, headers: &HeaderMap, body: Body) -
     Ok(value)
 }
 
-/// A patch.
-pub(crate) async fn read_patch(user: &str, headers: &HeaderMap, body: Body) -> Result<Read<Patch>, ApiError> {
-    type Make = fn(Value) -> Patch;
-    let kinds: [(&str, Make); 4] = [
+pub(crate) async fn read_patch(
+    user: &str,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Decoded<Patch>, ApiError> {
+    type Constructor = fn(Value) -> Patch;
+    let kinds: [(&str, Constructor); 4] = [
         ("application/json-patch+json", Patch::Json),
         ("application/merge-patch+json", Patch::Merge),
         ("application/strategic-merge-patch+json", Patch::Strategic),
         ("application/apply-patch+yaml", Patch::Apply),
     ];
     let media_type = media_type(headers);
-    let Some((known, make)) = kinds.iter().find(|(known, _)| *known == media_type) else {
+    let Some((known, wrap)) = kinds.iter().find(|(known, _)| *known == media_type) else {
         return Err(decode::unsupported(&kinds.map(|(known, _)| known)));
     };
     let bytes = rest::read_body(body, user).await?;
-    let (value, repeated) = if known.ends_with("yaml") {
+    let (value, duplicates) = if known.ends_with("yaml") {
         decode::decode(BodyFormat::Yaml, &bytes)?
     } else {
         decode::json(&bytes)?
     };
-    let fits = match make(Value::Null) {
+    let is_valid = match wrap(Value::Null) {
         Patch::Json(_) => value.is_array(),
         Patch::Merge(_) | Patch::Strategic(_) | Patch::Apply(_) => value.is_object(),
     };
-    if !fits {
+    if !is_valid {
         return Err(ApiError::bad_request(format!(
             "the request body is not a valid {known} patch"
         )));
     }
-    Ok(Read {
-        value: make(value),
-        repeated,
+    Ok(Decoded {
+        value: wrap(value),
+        duplicates,
     })
 }
 
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reads_what_clients_send() {
+    async fn decodes_json_and_yaml() {
         for (media_type, body) in [
             ("application/json; charset=utf-8", "{\"a\":1}"),
             ("application/yaml", "a: 1\n"),
@@ -113,15 +114,15 @@ mod tests {
             read_optional("ann", &HeaderMap::new(), Body::empty()).await,
             Ok(Value::Null)
         );
-        let twice = read("ann", &HeaderMap::new(), Body::from("{\"a\":1,\"a\":2}")).await;
+        let duplicated = read("ann", &HeaderMap::new(), Body::from("{\"a\":1,\"a\":2}")).await;
         assert_eq!(
-            twice.map(|read| read.repeated),
+            duplicated.map(|read| read.duplicates),
             Ok(vec!["duplicate field \"a\"".to_owned()])
         );
     }
 
     #[tokio::test]
-    async fn knows_patches_of_four_kinds_and_refuses_the_rest_with_its_code() {
+    async fn accepts_four_patch_types_and_rejects_others() {
         let check = async |media_type: &'static str, body: &'static str| {
             let read = read_patch("ann", &headers(media_type), Body::from(body)).await;
             read.map(|read| read.value).map_err(|error| error.code)

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::template;
 
-/// One kind that is served.
+/// A kind that the shadow API serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mirror {
     /// In its preferred version.
@@ -23,46 +23,46 @@ pub(crate) struct Mirror {
     pub(crate) categories: Vec<String>,
     pub(crate) has_scale: bool,
     pub(crate) source: Source,
-    /// Whether the bare plural addresses it. `<plural>.<group>` always does.
-    pub(crate) holds_plural: bool,
+    /// Whether the bare plural addresses this kind. `<plural>.<group>` always does.
+    pub(crate) owns_plural: bool,
 }
 
-/// What defines a kind.
+/// The origin of a kind's definition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// The parent serves it.
-    Parent,
+    /// The hub cluster's API server serves it.
+    Discovery,
     /// The CRD template in the Manifest of this name.
     Template(String),
-    /// Nothing any more, but templates of it remain.
+    /// The definition is gone, but templates of the kind remain.
     Orphaned,
-    /// It has no templates: the templates endpoint passes its requests on to the API server.
-    Hub,
+    /// The kind has no templates: the templates endpoint forwards its requests to the API server.
+    PassThrough,
 }
 
 impl Mirror {
-    fn discovered(found: &Discovered, source: Source) -> Self {
+    fn from_discovered(discovered: &Discovered, source: Source) -> Self {
         Self {
-            resource: found.resource.clone(),
-            versions: vec![found.resource.version.to_string()],
-            short_names: found.short_names.clone(),
-            categories: found.categories.clone(),
-            has_scale: found.subresources.iter().any(|it| it == "scale"),
+            resource: discovered.resource.clone(),
+            versions: vec![discovered.resource.version.to_string()],
+            short_names: discovered.short_names.clone(),
+            categories: discovered.categories.clone(),
+            has_scale: discovered.subresources.iter().any(|it| it == "scale"),
             source,
-            holds_plural: false,
+            owns_plural: false,
         }
     }
 
-    /// Its resource name in the group `shadow`, which is what RBAC rules name.
+    /// Returns the resource name in the group `shadow`, as used in RBAC rules.
     pub(crate) fn shadow_name(&self) -> String {
-        if self.holds_plural {
+        if self.owns_plural {
             self.resource.plural.to_string()
         } else {
             self.qualified_name()
         }
     }
 
-    /// `<plural>.<group>`, which is also the name of its CRD.
+    /// Returns `<plural>.<group>`, which is also the CRD's name.
     pub(crate) fn qualified_name(&self) -> String {
         format!("{}.{}", self.resource.plural, self.resource.group)
     }
@@ -78,40 +78,39 @@ impl Mirror {
     }
 }
 
-/// The kinds that are served.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    /// By plural, the holder of the bare plural first.
+    /// Kinds by plural, with the owner of the bare plural first.
     kinds: BTreeMap<String, Vec<Mirror>>,
-    /// The kinds of [`Source::Hub`].
-    pub(crate) direct: Vec<Mirror>,
+    /// The kinds of [`Source::PassThrough`].
+    pub(crate) pass_through: Vec<Mirror>,
     /// The UID and generation of each CRD template's Manifest, by its name.
-    pub(crate) definitions: BTreeMap<String, (String, i64)>,
+    pub(crate) crds: BTreeMap<String, (String, i64)>,
 }
 
 impl Catalog {
-    /// From the parent's kinds and [`summary`]s of the Manifests. `created` gives the creation time of a CRD on the parent.
+    /// Builds the catalog from the discovered kinds and each Manifest's [`summary`]. `created` returns the creation
+    /// time of a CRD in the hub cluster.
     ///
     /// A shared plural goes to a built-in kind, else to a kind with templates stored under it, else to the oldest CRD,
-    /// Tombolo's own last. All of that is read from the parent, so all hubs agree, and storing a template never moves it.
+    /// with Tombolo's own last. All inputs come from the API server, so all replicas agree, and storing a template
+    /// never reassigns a plural.
     pub(crate) fn build(
-        parent: &[Mirror],
+        discovered: &[Mirror],
         manifests: &[Arc<Value>],
         created: impl Fn(&str) -> Option<String>,
     ) -> Self {
         let mut catalog = Self::default();
         let mut ages = BTreeMap::new();
-        for mirror in parent {
+        for mirror in discovered {
             catalog.add(mirror.clone());
             let name = mirror.qualified_name();
             ages.extend(created(&name).map(|time| (name, time)));
         }
         for manifest in manifests.iter().filter(|it| it["definition"].is_object()) {
             let version = (meta::uid(manifest).to_owned(), meta::generation(manifest));
-            catalog
-                .definitions
-                .insert(meta::name(manifest).to_owned(), version);
-            if let Some(mirror) = defined_by(manifest) {
+            catalog.crds.insert(meta::name(manifest).to_owned(), version);
+            if let Some(mirror) = from_crd_template(manifest) {
                 let time = meta::creation_timestamp(manifest).to_owned();
                 let age = ages
                     .entry(mirror.qualified_name())
@@ -121,44 +120,45 @@ impl Catalog {
             }
         }
         let mut known: BTreeSet<(String, String)> = catalog.all().map(group_kind).collect();
-        let mut holders = BTreeSet::new();
+        let mut owners = BTreeSet::new();
         for manifest in manifests {
-            let Some(mirror) = stored_in(manifest) else {
+            let Some(mirror) = from_stored_template(manifest) else {
                 continue;
             };
             if manifest["qualified"] != true {
-                holders.insert(group_kind(&mirror));
+                owners.insert(group_kind(&mirror));
             }
             if known.insert(group_kind(&mirror)) {
                 catalog.add(mirror);
             }
         }
-        for rivals in catalog.kinds.values_mut() {
-            rivals.sort_by_cached_key(|it| {
+        for candidates in catalog.kinds.values_mut() {
+            candidates.sort_by_cached_key(|it| {
                 if it.is_built_in() {
                     return None;
                 }
                 let age = ages.get(&it.qualified_name());
-                let is_ours = it.resource.group.ends_with(".openyurt.io");
-                Some((!holders.contains(&group_kind(it)), is_ours, age.is_none(), age))
+                let is_openyurt = it.resource.group.ends_with(".openyurt.io");
+                Some((!owners.contains(&group_kind(it)), is_openyurt, age.is_none(), age))
             });
-            rivals[0].holds_plural = true;
+            candidates[0].owns_plural = true;
         }
         catalog
     }
 
-    /// A CRD template replaces a custom kind of the parent; otherwise the first of a group and plural stays.
+    /// Adds a kind. A CRD template replaces a discovered custom kind. Otherwise the first kind with a group and plural
+    /// wins.
     fn add(&mut self, mirror: Mirror) {
-        let rivals = match mirror.source {
-            Source::Hub => &mut self.direct,
-            Source::Parent | Source::Template(_) | Source::Orphaned => {
+        let candidates = match mirror.source {
+            Source::PassThrough => &mut self.pass_through,
+            Source::Discovery | Source::Template(_) | Source::Orphaned => {
                 self.kinds.entry(mirror.resource.plural.to_string()).or_default()
             }
         };
-        match rivals.iter_mut().find(|it| {
+        match candidates.iter_mut().find(|it| {
             it.resource.group == mirror.resource.group && it.resource.plural == mirror.resource.plural
         }) {
-            None => rivals.push(mirror),
+            None => candidates.push(mirror),
             Some(known) if matches!(mirror.source, Source::Template(_)) && !known.is_built_in() => {
                 *known = mirror
             }
@@ -171,7 +171,7 @@ impl Catalog {
         self.kinds.values().flatten()
     }
 
-    /// A kind by `<plural>` or `<plural>.<group>`.
+    /// Finds a kind by `<plural>` or `<plural>.<group>`.
     pub(crate) fn find(&self, name: &str) -> Option<&Mirror> {
         match name.split_once('.') {
             None => self.kinds.get(name)?.first(),
@@ -183,18 +183,23 @@ impl Catalog {
         }
     }
 
-    /// A kind of the templates endpoint.
-    pub(crate) fn serving(&self, group: &str, plural: &str) -> Option<&Mirror> {
-        let mut candidates = self.kinds.get(plural).into_iter().flatten().chain(&self.direct);
+    /// Finds a kind of the templates endpoint.
+    pub(crate) fn find_in_group(&self, group: &str, plural: &str) -> Option<&Mirror> {
+        let mut candidates = self
+            .kinds
+            .get(plural)
+            .into_iter()
+            .flatten()
+            .chain(&self.pass_through);
         candidates.find(|it| it.resource.group == group && it.resource.plural == plural)
     }
 
-    /// The `APIResourceList`. Short names are left out: kubectl warns of every one that two groups share.
+    /// Returns the `APIResourceList`. It omits short names, because kubectl warns about each one that two groups share.
     pub(crate) fn discovery(&self) -> Value {
         let mut resources = Vec::new();
         for mirror in self.all() {
             let resource = &mirror.resource;
-            let suffix = if mirror.holds_plural {
+            let suffix = if mirror.owns_plural {
                 String::new()
             } else {
                 format!(".{}", resource.group)
@@ -225,25 +230,25 @@ fn group_kind(mirror: &Mirror) -> (String, String) {
     )
 }
 
-/// The parent's resources that can be templates, and the group versions with one that cannot.
+/// Returns the discovered resources that can be templates, and the group versions with a resource that cannot.
 pub(crate) fn select(resources: &[Discovered]) -> (Vec<Mirror>, BTreeSet<String>) {
-    let (mut mirrors, mut left_out) = (Vec::new(), BTreeSet::new());
-    for found in resources.iter().filter(|it| !is_skipped(&it.resource.group)) {
-        let resource = &found.resource;
-        let has = |verb: &str| found.verbs.iter().any(|candidate| candidate == verb);
+    let (mut mirrors, mut excluded) = (Vec::new(), BTreeSet::new());
+    for discovered in resources.iter().filter(|it| !is_skipped(&it.resource.group)) {
+        let resource = &discovered.resource;
+        let has = |verb: &str| discovered.verbs.iter().any(|candidate| candidate == verb);
         if !has("create") || resource.kind.is_empty() {
-            left_out.insert(resource.api_version());
+            excluded.insert(resource.api_version());
         } else if has("get") && !resource.plural.contains('/') {
-            mirrors.push(Mirror::discovered(found, Source::Parent));
+            mirrors.push(Mirror::from_discovered(discovered, Source::Discovery));
         }
     }
-    let direct = resources.iter().filter(|it| is_direct(&it.resource));
-    mirrors.extend(direct.map(|found| Mirror::discovered(found, Source::Hub)));
-    (mirrors, left_out)
+    let pass_through = resources.iter().filter(|it| is_pass_through(&it.resource));
+    mirrors.extend(pass_through.map(|discovered| Mirror::from_discovered(discovered, Source::PassThrough)));
+    (mirrors, excluded)
 }
 
-/// The fleet's own stored kinds, and the reviews behind `kubectl auth can-i` and `whoami`.
-fn is_direct(resource: &ApiResource) -> bool {
+/// Matches the fleet's own stored kinds, and the reviews behind `kubectl auth can-i` and `whoami`.
+fn is_pass_through(resource: &ApiResource) -> bool {
     match (&*resource.group, &*resource.plural) {
         ("authorization.k8s.io", "selfsubjectaccessreviews")
         | ("authentication.k8s.io", "selfsubjectreviews") => true,
@@ -251,16 +256,17 @@ fn is_direct(resource: &ApiResource) -> bool {
     }
 }
 
-/// Groups that are not served: ours, and metrics.
+/// Matches the groups that are not mirrored: Tombolo's own, and metrics.
 fn is_skipped(group: &str) -> bool {
     api::is_own_group(group) || matches!(group, "shadow" | "metrics.k8s.io" | "custom.metrics.k8s.io")
 }
 
-pub(crate) fn is_definition(object: &Value) -> bool {
+pub(crate) fn is_crd(object: &Value) -> bool {
     meta::kind(object) == "CustomResourceDefinition" && meta::gvk(object).group == "apiextensions.k8s.io"
 }
 
-/// What the catalog needs of a Manifest: the kind of its template, and of a CRD template all but the schemas.
+/// Reduces a Manifest to what the catalog needs: its template's kind and, for a CRD template, everything but the
+/// schemas.
 pub(crate) fn summary(manifest: Value) -> Value {
     let (metadata, object) = (&manifest["metadata"], &manifest["template"]);
     let label = |key| meta::label(&manifest, key).unwrap_or_default();
@@ -277,7 +283,7 @@ pub(crate) fn summary(manifest: Value) -> Value {
         "group": label(CONFIG_GROUP), "version": label(CONFIG_VERSION), "kind": label(CONFIG_KIND), "plural": plural,
         "namespaced": !label(CONFIG_NAMESPACE).is_empty(), "qualified": name == qualified,
     });
-    if is_definition(object) {
+    if is_crd(object) {
         for field in ["uid", "generation", "creationTimestamp"] {
             summary["metadata"][field] = metadata[field].clone();
         }
@@ -297,18 +303,18 @@ pub(crate) fn summary(manifest: Value) -> Value {
     summary
 }
 
-fn defined_by(summary: &Value) -> Option<Mirror> {
-    mirror(
+fn from_crd_template(summary: &Value) -> Option<Mirror> {
+    parse_mirror(
         &summary["definition"],
         Source::Template(meta::name(summary).to_owned()),
     )
 }
 
-fn stored_in(summary: &Value) -> Option<Mirror> {
-    mirror(summary, Source::Orphaned)
+fn from_stored_template(summary: &Value) -> Option<Mirror> {
+    parse_mirror(summary, Source::Orphaned)
 }
 
-fn mirror(names: &Value, source: Source) -> Option<Mirror> {
+fn parse_mirror(names: &Value, source: Source) -> Option<Mirror> {
     let text = |field: &str| {
         names[field]
             .as_str()
@@ -330,7 +336,7 @@ fn mirror(names: &Value, source: Source) -> Option<Mirror> {
         resource,
         has_scale: names["scale"] == true,
         source,
-        holds_plural: false,
+        owns_plural: false,
     })
 }
 
@@ -338,7 +344,7 @@ fn mirror(names: &Value, source: Source) -> Option<Mirror> {
 mod tests {
     use super::*;
 
-    fn found(
+    fn discovered(
         group: &'static str,
         version: &'static str,
         plural: &'static str,
@@ -368,19 +374,19 @@ mod tests {
     fn serves_preferred_versions_and_qualifies_shared_plurals() {
         assert_eq!(
             served(&[
-                found("extensions", "v1beta1", "ingresses", "Ingress"),
-                found("networking.k8s.io", "v1", "ingresses", "Ingress"),
-                found("apps", "v1", "deployments", "Deployment"),
-                found("apps", "v1beta1", "deployments", "Deployment"),
-                found("apps", "v1beta1", "elders", "Elder"),
-                found("apps.clusternet.io", "v1alpha1", "subscriptions", "Subscription"),
-                found("apps.tombolo.io", "v1alpha1", "rollouts", "Rollout"),
-                found("argoproj.io", "v1alpha1", "rollouts", "Rollout"),
-                found("raven.openyurt.io", "v1beta1", "gateways", "Gateway"),
-                found("networking.istio.io", "v1", "gateways", "Gateway"),
-                found("metrics.k8s.io", "v1beta1", "pods", "PodMetrics"),
-                found("shadow", "v1alpha1", "pods", "Pod"),
-                found(
+                discovered("extensions", "v1beta1", "ingresses", "Ingress"),
+                discovered("networking.k8s.io", "v1", "ingresses", "Ingress"),
+                discovered("apps", "v1", "deployments", "Deployment"),
+                discovered("apps", "v1beta1", "deployments", "Deployment"),
+                discovered("apps", "v1beta1", "elders", "Elder"),
+                discovered("apps.clusternet.io", "v1alpha1", "subscriptions", "Subscription"),
+                discovered("apps.tombolo.io", "v1alpha1", "rollouts", "Rollout"),
+                discovered("argoproj.io", "v1alpha1", "rollouts", "Rollout"),
+                discovered("raven.openyurt.io", "v1beta1", "gateways", "Gateway"),
+                discovered("networking.istio.io", "v1", "gateways", "Gateway"),
+                discovered("metrics.k8s.io", "v1beta1", "pods", "PodMetrics"),
+                discovered("shadow", "v1alpha1", "pods", "Pod"),
+                discovered(
                     "authorization.k8s.io",
                     "v1",
                     "subjectaccessreviews",
@@ -400,10 +406,13 @@ mod tests {
     }
 
     #[test]
-    fn a_group_with_only_subresources_does_no_harm() {
-        let mut lone = found("subresources.example.io", "v1", "machines", "");
-        lone.verbs.clear();
-        let resources = [lone, found("example.io", "v1", "machines", "Machine")];
+    fn ignores_a_group_with_only_subresources() {
+        let mut subresource_only = discovered("subresources.example.io", "v1", "machines", "");
+        subresource_only.verbs.clear();
+        let resources = [
+            subresource_only,
+            discovered("example.io", "v1", "machines", "Machine"),
+        ];
         assert_eq!(served(&resources), ["machines example.io/v1"]);
         assert_eq!(
             Vec::from_iter(select(&resources).1),

@@ -12,8 +12,8 @@ use machinery::schema::Schema;
 use rest::kinds::Kind;
 use serde_json::Value;
 
-/// Carries out on `object` the parts of a client-side apply that its patch would get wrong, and takes them out of the
-/// patch. Any other patch is left alone.
+/// Applies to `object` the parts of a client-side apply that its patch would get wrong, and removes them from the
+/// patch. Other patches are left unchanged.
 pub(super) fn prepare(object: &mut Value, patch: &mut Value, schema: &Schema) {
     let Some(applied) = last_applied(patch) else {
         return;
@@ -31,9 +31,9 @@ pub(super) fn prepare(object: &mut Value, patch: &mut Value, schema: &Schema) {
     replace_ambiguous_lists(object, patch, &applied, schema);
 }
 
-/// Whether a patch changes nothing but the spelling of a template that was stored normalized and with defaults, as earlier
-/// releases did. Applying the same file again sends such a patch (`cpu: 0.5` for `500m`), which must start no rollout.
-pub(super) fn only_respells(kind: &Kind, object: &Value, patch: &Value, patched: &Value) -> bool {
+/// Returns whether a patch only reformats a template that an earlier release stored normalized and defaulted.
+/// Reapplying the same file sends such a patch (`cpu: 0.5` for `500m`), which must not start a rollout.
+pub(super) fn only_changes_formatting(kind: &Kind, object: &Value, patch: &Value, patched: &Value) -> bool {
     if patched == object || has_null(patch) {
         return false;
     }
@@ -62,20 +62,20 @@ fn replace_ambiguous_lists(object: &mut Value, patch: &mut Value, applied: &Valu
         let Some(node) = schema.property(name) else {
             continue;
         };
-        let wanted = &applied[name];
+        let desired = &applied[name];
         let Some(key) = node.patch_merge_key.as_deref() else {
             if let Some(patch) = patch.get_mut(name) {
-                replace_ambiguous_lists(field, patch, wanted, node);
+                replace_ambiguous_lists(field, patch, desired, node);
             }
             continue;
         };
-        if wanted.is_array() && (repeats_key(field, key) || repeats_key(wanted, key)) {
+        if desired.is_array() && (has_duplicate_key(field, key) || has_duplicate_key(desired, key)) {
             let removed = [
                 patch.remove(name),
                 patch.remove(&format!("$setElementOrder/{name}")),
             ];
             if removed.iter().any(Option::is_some) {
-                *field = wanted.clone();
+                *field = desired.clone();
             }
             continue;
         }
@@ -86,15 +86,15 @@ fn replace_ambiguous_lists(object: &mut Value, patch: &mut Value, applied: &Valu
                 .into_iter()
                 .flatten()
                 .find(|it| it[key] == patch[key]);
-            let wanted = list(wanted).iter().find(|it| it[key] == patch[key]);
-            if let (Some(item), Some(wanted), Some(node)) = (item, wanted, node.item()) {
-                replace_ambiguous_lists(item, patch, wanted, node);
+            let desired = list(desired).iter().find(|it| it[key] == patch[key]);
+            if let (Some(item), Some(desired), Some(node)) = (item, desired, node.item()) {
+                replace_ambiguous_lists(item, patch, desired, node);
             }
         }
     }
 }
 
-fn repeats_key(items: &Value, key: &str) -> bool {
+fn has_duplicate_key(items: &Value, key: &str) -> bool {
     let mut seen = std::collections::BTreeSet::new();
     !list(items).iter().all(|item| seen.insert(item[key].to_string()))
 }

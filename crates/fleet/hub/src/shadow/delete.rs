@@ -8,28 +8,28 @@ use rest::Body;
 use rest::options::{DeleteOptions, ListOptions};
 use serde_json::{Value, json};
 
-use super::parent::Parameters;
+use super::hub_client::Parameters;
 use super::template::to_object;
-use super::{Call, Shadow, body, conflict, feeds, read};
+use super::{RequestContext, Shadow, body, conflict, feeds, read};
 
-/// A deletion through the endpoint checks this often, and this far apart, whether the controllers have let the Manifest go.
+/// The number and interval of the polls with which an endpoint delete waits for controllers to release the Manifest.
 const RELEASE_CHECKS: (usize, Duration) = (80, Duration::from_millis(25));
 
-/// What a client asks for besides the object, as the parent is told.
-pub(super) struct Deletion {
+/// A client's delete options, in the form that is forwarded to the API server.
+pub(super) struct DeleteRequest {
     body: Value,
     parameters: Parameters,
     options: DeleteOptions,
 }
 
-impl Deletion {
-    /// From a request's body, or without one from its query.
-    pub(super) async fn read(call: &Call<'_>, body: Body) -> Result<Self, ApiError> {
+impl DeleteRequest {
+    /// Reads the options from the body, or from the query if there is no body.
+    pub(super) async fn read(ctx: &RequestContext<'_>, body: Body) -> Result<Self, ApiError> {
         let mut parameters = Parameters::default();
-        let mut body = body::read_optional(&call.user.name, &call.headers, body).await?;
+        let mut body = body::read_optional(&ctx.user.name, &ctx.headers, body).await?;
         let options;
         if body.is_null() {
-            options = DeleteOptions::of_query(&call.query)?;
+            options = DeleteOptions::of_query(&ctx.query)?;
             for key in [
                 "dryRun",
                 "gracePeriodSeconds",
@@ -38,11 +38,11 @@ impl Deletion {
                 "resourceVersion",
                 "uid",
             ] {
-                parameters = parameters.add(key, call.query.get(key).unwrap_or_default());
+                parameters = parameters.add(key, ctx.query.get(key).unwrap_or_default());
             }
         } else {
             options = DeleteOptions::of_body(&body)?;
-            // The options may come in the versioned type of the object's group; to the parent they are its own.
+            // The options may use the version of the object's group, but the API server expects `v1`.
             body["apiVersion"] = json!("v1");
             body["kind"] = json!("DeleteOptions");
         }
@@ -55,109 +55,107 @@ impl Deletion {
 }
 
 impl Shadow {
-    /// Deletes the Manifest; its finalizers (a feed still in use) may keep it.
+    /// Deletes the Manifest. Its finalizers may keep it while a feed still uses it.
     pub(super) async fn delete(
         &self,
-        call: &Call<'_>,
-        options: &Deletion,
+        ctx: &RequestContext<'_>,
+        request: &DeleteRequest,
     ) -> Result<Response<Body>, ApiError> {
-        let manifest = self.any_manifest(call).await?;
-        if call.scope().is_some_and(|scope| !scope.owns(&manifest)) {
-            return Err(call.not_found());
+        let manifest = self.any_manifest(ctx).await?;
+        if ctx.scope().is_some_and(|scope| !scope.owns(&manifest)) {
+            return Err(ctx.not_found());
         }
-        let answer = self
-            .delete_manifest(call, &manifest, options, call.name())
-            .await?;
-        if answer["kind"] == "Manifest" {
-            return call.object(StatusCode::OK, call.view().object(&answer));
+        let response = self.delete_manifest(ctx, &manifest, request, ctx.name()).await?;
+        if response["kind"] == "Manifest" {
+            return ctx.object(StatusCode::OK, ctx.view().object(&response));
         }
-        let resource = call.resource();
+        let resource = ctx.resource();
         let status = json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
             "details": {
-                "name": call.name(), "group": resource.group, "kind": resource.plural,
+                "name": ctx.name(), "group": resource.group, "kind": resource.plural,
                 "uid": meta::uid(&manifest),
             },
         });
-        Ok(call.value(StatusCode::OK, &status))
+        Ok(ctx.value(StatusCode::OK, &status))
     }
 
-    /// Deletes what is selected, one by one; answers what there was.
+    /// Deletes the selected templates one by one and responds with their list.
     pub(super) async fn delete_collection(
         &self,
-        call: &Call<'_>,
-        wanted: &ListOptions,
-        options: &Deletion,
+        ctx: &RequestContext<'_>,
+        list_options: &ListOptions,
+        request: &DeleteRequest,
     ) -> Result<Response<Body>, ApiError> {
-        let list = self.read_all(call, wanted).await?;
-        let mut gone = Vec::new();
-        for manifest in read::items(&list, wanted) {
+        let list = self.read_all(ctx, list_options).await?;
+        let mut deleted = Vec::new();
+        for manifest in read::items(&list, list_options) {
             let object = to_object(manifest);
             match self
-                .delete_manifest(call, manifest, options, meta::name(&object))
+                .delete_manifest(ctx, manifest, request, meta::name(&object))
                 .await
             {
-                Ok(_) => gone.push(object),
+                Ok(_) => deleted.push(object),
                 Err(error) if error.code == 404 => {}
                 Err(error) => return Err(error),
             }
         }
-        call.list(gone, &list["metadata"])
+        ctx.list(deleted, &list["metadata"])
     }
 
     async fn delete_manifest(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         manifest: &Value,
-        options: &Deletion,
+        request: &DeleteRequest,
         name: &str,
     ) -> Result<Value, ApiError> {
         let delete = || async {
             let deleted =
-                self.parent
-                    .delete_manifest(meta::name(manifest), &options.body, &options.parameters);
-            deleted.await.map_err(|error| call.translate(error, name))
+                self.client
+                    .delete_manifest(meta::name(manifest), &request.body, &request.parameters);
+            deleted.await.map_err(|error| ctx.translate_error(error, name))
         };
-        if !call.is_endpoint() {
+        if !ctx.is_endpoint() {
             return delete().await;
         }
-        let (losers, is_shared) = self.losers(call, manifest).await?;
-        // The Manifest comes first, because its preconditions may fail.
-        let answer = match call.scope().filter(|_| is_shared) {
+        let (subscribers, is_shared) = self.affected_subscriptions(ctx, manifest).await?;
+        // Delete the Manifest first, because its preconditions may fail.
+        let response = match ctx.scope().filter(|_| is_shared) {
             Some(scope) => {
-                self.unmark(call, manifest, &scope.label, &options.options)
+                self.remove_scope_label(ctx, manifest, &scope.label, &request.options)
                     .await?
             }
             None => delete().await?,
         };
-        if options.options.dry_run {
-            return Ok(answer);
+        if request.options.dry_run {
+            return Ok(response);
         }
-        for subscription in &losers {
-            self.unsubscribe(call.user, subscription, manifest).await?;
+        for subscription in &subscribers {
+            self.unsubscribe(ctx.user, subscription, manifest).await?;
         }
-        // Tools create an object again right after they have deleted it.
-        for _ in (0..RELEASE_CHECKS.0).take_while(|_| answer["kind"] == "Manifest") {
-            let live = self.parent.get_manifest(meta::name(manifest)).await?;
+        // Tools often recreate an object right after deleting it.
+        for _ in (0..RELEASE_CHECKS.0).take_while(|_| response["kind"] == "Manifest") {
+            let live = self.client.get_manifest(meta::name(manifest)).await?;
             if live.is_none_or(|live| meta::uid(&live) != meta::uid(manifest)) {
                 return Ok(Value::Null);
             }
             tokio::time::sleep(RELEASE_CHECKS.1).await;
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Takes a template that other Subscriptions deliver out of a scope.
-    async fn unmark(
+    /// Removes a template from a scope, leaving it to the other Subscriptions that deliver it.
+    async fn remove_scope_label(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         manifest: &Value,
         label: &str,
         options: &DeleteOptions,
     ) -> Result<Value, ApiError> {
         let parameters = Parameters::default().add("dryRun", if options.dry_run { "All" } else { "" });
         for _ in 0..feeds::ATTEMPTS {
-            let Some(mut live) = self.parent.get_manifest(meta::name(manifest)).await? else {
+            let Some(mut live) = self.client.get_manifest(meta::name(manifest)).await? else {
                 return Ok(Value::Null);
             };
             if options.uid.as_ref().is_some_and(|uid| uid != meta::uid(&live))
@@ -169,11 +167,11 @@ impl Shadow {
                 break;
             }
             meta::ensure_labels(&mut live).remove(label);
-            match self.parent.replace_manifest(&live, &parameters).await {
+            match self.client.replace_manifest(&live, &parameters).await {
                 Err(error) if error.reason == Reason::Conflict => {}
                 outcome => return outcome.map(|_| Value::Null),
             }
         }
-        Err(conflict(call.resource(), meta::name(&manifest["template"])))
+        Err(conflict(ctx.resource(), meta::name(&manifest["template"])))
     }
 }

@@ -1,8 +1,10 @@
-//! Keeps Subscriptions' feeds in step with writes through the templates endpoint, so that tools see a cluster.
+//! Keeps Subscription feeds in sync with writes through the templates endpoint, so that it behaves like a cluster to
+//! tools.
 //!
-//! A deleted template leaves the feeds that name it, instead of waiting for them. An endpoint that is scoped to a
-//! Subscription also adds what is written to its feeds, shows nothing else, and changes nothing that another Subscription
-//! delivers. It marks its Manifests with a label, by which lists and watches select. Feeds are written as the caller.
+//! Deleting a template removes it from the feeds that name it, instead of waiting for them. An endpoint scoped to a
+//! Subscription also adds each written template to its feeds, hides all other templates, and changes nothing that
+//! another Subscription delivers. It labels its Manifests so that lists and watches can select them. Feeds are written
+//! as the caller.
 
 use api::annotations::KUBECTL_LAST_APPLIED;
 use api::apps::SUBSCRIPTIONS;
@@ -13,11 +15,11 @@ use rest::UserInfo;
 use rest::authz::Attributes;
 use serde_json::{Value, json};
 
-use super::parent::Parent;
+use super::hub_client::HubClient;
 use super::template::hash;
-use super::{Call, Shadow};
+use super::{RequestContext, Shadow};
 
-/// How often a write that lost to another writer, such as the Subscription's controllers, is tried.
+/// The number of attempts at a write that conflicts with another writer, such as the Subscription's controllers.
 pub(super) const ATTEMPTS: usize = 20;
 
 /// The Subscription that an endpoint is scoped to.
@@ -31,9 +33,9 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub(super) async fn load(parent: &Parent, namespace: &str, name: &str) -> Result<Self, ApiError> {
+    pub(super) async fn load(client: &HubClient, namespace: &str, name: &str) -> Result<Self, ApiError> {
         let key = format!("{namespace}/{name}");
-        let subscription = parent.get_subscription(namespace, name).await?;
+        let subscription = client.get_subscription(namespace, name).await?;
         Ok(Self {
             label: format!("subscriptions.tombolo.io/{:016x}", hash(&key)),
             key,
@@ -41,28 +43,28 @@ impl Scope {
         })
     }
 
-    /// Whether the Manifest was written through this scope, or is one of its feeds.
+    /// Returns whether the Manifest was written through this scope or is one of its feeds.
     pub(super) fn owns(&self, manifest: &Value) -> bool {
-        self.has_marked(manifest) || self.subscription.iter().any(|it| feeds(it, manifest))
+        self.has_label(manifest) || self.subscription.iter().any(|it| has_feed(it, manifest))
     }
 
     /// A template that has lost its feed is hidden, so that applying it again restores the feed. Those of a deleted
     /// Subscription are shown, so that they can be uninstalled.
-    pub(super) fn shows(&self, manifest: &Value) -> bool {
-        self.has_marked(manifest)
-            && (self.subscription.iter().all(|it| feeds(it, manifest))
+    pub(super) fn is_visible(&self, manifest: &Value) -> bool {
+        self.has_label(manifest)
+            && (self.subscription.iter().all(|it| has_feed(it, manifest))
                 || is_bookkeeping(&manifest["template"])
                 || meta::is_deleting(manifest))
     }
 
-    fn has_marked(&self, manifest: &Value) -> bool {
+    fn has_label(&self, manifest: &Value) -> bool {
         meta::label(manifest, &self.label).is_some()
     }
 
-    /// Whether the template has to be added to the feeds, or has changed its `apiVersion`.
-    fn lacks(&self, template: &Value) -> bool {
-        let has = |it: &Value| Feed::all_from_spec(it).contains(&Feed::from_object(template));
-        !is_bookkeeping(template) && !self.subscription.iter().any(has)
+    /// Returns whether the template is missing from the feeds, or has changed its `apiVersion`.
+    fn needs_feed(&self, template: &Value) -> bool {
+        let has_exact_feed = |it: &Value| Feed::all_from_spec(it).contains(&Feed::from_object(template));
+        !is_bookkeeping(template) && !self.subscription.iter().any(has_exact_feed)
     }
 }
 
@@ -75,12 +77,12 @@ pub fn is_bookkeeping(object: &Value) -> bool {
             || meta::label(object, "applyset.kubernetes.io/id").is_some())
 }
 
-/// Applications share their namespace as it is, whatever each of them says about it.
+/// Namespaces are shared between applications unchanged, whatever each one's template says.
 pub(super) fn is_namespace(resource: &ApiResource) -> bool {
     resource.group.is_empty() && resource.plural == "namespaces"
 }
 
-fn feeds(subscription: &Value, manifest: &Value) -> bool {
+fn has_feed(subscription: &Value, manifest: &Value) -> bool {
     let feed = Feed::from_object(&manifest["template"]);
     Feed::all_from_spec(subscription)
         .iter()
@@ -91,7 +93,7 @@ fn key(subscription: &Value) -> String {
     format!("{}/{}", meta::namespace(subscription), meta::name(subscription))
 }
 
-/// What a Manifest delivers.
+/// Returns the part of a template that is delivered.
 fn content(manifest: &Value) -> Value {
     let mut template = manifest["template"].clone();
     meta::ensure_annotations(&mut template).remove(KUBECTL_LAST_APPLIED);
@@ -101,40 +103,46 @@ fn content(manifest: &Value) -> Value {
 }
 
 impl Shadow {
-    /// Checks, before anything is written, that a scoped endpoint may store `next`, and marks it.
+    /// Checks, before any write, that a scoped endpoint may store `next`, and adds the scope's label.
     pub(super) async fn admit(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         old: Option<&Value>,
         next: &mut Value,
     ) -> Result<(), ApiError> {
-        let Some(scope) = call.scope() else {
+        let Some(scope) = ctx.scope() else {
             return Ok(());
         };
-        let ApiResource { group, plural, .. } = call.resource();
-        let (template, own) = (&next["template"], &scope.key);
-        let refuse = |why: &str| Err(ApiError::conflict(group, plural, meta::name(template), why));
-        if old.is_none() || scope.lacks(template) {
+        let ApiResource { group, plural, .. } = ctx.resource();
+        let (template, scope_key) = (&next["template"], &scope.key);
+        let reject = |message: &str| Err(ApiError::conflict(group, plural, meta::name(template), message));
+        if old.is_none() || scope.needs_feed(template) {
             let Some(subscription) = &scope.subscription else {
                 return Err(ApiError::bad_request(format!(
-                    "subscription {own:?} does not exist or is being deleted; create it with `tombolo kubeconfig \
-                     --templates --subscription {own} --to SELECTOR`"
+                    "subscription {scope_key:?} does not exist or is being deleted; create it with `tombolo kubeconfig \
+                     --templates --subscription {scope_key} --to SELECTOR`"
                 )));
             };
             if old.is_some_and(meta::is_deleting) {
-                return refuse("the template is being deleted");
+                return reject("the template is being deleted");
             }
-            self.require_feed_permission(call.user, subscription).await?;
+            self.require_feed_permission(ctx.user, subscription).await?;
         }
-        if let Some(old) = old.filter(|old| content(old) != content(next) && !is_namespace(call.resource())) {
+        if let Some(old) = old.filter(|old| content(old) != content(next) && !is_namespace(ctx.resource())) {
             if !scope.owns(old) {
-                return refuse(&format!(
-                    "a template of this name exists outside subscription {own:?}, with different content; use another \
+                return reject(&format!(
+                    "a template of this name exists outside subscription {scope_key:?}, with different content; use another \
                      name or namespace, or delete that template"
                 ));
             }
-            if let Some(other) = self.users(old).await?.iter().map(key).find(|it| it != own) {
-                return refuse(&format!(
+            if let Some(other) = self
+                .subscribers(old)
+                .await?
+                .iter()
+                .map(key)
+                .find(|it| it != scope_key)
+            {
+                return reject(&format!(
                     "subscription {other:?} delivers this template too; to change it for both, use a kubeconfig \
                      without --subscription, and to change it for some clusters, an override"
                 ));
@@ -144,15 +152,15 @@ impl Shadow {
         Ok(())
     }
 
-    /// Adds a stored template to the feeds of the call's scope.
-    pub(super) async fn subscribe(&self, call: &Call<'_>, manifest: &Value) -> Result<(), ApiError> {
+    /// Adds a stored template to the feeds of the request's scope.
+    pub(super) async fn subscribe(&self, ctx: &RequestContext<'_>, manifest: &Value) -> Result<(), ApiError> {
         let template = &manifest["template"];
-        let scope = call.scope().filter(|scope| scope.lacks(template));
+        let scope = ctx.scope().filter(|scope| scope.needs_feed(template));
         let Some(subscription) = scope.and_then(|scope| scope.subscription.as_ref()) else {
             return Ok(());
         };
         let feed = Feed::from_object(template);
-        self.edit_feeds(call.user, subscription, |feeds| {
+        self.edit_feeds(ctx.user, subscription, |feeds| {
             match feeds.iter_mut().find(|it| Feed::from_value(it).is_same(&feed)) {
                 Some(known) => *known = feed.to_value(),
                 None => feeds.push(feed.to_value()),
@@ -161,21 +169,26 @@ impl Shadow {
         .await
     }
 
-    /// The Subscriptions that lose a template when it is deleted through the endpoint, and whether others keep it.
+    /// Returns the Subscriptions that lose a template when it is deleted through the endpoint, and whether others still
+    /// use it.
     ///
     /// # Errors
-    /// 403 if the caller may not change one of the former.
-    pub(super) async fn losers(
+    /// 403 if the caller may not change an affected Subscription.
+    pub(super) async fn affected_subscriptions(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         manifest: &Value,
     ) -> Result<(Vec<Value>, bool), ApiError> {
-        let is_reached = |it: &Value| call.scope().is_none_or(|scope| scope.key == key(it));
-        let (losers, others): (Vec<Value>, _) = self.users(manifest).await?.into_iter().partition(is_reached);
-        for subscription in &losers {
-            self.require_feed_permission(call.user, subscription).await?;
+        let is_affected = |it: &Value| ctx.scope().is_none_or(|scope| scope.key == key(it));
+        let (affected, others): (Vec<Value>, _) = self
+            .subscribers(manifest)
+            .await?
+            .into_iter()
+            .partition(is_affected);
+        for subscription in &affected {
+            self.require_feed_permission(ctx.user, subscription).await?;
         }
-        Ok((losers, !others.is_empty()))
+        Ok((affected, !others.is_empty()))
     }
 
     /// Removes a template from a Subscription's feeds.
@@ -192,10 +205,11 @@ impl Shadow {
         .await
     }
 
-    /// The Subscriptions that deliver a Manifest. Not cached: a stale answer would change or delete what one just got.
-    async fn users(&self, manifest: &Value) -> Result<Vec<Value>, ApiError> {
-        let mut all = self.parent.list_subscriptions().await?;
-        all.retain(|it| !meta::is_deleting(it) && feeds(it, manifest));
+    /// Returns the Subscriptions that deliver a Manifest. The read is uncached: a stale result could change or delete a
+    /// template that one just added.
+    async fn subscribers(&self, manifest: &Value) -> Result<Vec<Value>, ApiError> {
+        let mut all = self.client.list_subscriptions().await?;
+        all.retain(|it| !meta::is_deleting(it) && has_feed(it, manifest));
         Ok(all)
     }
 
@@ -208,7 +222,7 @@ impl Shadow {
             namespace,
             name,
         );
-        if self.parent.allows(user, &patch).await? {
+        if self.client.allows(user, &patch).await? {
             return Ok(());
         }
         Err(patch.forbidden(user, "this request changes the Subscription's feeds"))
@@ -221,13 +235,13 @@ impl Shadow {
         edit: impl Fn(&mut Vec<Value>) + Sync,
     ) -> Result<(), ApiError> {
         // Helm writes all objects of a kind at once, which would otherwise conflict with each other.
-        let _turn = self.feed_locks[usize::from(hash(&key(subscription)) as u8) % self.feed_locks.len()]
+        let _guard = self.feed_locks[usize::from(hash(&key(subscription)) as u8) % self.feed_locks.len()]
             .lock()
             .await;
         let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
         let mut attempt = 1;
         loop {
-            let Some(live) = self.parent.get_subscription(namespace, name).await? else {
+            let Some(live) = self.client.get_subscription(namespace, name).await? else {
                 return Ok(());
             };
             let before = list(&live["spec"]["feeds"]);
@@ -240,7 +254,7 @@ impl Shadow {
                 "metadata": {"resourceVersion": meta::resource_version(&live)}, "spec": {"feeds": feeds},
             });
             match self
-                .parent
+                .client
                 .patch_subscription(namespace, name, &patch, user)
                 .await
             {

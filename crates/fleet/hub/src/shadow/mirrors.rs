@@ -1,4 +1,4 @@
-//! Keeps the [`Catalog`] current with the parent's discovery and the CRD templates, and loads the kinds' schemas.
+//! Keeps the [`Catalog`] in sync with the hub cluster's discovery and the CRD templates, and loads the kinds' schemas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,19 +16,17 @@ use tokio::sync::watch;
 
 use super::catalog::{self, Catalog, Mirror, Source};
 
-/// Between two reads of the parent's discovery when nothing happens.
-const REFRESH: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// After a read failed.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// After a CRD changed: the parent serves it a moment later.
-const SETTLE: Duration = Duration::from_millis(500);
+/// The wait after a CRD changes, because the API server serves it a moment later.
+const CRD_SERVING_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a request waits for a cache to catch up.
-const CACHE_DEADLINE: Duration = Duration::from_secs(5);
+const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Custom kinds whose schemas are kept; others are read again when they are asked for.
+/// The number of custom kind schemas to cache.
 const MAX_KINDS: usize = 256;
 
 /// Custom kinds by CRD name and version, with the UID and generation of the CRD or of its Manifest.
@@ -37,24 +35,27 @@ type Kinds = BTreeMap<(String, String), ((String, i64), Kind)>;
 /// The kinds that are served.
 pub(crate) struct Mirrors {
     client: Client,
-    /// The namespace of the Manifests.
-    reserved: String,
+    reserved_namespace: String,
     catalog: watch::Sender<Arc<Catalog>>,
-    /// The parent's kinds. Locked while the catalog is rebuilt, so that an older one never replaces a newer.
-    parent: Mutex<Vec<Mirror>>,
-    /// The metadata of the parent's CRDs.
-    definitions: Cache,
+    /// The discovered kinds. Locked while the catalog is rebuilt, so that an older catalog never replaces a newer one.
+    discovered: Mutex<Vec<Mirror>>,
+    /// The metadata of the hub cluster's CRDs.
+    crds: Cache,
     /// Summaries of the Manifests that may be of custom kinds, or define one.
     manifests: Cache,
     kinds: Mutex<Kinds>,
-    /// What was logged as left out.
+    /// The group versions already logged as excluded.
     logged: Mutex<BTreeSet<String>>,
 }
 
 impl Mirrors {
-    /// Follows the parent until `shutdown`.
-    pub(crate) fn start(client: Client, reserved: String, shutdown: CancellationToken) -> Arc<Self> {
-        let definitions = CacheOptions {
+    /// Starts watching the hub cluster until `shutdown`.
+    pub(crate) fn start(
+        client: Client,
+        reserved_namespace: String,
+        shutdown: CancellationToken,
+    ) -> Arc<Self> {
+        let crds = CacheOptions {
             project: |object: Value| {
                 let fields = [
                     "name",
@@ -73,14 +74,14 @@ impl Mirrors {
                 "{CONFIG_GROUP} notin (apps,batch,rbac.authorization.k8s.io),{CONFIG_GROUP}!="
             ),
             project: catalog::summary,
-            ..CacheOptions::namespace(&reserved)
+            ..CacheOptions::namespace(&reserved_namespace)
         };
         let mirrors = Arc::new(Self {
             client: client.clone(),
-            reserved,
+            reserved_namespace,
             catalog: watch::Sender::default(),
-            parent: Mutex::default(),
-            definitions: Cache::start(client.clone(), CUSTOM_RESOURCE_DEFINITIONS, definitions),
+            discovered: Mutex::default(),
+            crds: Cache::start(client.clone(), CUSTOM_RESOURCE_DEFINITIONS, crds),
             manifests: Cache::start(client, MANIFESTS, manifests),
             kinds: Mutex::default(),
             logged: Mutex::default(),
@@ -90,43 +91,46 @@ impl Mirrors {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => {}
-                () = running.follow_parent() => {}
-                () = running.follow_templates() => {}
+                () = running.watch_discovery() => {}
+                () = running.watch_templates() => {}
             }
         });
         mirrors
     }
 
-    async fn follow_parent(&self) {
-        let mut changes = self.definitions.subscribe();
+    async fn watch_discovery(&self) {
+        let mut changes = self.crds.subscribe();
         loop {
-            let wait = if self.refresh().await { REFRESH } else { RETRY };
+            let wait = if self.refresh().await {
+                REFRESH_INTERVAL
+            } else {
+                RETRY_DELAY
+            };
             if tokio::time::timeout(wait, changes.next()).await.is_ok() {
-                tokio::time::sleep(SETTLE).await;
+                tokio::time::sleep(CRD_SERVING_DELAY).await;
                 while changes.try_next().is_some() {}
             }
         }
     }
 
-    async fn follow_templates(&self) {
+    async fn watch_templates(&self) {
         let mut changes = self.manifests.subscribe();
         loop {
             let change = changes.next().await;
             if change.old.is_none() || change.new.is_none() || change.object()["definition"].is_object() {
                 while changes.try_next().is_some() {}
-                self.rebuild(&lock(&self.parent));
+                self.rebuild(&lock(&self.discovered));
             }
         }
     }
 
-    fn rebuild(&self, parent: &[Mirror]) {
-        let created =
-            |name: &str| Some(meta::creation_timestamp(&*self.definitions.get(None, name)?).to_owned());
-        let catalog = Catalog::build(parent, &self.manifests.list(), created);
+    fn rebuild(&self, discovered: &[Mirror]) {
+        let created = |name: &str| Some(meta::creation_timestamp(&*self.crds.get(None, name)?).to_owned());
+        let catalog = Catalog::build(discovered, &self.manifests.list(), created);
         self.catalog.send_replace(Arc::new(catalog));
     }
 
-    /// Reads the parent's discovery; says whether it could.
+    /// Runs discovery and returns whether it succeeded.
     pub(crate) async fn refresh(&self) -> bool {
         let discovery = match self.client.discover().await {
             Ok(discovery) => discovery,
@@ -135,10 +139,10 @@ impl Mirrors {
                 return false;
             }
         };
-        let caches = futures::future::join(self.definitions.ready(), self.manifests.ready());
-        let is_synced = tokio::time::timeout(CACHE_DEADLINE, caches).await.is_ok();
-        let (mut mirrors, left_out) = catalog::select(&discovery.resources);
-        for group_version in left_out {
+        let caches = futures::future::join(self.crds.ready(), self.manifests.ready());
+        let is_synced = tokio::time::timeout(CACHE_TIMEOUT, caches).await.is_ok();
+        let (mut mirrors, excluded) = catalog::select(&discovery.resources);
+        for group_version in excluded {
             if lock(&self.logged).insert(group_version.clone()) {
                 tracing::info!(
                     group_version,
@@ -146,15 +150,15 @@ impl Mirrors {
                 );
             }
         }
-        let mut parent = lock(&self.parent);
-        // A group whose server is away keeps what was known of it.
+        let mut discovered = lock(&self.discovered);
+        // A group whose server is unavailable keeps its last known kinds.
         mirrors.extend(
-            parent
+            discovered
                 .drain(..)
                 .filter(|it| discovery.failed.contains(&it.resource.api_version())),
         );
-        *parent = mirrors;
-        self.rebuild(&parent);
+        *discovered = mirrors;
+        self.rebuild(&discovered);
         is_synced
     }
 
@@ -162,11 +166,11 @@ impl Mirrors {
         Arc::clone(&self.catalog.borrow())
     }
 
-    /// The catalog, which is read first if the hub has only just started.
+    /// Returns the catalog, loading it first if the hub has just started.
     pub(crate) async fn loaded(&self) -> Arc<Catalog> {
         if self
             .catalog()
-            .serving(&MANIFESTS.group, &MANIFESTS.plural)
+            .find_in_group(&MANIFESTS.group, &MANIFESTS.plural)
             .is_none()
         {
             self.refresh().await;
@@ -174,19 +178,19 @@ impl Mirrors {
         self.catalog()
     }
 
-    /// Waits until the catalog has a CRD template that was just written, so that its kind is usable at once.
-    pub(crate) async fn observe(&self, manifest: &Value) {
-        if !catalog::is_definition(&manifest["template"]) {
+    /// Waits until the catalog includes a CRD template that was just written, so that its kind is usable immediately.
+    pub(crate) async fn wait_for_crd(&self, manifest: &Value) {
+        if !catalog::is_crd(&manifest["template"]) {
             return;
         }
         let mut catalogs = self.catalog.subscribe();
-        let seen = catalogs.wait_for(|catalog| {
-            let known = catalog.definitions.get(meta::name(manifest));
+        let observed = catalogs.wait_for(|catalog| {
+            let known = catalog.crds.get(meta::name(manifest));
             known.is_some_and(|(uid, generation)| {
                 uid == meta::uid(manifest) && *generation >= meta::generation(manifest)
             })
         });
-        if tokio::time::timeout(CACHE_DEADLINE, seen).await.is_err() {
+        if tokio::time::timeout(CACHE_TIMEOUT, observed).await.is_err() {
             tracing::warn!(
                 name = meta::name(manifest),
                 "a CRD template is stored but not served yet"
@@ -194,7 +198,7 @@ impl Mirrors {
         }
     }
 
-    /// A kind by its resource name; asks the parent once more if it is not known.
+    /// Finds a kind by resource name, rerunning discovery once if it is unknown.
     pub(crate) async fn find(&self, name: &str) -> Option<Mirror> {
         if let Some(mirror) = self.catalog().find(name) {
             return Some(mirror.clone());
@@ -203,10 +207,10 @@ impl Mirrors {
         self.catalog().find(name).cloned()
     }
 
-    /// The schema and rules of a kind in one version; `None` if they are not known here.
+    /// Returns the schema and rules of a kind in one version, or `None` if they are unknown.
     ///
     /// # Errors
-    /// If its CRD cannot be read.
+    /// Fails if the kind's CRD cannot be read.
     pub(crate) async fn kind(&self, mirror: &Mirror, version: &str) -> Result<Option<Kind>, ApiError> {
         let resource = ApiResource {
             version: version.to_owned().into(),
@@ -217,24 +221,24 @@ impl Mirrors {
         }
         let name = mirror.qualified_name();
         let revision = |object: &Value| (meta::uid(object).to_owned(), meta::generation(object));
-        let newest = match &mirror.source {
-            Source::Parent => self.definitions.get(None, &name).map(|it| revision(&it)),
-            Source::Template(manifest) => self.catalog().definitions.get(manifest).cloned(),
-            Source::Orphaned | Source::Hub => return Ok(None),
+        let latest = match &mirror.source {
+            Source::Discovery => self.crds.get(None, &name).map(|it| revision(&it)),
+            Source::Template(manifest) => self.catalog().crds.get(manifest).cloned(),
+            Source::Orphaned | Source::PassThrough => return Ok(None),
         };
         let key = (name, version.to_owned());
         if let Some((known, kind)) = lock(&self.kinds).get(&key)
-            && newest.as_ref() == Some(known)
+            && latest.as_ref() == Some(known)
         {
             return Ok(Some(kind.clone()));
         }
         let read = match &mirror.source {
             Source::Template(manifest) => {
                 self.client
-                    .get_opt(&MANIFESTS, Some(&self.reserved), manifest)
+                    .get_opt(&MANIFESTS, Some(&self.reserved_namespace), manifest)
                     .await
             }
-            Source::Parent | Source::Orphaned | Source::Hub => {
+            Source::Discovery | Source::Orphaned | Source::PassThrough => {
                 self.client
                     .get_opt(&CUSTOM_RESOURCE_DEFINITIONS, None, &key.0)
                     .await
@@ -255,7 +259,7 @@ impl Mirrors {
         Ok(kind)
     }
 
-    /// The columns and scale of a kind, for reads: they do not fail for want of its CRD.
+    /// Returns a kind's columns and scale for reads, which must not fail because its CRD is unavailable.
     pub(crate) async fn kind_or_plain(&self, mirror: &Mirror, version: &str) -> Kind {
         let kind = self.kind(mirror, version).await.unwrap_or_else(|error| {
             tracing::debug!(name = mirror.qualified_name(), %error, "failed to read a CRD");
@@ -269,27 +273,27 @@ impl Mirrors {
         })
     }
 
-    /// A text that changes with the kinds and their schemas.
-    pub(crate) fn state(&self) -> String {
+    /// Returns a string that changes whenever the kinds or their schemas do.
+    pub(crate) fn fingerprint(&self) -> String {
         let catalog = self.catalog();
-        let mut state = format!("{} {:?}", catalog.discovery(), catalog.definitions);
-        for definition in self.definitions.list() {
-            state.push(' ');
-            state.push_str(meta::resource_version(&definition));
+        let mut fingerprint = format!("{} {:?}", catalog.discovery(), catalog.crds);
+        for crd in self.crds.list() {
+            fingerprint.push(' ');
+            fingerprint.push_str(meta::resource_version(&crd));
         }
-        state
+        fingerprint
     }
 }
 
-/// What an API server would serve in a version, had it established this CRD template.
+/// Returns the kind that an API server would serve in `version` if it established this CRD template.
 pub fn kind_of_template(template: &Value, version: &str) -> Option<Kind> {
-    let mut definition = template.clone();
+    let mut crd = template.clone();
     if let Some(kind) = Kind::built_in(&CUSTOM_RESOURCE_DEFINITIONS) {
-        definition = kind.defaulted(&definition);
+        crd = kind.defaulted(&crd);
     }
     let status = json!({"conditions": [{"type": "Established", "status": "True"}]});
-    strategy::set_field(&mut definition, "status", status);
-    Kind::custom(&definition, version)
+    strategy::set_field(&mut crd, "status", status);
+    Kind::custom(&crd, version)
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

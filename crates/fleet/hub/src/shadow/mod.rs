@@ -1,9 +1,9 @@
-//! `shadow/v1alpha1`: the parent's kinds once more, where what is written becomes a template.
+//! `shadow/v1alpha1`: mirrors the hub cluster's kinds and stores each object written to it as a template.
 //!
-//! `/apis/shadow/v1alpha1[/namespaces/{ns}]/{plural}[/{name}[/scale]]` takes and gives objects in their own
-//! `apiVersion` and `kind`; each is stored as a Manifest in the reserved namespace. It is stored as written, without
-//! defaults. [`template`] says how objects and Manifests correspond, [`catalog`] which kinds there are, [`validate`] what
-//! is refused. `managedFields` are kept in a template from its first server-side apply on. [`endpoint`] serves the same
+//! `/apis/shadow/v1alpha1[/namespaces/{ns}]/{plural}[/{name}[/scale]]` accepts and returns objects in their own
+//! `apiVersion` and `kind`. Each is stored as written, without defaults, in a Manifest in the reserved namespace.
+//! [`template`] converts between objects and Manifests, [`catalog`] lists the kinds, and [`validate`] rejects invalid
+//! templates. A template keeps `managedFields` from its first server-side apply on. [`endpoint`] serves the same
 //! templates under the standard URLs.
 
 mod body;
@@ -12,9 +12,9 @@ mod client_apply;
 mod delete;
 mod endpoint;
 mod feeds;
+mod hub_client;
 mod mirrors;
 mod output;
-mod parent;
 mod read;
 mod scale;
 pub(crate) mod template;
@@ -40,29 +40,27 @@ use rest::{Body, GroupHandler, RequestInfo, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
-use self::body::Read;
+use self::body::Decoded;
 use self::catalog::Mirror;
-use self::delete::Deletion;
+use self::delete::DeleteRequest;
 pub(crate) use self::endpoint::RESOURCE as ENDPOINT;
 pub use self::endpoint::{endpoint_path, split_endpoint_url};
 use self::feeds::Scope;
 pub use self::feeds::is_bookkeeping;
+use self::hub_client::HubClient;
+pub(crate) use self::hub_client::Parameters;
 use self::mirrors::Mirrors;
 pub use self::mirrors::kind_of_template;
-pub(crate) use self::parent::Parameters;
-use self::parent::Parent;
 pub use self::template::to_manifest;
 use crate::Config;
 use crate::respond;
 
-/// The group.
 pub const GROUP: &str = "shadow";
-/// Its version.
 pub const VERSION: &str = "v1alpha1";
 
-/// Parts of the parent's control plane that visit every group: the namespace controller (clusternet#528: deleting a
-/// namespace would empty it of templates, and templates would keep it from going), the garbage collector and the
-/// quota controller. Templates are none of their business: to them the group is empty.
+/// Control plane components that visit every API group: the namespace controller, the garbage collector and the quota
+/// controller. They see the group as empty. Otherwise deleting a namespace would delete its templates, and templates
+/// would block the deletion.
 const CONTROL_PLANE: [&str; 4] = [
     "system:serviceaccount:kube-system:namespace-controller",
     "system:serviceaccount:kube-system:generic-garbage-collector",
@@ -70,10 +68,10 @@ const CONTROL_PLANE: [&str; 4] = [
     "system:kube-controller-manager",
 ];
 
-/// The handler of the group.
+/// The handler of the group `shadow`.
 pub struct Shadow {
     config: Arc<Config>,
-    parent: Parent,
+    client: HubClient,
     mirrors: Arc<Mirrors>,
     env: Env,
     shutdown: CancellationToken,
@@ -93,10 +91,10 @@ enum Route {
     },
 }
 
-/// What one request is about.
-struct Call<'a> {
+/// The state of one request.
+struct RequestContext<'a> {
     route: Route,
-    /// From the URL; for a create that takes over an existing template, from the body.
+    /// The name from the URL, or from the body for a create that adopts an existing template.
     name: String,
     mirror: Mirror,
     kind: Kind,
@@ -105,19 +103,19 @@ struct Call<'a> {
     query: Query,
     headers: HeaderMap,
     accepted: Accepted,
-    /// Of a create, an update or a patch.
+    /// Set for a create, an update or a patch.
     options: WriteOptions,
     warnings: Vec<String>,
     now: Timestamp,
     env: &'a Env,
 }
 
-impl Call<'_> {
+impl RequestContext<'_> {
     fn resource(&self) -> &ApiResource {
         &self.mirror.resource
     }
 
-    /// The namespace asked for, empty for all and for cluster-scoped kinds.
+    /// Returns the requested namespace, which is empty for all namespaces and for cluster-scoped kinds.
     fn namespace(&self) -> &str {
         if self.mirror.resource.namespaced {
             &self.info.namespace
@@ -149,8 +147,8 @@ impl Call<'_> {
         )
     }
 
-    /// An error about a Manifest, as one about what it stands for.
-    fn translate(&self, error: ApiError, name: &str) -> ApiError {
+    /// Rewrites an error about a Manifest as one about its template.
+    fn translate_error(&self, error: ApiError, name: &str) -> ApiError {
         if error.kind != "manifests" {
             return error;
         }
@@ -166,7 +164,7 @@ impl Call<'_> {
         }
     }
 
-    /// The field manager: as the options say, else the first part of the user agent.
+    /// Returns the field manager from the options, or else the first part of the user agent.
     fn manager(&self) -> &str {
         let agent = self.headers.get(USER_AGENT).and_then(|value| value.to_str().ok());
         let agent = agent.unwrap_or_default().split('/').next().unwrap_or_default();
@@ -176,27 +174,28 @@ impl Call<'_> {
         }
     }
 
-    /// What a body holds; fields that it names twice are judged as the client wants it.
-    fn take<T>(&mut self, read: Read<T>) -> Result<T, ApiError> {
-        let repeated: Vec<String> = read.repeated.iter().take(100).cloned().collect();
+    /// Unwraps a decoded body, treating duplicate fields as `fieldValidation` requests.
+    fn check_duplicates<T>(&mut self, decoded: Decoded<T>) -> Result<T, ApiError> {
+        let duplicates: Vec<String> = decoded.duplicates.iter().take(100).cloned().collect();
         match self.options.validation {
-            FieldValidation::Strict if !repeated.is_empty() => Err(ApiError::bad_request(format!(
+            FieldValidation::Strict if !duplicates.is_empty() => Err(ApiError::bad_request(format!(
                 "strict decoding error: {}",
-                repeated.join(", ")
+                duplicates.join(", ")
             ))),
             FieldValidation::Warn => {
-                self.warnings.extend(repeated);
-                Ok(read.value)
+                self.warnings.extend(duplicates);
+                Ok(decoded.value)
             }
-            FieldValidation::Strict | FieldValidation::Ignore => Ok(read.value),
+            FieldValidation::Strict | FieldValidation::Ignore => Ok(decoded.value),
         }
     }
 }
 
-/// 409 in Kubernetes' words.
+/// Returns a 409 with kube-apiserver's message.
 fn conflict(resource: &ApiResource, name: &str) -> ApiError {
-    let why = "the object has been modified; please apply your changes to the latest version and try again";
-    ApiError::conflict(&resource.group, &resource.plural, name, why)
+    let message =
+        "the object has been modified; please apply your changes to the latest version and try again";
+    ApiError::conflict(&resource.group, &resource.plural, name, message)
 }
 
 impl Shadow {
@@ -206,10 +205,10 @@ impl Shadow {
             config.reserved_namespace.clone(),
             shutdown.clone(),
         );
-        let parent = Parent::new(client, config.reserved_namespace.clone());
+        let hub_client = HubClient::new(client, config.reserved_namespace.clone());
         Self {
             config,
-            parent,
+            client: hub_client,
             mirrors,
             env,
             shutdown,
@@ -225,12 +224,12 @@ impl Shadow {
         Err(ApiError::new(Reason::ServiceUnavailable, text))
     }
 
-    /// Reads the parent's kinds now instead of a moment later; says whether it could.
+    /// Runs discovery immediately and returns whether it succeeded.
     pub async fn refresh(&self) -> bool {
         self.mirrors.refresh().await
     }
 
-    async fn answer(
+    async fn handle_shadow(
         &self,
         info: &RequestInfo,
         user: &UserInfo,
@@ -240,11 +239,10 @@ impl Shadow {
         let Some(mirror) = self.mirrors.find(&info.resource).await else {
             return Err(ApiError::not_found(GROUP, &info.resource, &info.name));
         };
-        self.answer_about(mirror, Route::Shadow, info, user, request)
-            .await
+        self.handle_kind(mirror, Route::Shadow, info, user, request).await
     }
 
-    async fn answer_about(
+    async fn handle_kind(
         &self,
         mirror: Mirror,
         route: Route,
@@ -257,7 +255,7 @@ impl Shadow {
             return Err(ApiError::not_found(GROUP, &info.resource, &info.name));
         }
         if mirror.resource.namespaced && info.namespace.is_empty() {
-            // Across all namespaces there are lists only.
+            // Only lists and watches span all namespaces.
             match info.verb.as_str() {
                 "list" | "watch" => {}
                 "create" | "deletecollection" => return Err(rest::error::no_such_verb()),
@@ -275,7 +273,7 @@ impl Shadow {
             Some(writes) => WriteOptions::of_query(writes, &query)?,
             None => WriteOptions::default(),
         };
-        let mut call = Call {
+        let mut ctx = RequestContext {
             route,
             name: info.name.to_string(),
             env: &self.env,
@@ -291,77 +289,77 @@ impl Shadow {
             now: self.env.now(),
         };
         match info.verb.as_str() {
-            "list" => call.accepted.fits(true)?,
-            "get" | "create" | "update" | "patch" => call.accepted.fits(false)?,
+            "list" => ctx.accepted.fits(true)?,
+            "get" | "create" | "update" | "patch" => ctx.accepted.fits(false)?,
             _ => {}
         }
-        let mut response = self.dispatch(&mut call, body).await?;
-        add_warnings(&mut response, &call.warnings);
+        let mut response = self.dispatch(&mut ctx, body).await?;
+        add_warnings(&mut response, &ctx.warnings);
         Ok(response)
     }
 
-    async fn dispatch(&self, call: &mut Call<'_>, body: Body) -> Result<Response<Body>, ApiError> {
-        let outsider = !CONTROL_PLANE.contains(&call.user.name.as_str());
-        match (call.info.verb.as_str(), call.info.subresource.as_str()) {
+    async fn dispatch(&self, ctx: &mut RequestContext<'_>, body: Body) -> Result<Response<Body>, ApiError> {
+        let sees_templates = !CONTROL_PLANE.contains(&ctx.user.name.as_str());
+        match (ctx.info.verb.as_str(), ctx.info.subresource.as_str()) {
             ("list", "") => {
-                let options = ListOptions::of_query(false, &call.query)?;
-                if outsider {
-                    self.list(call, &options).await
+                let options = ListOptions::of_query(false, &ctx.query)?;
+                if sees_templates {
+                    self.list(ctx, &options).await
                 } else {
-                    call.list(Vec::new(), &nothing())
+                    ctx.list(Vec::new(), &empty_list_meta())
                 }
             }
             ("watch", "") => {
-                let options = ListOptions::of_query(true, &call.query)?;
-                if outsider {
-                    self.watch(call, &options).await
+                let options = ListOptions::of_query(true, &ctx.query)?;
+                if sees_templates {
+                    self.watch(ctx, &options).await
                 } else {
-                    self.silent_watch(call, &options)
+                    self.empty_watch(ctx, &options)
                 }
             }
             // A template has no status of its own.
-            ("get", "" | "status") => self.get(call).await,
+            ("get", "" | "status") => self.get(ctx).await,
             ("create", "") => {
-                let read = body::read(&call.user.name, &call.headers, body).await?;
-                let object = call.take(read)?;
-                self.create(call, object).await
+                let decoded = body::read(&ctx.user.name, &ctx.headers, body).await?;
+                let object = ctx.check_duplicates(decoded)?;
+                self.create(ctx, object).await
             }
             ("update", "") => {
-                let read = body::read(&call.user.name, &call.headers, body).await?;
-                let object = call.take(read)?;
-                self.update(call, object).await
+                let decoded = body::read(&ctx.user.name, &ctx.headers, body).await?;
+                let object = ctx.check_duplicates(decoded)?;
+                self.update(ctx, object).await
             }
             ("patch", "") => {
-                let read = body::read_patch(&call.user.name, &call.headers, body).await?;
-                let patch = call.take(read)?;
-                self.patch(call, patch).await
+                let decoded = body::read_patch(&ctx.user.name, &ctx.headers, body).await?;
+                let patch = ctx.check_duplicates(decoded)?;
+                self.patch(ctx, patch).await
             }
             ("delete", "") => {
-                let options = Deletion::read(call, body).await?;
-                self.delete(call, &options).await
+                let options = DeleteRequest::read(ctx, body).await?;
+                self.delete(ctx, &options).await
             }
             ("deletecollection", "") => {
-                let wanted = ListOptions::of_query(false, &call.query)?;
-                let options = Deletion::read(call, body).await?;
-                if outsider {
-                    self.delete_collection(call, &wanted, &options).await
+                let list_options = ListOptions::of_query(false, &ctx.query)?;
+                let options = DeleteRequest::read(ctx, body).await?;
+                if sees_templates {
+                    self.delete_collection(ctx, &list_options, &options).await
                 } else {
-                    call.list(Vec::new(), &nothing())
+                    ctx.list(Vec::new(), &empty_list_meta())
                 }
             }
-            ("get", "scale") => self.get_scale(call).await,
+            ("get", "scale") => self.get_scale(ctx).await,
             ("update", "scale") => {
-                let read = body::read(&call.user.name, &call.headers, body).await?;
-                let scale = call.take(read)?;
-                self.update_scale(call, &scale).await
+                let decoded = body::read(&ctx.user.name, &ctx.headers, body).await?;
+                let scale = ctx.check_duplicates(decoded)?;
+                self.update_scale(ctx, &scale).await
             }
             ("patch", "scale") => {
-                let read = body::read_patch(&call.user.name, &call.headers, body).await?;
-                let patch = call.take(read)?;
-                self.patch_scale(call, &patch).await
+                let decoded = body::read_patch(&ctx.user.name, &ctx.headers, body).await?;
+                let patch = ctx.check_duplicates(decoded)?;
+                self.patch_scale(ctx, &patch).await
             }
             (_, "" | "status" | "scale") => Err(rest::error::no_such_verb()),
-            (_, other) if call.is_endpoint() => Err(ApiError::new(
+            (_, other) if ctx.is_endpoint() => Err(ApiError::new(
                 Reason::NotFound,
                 format!(
                     "a template has no subresource {other:?}; reach a running object with `tombolo kubeconfig CLUSTER`"
@@ -369,25 +367,25 @@ impl Shadow {
             )),
             (_, other) => Err(ApiError::not_found(
                 GROUP,
-                &format!("{}/{other}", call.info.resource),
-                &call.info.name,
+                &format!("{}/{other}", ctx.info.resource),
+                &ctx.info.name,
             )),
         }
     }
 
-    /// The Manifest of the requested object, if it is in the call's scope.
-    async fn manifest(&self, call: &Call<'_>) -> Result<Value, ApiError> {
-        let manifest = self.any_manifest(call).await?;
-        let is_shown = call.scope().is_none_or(|scope| scope.shows(&manifest));
-        is_shown.then_some(manifest).ok_or_else(|| call.not_found())
+    /// Returns the requested object's Manifest if it is visible in the request's scope.
+    async fn manifest(&self, ctx: &RequestContext<'_>) -> Result<Value, ApiError> {
+        let manifest = self.any_manifest(ctx).await?;
+        let is_shown = ctx.scope().is_none_or(|scope| scope.is_visible(&manifest));
+        is_shown.then_some(manifest).ok_or_else(|| ctx.not_found())
     }
 
-    /// The Manifest of the requested object, in any scope.
-    async fn any_manifest(&self, call: &Call<'_>) -> Result<Value, ApiError> {
+    /// Returns the requested object's Manifest regardless of scope.
+    async fn any_manifest(&self, ctx: &RequestContext<'_>) -> Result<Value, ApiError> {
         let found = self
-            .find_manifest(call.resource(), call.namespace(), call.name())
+            .find_manifest(ctx.resource(), ctx.namespace(), ctx.name())
             .await?;
-        found.ok_or_else(|| call.not_found())
+        found.ok_or_else(|| ctx.not_found())
     }
 
     async fn find_manifest(
@@ -397,10 +395,10 @@ impl Shadow {
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
         for candidate in template::candidate_names(resource, namespace, name) {
-            let manifest = self.parent.get_manifest(&candidate).await?;
+            let manifest = self.client.get_manifest(&candidate).await?;
             if manifest
                 .as_ref()
-                .is_some_and(|it| template::stands_for(it, resource, namespace, name))
+                .is_some_and(|it| template::is_manifest_of(it, resource, namespace, name))
             {
                 return Ok(manifest);
             }
@@ -409,8 +407,8 @@ impl Shadow {
     }
 }
 
-/// What is said of a list that is empty whatever happens.
-fn nothing() -> Value {
+/// Returns the metadata of a list that is always empty.
+fn empty_list_meta() -> Value {
     json!({"resourceVersion": "1"})
 }
 
@@ -428,14 +426,14 @@ impl GroupHandler for Shadow {
     }
 
     fn openapi_state(&self) -> String {
-        self.mirrors.state()
+        self.mirrors.fingerprint()
     }
 
     fn openapi(&self) -> BoxFuture<'_, Value> {
         Box::pin(async move {
             let mut kinds = Vec::new();
             let catalog = self.mirrors.catalog();
-            for mirror in catalog.all().filter(|it| it.holds_plural) {
+            for mirror in catalog.all().filter(|it| it.owns_plural) {
                 kinds.push(self.mirrors.kind_or_plain(mirror, &mirror.resource.version).await);
             }
             let mut document = kinds::openapi(GROUP, VERSION, &kinds);
@@ -453,7 +451,7 @@ impl GroupHandler for Shadow {
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         Box::pin(async move {
-            match self.answer(&info, &user, request).await {
+            match self.handle_shadow(&info, &user, request).await {
                 Ok(response) => response,
                 Err(error) => respond::error(&error),
             }

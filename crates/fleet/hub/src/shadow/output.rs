@@ -1,4 +1,4 @@
-//! Answers in the form that a client wants them in.
+//! Encodes responses in the form that the client requests.
 
 use bytes::Bytes;
 use http::header::ACCEPT;
@@ -13,14 +13,14 @@ use rest::respond;
 use rest::table::Subject;
 use serde_json::{Value, json};
 
-use super::Call;
-use super::catalog::is_definition;
+use super::RequestContext;
+use super::catalog::is_crd;
 use super::template::to_object;
 
-/// The form that is asked for.
+/// Negotiates the response format.
 ///
 /// # Errors
-/// 406 if it is none of those that there are.
+/// 406 if no requested format is supported.
 pub(super) fn accepted(headers: &HeaderMap, kind: &Kind) -> Result<Accepted, ApiError> {
     let accept: Vec<&str> = headers
         .get_all(ACCEPT)
@@ -42,11 +42,11 @@ pub(super) struct View {
 }
 
 impl View {
-    /// The object of a Manifest.
+    /// Returns the object stored in a Manifest.
     pub(super) fn object(&self, manifest: &Value) -> Value {
         let mut object = self.defaulted(to_object(manifest));
-        // Helm and others wait for these before they go on, and both are true of a template.
-        if self.is_endpoint && is_definition(&object) {
+        // Helm and other tools wait for these conditions, and both hold for a template.
+        if self.is_endpoint && is_crd(&object) {
             let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "TemplateStored"});
             object["status"] = json!({
                 "conditions": [condition("NamesAccepted"), condition("Established")],
@@ -64,7 +64,7 @@ impl View {
         object
     }
 
-    /// The template that an update means: defaults that the client only sends back are not stored.
+    /// Returns the template to store for an update, without the defaults that the client merely echoed.
     pub(super) fn without_shown_defaults(&self, current: &Value, sent: &Value) -> Value {
         if self.defaults.is_none() || !sent.is_object() {
             return sent.clone();
@@ -85,7 +85,7 @@ impl View {
     }
 }
 
-impl Call<'_> {
+impl RequestContext<'_> {
     /// client-go's typed clients rely on defaults: `kubectl describe` panics on a Deployment without `replicas`. They are
     /// known by their `Accept` header. Other clients see a template as it was written.
     pub(super) fn view(&self) -> View {
@@ -111,17 +111,15 @@ impl Call<'_> {
         )
     }
 
-    /// One object.
     pub(super) fn object(&self, status: StatusCode, object: Value) -> Result<Response<Body>, ApiError> {
         Ok(self.value(status, &self.presenter()?.object(object)))
     }
 
-    /// A `Scale`.
     pub(super) fn scale(&self, scale: Value) -> Result<Response<Body>, ApiError> {
         Ok(self.value(StatusCode::OK, &self.presenter()?.scale(scale)))
     }
 
-    /// A list, with the metadata of the list of their Manifests.
+    /// Responds with a list that has the metadata of the Manifest list.
     pub(super) fn list(&self, items: Vec<Value>, metadata: &Value) -> Result<Response<Body>, ApiError> {
         let metadata = json!({
             "resourceVersion": metadata["resourceVersion"],
@@ -132,13 +130,14 @@ impl Call<'_> {
         Ok(respond::large_bytes(content_type, body, &self.headers))
     }
 
-    /// Anything, as it is.
+    /// Responds with `value` unchanged.
     pub(super) fn value(&self, status: StatusCode, value: &Value) -> Response<Body> {
         let (content_type, body) = self.encoded(value);
         respond::bytes(status, content_type, body)
     }
 
-    /// A template that was never tried may hold what protobuf cannot say; clients that ask for that take JSON too.
+    /// Falls back to JSON, which protobuf clients also accept, because an unvalidated template may not be encodable as
+    /// protobuf.
     fn encoded(&self, value: &Value) -> (&'static str, Bytes) {
         let encoding = self.accepted.encoding;
         let value = &*self.accepted.in_version(value);

@@ -8,79 +8,87 @@ use rest::Body;
 use rest::options::ListOptions;
 use serde_json::Value;
 
-use super::parent::Parameters;
+use super::hub_client::Parameters;
 use super::template::label_value;
-use super::{Call, Shadow};
+use super::{RequestContext, Shadow};
 
 impl Shadow {
-    pub(super) async fn get(&self, call: &Call<'_>) -> Result<Response<Body>, ApiError> {
-        rest::options::get_revision(&call.query)?;
-        let object = call.view().object(&self.manifest(call).await?);
-        call.object(StatusCode::OK, object)
+    pub(super) async fn get(&self, ctx: &RequestContext<'_>) -> Result<Response<Body>, ApiError> {
+        rest::options::get_revision(&ctx.query)?;
+        let object = ctx.view().object(&self.manifest(ctx).await?);
+        ctx.object(StatusCode::OK, object)
     }
 
     pub(super) async fn list(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         options: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
-        let list = self.read_list(call, options).await?;
-        let view = call.view();
+        let list = self.read_list(ctx, options).await?;
+        let view = ctx.view();
         let items: Vec<Value> = items(&list, options).map(|it| view.object(it)).collect();
-        call.list(items, &list["metadata"])
+        ctx.list(items, &list["metadata"])
     }
 
-    /// The Manifests of one page, or of a list at a revision, as the client asks.
-    pub(super) async fn read_list(&self, call: &Call<'_>, options: &ListOptions) -> Result<Value, ApiError> {
+    /// Lists Manifests with the client's pagination and resource version options.
+    pub(super) async fn read_list(
+        &self,
+        ctx: &RequestContext<'_>,
+        options: &ListOptions,
+    ) -> Result<Value, ApiError> {
         let parameters = ["limit", "continue", "resourceVersion", "resourceVersionMatch"]
             .into_iter()
             .fold(Parameters::default(), |all, key| {
-                all.add(key, call.query.get(key).unwrap_or_default())
+                all.add(key, ctx.query.get(key).unwrap_or_default())
             })
-            .add("labelSelector", &selector(call, options)?);
-        self.parent
+            .add("labelSelector", &selector(ctx, options)?);
+        self.client
             .list_manifests(parameters)
             .await
-            .map_err(|error| call.translate(error, ""))
+            .map_err(|error| ctx.translate_error(error, ""))
     }
 
-    /// All Manifests that a client selects, as they are now.
-    pub(super) async fn read_all(&self, call: &Call<'_>, options: &ListOptions) -> Result<Value, ApiError> {
-        let parameters = Parameters::default().add("labelSelector", &selector(call, options)?);
-        self.parent
+    /// Lists all current Manifests that the client selects.
+    pub(super) async fn read_all(
+        &self,
+        ctx: &RequestContext<'_>,
+        options: &ListOptions,
+    ) -> Result<Value, ApiError> {
+        let parameters = Parameters::default().add("labelSelector", &selector(ctx, options)?);
+        self.client
             .list_manifests(parameters)
             .await
-            .map_err(|error| call.translate(error, ""))
+            .map_err(|error| ctx.translate_error(error, ""))
     }
 }
 
-/// The Manifests of a list that the field selector matches.
+/// Returns the Manifests of a list that match the field selector.
 pub(super) fn items<'a>(list: &'a Value, options: &'a ListOptions) -> impl Iterator<Item = &'a Value> {
     let all = machinery::json::list(&list["items"]).iter();
-    all.filter(|manifest| has_fields(manifest, &options.fields))
+    all.filter(|manifest| matches_fields(manifest, &options.fields))
 }
 
 /// Whether a field selector matches a Manifest's template. A field that is not set is empty.
-pub(super) fn has_fields(manifest: &Value, fields: &FieldSelector) -> bool {
-    fields.requirements().iter().all(|wanted| {
-        let value = wanted
+pub(super) fn matches_fields(manifest: &Value, fields: &FieldSelector) -> bool {
+    fields.requirements().iter().all(|requirement| {
+        let value = requirement
             .path
             .split('.')
             .fold(&manifest["template"], |value, key| &value[key]);
         let is_equal = match value {
-            Value::Null => wanted.value.is_empty(),
-            Value::String(text) => *text == wanted.value,
+            Value::Null => requirement.value.is_empty(),
+            Value::String(text) => *text == requirement.value,
             Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
-                wanted.value.parse::<Value>().is_ok_and(|it| it == *value)
+                requirement.value.parse::<Value>().is_ok_and(|it| it == *value)
             }
         };
-        is_equal == (wanted.op == FieldOp::Eq)
+        is_equal == (requirement.op == FieldOp::Eq)
     })
 }
 
-/// The label selector over Manifests that says what a request selects.
-pub(super) fn selector(call: &Call<'_>, options: &ListOptions) -> Result<String, ApiError> {
-    let selectable = &call.kind.descriptor().selectable;
+/// Translates the request's selectors into a label selector over Manifests.
+pub(super) fn selector(ctx: &RequestContext<'_>, options: &ListOptions) -> Result<String, ApiError> {
+    let selectable = &ctx.kind.descriptor().selectable;
     let is_known = |path: &str| {
         matches!(path, "metadata.name" | "metadata.namespace") || selectable.iter().any(|it| it == path)
     };
@@ -95,14 +103,14 @@ pub(super) fn selector(call: &Call<'_>, options: &ListOptions) -> Result<String,
             unknown.path
         )));
     }
-    let selector = select(call.resource(), call.namespace(), call.name(), options);
-    Ok(match call.scope() {
+    let selector = build_selector(ctx.resource(), ctx.namespace(), ctx.name(), options);
+    Ok(match ctx.scope() {
         Some(scope) => format!("{selector},{}", scope.label),
         None => selector,
     })
 }
 
-fn select(resource: &ApiResource, namespace: &str, name: &str, options: &ListOptions) -> String {
+fn build_selector(resource: &ApiResource, namespace: &str, name: &str, options: &ListOptions) -> String {
     let mut terms = vec![
         format!("{CONFIG_KIND}={}", resource.kind),
         format!("{CONFIG_GROUP}={}", resource.group),
@@ -138,11 +146,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_selection_names_kind_and_group() {
+    fn selector_includes_kind_and_group() {
         let deployments = ApiResource::namespaced("apps", "v1", "deployments", "Deployment");
         let select = |namespace: &str, query: &str| {
             let options = ListOptions::of_query(false, &Query::parse(query)).unwrap();
-            select(&deployments, namespace, "", &options)
+            build_selector(&deployments, namespace, "", &options)
         };
         let check = |namespace: &str, query: &str, rest: &str| {
             let expected = format!(

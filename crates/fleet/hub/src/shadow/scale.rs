@@ -7,69 +7,69 @@ use serde_json::Value;
 
 use super::body::Patch;
 use super::template::to_object;
-use super::{Call, Shadow, write};
+use super::{RequestContext, Shadow, write};
 
 impl Shadow {
-    pub(super) async fn get_scale(&self, call: &Call<'_>) -> Result<Response<Body>, ApiError> {
-        let object = to_object(&self.manifest(call).await?);
-        call.scale(scale_of(call, &object)?)
+    pub(super) async fn get_scale(&self, ctx: &RequestContext<'_>) -> Result<Response<Body>, ApiError> {
+        let object = to_object(&self.manifest(ctx).await?);
+        ctx.scale(scale_of(ctx, &object)?)
     }
 
     pub(super) async fn update_scale(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         scale: &Value,
     ) -> Result<Response<Body>, ApiError> {
-        self.change_scale(call, |_| Ok(scale.clone())).await
+        self.change_scale(ctx, |_| Ok(scale.clone())).await
     }
 
     pub(super) async fn patch_scale(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         patch: &Patch,
     ) -> Result<Response<Body>, ApiError> {
-        self.change_scale(call, |scale| write::patched_plain(patch, scale))
+        self.change_scale(ctx, |scale| write::apply_untyped_patch(patch, scale))
             .await
     }
 
     async fn change_scale(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
     ) -> Result<Response<Body>, ApiError> {
         let stored = self
             .change(
-                call,
-                self.manifest(call).await?,
+                ctx,
+                self.manifest(ctx).await?,
                 write::Validation::Skip,
-                write::Tracked::ByDifference,
+                write::FieldTracking::Diff,
                 |object| {
-                    let mut scale = change(&scale_of(call, object)?)?;
+                    let mut scale = change(&scale_of(ctx, object)?)?;
                     identity::check_type(&mut scale, "autoscaling/v1", "Scale")?;
-                    identity::check_namespace(meta::namespace(&scale), call.namespace())?;
-                    identity::check_name(meta::name(&scale), call.name())?;
+                    identity::check_namespace(meta::namespace(&scale), ctx.namespace())?;
+                    identity::check_name(meta::name(&scale), ctx.name())?;
                     let mut changed = object.clone();
-                    call.kind.set_replicas(&mut changed, replicas(&scale)?);
+                    ctx.kind.set_replicas(&mut changed, replicas(&scale)?);
                     changed["metadata"]["resourceVersion"] = scale["metadata"]["resourceVersion"].clone();
                     Ok(changed)
                 },
             )
             .await?;
-        call.scale(scale_of(call, &to_object(&stored.value))?)
+        ctx.scale(scale_of(ctx, &to_object(&stored.value))?)
     }
 }
 
-/// An object's scale, if its kind has one on the parent.
-fn scale_of(call: &Call<'_>, object: &Value) -> Result<Value, ApiError> {
-    let scale = call
+/// Returns an object's `Scale`, or 404 if its kind has no scale subresource.
+fn scale_of(ctx: &RequestContext<'_>, object: &Value) -> Result<Value, ApiError> {
+    let scale = ctx
         .kind
-        .scale(&call.kind.defaulted(object))
-        .filter(|_| call.mirror.has_scale);
+        .scale(&ctx.kind.defaulted(object))
+        .filter(|_| ctx.mirror.has_scale);
     scale.ok_or_else(|| {
         ApiError::not_found(
-            &call.resource().group,
-            &format!("{}/scale", call.resource().plural),
-            call.name(),
+            &ctx.resource().group,
+            &format!("{}/scale", ctx.resource().plural),
+            ctx.name(),
         )
     })
 }
@@ -97,12 +97,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_are_counts() {
+    fn replicas_must_be_a_non_negative_int32() {
         assert_eq!(replicas(&json!({"spec": {"replicas": 3}})), Ok(3));
         assert_eq!(replicas(&json!({})), Ok(0));
-        for bad in [json!(-1), json!("3"), json!(1.5), json!(3_000_000_000_u64)] {
+        for invalid in [json!(-1), json!("3"), json!(1.5), json!(3_000_000_000_u64)] {
             assert_eq!(
-                replicas(&json!({"spec": {"replicas": bad}})).unwrap_err().code,
+                replicas(&json!({"spec": {"replicas": invalid}}))
+                    .unwrap_err()
+                    .code,
                 422
             );
         }

@@ -1,4 +1,4 @@
-//! Objects as Manifests, and back.
+//! Converts between objects and Manifests.
 
 use api::annotations::FEED_PROTECTION;
 use api::labels::{
@@ -8,8 +8,8 @@ use machinery::names::{is_dns1123_subdomain, validate_label_value};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-/// A Manifest's name: `<plural>.<namespace>.<name>`, or `<plural>.<name>`. What is no object's name (too long, or with
-/// characters such as the colon of RBAC names) gets a digest.
+/// Returns a Manifest's name: `<plural>.<namespace>.<name>`, or `<plural>.<name>`. An invalid name (too long, or with
+/// characters such as the colon in RBAC names) is sanitized and gets a digest.
 pub(crate) fn manifest_name(plural: &str, namespace: &str, name: &str) -> String {
     let joined = if namespace.is_empty() {
         format!("{plural}.{name}")
@@ -19,32 +19,33 @@ pub(crate) fn manifest_name(plural: &str, namespace: &str, name: &str) -> String
     if is_dns1123_subdomain(&joined).is_ok() {
         return joined;
     }
-    let plain = |c: char| {
+    let sanitize = |c: char| {
         if c.is_ascii_lowercase() || c.is_ascii_digit() || c == '.' {
             c
         } else {
             '-'
         }
     };
-    let start: String = joined.chars().take(200).map(plain).collect();
-    let start = start
+    let prefix: String = joined.chars().take(200).map(sanitize).collect();
+    let prefix = prefix
         .trim_matches(['-', '.'])
         .replace(".-", "-")
         .replace("-.", "-");
-    let readable = format!("{start}.x{}", digest(&joined));
+    let readable = format!("{prefix}.x{}", digest(&joined));
     match is_dns1123_subdomain(&readable) {
         Ok(()) => readable,
         Err(_) => format!("{plural}.x{}", digest(&joined)),
     }
 }
 
-/// The name of a Manifest whose kind shares its plural with another group's and does not hold it.
+/// Returns the Manifest name for a kind whose bare plural belongs to another group.
 pub(crate) fn qualified_name(group: &str, plural: &str, namespace: &str, name: &str) -> String {
     let suffix = digest(&format!("{group}/{namespace}/{name}"));
     manifest_name(plural, namespace, &format!("{name}.{suffix}"))
 }
 
-/// The names that an object's Manifest may have. The last, with hyphens, is the one that older Clusternet hubs gave.
+/// Returns the names that an object's Manifest may have. The last, with hyphens, is the format of older Clusternet
+/// hubs.
 pub(crate) fn candidate_names(resource: &ApiResource, namespace: &str, name: &str) -> Vec<String> {
     let ApiResource { group, plural, .. } = resource;
     let mut names = vec![
@@ -60,7 +61,7 @@ pub(crate) fn candidate_names(resource: &ApiResource, namespace: &str, name: &st
     names
 }
 
-/// A name as a label's value; what no label can hold becomes a digest.
+/// Returns `text` if it is a valid label value, and otherwise its digest.
 pub(crate) fn label_value(text: &str) -> String {
     match validate_label_value(text) {
         Ok(()) => text.to_owned(),
@@ -72,15 +73,15 @@ fn digest(text: &str) -> String {
     format!("{:016x}", hash(text))
 }
 
-/// FNV-1a, 64 bits: stable across versions and machines, which is all that is asked of it.
+/// 64-bit FNV-1a, chosen because it is stable across versions and machines.
 pub(super) fn hash(text: &str) -> u64 {
     text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-/// The labels that say what a Manifest stands for.
-fn identity(
+/// Returns the labels that identify a Manifest's object.
+fn identity_labels(
     resource: &ApiResource,
     version: &str,
     namespace: &str,
@@ -96,8 +97,8 @@ fn identity(
     ]
 }
 
-/// Metadata that a template shows from its Manifest and does not store itself. So it is with the UID, but Clusternet's
-/// templates also have one of their own.
+/// Metadata that a template takes from its Manifest instead of storing it. The UID is also shown from the Manifest, but
+/// Clusternet's templates store one too.
 const MANIFEST_METADATA: [&str; 5] = [
     "resourceVersion",
     "generation",
@@ -106,9 +107,14 @@ const MANIFEST_METADATA: [&str; 5] = [
     "deletionGracePeriodSeconds",
 ];
 
-/// Makes the Manifest of an object. `old` is the Manifest as it is now: labels that others put on it
-/// stay, labels that the object has lost go.
-pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, old: Option<&Value>) -> Value {
+/// Builds an object's Manifest. Of the labels on the current Manifest `old`, those added by others are kept and those
+/// removed from the object are dropped.
+pub fn to_manifest(
+    resource: &ApiResource,
+    reserved_namespace: &str,
+    mut object: Value,
+    old: Option<&Value>,
+) -> Value {
     strategy::set_field(&mut object, "status", Value::Null);
     meta::ensure_metadata(&mut object).retain(|field, _| !MANIFEST_METADATA.contains(&field.as_str()));
     if let Some(annotations) = object
@@ -127,20 +133,20 @@ pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, ol
     let mut manifest = old.cloned().unwrap_or_else(|| {
         json!({
             "apiVersion": api::apps::MANIFESTS.api_version(), "kind": "Manifest",
-            "metadata": {"name": manifest_name(&resource.plural, &namespace, &name), "namespace": reserved},
+            "metadata": {"name": manifest_name(&resource.plural, &namespace, &name), "namespace": reserved_namespace},
         })
     });
     let mut labels = meta::labels(&manifest).cloned().unwrap_or_default();
     if let Some(old) = old {
-        let gone = meta::labels(&old["template"]).cloned().unwrap_or_default();
-        labels.retain(|key, value| gone.get(key) != Some(value));
+        let old_labels = meta::labels(&old["template"]).cloned().unwrap_or_default();
+        labels.retain(|key, value| old_labels.get(key) != Some(value));
     }
     labels.extend(meta::labels(&object).cloned().unwrap_or_default());
-    for (key, value) in identity(resource, &version, &namespace, &name) {
+    for (key, value) in identity_labels(resource, &version, &namespace, &name) {
         labels.insert(key.to_owned(), Value::String(value));
     }
     manifest["metadata"]["labels"] = Value::Object(labels);
-    // What no label can hold is in an annotation of the same key.
+    // A name that is not a valid label value is stored in an annotation with the same key.
     for (key, value) in [(CONFIG_NAME, &name), (CONFIG_NAMESPACE, &namespace)] {
         if manifest["metadata"]["labels"][key] != value.as_str() {
             meta::set_annotation(&mut manifest, key, value);
@@ -154,7 +160,7 @@ pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, ol
     manifest
 }
 
-/// The object as the shadow API shows it: the template with the Manifest's identity.
+/// Returns the object as the shadow API shows it: the template with the Manifest's metadata.
 pub(crate) fn to_object(manifest: &Value) -> Value {
     let mut object = manifest["template"].clone();
     let metadata = meta::ensure_metadata(&mut object);
@@ -174,8 +180,8 @@ pub(crate) fn to_object(manifest: &Value) -> Value {
     object
 }
 
-/// Whether a Manifest stands for this object (its name alone may be another's in a group with an equal plural).
-pub(crate) fn stands_for(manifest: &Value, resource: &ApiResource, namespace: &str, name: &str) -> bool {
+/// Returns whether a Manifest stores this object. The name alone is ambiguous when groups share a plural.
+pub(crate) fn is_manifest_of(manifest: &Value, resource: &ApiResource, namespace: &str, name: &str) -> bool {
     let template = &manifest["template"];
     meta::gvk(template).group == *resource.group
         && meta::kind(template) == &*resource.kind
@@ -195,9 +201,9 @@ mod tests {
         }, "spec": {}, "status": {}})
     }
 
-    /// What Clusternet refuses.
+    /// Includes names that Clusternet rejects.
     #[test]
-    fn names_of_manifests() {
+    fn manifest_names_are_valid_subdomains() {
         assert_eq!(
             manifest_name("foos", "kube-system", "abc"),
             "foos.kube-system.abc"
@@ -206,8 +212,8 @@ mod tests {
         let colon = manifest_name("clusterroles", "", "system:node");
         assert!(is_dns1123_subdomain(&colon).is_ok(), "{colon}");
         assert_ne!(colon, manifest_name("clusterroles", "", "system-node"));
-        for odd in ["a..b", "a:.:.:b", "A ?#b", "é"] {
-            let name = manifest_name("clusterroles", "", odd);
+        for unusual in ["a..b", "a:.:.:b", "A ?#b", "é"] {
+            let name = manifest_name("clusterroles", "", unusual);
             assert!(is_dns1123_subdomain(&name).is_ok(), "{name}");
         }
         let long = manifest_name("foos", &"n".repeat(63), &"a".repeat(253));
@@ -215,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn label_values_hold_or_digest_a_name() {
+    fn hashes_names_that_are_invalid_label_values() {
         assert_eq!(label_value("web"), "web");
         assert_eq!(label_value(""), "");
         for name in ["a".repeat(64), "system:node".to_owned()] {
@@ -236,9 +242,8 @@ mod tests {
         );
     }
 
-    /// Shape D of the specification, and O13.
     #[test]
-    fn an_object_becomes_a_manifest_and_comes_back_with_its_identity() {
+    fn object_round_trips_through_a_manifest() {
         let mut manifest = to_manifest(
             &DEPLOYMENTS,
             "clusternet-reserved",
@@ -281,13 +286,13 @@ mod tests {
             meta::annotation(&object, FEED_PROTECTION),
             Some("in use by shop/app")
         );
-        assert!(stands_for(&manifest, &DEPLOYMENTS, "shop", "web"));
+        assert!(is_manifest_of(&manifest, &DEPLOYMENTS, "shop", "web"));
         let other = ApiResource::namespaced("other.io", "v1", "deployments", "Deployment");
-        assert!(!stands_for(&manifest, &other, "shop", "web"));
+        assert!(!is_manifest_of(&manifest, &other, "shop", "web"));
     }
 
     #[test]
-    fn an_update_drops_lost_labels_and_keeps_those_of_others() {
+    fn update_drops_removed_labels_and_keeps_foreign_ones() {
         let mut old = to_manifest(
             &DEPLOYMENTS,
             "r",

@@ -1,8 +1,8 @@
-//! Decides whether an object may be a template, without changing it and without regard to the parent's own objects.
+//! Validates a template without changing it and independently of the hub cluster's own objects.
 //!
 //! The caller must be allowed to create the real resource in the reserved namespace. The object is then validated in
-//! this process, so the parent's admission, quotas and allocators play no part. A dry run on the parent is used only
-//! where the parent knows more: kinds without a schema here, fields of a newer Kubernetes, and RBAC escalation.
+//! this process, so the hub cluster's admission, quotas and allocators play no part. A server-side dry run is used only
+//! where the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation.
 
 use api::annotations::SKIP_VALIDATING;
 use http::header::WARNING;
@@ -17,57 +17,58 @@ use rest::respond::add_warnings;
 use serde_json::{Value, json};
 
 use super::catalog::Source;
-use super::parent::{Answer, Parameters};
-use super::{Call, Shadow};
+use super::hub_client::{ApiResponse, Parameters};
+use super::{RequestContext, Shadow};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const ROLES: ApiResource = ApiResource::namespaced(RBAC, "v1", "roles", "Role");
 const CLUSTER_ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
 
-/// So many unknown fields are named: some clients accept no more than 100 headers.
-const MAX_UNKNOWN: usize = 50;
+/// Limits the warnings, because some clients accept no more than 100 headers.
+const MAX_UNKNOWN_FIELDS: usize = 50;
 
 impl Shadow {
     /// Returns the object without unknown fields and nulls, and the warnings for the caller.
-    pub(super) async fn validate(&self, call: &Call<'_>, object: Value) -> Result<Answer, ApiError> {
-        let as_written = |value, warnings| Ok(Answer { value, warnings });
+    pub(super) async fn validate(
+        &self,
+        ctx: &RequestContext<'_>,
+        object: Value,
+    ) -> Result<ApiResponse, ApiError> {
+        let as_written = |value, warnings| Ok(ApiResponse { value, warnings });
         if meta::annotation(&object, SKIP_VALIDATING) == Some("true") {
             return as_written(object, Vec::new());
         }
-        self.authorize(call, &object)
+        self.authorize(ctx, &object)
             .await
-            .map_err(|error| explain(error, call.resource(), meta::name(&object)))?;
+            .map_err(|error| explain_forbidden(error, ctx.resource(), meta::name(&object)))?;
         let version = meta::gvk(&object).version;
-        let kind = self.mirrors.kind(&call.mirror, &version).await?;
-        match (&call.mirror.source, kind) {
-            (Source::Orphaned | Source::Hub, _) => as_written(object, Vec::new()),
-            (Source::Template(_), Some(kind)) => check(call, &kind, &object).map(|(answer, _)| answer),
+        let kind = self.mirrors.kind(&ctx.mirror, &version).await?;
+        match (&ctx.mirror.source, kind) {
+            (Source::Orphaned | Source::PassThrough, _) => as_written(object, Vec::new()),
+            (Source::Template(_), Some(kind)) => {
+                validate_locally(ctx, &kind, &object).map(|(response, _)| response)
+            }
             (Source::Template(_), None) => Err(ApiError::bad_request(format!(
                 "{} {:?}: apiVersion {:?} is not served by the CRD template {:?}",
-                call.resource().kind,
+                ctx.resource().kind,
                 meta::name(&object),
                 meta::api_version(&object),
-                call.mirror.qualified_name()
+                ctx.mirror.qualified_name()
             ))),
-            (Source::Parent, Some(kind)) => {
-                let local = check(call, &kind, &object);
+            (Source::Discovery, Some(kind)) => {
+                let local = validate_locally(ctx, &kind, &object);
                 let is_clean = matches!(local, Ok((_, Pruned::Nothing)));
-                // A newer parent accepts fields and values that are unknown here.
-                if !is_clean
-                    && self
-                        .dry_run(call, call.resource(), &object, "Strict")
-                        .await
-                        .is_ok()
-                {
+                // A newer API server accepts fields and values that are unknown here.
+                if !is_clean && self.dry_run(ctx, ctx.resource(), &object, "Strict").await.is_ok() {
                     return as_written(object, Vec::new());
                 }
-                local.map(|(answer, _)| answer)
+                local.map(|(response, _)| response)
             }
-            (Source::Parent, None) => {
-                let validation = call.query.get("fieldValidation").unwrap_or_default();
-                match self.dry_run(call, call.resource(), &object, validation).await {
+            (Source::Discovery, None) => {
+                let validation = ctx.query.get("fieldValidation").unwrap_or_default();
+                match self.dry_run(ctx, ctx.resource(), &object, validation).await {
                     Ok(warnings) => as_written(object, warnings),
-                    // The caller is authorized, so this is the parent's admission.
+                    // The caller is authorized, so this error comes from admission.
                     Err(error) if error.reason == Reason::Forbidden => as_written(object, Vec::new()),
                     Err(error) => Err(error),
                 }
@@ -75,16 +76,16 @@ impl Shadow {
         }
     }
 
-    async fn authorize(&self, call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
-        let resource = call.resource();
+    async fn authorize(&self, ctx: &RequestContext<'_>, object: &Value) -> Result<(), ApiError> {
+        let resource = ctx.resource();
         let namespace = if resource.namespaced {
-            self.parent.reserved()
+            self.client.reserved_namespace()
         } else {
             ""
         };
         let create = Attributes::resource("create", &resource.group, &resource.plural, namespace, "");
-        if !self.parent.allows(call.user, &create).await? {
-            return Err(create.forbidden(call.user, ""));
+        if !self.client.allows(ctx.user, &create).await? {
+            return Err(create.forbidden(ctx.user, ""));
         }
         if resource.group != RBAC {
             return Ok(());
@@ -103,15 +104,15 @@ impl Shadow {
         } else {
             Attributes::resource("escalate", RBAC, &resource.plural, namespace, "")
         };
-        if self.parent.allows(call.user, &exemption).await? {
+        if self.client.allows(ctx.user, &exemption).await? {
             return Ok(());
         }
-        let outcome = self.dry_run(call, resource, object, "Ignore").await.map(drop);
+        let outcome = self.dry_run(ctx, resource, object, "Ignore").await.map(drop);
         if outcome.is_ok() || !is_binding {
             return outcome;
         }
-        // The role may exist only as a template: whoever could create it holds its permissions.
-        let role_namespace = if bound.namespaced { call.namespace() } else { "" };
+        // The role may exist only as a template. A caller that may create it holds its permissions.
+        let role_namespace = if bound.namespaced { ctx.namespace() } else { "" };
         let Some(manifest) = self.find_manifest(&bound, role_namespace, bound_name).await? else {
             return outcome;
         };
@@ -122,13 +123,13 @@ impl Shadow {
             "apiVersion": scope.api_version(), "kind": scope.kind, "metadata": {"name": bound_name},
             "rules": template["rules"], "aggregationRule": template["aggregationRule"],
         });
-        self.dry_run(call, &scope, &role, "Ignore").await.map(drop)
+        self.dry_run(ctx, &scope, &role, "Ignore").await.map(drop)
     }
 
-    /// Creates an object on the parent as the caller, in the reserved namespace, without effect; returns the warnings.
+    /// Dry-runs a create as the caller in the reserved namespace and returns the warnings.
     async fn dry_run(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         resource: &ApiResource,
         object: &Value,
         validation: &str,
@@ -140,14 +141,14 @@ impl Shadow {
         let mut object = object.clone();
         meta::ensure_metadata(&mut object).remove("managedFields");
         if resource.namespaced {
-            meta::set_text(&mut object, "namespace", self.parent.reserved());
+            meta::set_text(&mut object, "namespace", self.client.reserved_namespace());
         }
-        let path = resource.path(Some(self.parent.reserved()), None);
+        let path = resource.path(Some(self.client.reserved_namespace()), None);
         let parameters = Parameters::default()
             .add("dryRun", "All")
             .add("fieldValidation", validation);
-        match self.parent.dry_run(&path, &parameters, &object, call.user).await {
-            Ok(answer) => Ok(answer.warnings),
+        match self.client.dry_run(&path, &parameters, &object, ctx.user).await {
+            Ok(response) => Ok(response.warnings),
             // Storage is reached only after authorization and validation.
             Err(error) if error.reason == Reason::AlreadyExists => Ok(Vec::new()),
             Err(error) => Err(error),
@@ -162,11 +163,15 @@ enum Pruned {
 }
 
 /// Validates an object by the rules of its kind.
-fn check(call: &Call<'_>, kind: &Kind, object: &Value) -> Result<(Answer, Pruned), ApiError> {
+fn validate_locally(
+    ctx: &RequestContext<'_>,
+    kind: &Kind,
+    object: &Value,
+) -> Result<(ApiResponse, Pruned), ApiError> {
     let mut value = object.clone();
     let mut unknown = Vec::new();
     if let Some(schema) = kind.schema() {
-        let paths = schema.prune(&mut value).into_iter().take(MAX_UNKNOWN);
+        let paths = schema.prune(&mut value).into_iter().take(MAX_UNKNOWN_FIELDS);
         unknown.extend(paths.map(|path| format!("unknown field \"{path}\"")));
         if kind.has_protobuf() {
             schema.drop_nulls(&mut value);
@@ -179,7 +184,7 @@ fn check(call: &Call<'_>, kind: &Kind, object: &Value) -> Result<(Answer, Pruned
     } else {
         Pruned::UnknownFields
     };
-    let mut warnings = match call.options.validation {
+    let mut warnings = match ctx.options.validation {
         FieldValidation::Strict if !unknown.is_empty() => {
             return Err(ApiError::bad_request(format!(
                 "{} {:?}: strict decoding error: {}",
@@ -195,7 +200,7 @@ fn check(call: &Call<'_>, kind: &Kind, object: &Value) -> Result<(Answer, Pruned
     let mut response = Response::new(Body::empty());
     add_warnings(&mut response, &warnings);
     let warnings = response.headers().get_all(WARNING).iter().cloned().collect();
-    Ok((Answer { value, warnings }, pruned))
+    Ok((ApiResponse { value, warnings }, pruned))
 }
 
 /// In a custom object, a null in a field that is not nullable means that the field is absent.
@@ -213,8 +218,8 @@ fn drop_forbidden_nulls(schema: &Schema, value: &mut Value) {
     }
 }
 
-/// Says why a permission on the parent matters for a template.
-fn explain(mut error: ApiError, resource: &ApiResource, name: &str) -> ApiError {
+/// Adds to a 403 why a template needs this permission in the hub cluster.
+fn explain_forbidden(mut error: ApiError, resource: &ApiResource, name: &str) -> ApiError {
     if error.reason != Reason::Forbidden {
         return error;
     }

@@ -1,4 +1,4 @@
-//! Watching templates: a watch of Manifests, each event rewritten.
+//! Watches templates by rewriting the events of a Manifest watch.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,17 +16,16 @@ use runtime::CancellationToken;
 use serde_json::Value;
 
 use super::output::View;
-use super::{Call, Shadow, read};
+use super::{RequestContext, Shadow, read};
 
-/// How long a watch lasts if the client does not say.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-struct Watching {
+struct WatchState {
     presenter: Presenter,
     view: View,
     fields: FieldSelector,
     bookmarks: bool,
-    waiting: VecDeque<Bytes>,
+    pending: VecDeque<Bytes>,
     events: Option<WatchStream>,
     shutdown: CancellationToken,
 }
@@ -34,67 +33,67 @@ struct Watching {
 impl Shadow {
     pub(super) async fn watch(
         &self,
-        call: &Call<'_>,
-        asked: &ListOptions,
+        ctx: &RequestContext<'_>,
+        request: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
-        let (presenter, view) = (call.presenter()?, call.view());
-        let mut waiting = VecDeque::new();
-        let mut from = asked.revision.clone();
-        if asked.initial == Some(true) {
-            // The list and the watch after it make one stream: the client asked to start with all that is there.
-            let list = self.read_all(call, asked).await?;
-            waiting.extend(
-                read::items(&list, asked).map(|manifest| presenter.event("ADDED", view.object(manifest))),
+        let (presenter, view) = (ctx.presenter()?, ctx.view());
+        let mut pending = VecDeque::new();
+        let mut resource_version = request.revision.clone();
+        if request.initial == Some(true) {
+            // The client requested initial events, so list first and watch from the list's resource version.
+            let list = self.read_all(ctx, request).await?;
+            pending.extend(
+                read::items(&list, request).map(|manifest| presenter.event("ADDED", view.object(manifest))),
             );
-            from = list["metadata"]["resourceVersion"]
+            resource_version = list["metadata"]["resourceVersion"]
                 .as_str()
                 .unwrap_or_default()
                 .to_owned();
-            if asked.bookmarks {
-                waiting.push_back(presenter.bookmark(&from, true));
+            if request.bookmarks {
+                pending.push_back(presenter.bookmark(&resource_version, true));
             }
         }
         let options = WatchOptions {
-            label_selector: read::selector(call, asked)?,
-            resource_version: from,
-            timeout: timeout(asked),
+            label_selector: read::selector(ctx, request)?,
+            resource_version,
+            timeout: timeout(request),
             ..WatchOptions::default()
         };
         let events = self
-            .parent
+            .client
             .watch_manifests(&options)
             .await
-            .map_err(|error| call.translate(error, ""))?;
-        let watching = Watching {
+            .map_err(|error| ctx.translate_error(error, ""))?;
+        let state = WatchState {
             presenter,
             view,
-            fields: asked.fields.clone(),
-            bookmarks: asked.bookmarks,
-            waiting,
+            fields: request.fields.clone(),
+            bookmarks: request.bookmarks,
+            pending,
             events: Some(events),
             shutdown: self.shutdown.clone(),
         };
-        let frames = stream::unfold(watching, |mut watching| async move {
-            let frame = watching.next().await?;
-            Some((Ok::<_, BoxError>(frame), watching))
+        let frames = stream::unfold(state, |mut state| async move {
+            let frame = state.next().await?;
+            Some((Ok::<_, BoxError>(frame), state))
         });
         Ok(rest::respond::watch(
-            call.accepted.encoding,
+            ctx.accepted.encoding,
             Body::from_stream(frames),
         ))
     }
 
-    /// A watch that sees nothing. A streaming list is told that this was all: its informer waits for that.
-    pub(super) fn silent_watch(
+    /// Serves a watch with no events. A streaming list still gets the final bookmark that its informer waits for.
+    pub(super) fn empty_watch(
         &self,
-        call: &Call<'_>,
-        asked: &ListOptions,
+        ctx: &RequestContext<'_>,
+        request: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
-        let presenter = call.presenter()?;
-        let streams = asked.initial == Some(true) && asked.bookmarks;
-        let end = stream::iter(streams.then(|| Ok(presenter.bookmark("1", true))));
-        let (shutdown, timeout) = (self.shutdown.clone(), timeout(asked));
-        let nothing = stream::once(async move {
+        let presenter = ctx.presenter()?;
+        let is_streaming_list = request.initial == Some(true) && request.bookmarks;
+        let bookmark = stream::iter(is_streaming_list.then(|| Ok(presenter.bookmark("1", true))));
+        let (shutdown, timeout) = (self.shutdown.clone(), timeout(request));
+        let idle = stream::once(async move {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => {}
@@ -103,23 +102,23 @@ impl Shadow {
             Ok::<_, BoxError>(Bytes::new())
         });
         Ok(rest::respond::watch(
-            call.accepted.encoding,
-            Body::from_stream(futures::StreamExt::chain(end, nothing)),
+            ctx.accepted.encoding,
+            Body::from_stream(futures::StreamExt::chain(bookmark, idle)),
         ))
     }
 }
 
-fn timeout(asked: &ListOptions) -> Duration {
-    const LONGEST: u64 = 24 * 3_600;
-    match asked.timeout {
+fn timeout(request: &ListOptions) -> Duration {
+    const MAX_SECONDS: u64 = 24 * 3_600;
+    match request.timeout {
         None | Some(0) => DEFAULT_TIMEOUT,
-        Some(seconds) => Duration::from_secs(u64::try_from(seconds).unwrap_or(0).clamp(1, LONGEST)),
+        Some(seconds) => Duration::from_secs(u64::try_from(seconds).unwrap_or(0).clamp(1, MAX_SECONDS)),
     }
 }
 
-impl Watching {
-    fn selects(&self, manifest: &Value) -> bool {
-        read::has_fields(manifest, &self.fields)
+impl WatchState {
+    fn matches(&self, manifest: &Value) -> bool {
+        read::matches_fields(manifest, &self.fields)
     }
 
     fn frame(&self, event_type: &str, manifest: &Value) -> Bytes {
@@ -128,7 +127,7 @@ impl Watching {
 
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if let Some(frame) = self.waiting.pop_front() {
+            if let Some(frame) = self.pending.pop_front() {
                 return Some(frame);
             }
             let events = self.events.as_mut()?;
@@ -138,16 +137,16 @@ impl Watching {
                 event = events.next() => event?,
             };
             match event {
-                Ok(WatchEvent::Added(manifest)) if self.selects(&manifest) => {
+                Ok(WatchEvent::Added(manifest)) if self.matches(&manifest) => {
                     return Some(self.frame("ADDED", &manifest));
                 }
-                Ok(WatchEvent::Modified(manifest)) if self.selects(&manifest) => {
+                Ok(WatchEvent::Modified(manifest)) if self.matches(&manifest) => {
                     return Some(self.frame("MODIFIED", &manifest));
                 }
-                Ok(WatchEvent::Deleted(manifest)) if self.selects(&manifest) => {
+                Ok(WatchEvent::Deleted(manifest)) if self.matches(&manifest) => {
                     return Some(self.frame("DELETED", &manifest));
                 }
-                // It may have matched before the change; clients ignore the deletion of what they do not hold.
+                // It may have matched before the change. Clients ignore deletions of unknown objects.
                 Ok(WatchEvent::Modified(manifest)) => return Some(self.frame("DELETED", &manifest)),
                 Ok(WatchEvent::Bookmark(version)) if self.bookmarks => {
                     return Some(self.presenter.bookmark(&version, false));

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 use super::body::Patch;
 use super::catalog::Source;
-use super::parent::{Answer, Parameters};
-use super::template::{qualified_name, stands_for, to_manifest, to_object};
-use super::{Call, GROUP, Shadow, client_apply, conflict, feeds};
+use super::hub_client::{ApiResponse, Parameters};
+use super::template::{is_manifest_of, qualified_name, to_manifest, to_object};
+use super::{GROUP, RequestContext, Shadow, client_apply, conflict, feeds};
 
 /// Whether a changed object is validated before it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,90 +24,86 @@ pub(super) enum Validation {
     Skip,
 }
 
-/// How it becomes known who set which fields, where that is kept.
+/// How a write updates `managedFields`, if the template has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tracked {
-    /// What differs from before is the writer's.
-    ByDifference,
-    /// The new object says so already, as apply makes it.
-    Already,
+pub(super) enum FieldTracking {
+    /// The writer takes ownership of the changed fields.
+    Diff,
+    /// Server-side apply has already updated them.
+    Applied,
 }
 
 impl Shadow {
     pub(super) async fn create(
         &self,
-        call: &mut Call<'_>,
+        ctx: &mut RequestContext<'_>,
         mut object: Value,
     ) -> Result<Response<Body>, ApiError> {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");
         }
-        default_type(call, &mut object);
-        let stored = match self.store(call, object.clone()).await {
-            Err(exists) if exists.reason == Reason::AlreadyExists && call.scope().is_some() => {
-                call.name.clone_from(&exists.name);
-                self.adopt(call, object).await?.ok_or(exists)?
+        default_type(ctx, &mut object);
+        let stored = match self.store(ctx, object.clone()).await {
+            Err(exists) if exists.reason == Reason::AlreadyExists && ctx.scope().is_some() => {
+                ctx.name.clone_from(&exists.name);
+                self.adopt(ctx, object).await?.ok_or(exists)?
             }
             stored => stored?,
         };
-        self.written(call, StatusCode::CREATED, stored).await
+        self.finish_write(ctx, StatusCode::CREATED, stored).await
     }
 
-    /// Creates, in the call's scope, a template that exists outside it. `None` if it exists inside.
-    async fn adopt(&self, call: &Call<'_>, object: Value) -> Result<Option<Answer>, ApiError> {
-        let manifest = self.any_manifest(call).await?;
-        if call.scope().is_none_or(|scope| scope.shows(&manifest)) {
+    /// Adopts into the request's scope a template that exists outside it. Returns `None` if it is already in the scope.
+    async fn adopt(&self, ctx: &RequestContext<'_>, object: Value) -> Result<Option<ApiResponse>, ApiError> {
+        let manifest = self.any_manifest(ctx).await?;
+        if ctx.scope().is_none_or(|scope| scope.is_visible(&manifest)) {
             return Ok(None);
         }
-        let info = call.info;
-        let update = Attributes::resource("update", GROUP, &info.resource, &info.namespace, call.name());
-        self.parent.require(call.user, &update).await?;
-        let is_shared = feeds::is_namespace(call.resource());
-        let adopted = self.change(
-            call,
-            manifest,
-            Validation::Full,
-            Tracked::ByDifference,
-            |current| Ok(if is_shared { current } else { &object }.clone()),
-        );
+        let info = ctx.info;
+        let update = Attributes::resource("update", GROUP, &info.resource, &info.namespace, ctx.name());
+        self.client.require(ctx.user, &update).await?;
+        let is_shared = feeds::is_namespace(ctx.resource());
+        let adopted = self.change(ctx, manifest, Validation::Full, FieldTracking::Diff, |current| {
+            Ok(if is_shared { current } else { &object }.clone())
+        });
         adopted.await.map(Some)
     }
 
-    /// Stores an object that is not there yet.
-    async fn store(&self, call: &Call<'_>, mut object: Value) -> Result<Answer, ApiError> {
-        self.check(call, &mut object, call.name())?;
-        refuse_helm_hook(call, &object)?;
+    /// Stores a new object.
+    async fn store(&self, ctx: &RequestContext<'_>, mut object: Value) -> Result<ApiResponse, ApiError> {
+        self.check_identity(ctx, &mut object, ctx.name())?;
+        reject_helm_hook(ctx, &object)?;
         if meta::name(&object).is_empty() {
             let prefix = meta::generate_name(&object);
             if prefix.is_empty() {
                 let text = "Required value: name or generateName is required";
-                let ApiResource { group, kind, .. } = call.resource();
+                let ApiResource { group, kind, .. } = ctx.resource();
                 let cause = cause("FieldValueRequired", "metadata.name", text);
                 return Err(ApiError::invalid(group, kind, "", vec![cause]));
             }
             let name = format!("{prefix}{}", self.env.suffix(api::names::SUFFIX_LENGTH));
             meta::set_text(&mut object, "name", &name);
         }
-        let (resource, namespace, name) = (call.resource(), call.namespace(), meta::name(&object).to_owned());
+        let (resource, namespace, name) = (ctx.resource(), ctx.namespace(), meta::name(&object).to_owned());
         let ApiResource {
             group, plural, kind, ..
         } = resource;
-        if call.mirror.source == Source::Orphaned {
+        if ctx.mirror.source == Source::Orphaned {
             return Err(ApiError::bad_request(format!(
                 "{kind} {name:?}: CRD {:?} no longer exists, neither as a template nor on the hub; apply the CRD first",
-                call.mirror.qualified_name()
+                ctx.mirror.qualified_name()
             )));
         }
-        let validated = self.validate(call, as_template(object)).await?;
+        let validated = self.validate(ctx, as_template(object)).await?;
         if self.find_manifest(resource, namespace, &name).await?.is_some() {
             return Err(ApiError::already_exists(group, plural, &name));
         }
-        let mut manifest = to_manifest(resource, self.parent.reserved(), validated.value, None);
+        let mut manifest = to_manifest(resource, self.client.reserved_namespace(), validated.value, None);
         manifest["template"]["metadata"]["uid"] = json!(self.env.uuid());
-        // The plain name may be taken by a kind that held the plural before.
-        let is_free = call.mirror.holds_plural
-            && (self.parent.get_manifest(meta::name(&manifest)).await?)
-                .is_none_or(|it| stands_for(&it, resource, namespace, &name));
+        // The plain name may be taken by a kind that owned the plural before.
+        let is_free = ctx.mirror.owns_plural
+            && (self.client.get_manifest(meta::name(&manifest)).await?)
+                .is_none_or(|it| is_manifest_of(&it, resource, namespace, &name));
         if !is_free {
             meta::set_text(
                 &mut manifest,
@@ -115,52 +111,55 @@ impl Shadow {
                 &qualified_name(group, plural, namespace, &name),
             );
         }
-        self.admit(call, None, &mut manifest).await?;
-        let stored = self.parent.create_manifest(&manifest, &options(call)).await;
-        Ok(Answer {
-            value: stored.map_err(|error| call.translate(error, &name))?,
+        self.admit(ctx, None, &mut manifest).await?;
+        let stored = self
+            .client
+            .create_manifest(&manifest, &write_parameters(ctx))
+            .await;
+        Ok(ApiResponse {
+            value: stored.map_err(|error| ctx.translate_error(error, &name))?,
             warnings: validated.warnings,
         })
     }
 
     pub(super) async fn update(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         mut object: Value,
     ) -> Result<Response<Body>, ApiError> {
-        default_type(call, &mut object);
-        let (manifest, view) = (self.manifest(call).await?, call.view());
+        default_type(ctx, &mut object);
+        let (manifest, view) = (self.manifest(ctx).await?, ctx.view());
         let stored = self
-            .change(
-                call,
-                manifest,
-                Validation::Full,
-                Tracked::ByDifference,
-                |current| Ok(view.without_shown_defaults(current, &object)),
-            )
+            .change(ctx, manifest, Validation::Full, FieldTracking::Diff, |current| {
+                Ok(view.without_shown_defaults(current, &object))
+            })
             .await?;
-        self.written(call, StatusCode::OK, stored).await
+        self.finish_write(ctx, StatusCode::OK, stored).await
     }
 
-    pub(super) async fn patch(&self, call: &Call<'_>, patch: Patch) -> Result<Response<Body>, ApiError> {
+    pub(super) async fn patch(
+        &self,
+        ctx: &RequestContext<'_>,
+        patch: Patch,
+    ) -> Result<Response<Body>, ApiError> {
         if let Patch::Apply(config) = &patch {
-            return self.apply(call, config).await;
+            return self.apply(ctx, config).await;
         }
         let stored = self
             .change(
-                call,
-                self.manifest(call).await?,
+                ctx,
+                self.manifest(ctx).await?,
                 Validation::Full,
-                Tracked::ByDifference,
-                |object| patched(call, &patch, object),
+                FieldTracking::Diff,
+                |object| apply_patch(ctx, &patch, object),
             )
             .await?;
-        self.written(call, StatusCode::OK, stored).await
+        self.finish_write(ctx, StatusCode::OK, stored).await
     }
 
     /// Server-side apply.
-    async fn apply(&self, call: &Call<'_>, config: &Value) -> Result<Response<Body>, ApiError> {
-        let ApiResource { group, kind, .. } = call.resource();
+    async fn apply(&self, ctx: &RequestContext<'_>, config: &Value) -> Result<Response<Body>, ApiError> {
+        let ApiResource { group, kind, .. } = ctx.resource();
         identity::check_applied(config, |found| {
             found.group == **group && found.kind == **kind && !found.version.is_empty()
         })?;
@@ -168,118 +167,129 @@ impl Shadow {
         // Managers then own the keys of `data`, so a key that is no longer applied is removed.
         client_apply::fold_string_data(&mut config);
         let config = &config;
-        let kind = self
-            .mirrors
-            .kind(&call.mirror, &meta::gvk(config).version)
-            .await?;
+        let kind = self.mirrors.kind(&ctx.mirror, &meta::gvk(config).version).await?;
         let kind = kind.as_ref();
-        let manifest = match self.any_manifest(call).await {
+        let manifest = match self.any_manifest(ctx).await {
             Ok(manifest) => manifest,
             Err(error) if error.reason == Reason::NotFound => {
-                let stored = self.store(call, applied_anew(call, kind, config)?).await;
+                let stored = self.store(ctx, apply_to_empty(ctx, kind, config)?).await;
                 match stored {
-                    // Somebody was quicker: it is applied to theirs.
-                    Err(error) if error.reason == Reason::AlreadyExists => self.any_manifest(call).await?,
-                    stored => return self.written(call, StatusCode::CREATED, stored?).await,
+                    // Another writer created it first, so apply to that object.
+                    Err(error) if error.reason == Reason::AlreadyExists => self.any_manifest(ctx).await?,
+                    stored => return self.finish_write(ctx, StatusCode::CREATED, stored?).await,
                 }
             }
             Err(error) => return Err(error),
         };
         let stored = self
-            .change(call, manifest, Validation::Full, Tracked::Already, |object| {
-                applied(call, kind, object, config)
-            })
+            .change(
+                ctx,
+                manifest,
+                Validation::Full,
+                FieldTracking::Applied,
+                |object| apply_config(ctx, kind, object, config),
+            )
             .await?;
-        self.written(call, StatusCode::OK, stored).await
+        self.finish_write(ctx, StatusCode::OK, stored).await
     }
 
-    async fn written(
+    async fn finish_write(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         status: StatusCode,
-        stored: Answer,
+        stored: ApiResponse,
     ) -> Result<Response<Body>, ApiError> {
-        if !call.options.dry_run {
-            self.subscribe(call, &stored.value).await?;
-            self.mirrors.observe(&stored.value).await;
+        if !ctx.options.dry_run {
+            self.subscribe(ctx, &stored.value).await?;
+            self.mirrors.wait_for_crd(&stored.value).await;
         }
-        let mut response = call.object(status, call.view().object(&stored.value))?;
+        let mut response = ctx.object(status, ctx.view().object(&stored.value))?;
         for warning in stored.warnings {
             response.headers_mut().append(WARNING, warning);
         }
         Ok(response)
     }
 
-    /// Reads, changes and writes. A change that names a resource version is lost to any other change; one that names
-    /// none is made again on the newer object.
+    /// Performs a read-modify-write. On a conflict, a change that specifies a resource version fails, and any other is
+    /// retried on the newer object.
     pub(super) async fn change(
         &self,
-        call: &Call<'_>,
+        ctx: &RequestContext<'_>,
         mut manifest: Value,
         validation: Validation,
-        tracked: Tracked,
+        tracking: FieldTracking,
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
-    ) -> Result<Answer, ApiError> {
+    ) -> Result<ApiResponse, ApiError> {
         loop {
             let current = to_object(&manifest);
             let mut object = change(&current)?;
-            self.check(call, &mut object, call.name())?;
+            self.check_identity(ctx, &mut object, ctx.name())?;
             let version = meta::resource_version(&object);
             if !version.is_empty() && version != meta::resource_version(&current) {
-                return Err(conflict(call.resource(), call.name()));
+                return Err(conflict(ctx.resource(), ctx.name()));
             }
             let uid = meta::uid(&object);
             if !uid.is_empty() && uid != meta::uid(&current) {
-                let why = format!(
+                let message = format!(
                     "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
                     meta::uid(&current)
                 );
-                let ApiResource { group, plural, .. } = call.resource();
-                return Err(ApiError::conflict(group, plural, call.name(), &why));
+                let ApiResource { group, plural, .. } = ctx.resource();
+                return Err(ApiError::conflict(group, plural, ctx.name(), &message));
             }
-            // These are the template's own, and no sign of an export.
+            // These values are the template's own, so they do not indicate an exported object.
             meta::ensure_metadata(&mut object).retain(|field, value| {
                 !matches!(field.as_str(), "resourceVersion" | "creationTimestamp")
                     || current["metadata"][field] != *value
             });
             let value = as_template(object);
             let validated = match validation {
-                Validation::Full => self.validate(call, value).await?,
-                Validation::Skip => Answer {
+                Validation::Full => self.validate(ctx, value).await?,
+                Validation::Skip => ApiResponse {
                     value,
                     warnings: Vec::new(),
                 },
             };
             let mut next = validated.value;
-            if tracked == Tracked::ByDifference {
-                let kind = self.mirrors.kind(&call.mirror, &meta::gvk(&next).version).await?;
-                next = tracked_by_difference(call, kind.as_ref(), &current, next);
+            if tracking == FieldTracking::Diff {
+                let kind = self.mirrors.kind(&ctx.mirror, &meta::gvk(&next).version).await?;
+                next = update_managed_fields(ctx, kind.as_ref(), &current, next);
             }
-            let mut next = to_manifest(call.resource(), self.parent.reserved(), next, Some(&manifest));
-            self.admit(call, Some(&manifest), &mut next).await?;
-            match self.parent.replace_manifest(&next, &options(call)).await {
+            let mut next = to_manifest(
+                ctx.resource(),
+                self.client.reserved_namespace(),
+                next,
+                Some(&manifest),
+            );
+            self.admit(ctx, Some(&manifest), &mut next).await?;
+            match self.client.replace_manifest(&next, &write_parameters(ctx)).await {
                 Ok(value) => {
-                    return Ok(Answer {
+                    return Ok(ApiResponse {
                         value,
                         warnings: validated.warnings,
                     });
                 }
-                // Read again: a version that the caller named is then found to be old.
+                // Read again. A resource version from the caller then fails the check above.
                 Err(error) if error.reason == Reason::Conflict => {}
-                Err(error) => return Err(call.translate(error, call.name())),
+                Err(error) => return Err(ctx.translate_error(error, ctx.name())),
             }
-            let newer = self.any_manifest(call).await?;
-            // Nobody was faster: the parent's admission calls its refusal a conflict.
+            let newer = self.any_manifest(ctx).await?;
+            // No other writer intervened, so the conflict is an admission rejection.
             if meta::resource_version(&newer) == meta::resource_version(&manifest) {
-                return Err(conflict(call.resource(), call.name()));
+                return Err(conflict(ctx.resource(), ctx.name()));
             }
             manifest = newer;
         }
     }
 
-    /// Makes sure that an object is of the kind, namespace and name that the URL names.
-    fn check(&self, call: &Call<'_>, object: &mut Value, name: &str) -> Result<(), ApiError> {
-        let resource = call.resource();
+    /// Checks that an object has the kind, namespace and name in the URL.
+    fn check_identity(
+        &self,
+        ctx: &RequestContext<'_>,
+        object: &mut Value,
+        name: &str,
+    ) -> Result<(), ApiError> {
+        let resource = ctx.resource();
         if !object.is_object() || !(object["metadata"].is_object() || object["metadata"].is_null()) {
             return Err(ApiError::bad_request(
                 "the request body is not a Kubernetes object",
@@ -295,21 +305,21 @@ impl Shadow {
                 resource.api_version()
             )));
         }
-        let asked = call.namespace();
+        let requested = ctx.namespace();
         let found = meta::namespace(object);
         if resource.namespaced {
-            if asked.is_empty() {
+            if requested.is_empty() {
                 return Err(ApiError::bad_request(
                     "an empty namespace may not be set during creation",
                 ));
             }
-            if !found.is_empty() && found != asked {
+            if !found.is_empty() && found != requested {
                 return Err(ApiError::bad_request(format!(
                     "the namespace of the provided object does not match the namespace sent on the request ({found:?} \
-                     is not {asked:?})"
+                     is not {requested:?})"
                 )));
             }
-            meta::set_text(object, "namespace", asked);
+            meta::set_text(object, "namespace", requested);
         } else {
             meta::ensure_metadata(object).remove("namespace");
         }
@@ -321,10 +331,10 @@ impl Shadow {
     }
 }
 
-/// A standard URL says which type a body has, and clients such as Python's leave it out.
-fn default_type(call: &Call<'_>, object: &mut Value) {
-    if let Some(fields) = object.as_object_mut().filter(|_| call.is_endpoint()) {
-        let kind = call.kind.descriptor();
+/// Defaults `apiVersion` and `kind` from a standard URL, because clients such as Python's omit them.
+fn default_type(ctx: &RequestContext<'_>, object: &mut Value) {
+    if let Some(fields) = object.as_object_mut().filter(|_| ctx.is_endpoint()) {
+        let kind = ctx.kind.descriptor();
         fields
             .entry("apiVersion")
             .or_insert_with(|| json!(&*kind.api_version));
@@ -332,16 +342,16 @@ fn default_type(call: &Call<'_>, object: &mut Value) {
     }
 }
 
-/// Helm would wait for the status of a hook's Job or Pod until its timeout, and then name no cause.
-fn refuse_helm_hook(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
-    let agent = call.headers.get(USER_AGENT);
+/// Rejects a hook's Job or Pod, whose status Helm would await until it times out without naming the cause.
+fn reject_helm_hook(ctx: &RequestContext<'_>, object: &Value) -> Result<(), ApiError> {
+    let agent = ctx.headers.get(USER_AGENT);
     let is_helm = agent.is_some_and(|agent| agent.as_bytes().to_ascii_lowercase().starts_with(b"helm"));
     let is_awaited = matches!(
         (meta::api_version(object), meta::kind(object)),
         ("batch/v1", "Job") | ("v1", "Pod")
     );
     match meta::annotation(object, "helm.sh/hook") {
-        Some(hook) if call.is_endpoint() && is_helm && is_awaited => Err(ApiError::bad_request(format!(
+        Some(hook) if ctx.is_endpoint() && is_helm && is_awaited => Err(ApiError::bad_request(format!(
             "{} {:?} is a Helm hook ({hook}), and a template never completes; use --no-hooks, or deliver the chart as \
              a HelmChart, whose hooks run in each member cluster",
             meta::kind(object),
@@ -351,7 +361,7 @@ fn refuse_helm_hook(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
     }
 }
 
-/// An object without the state of a cluster that it was exported from. Its `managedFields` are the template's own.
+/// Strips the state of the cluster that an object was exported from, keeping `managedFields`.
 fn as_template(mut object: Value) -> Value {
     let managers = meta::ensure_metadata(&mut object).remove("managedFields");
     client_apply::fold_string_data(&mut object);
@@ -362,12 +372,12 @@ fn as_template(mut object: Value) -> Value {
     object
 }
 
-/// The caller's options that apply to the Manifest too.
-fn options(call: &Call<'_>) -> Parameters {
-    let dry_run = if call.options.dry_run { "All" } else { "" };
+/// Returns the caller's options that also apply to the Manifest.
+fn write_parameters(ctx: &RequestContext<'_>) -> Parameters {
+    let dry_run = if ctx.options.dry_run { "All" } else { "" };
     Parameters::default()
         .add("dryRun", dry_run)
-        .add("fieldManager", &call.options.manager)
+        .add("fieldManager", &ctx.options.manager)
 }
 
 fn cause(reason: &str, field: &str, message: &str) -> Cause {
@@ -378,8 +388,8 @@ fn cause(reason: &str, field: &str, message: &str) -> Cause {
     }
 }
 
-/// The schema of an object, unless it has fields that are not known here: the parent may be newer, and validation
-/// reports those that it does not know either.
+/// Returns the kind's schema unless the object has unknown fields. The API server may be newer, and validation reports
+/// the fields that it does not know either.
 fn schema<'a>(kind: Option<&'a Kind>, object: &Value) -> Option<&'a Schema> {
     kind?
         .schema()
@@ -387,45 +397,55 @@ fn schema<'a>(kind: Option<&'a Kind>, object: &Value) -> Option<&'a Schema> {
 }
 
 /// A template has no status, so nobody manages it.
-fn never_managed() -> FieldSet {
+fn unmanaged_fields() -> FieldSet {
     FieldSet::of(&["status"])
 }
 
-/// The object with who manages its fields brought up to date, if that is kept at all.
-fn tracked_by_difference(call: &Call<'_>, kind: Option<&Kind>, current: &Value, object: Value) -> Value {
+/// Updates the object's `managedFields`, if they are tracked.
+fn update_managed_fields(
+    ctx: &RequestContext<'_>,
+    kind: Option<&Kind>,
+    current: &Value,
+    object: Value,
+) -> Value {
     let api_version = meta::api_version(&object).to_owned();
     let writer = Writer {
         schema: schema(kind, &object),
-        manager: call.manager(),
+        manager: ctx.manager(),
         api_version: &api_version,
-        subresource: &call.info.subresource,
-        reset: &never_managed(),
+        subresource: &ctx.info.subresource,
+        reset: &unmanaged_fields(),
         others: &[],
         empty: &Value::Null,
-        now: call.now,
+        now: ctx.now,
     };
     managed::update(current, object, &writer)
 }
 
-/// A template with a configuration applied.
-fn applied(call: &Call<'_>, kind: Option<&Kind>, current: &Value, config: &Value) -> Result<Value, ApiError> {
+/// Applies a configuration to a template.
+fn apply_config(
+    ctx: &RequestContext<'_>,
+    kind: Option<&Kind>,
+    current: &Value,
+    config: &Value,
+) -> Result<Value, ApiError> {
     let mut config = config.clone();
-    if meta::namespace(&config).is_empty() && !call.namespace().is_empty() {
-        meta::set_text(&mut config, "namespace", call.namespace());
+    if meta::namespace(&config).is_empty() && !ctx.namespace().is_empty() {
+        meta::set_text(&mut config, "namespace", ctx.namespace());
     }
     let writer = Writer {
         schema: schema(kind, &config),
-        manager: call.manager(),
+        manager: ctx.manager(),
         api_version: meta::api_version(&config),
         subresource: "",
-        reset: &never_managed(),
+        reset: &unmanaged_fields(),
         others: &[],
         empty: &Value::Null,
-        now: call.now,
+        now: ctx.now,
     };
-    let ApiResource { group, plural, .. } = call.resource();
-    let mut object = managed::apply(current, &config, call.options.force, &writer)
-        .map_err(|error| ApiError::from(error).about(group, plural, call.name()))?;
+    let ApiResource { group, plural, .. } = ctx.resource();
+    let mut object = managed::apply(current, &config, ctx.options.force, &writer)
+        .map_err(|error| ApiError::from(error).about(group, plural, ctx.name()))?;
     managed::drop_new_nulls(&mut object, current);
     // A configuration without fields, such as a bare Namespace, starts no tracking: applying it again changes nothing.
     let managers = machinery::json::list(&object["metadata"]["managedFields"]);
@@ -436,48 +456,47 @@ fn applied(call: &Call<'_>, kind: Option<&Kind>, current: &Value, config: &Value
     Ok(object)
 }
 
-/// The template that a configuration makes where there is none.
-fn applied_anew(call: &Call<'_>, kind: Option<&Kind>, config: &Value) -> Result<Value, ApiError> {
+/// Creates a new template from an apply configuration.
+fn apply_to_empty(ctx: &RequestContext<'_>, kind: Option<&Kind>, config: &Value) -> Result<Value, ApiError> {
     let uid = meta::uid(config);
     if !uid.is_empty() {
-        let why = format!(
+        let message = format!(
             "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
         );
-        let ApiResource { group, plural, .. } = call.resource();
-        return Err(ApiError::conflict(group, plural, call.name(), &why));
+        let ApiResource { group, plural, .. } = ctx.resource();
+        return Err(ApiError::conflict(group, plural, ctx.name(), &message));
     }
-    let nothing = json!({
+    let empty = json!({
         "apiVersion": meta::api_version(config), "kind": meta::kind(config), "metadata": {},
     });
-    applied(call, kind, &nothing, config)
+    apply_config(ctx, kind, &empty, config)
 }
 
-/// Applies a patch to an object.
-fn patched(call: &Call<'_>, patch: &Patch, object: &Value) -> Result<Value, ApiError> {
+fn apply_patch(ctx: &RequestContext<'_>, patch: &Patch, object: &Value) -> Result<Value, ApiError> {
     if let Patch::Json(operations) = patch {
-        let defaulted = || call.kind.defaulted(object);
+        let defaulted = || ctx.kind.defaulted(object);
         return strategy::json_patch_with_defaults(object, operations, defaulted).map_err(ApiError::from);
     }
     let Patch::Strategic(patch) = patch else {
-        return patched_plain(patch, object);
+        return apply_untyped_patch(patch, object);
     };
     let Some(schema) = builtin::schema(&meta::gvk(object)) else {
         let text = format!(
             "the body of the request was in an unknown format: {} has no strategic merge patch; accepted media types \
              include: application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml",
-            call.resource().kind
+            ctx.resource().kind
         );
         return Err(ApiError::new(Reason::UnsupportedMediaType, text));
     };
     let (mut base, mut patch) = (object.clone(), patch.clone());
     client_apply::prepare(&mut base, &mut patch, schema);
-    let patched = patch::strategic_merge(&base, &patch, schema)?;
-    let is_noop = client_apply::only_respells(&call.kind, object, &patch, &patched);
-    Ok(if is_noop { object.clone() } else { patched })
+    let apply_patch = patch::strategic_merge(&base, &patch, schema)?;
+    let is_noop = client_apply::only_changes_formatting(&ctx.kind, object, &patch, &apply_patch);
+    Ok(if is_noop { object.clone() } else { apply_patch })
 }
 
-/// Applies a patch that needs no type; all but a JSON patch are taken as merge patches.
-pub(super) fn patched_plain(patch: &Patch, object: &Value) -> Result<Value, ApiError> {
+/// Applies a patch without a schema, treating all but a JSON patch as merge patches.
+pub(super) fn apply_untyped_patch(patch: &Patch, object: &Value) -> Result<Value, ApiError> {
     match patch {
         Patch::Json(operations) => patch::json_patch(object, operations).map_err(ApiError::from),
         Patch::Merge(patch) | Patch::Strategic(patch) | Patch::Apply(patch) => {

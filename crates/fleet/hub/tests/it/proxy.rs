@@ -1,5 +1,5 @@
-//! The cluster proxy end to end in one process: a parent that knows one cluster, the hub's HTTP server, an agent with a
-//! tunnel, and the cluster's API server behind TLS. All connections are pipes.
+//! In-process end-to-end tests of the cluster proxy: a fake hub API server with one cluster, the hub's HTTP server, an
+//! agent with a tunnel, and the member's API server behind TLS. All connections are pipes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,29 +23,29 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tunnel::client::{self, ClientConfig, ClientState};
 use tunnel::{AllowList, BoxIo, Connector, DialRefusal, Dialer};
 
-use crate::support::{Parent, call, connect};
+use crate::support::{FakeApiServer, call, connect};
 
 const ID: &str = "00000000-0000-4000-8000-000000000001";
 const ROOT: &str = "/apis/proxies.clusternet.io/v1alpha1/sockets/00000000-0000-4000-8000-000000000001";
 
-/// A server's TLS, and what goes with it as PEM.
+/// A server's TLS configuration, with its CA as PEM.
 struct Tls {
     config: Arc<rustls::ServerConfig>,
     ca: String,
-    /// A client's certificate and key that the server knows.
+    /// A client certificate and key that the server trusts.
     client: (String, String),
 }
 
-/// The cluster's servers: its API server with TLS at 10.0.0.1:6443, a plain one at web:80, one with a certificate of
-/// somebody else at 10.0.0.2:443, and flood:80, whose answer has 4 GiB.
+/// The member's servers: its TLS API server at 10.0.0.1:6443, plain HTTP at web:80, an untrusted certificate at
+/// 10.0.0.2:443, and a 4 GiB response at flood:80.
 #[derive(Clone)]
 struct Servers {
-    good: Arc<rustls::ServerConfig>,
+    trusted: Arc<rustls::ServerConfig>,
     foreign: Arc<rustls::ServerConfig>,
     ca: String,
     client: (String, String),
     dials: Arc<AtomicUsize>,
-    /// How many bytes of its answer flood:80 got rid of.
+    /// The number of bytes that flood:80 has written.
     flooded: Arc<AtomicUsize>,
 }
 
@@ -89,7 +89,7 @@ fn tls(address: &str) -> Tls {
     }
 }
 
-/// Answers with as much as is taken of 4 GiB.
+/// Writes a 4 GiB response as fast as it is read.
 async fn flood(mut io: tokio::io::DuplexStream, sent: Arc<AtomicUsize>) -> std::io::Result<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -102,8 +102,11 @@ async fn flood(mut io: tokio::io::DuplexStream, sent: Arc<AtomicUsize>) -> std::
     }
 }
 
-/// Tells what arrived, and whether with a certificate; an upgrade echoes bytes.
-async fn serve(certified: bool, mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+/// Responds with a description of the request and whether it had a client certificate. An upgrade echoes bytes.
+async fn serve(
+    has_certificate: bool,
+    mut request: Request<Incoming>,
+) -> Result<Response<Full<Bytes>>, Infallible> {
     if let Some(status) = request.uri().path().strip_prefix("/status/") {
         let mut response = Response::builder().status(status);
         if status != "304" {
@@ -134,43 +137,43 @@ async fn serve(certified: bool, mut request: Request<Incoming>) -> Result<Respon
         .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")))
         .collect();
     headers.sort();
-    let seen = json!({
-        "certified": certified, "method": parts.method.as_str(), "uri": parts.uri.to_string(), "headers": headers,
+    let received = json!({
+        "certified": has_certificate, "method": parts.method.as_str(), "uri": parts.uri.to_string(), "headers": headers,
         "body": String::from_utf8_lossy(&body),
     });
-    Ok(Response::new(Full::from(seen.to_string())))
+    Ok(Response::new(Full::from(received.to_string())))
 }
 
-async fn serve_http<S>(io: S, certified: bool)
+async fn serve_http<S>(io: S, has_certificate: bool)
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
 {
     let connection = hyper::server::conn::http1::Builder::new().serve_connection(
         TokioIo::new(io),
-        service_fn(move |request| serve(certified, request)),
+        service_fn(move |request| serve(has_certificate, request)),
     );
-    // Broken connections are the other side's business.
+    // The client side reports broken connections.
     drop(connection.with_upgrades().await);
 }
 
 impl Dialer for Servers {
     fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
         self.dials.fetch_add(1, Ordering::SeqCst);
-        let (near, far) = duplex(64 << 10);
+        let (client_end, server_end) = duplex(64 << 10);
         match address {
-            "web:80" => drop(tokio::spawn(serve_http(far, false))),
-            "flood:80" => drop(tokio::spawn(flood(far, Arc::clone(&self.flooded)))),
+            "web:80" => drop(tokio::spawn(serve_http(server_end, false))),
+            "flood:80" => drop(tokio::spawn(flood(server_end, Arc::clone(&self.flooded)))),
             "10.0.0.1:6443" | "10.0.0.2:443" => {
                 let config = if address == "10.0.0.1:6443" {
-                    &self.good
+                    &self.trusted
                 } else {
                     &self.foreign
                 };
                 let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(config));
                 tokio::spawn(async move {
-                    if let Ok(io) = acceptor.accept(far).await {
-                        let certified = io.get_ref().1.peer_certificates().is_some();
-                        serve_http(io, certified).await;
+                    if let Ok(io) = acceptor.accept(server_end).await {
+                        let has_certificate = io.get_ref().1.peer_certificates().is_some();
+                        serve_http(io, has_certificate).await;
                     }
                 });
             }
@@ -179,80 +182,84 @@ impl Dialer for Servers {
                 return Box::pin(async move { Err(DialRefusal::Failed { address, source }) });
             }
         }
-        Box::pin(async move { Ok(Box::new(near) as BoxIo) })
+        Box::pin(async move { Ok(Box::new(client_end) as BoxIo) })
     }
 }
 
-struct ToHub(Hub);
+struct HubConnector(Hub);
 
-impl Connector for ToHub {
+impl Connector for HubConnector {
     fn connect(&self, _: &str, _: u16, _: bool) -> BoxFuture<'static, std::io::Result<BoxIo>> {
         let io = connect(&self.0);
         Box::pin(async move { Ok(Box::new(io) as BoxIo) })
     }
 }
 
-/// The way from one hub to another.
-struct ToPeer(Hub);
+/// Connects one hub replica to another.
+struct PeerConnector(Hub);
 
-impl Connector for ToPeer {
+impl Connector for PeerConnector {
     fn connect(&self, _: &str, _: u16, _: bool) -> BoxFuture<'static, std::io::Result<BoxIo>> {
-        let (near, far) = duplex(64 << 10);
+        let (client_end, server_end) = duplex(64 << 10);
         let hub = self.0.clone();
         tokio::spawn(async move {
             let service = service_fn(move |request: Request<Incoming>| {
-                let response = hub.answer_peer(request.map(Body::new));
+                let response = hub.handle_peer(request.map(Body::new));
                 std::future::ready(Ok::<_, Infallible>(response))
             });
-            let connection =
-                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
-            // Broken connections are the other side's business.
+            let connection = hyper::server::conn::http1::Builder::new()
+                .serve_connection(TokioIo::new(server_end), service);
+            // The client side reports broken connections.
             drop(connection.with_upgrades().await);
         });
-        Box::pin(async move { Ok(Box::new(near) as BoxIo) })
+        Box::pin(async move { Ok(Box::new(client_end) as BoxIo) })
     }
 }
 
 struct Fixture {
-    parent: Parent,
+    api_server: FakeApiServer,
     hub: Hub,
     servers: Servers,
 }
 
 async fn fixture() -> Fixture {
-    let good = tls("10.0.0.1");
+    let trusted = tls("10.0.0.1");
     let servers = Servers {
-        good: good.config,
+        trusted: trusted.config,
         foreign: tls("10.0.0.2").config,
-        ca: good.ca,
-        client: good.client,
+        ca: trusted.ca,
+        client: trusted.client,
         dials: Arc::default(),
         flooded: Arc::default(),
     };
-    let parent = Parent::new();
-    parent.put(json!({
+    let api_server = FakeApiServer::new();
+    api_server.put(json!({
         "apiVersion": "v1", "kind": "Namespace",
         "metadata": {"name": "clusternet-x", "labels": {api::labels::CLUSTER_ID: ID}, "resourceVersion": "1"},
     }));
-    parent.put(json!({
+    api_server.put(json!({
         "apiVersion": "clusters.clusternet.io/v1beta1", "kind": "ManagedCluster",
         "metadata": {"name": "edge-7", "namespace": "clusternet-x", "resourceVersion": "1"},
         "spec": {"clusterId": ID}, "status": {"apiserverURL": "https://10.0.0.1:6443"},
     }));
     use base64::Engine;
     let ca = base64::engine::general_purpose::STANDARD.encode(&servers.ca);
-    parent.put(json!({
+    api_server.put(json!({
         "apiVersion": "v1", "kind": "Secret",
         "metadata": {"name": "child-cluster-deployer", "namespace": "clusternet-x", "resourceVersion": "2"},
         "data": {"ca.crt": ca},
     }));
     let hub = Hub::new(
-        parent.client(),
+        api_server.client(),
         Env::system(),
         Config::default(),
         CancellationToken::new(),
     );
-    Fixture { parent, hub, servers }
+    Fixture {
+        api_server,
+        hub,
+        servers,
+    }
 }
 
 impl Fixture {
@@ -260,13 +267,13 @@ impl Fixture {
         self.with_agent_at("///").await
     }
 
-    /// With an agent that asks for its tunnel there, after the cluster's own path.
+    /// Connects an agent whose tunnel URL has `suffix` after the cluster's path.
     async fn with_agent_at(self, suffix: &str) -> Self {
         let config = ClientConfig::new(format!("https://hub:443{ROOT}{suffix}"), ID);
         let mut state = config.state.subscribe();
         let targets = ["10.0.0.1:6443", "10.0.0.2:443", "web:80", "closed:80", "flood:80"].map(str::to_owned);
         let dialer = Arc::new(AllowList::new(targets, self.servers.clone()));
-        let connector = Arc::new(ToHub(self.hub.clone()));
+        let connector = Arc::new(HubConnector(self.hub.clone()));
         let run = client::run(config, connector, dialer, Env::system(), CancellationToken::new());
         tokio::spawn(async move { run.await.expect("a good URL") });
         state
@@ -285,7 +292,7 @@ impl Fixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_reaches_the_api_server_with_the_childs_credential_only() {
+async fn forwards_only_the_member_credential() {
     let fixture = fixture().await.with_agent().await;
     let headers = [
         ("x-extra", "clusternet-token=child"),
@@ -295,8 +302,8 @@ async fn a_request_reaches_the_api_server_with_the_childs_credential_only() {
         ("accept", "application/json"),
     ];
     let path = format!("{ROOT}/proxy/direct/api/v1/pods?a=b%20c&dryRun=All");
-    let (status, seen) = call(&fixture.hub, "POST", &path, &headers, "hello").await;
-    assert_eq!(status, StatusCode::OK, "{seen}");
+    let (status, received) = call(&fixture.hub, "POST", &path, &headers, "hello").await;
+    assert_eq!(status, StatusCode::OK, "{received}");
     let expected = json!({
         "certified": false, "method": "POST", "uri": "/api/v1/pods?a=b%20c&dryRun=All", "body": "hello",
         "headers": [
@@ -304,7 +311,7 @@ async fn a_request_reaches_the_api_server_with_the_childs_credential_only() {
             "impersonate-user: jane",
         ],
     });
-    assert_eq!(seen, expected);
+    assert_eq!(received, expected);
     for path in [
         "/proxy/http/web/x",
         "/proxy/direct/version",
@@ -320,12 +327,12 @@ async fn a_request_reaches_the_api_server_with_the_childs_credential_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_childs_client_certificate_is_shown_to_the_child() {
+async fn presents_the_client_certificate_to_the_member() {
     use base64::Engine;
     let fixture = fixture().await.with_agent().await;
     let encode = |pem: &str| base64::engine::general_purpose::STANDARD.encode(pem);
     let (certificate, key) = &fixture.servers.client;
-    // As parents lower the names of extras, and as curl users write them.
+    // API servers lowercase the keys of extras, while curl users capitalize them.
     for prefix in ["clusternet-", "Clusternet-"] {
         let extras = [
             format!("{prefix}certificate={}", encode(certificate)),
@@ -333,56 +340,63 @@ async fn a_childs_client_certificate_is_shown_to_the_child() {
         ];
         let headers = [("x-extra", extras[0].as_str()), ("x-extra", extras[1].as_str())];
         for form in ["direct", "https/10.0.0.1:6443"] {
-            let (status, seen) = fixture.get(&format!("/proxy/{form}/version"), &headers).await;
+            let (status, received) = fixture.get(&format!("/proxy/{form}/version"), &headers).await;
             assert_eq!(
-                (status, &seen["certified"], &seen["uri"]),
+                (status, &received["certified"], &received["uri"]),
                 (StatusCode::OK, &json!(true), &json!("/version")),
-                "{form}: {seen}"
+                "{form}: {received}"
             );
         }
     }
-    // A connection with a certificate is nobody else's.
-    let (_, seen) = fixture.get("/proxy/direct/version", &[]).await;
-    assert_eq!(seen["certified"], false);
+    // A connection with a client certificate is not reused for other callers.
+    let (_, received) = fixture.get("/proxy/direct/version", &[]).await;
+    assert_eq!(received["certified"], false);
 }
 
-/// A huge answer waits for its slow reader where it comes from, and others go on.
+/// A slow reader applies backpressure to the source without blocking other requests.
 #[tokio::test(start_paused = true)]
-async fn an_answer_of_four_gigabytes_is_held_by_nobody() {
-    /// What the pipes, the tunnel and the two HTTP ends may hold together.
-    const HELD: usize = 4 << 20;
+async fn streams_a_4_gib_response_with_bounded_buffering() {
+    /// The total that the pipes, the tunnel and both HTTP ends may buffer.
+    const MAX_BUFFERED: usize = 4 << 20;
     let fixture = fixture().await.with_agent().await;
     let mut reader = connect(&fixture.hub);
-    let ask = format!("GET {ROOT}/proxy/http/flood:80/ HTTP/1.1\r\nHost: hub\r\n\r\n");
-    reader.write_all(ask.as_bytes()).await.expect("a hub that reads");
-    let mut taken = 0;
+    let request = format!("GET {ROOT}/proxy/http/flood:80/ HTTP/1.1\r\nHost: hub\r\n\r\n");
+    reader
+        .write_all(request.as_bytes())
+        .await
+        .expect("a hub that reads");
+    let mut consumed = 0;
     for _ in 0..5 {
-        let mut part = vec![0; 256 << 10];
-        reader.read_exact(&mut part).await.expect("an answer");
-        taken += part.len();
+        let mut chunk = vec![0; 256 << 10];
+        reader.read_exact(&mut chunk).await.expect("an answer");
+        consumed += chunk.len();
         let (status, _) = fixture.get("/proxy/http/web/x", &[]).await;
         assert_eq!(status, StatusCode::OK, "the cluster answers others");
-        // The clock only moves when nothing else can.
+        // The paused clock advances only when all tasks are idle.
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         let sent = fixture.servers.flooded.load(Ordering::SeqCst);
-        assert!(sent >= taken - (64 << 10), "{sent} of {taken}");
-        assert!(sent <= taken + HELD, "{} bytes are held", sent - taken);
+        assert!(sent >= consumed - (64 << 10), "{sent} of {consumed}");
+        assert!(
+            sent <= consumed + MAX_BUFFERED,
+            "{} bytes are held",
+            sent - consumed
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upgrade_passes_as_bytes() {
+async fn relays_upgraded_connections() {
     let fixture = fixture().await.with_agent().await;
-    echoes(&fixture.hub).await;
+    assert_echoes(&fixture.hub).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_redirect_is_never_passed_on() {
+async fn rejects_redirects() {
     let fixture = fixture().await.with_agent().await;
-    refuses_redirects(&fixture.hub).await;
+    assert_rejects_redirects(&fixture.hub).await;
 }
 
-async fn refuses_redirects(hub: &Hub) {
+async fn assert_rejects_redirects(hub: &Hub) {
     let upgrade = [("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
     for form in ["direct", "http/web:80", "https/10.0.0.1:6443"] {
         for headers in [&[][..], &upgrade] {
@@ -396,15 +410,14 @@ async fn refuses_redirects(hub: &Hub) {
                 (201, 201),
             ] {
                 let path = format!("{ROOT}/proxy/{form}/status/{status}");
-                let (seen, answer) = call(hub, "GET", &path, headers, "").await;
-                assert_eq!(seen.as_u16(), expected, "{path} {headers:?}: {answer}");
+                let (actual, body) = call(hub, "GET", &path, headers, "").await;
+                assert_eq!(actual.as_u16(), expected, "{path} {headers:?}: {body}");
             }
         }
     }
 }
 
-/// Bytes go both ways through an upgraded connection.
-async fn echoes(hub: &Hub) {
+async fn assert_echoes(hub: &Hub) {
     let io = connect(hub);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io))
         .await
@@ -425,17 +438,17 @@ async fn echoes(hub: &Hub) {
     let sent: Vec<u8> = (0..300_000_u32).map(|n| n as u8).collect();
     let (mut reader, mut writer) = tokio::io::split(&mut io);
     let mut read = vec![0; sent.len()];
-    let (written, seen) = tokio::join!(writer.write_all(&sent), reader.read_exact(&mut read));
+    let (written, received) = tokio::join!(writer.write_all(&sent), reader.read_exact(&mut read));
     written.expect("an open connection");
-    seen.expect("an open connection");
+    received.expect("an open connection");
     assert!(read == sent);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hub_without_the_tunnel_asks_the_one_that_has_it() {
+async fn forwards_through_the_replica_with_the_tunnel() {
     let fixture = fixture().await.with_agent().await;
     let other = Hub::new(
-        fixture.parent.client(),
+        fixture.api_server.client(),
         Env::system(),
         Config::default(),
         CancellationToken::new(),
@@ -450,45 +463,44 @@ async fn a_hub_without_the_tunnel_asks_the_one_that_has_it() {
         host: id.to_owned(),
         port: 8_123,
     };
-    // One that has no tunnels either is asked first.
+    // A replica with no tunnels is tried first.
     let empty = Hub::new(
-        fixture.parent.client(),
+        fixture.api_server.client(),
         Env::system(),
         Config::default(),
         CancellationToken::new(),
     );
     let hubs = [("a", empty), ("b", fixture.hub.clone())];
-    let reach = Hubs(hubs.map(|(name, hub)| (name, ToPeer(hub))));
-    let peers = Peers::new(move || vec![peer("a"), peer("b")], Arc::new(reach));
-    other.ask_peers(peers);
-    let (status, seen) = call(&other, "GET", &path, &[("x-extra", "clusternet-token=child")], "").await;
+    let connector = PeersByName(hubs.map(|(name, hub)| (name, PeerConnector(hub))));
+    let peers = Peers::new(move || vec![peer("a"), peer("b")], Arc::new(connector));
+    other.set_peers(peers);
+    let (status, received) = call(&other, "GET", &path, &[("x-extra", "clusternet-token=child")], "").await;
     assert_eq!(
-        (status, &seen["uri"]),
+        (status, &received["uri"]),
         (StatusCode::OK, &json!("/version")),
-        "{seen}"
+        "{received}"
     );
-    echoes(&other).await;
-    refuses_redirects(&other).await;
+    assert_echoes(&other).await;
+    assert_rejects_redirects(&other).await;
     let sockets = ROOT.trim_end_matches(ID).trim_end_matches('/');
     let (_, list) = call(&other, "GET", sockets, &[], "").await;
     assert_eq!(list["items"][0]["metadata"]["name"], ID, "{list}");
     assert_eq!(call(&other, "GET", ROOT, &[], "").await.0, StatusCode::OK);
-    // Where nobody has a tunnel, several hubs say what one says, whatever else they know of the cluster.
+    // With no tunnel anywhere, the error is the same with and without peers, even for an unknown cluster.
     for form in ["direct", "http/web:80", "https/10.0.0.1:6443"] {
         let path = format!("{ROOT}/proxy/{form}/version").replace("0001", "0002");
         for hub in [&other, &fixture.hub] {
-            let (status, seen) = call(hub, "GET", &path, &[], "").await;
-            let message = seen["message"].as_str().expect("text");
-            assert_eq!(status, StatusCode::BAD_REQUEST, "{form}: {seen}");
-            assert!(message.contains("0002\" is not connected"), "{form}: {seen}");
+            let (status, received) = call(hub, "GET", &path, &[], "").await;
+            let message = received["message"].as_str().expect("text");
+            assert_eq!(status, StatusCode::BAD_REQUEST, "{form}: {received}");
+            assert!(message.contains("0002\" is not connected"), "{form}: {received}");
         }
     }
 }
 
-/// Hubs by name.
-struct Hubs([(&'static str, ToPeer); 2]);
+struct PeersByName([(&'static str, PeerConnector); 2]);
 
-impl Connector for Hubs {
+impl Connector for PeersByName {
     fn connect(&self, host: &str, port: u16, tls: bool) -> BoxFuture<'static, std::io::Result<BoxIo>> {
         let (_, hub) = self.0.iter().find(|(name, _)| *name == host).expect("a hub");
         hub.connect(host, port, tls)
@@ -496,12 +508,15 @@ impl Connector for Hubs {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_reached_is_a_status_that_names_the_cluster() {
-    let alone = fixture().await;
-    let (status, seen) = alone.get("/proxy/direct/version", &[]).await;
+async fn reports_unreachable_targets_as_a_status() {
+    let disconnected = fixture().await;
+    let (status, received) = disconnected.get("/proxy/direct/version", &[]).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
-    assert!(seen["message"].as_str().expect("text").contains(ID), "{seen}");
-    let fixture = alone.with_agent().await;
+    assert!(
+        received["message"].as_str().expect("text").contains(ID),
+        "{received}"
+    );
+    let fixture = disconnected.with_agent().await;
     let table = [
         (
             "/proxy/https/10.0.0.2/x",
@@ -518,12 +533,12 @@ async fn what_cannot_be_reached_is_a_status_that_names_the_cluster() {
         ("/logs", 404, "sockets/logs"),
     ];
     for (path, code, text) in table {
-        let (status, seen) = fixture.get(path, &[]).await;
-        assert_eq!(status.as_u16(), code, "{path}: {seen}");
-        assert_eq!(seen["code"], code);
+        let (status, received) = fixture.get(path, &[]).await;
+        assert_eq!(status.as_u16(), code, "{path}: {received}");
+        assert_eq!(received["code"], code);
         assert!(
-            seen["message"].as_str().expect("text").contains(text),
-            "{path}: {seen}"
+            received["message"].as_str().expect("text").contains(text),
+            "{path}: {received}"
         );
     }
     let (status, _) = fixture
@@ -533,10 +548,10 @@ async fn what_cannot_be_reached_is_a_status_that_names_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connected_clusters_are_sockets() {
+async fn lists_connected_clusters_as_sockets() {
     for suffix in ["", "/", "////", "?a=b", "/?watch=true"] {
-        let asked = fixture().await.with_agent_at(suffix).await;
-        assert!(asked.hub.registry().is_connected(ID), "{suffix}");
+        let connected = fixture().await.with_agent_at(suffix).await;
+        assert!(connected.hub.registry().is_connected(ID), "{suffix}");
     }
     let fixture = fixture().await.with_agent().await;
     let (status, socket) = fixture.get("/", &[]).await;
@@ -574,14 +589,14 @@ async fn connected_clusters_are_sockets() {
             .0,
         StatusCode::NOT_FOUND
     );
-    let off = Config {
+    let disabled = Config {
         socket_connection: false,
         ..Config::default()
     };
     let hub = Hub::new(
-        Parent::new().client(),
+        FakeApiServer::new().client(),
         Env::system(),
-        off,
+        disabled,
         CancellationToken::new(),
     );
     let groups: Vec<String> = hub
@@ -597,16 +612,16 @@ async fn connected_clusters_are_sockets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_gets_what_its_own_descriptions_refer_to_and_nothing_else() {
+async fn serves_only_payloads_of_the_clusters_own_descriptions() {
     use api::entry::{Digest, Entry, Reference};
     let fixture = fixture().await;
     let bytes = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big"}, "data":
         {"x": "y".repeat(1_000_000)}})
     .to_string();
     let digest = Digest::from_bytes(bytes.as_bytes());
-    let pieces = api::payloads::chunks(&digest, bytes.as_bytes());
-    assert_eq!(pieces.len(), 2);
-    let describe = |namespace: &str, digest: &Digest| {
+    let chunks = api::payloads::chunks(&digest, bytes.as_bytes());
+    assert_eq!(chunks.len(), 2);
+    let description = |namespace: &str, digest: &Digest| {
         let entry = Entry::Reference(Reference {
             digest: digest.clone(),
             size: bytes.len() as u64,
@@ -621,23 +636,23 @@ async fn a_cluster_gets_what_its_own_descriptions_refer_to_and_nothing_else() {
             "metadata": {"name": "app-generic", "namespace": namespace, "resourceVersion": "1"},
             "spec": {"deployer": "Generic", "raw": [entry.to_raw()]}})
     };
-    fixture.parent.put(describe("clusternet-x", &digest));
+    fixture.api_server.put(description("clusternet-x", &digest));
     fixture
-        .parent
-        .put(describe("clusternet-y", &Digest::from_bytes(b"another's")));
-    fixture.parent.put(pieces[0].clone());
+        .api_server
+        .put(description("clusternet-y", &Digest::from_bytes(b"another's")));
+    fixture.api_server.put(chunks[0].clone());
     let path = |digest: &str, name: &str| format!("/payloads/{digest}?description={name}");
-    let ours = path(&digest.to_string(), "app-generic");
-    let (status, answer) = fixture.get(&ours, &[]).await;
+    let own_path = path(&digest.to_string(), "app-generic");
+    let (status, body) = fixture.get(&own_path, &[]).await;
     assert_eq!(
         status,
         StatusCode::SERVICE_UNAVAILABLE,
-        "a piece is missing: {answer}"
+        "a piece is missing: {body}"
     );
-    fixture.parent.put(pieces[1].clone());
-    let (status, answer) = fixture.get(&ours, &[]).await;
+    fixture.api_server.put(chunks[1].clone());
+    let (status, body) = fixture.get(&own_path, &[]).await;
     assert_eq!(
-        (status, answer["data"]["x"].as_str().map(str::len)),
+        (status, body["data"]["x"].as_str().map(str::len)),
         (StatusCode::OK, Some(1_000_000))
     );
     for (case, path, expected) in [
@@ -658,12 +673,19 @@ async fn a_cluster_gets_what_its_own_descriptions_refer_to_and_nothing_else() {
             StatusCode::BAD_REQUEST,
         ),
     ] {
-        let (status, answer) = fixture.get(&path, &[]).await;
-        assert_eq!(status, expected, "{case}: {answer}");
+        let (status, body) = fixture.get(&path, &[]).await;
+        assert_eq!(status, expected, "{case}: {body}");
     }
-    let stranger = ROOT.replace("0001", "0002");
-    let (status, _) = call(&fixture.hub, "GET", &format!("{stranger}{ours}"), &[], "").await;
+    let unknown_cluster = ROOT.replace("0001", "0002");
+    let (status, _) = call(
+        &fixture.hub,
+        "GET",
+        &format!("{unknown_cluster}{own_path}"),
+        &[],
+        "",
+    )
+    .await;
     assert_eq!(status, StatusCode::NOT_FOUND, "a cluster that is not known");
-    let (status, _) = call(&fixture.hub, "POST", &format!("{ROOT}{ours}"), &[], "").await;
+    let (status, _) = call(&fixture.hub, "POST", &format!("{ROOT}{own_path}"), &[], "").await;
     assert_eq!(status, StatusCode::METHOD_NOT_ALLOWED);
 }

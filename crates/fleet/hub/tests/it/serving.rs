@@ -1,8 +1,8 @@
-//! A hub as an aggregated API: real sockets and TLS, a parent that answers reviews by hand.
+//! Tests the hub as an aggregated API, with real sockets and TLS and a fake API server for reviews.
 
 use std::sync::Arc;
 
-use crate::support::Parent;
+use crate::support::FakeApiServer;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -17,10 +17,10 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Waits until the hub has put its CA into the registration.
-async fn published_authority(parent: &Parent) -> String {
+/// Waits until the hub has written its CA to the APIService.
+async fn published_ca(api_server: &FakeApiServer) -> String {
     loop {
-        let service = parent
+        let service = api_server
             .get("apiservices", "", "v1alpha1.shadow")
             .expect("it is installed");
         if let Some(bundle) = service["spec"]["caBundle"].as_str() {
@@ -69,8 +69,8 @@ async fn get(address: std::net::SocketAddr, ca: &str, token: &str, path: &str) -
 }
 
 #[tokio::test]
-async fn a_hub_tells_the_others_the_port_that_it_got() {
-    let parent = Parent::new();
+async fn advertises_the_bound_peer_port() {
+    let api_server = FakeApiServer::new();
     let shutdown = CancellationToken::new();
     let peers = hub::PeerConfig {
         listen: "127.0.0.1:0".parse().expect("an address"),
@@ -81,10 +81,10 @@ async fn a_hub_tells_the_others_the_port_that_it_got() {
         ..ServeConfig::default()
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let (client, end) = (parent.client(), shutdown.clone());
-    let serving = tokio::spawn(serve(config, client, listener, Env::system(), end));
+    let (client, token) = (api_server.client(), shutdown.clone());
+    let serving = tokio::spawn(serve(config, client, listener, Env::system(), token));
     let holder = loop {
-        let leases = parent.all("leases");
+        let leases = api_server.all("leases");
         if let Some(holder) = leases
             .first()
             .and_then(|lease| lease["spec"]["holderIdentity"].as_str())
@@ -101,15 +101,15 @@ async fn a_hub_tells_the_others_the_port_that_it_got() {
 }
 
 #[tokio::test]
-async fn a_parent_can_verify_the_hub_and_decides_about_its_callers() {
-    let parent = Parent::new();
+async fn publishes_its_ca_and_delegates_auth() {
+    let api_server = FakeApiServer::new();
     for name in ["v1alpha1.shadow", "v1alpha1.proxies.clusternet.io"] {
-        parent.put(json!({
+        api_server.put(json!({
             "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
             "metadata": {"name": name, "resourceVersion": "1"}, "spec": {"insecureSkipTLSVerify": true},
         }));
     }
-    parent.put(json!({
+    api_server.put(json!({
         "apiVersion": "v1", "kind": "ConfigMap", "data": {},
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system", "resourceVersion": "1"},
     }));
@@ -118,14 +118,14 @@ async fn a_parent_can_verify_the_hub_and_decides_about_its_callers() {
     let shutdown = CancellationToken::new();
     let mut serving = tokio::spawn(serve(
         ServeConfig::default(),
-        parent.client(),
+        api_server.client(),
         listener,
         Env::system(),
         shutdown.clone(),
     ));
     let ca = tokio::select! {
-        ca = published_authority(&parent) => ca,
-        ended = &mut serving => panic!("the hub ended: {ended:?}"),
+        ca = published_ca(&api_server) => ca,
+        result = &mut serving => panic!("the hub ended: {result:?}"),
     };
     let sockets = "/apis/proxies.clusternet.io/v1alpha1/sockets";
     let (status, list) = get(address, &ca, "good", sockets).await;
@@ -153,7 +153,7 @@ async fn a_parent_can_verify_the_hub_and_decides_about_its_callers() {
     shutdown.cancel();
     serving.await.expect("no panic").expect("a good configuration");
     assert!(
-        parent
+        api_server
             .get("secrets", "clusternet-system", "clusternet-hub-serving")
             .is_some()
     );

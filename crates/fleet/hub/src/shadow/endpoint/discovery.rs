@@ -18,12 +18,12 @@ use rest::resource::{Descriptor, Subresource, builtin};
 use rest::{Body, RequestInfo};
 use serde_json::Value;
 
-use super::relayed;
+use super::relay_request;
 use crate::shadow::Shadow;
 use crate::shadow::catalog::{Catalog, Mirror, Source};
 
 impl Shadow {
-    /// Answers a request that is not about a resource.
+    /// Handles a non-resource request.
     pub(super) async fn discover(
         &self,
         catalog: &Catalog,
@@ -51,9 +51,11 @@ impl Shadow {
                 return self.relay_public(request, path).await;
             }
             ["openapi", "v3"] => Some(self.openapi_index(catalog).await?),
-            ["openapi", "v3", "api", version] => return self.openapi_of(catalog, "", version, request).await,
+            ["openapi", "v3", "api", version] => {
+                return self.openapi_document(catalog, "", version, request).await;
+            }
             ["openapi", "v3", "apis", group, version] => {
-                return self.openapi_of(catalog, group, version, request).await;
+                return self.openapi_document(catalog, group, version, request).await;
             }
             _ => None,
         };
@@ -66,19 +68,19 @@ impl Shadow {
     /// Relays a document that every authenticated user may read. The query is dropped: an outdated `hash` would be
     /// answered with a redirect out of the endpoint.
     async fn relay_public(&self, request: &Parts, path: &str) -> Result<Response<Body>, ApiError> {
-        let request = relayed(request, &format!("/{path}"), Bytes::new())?;
-        self.parent.relay(request, None).await
+        let request = relay_request(request, &format!("/{path}"), Bytes::new())?;
+        self.client.relay(request, None).await
     }
 
     async fn openapi_index(&self, catalog: &Catalog) -> Result<Value, ApiError> {
-        let index = self.parent.get_path("/openapi/v3").await?;
-        let own = etag(&self.mirrors.state());
+        let index = self.client.get_path("/openapi/v3").await?;
+        let local_hash = etag(&self.mirrors.fingerprint());
         let mut hashes = BTreeMap::new();
         for (mirror, version) in versions(catalog) {
             let path = path_of(&mirror.resource.group, version);
             let url = index["paths"][&path]["serverRelativeURL"].as_str();
             if matches!(mirror.source, Source::Template(_)) {
-                hashes.insert(path, own.trim_matches('"').to_owned());
+                hashes.insert(path, local_hash.trim_matches('"').to_owned());
             } else if let Some((_, hash)) = url.and_then(|url| url.split_once("?hash=")) {
                 hashes.entry(path).or_insert_with(|| hash.to_owned());
             }
@@ -86,7 +88,7 @@ impl Shadow {
         Ok(rest::openapi::listed(&Vec::from_iter(hashes)))
     }
 
-    async fn openapi_of(
+    async fn openapi_document(
         &self,
         catalog: &Catalog,
         group: &str,
@@ -117,9 +119,9 @@ impl Shadow {
     }
 }
 
-/// Every kind of the endpoint, in each of its versions.
+/// Returns every kind of the endpoint in each of its versions.
 fn versions(catalog: &Catalog) -> impl Iterator<Item = (&Mirror, &str)> {
-    let mirrors = catalog.all().chain(&catalog.direct);
+    let mirrors = catalog.all().chain(&catalog.pass_through);
     mirrors.flat_map(|mirror| {
         mirror
             .versions
@@ -129,9 +131,9 @@ fn versions(catalog: &Catalog) -> impl Iterator<Item = (&Mirror, &str)> {
 }
 
 fn discovery(catalog: &Catalog) -> Discovery {
-    let described = versions(catalog).map(|(mirror, version)| Arc::new(descriptor(mirror, version)));
+    let descriptors = versions(catalog).map(|(mirror, version)| Arc::new(descriptor(mirror, version)));
     // Clients take the first match of a name: Kubernetes' groups come first, then the fleet's.
-    Discovery::new(described.collect(), Vec::new()).with_priority(|group, _| {
+    Discovery::new(descriptors.collect(), Vec::new()).with_priority(|group, _| {
         let is_built_in = builtin::all().iter().any(|it| it.group == group);
         Priority {
             group: 2 * i64::from(is_built_in) + i64::from(api::is_own_group(group)),
@@ -140,7 +142,7 @@ fn discovery(catalog: &Catalog) -> Discovery {
     })
 }
 
-/// What discovery says about a kind. Its schema is not needed for that, so no CRD is read.
+/// Returns a kind's discovery entry. It needs no schema, so no CRD is read.
 fn descriptor(mirror: &Mirror, version: &str) -> Descriptor {
     let resource = ApiResource {
         version: version.to_owned().into(),
@@ -152,7 +154,7 @@ fn descriptor(mirror: &Mirror, version: &str) -> Descriptor {
         descriptor.short_names = mirror.short_names.iter().map(Into::into).collect();
         descriptor.categories = mirror.categories.iter().map(Into::into).collect();
     }
-    if mirror.source != Source::Hub {
+    if mirror.source != Source::PassThrough {
         descriptor.verbs = &ALL_VERBS;
     }
     descriptor.subresources = Vec::from_iter(mirror.has_scale.then(|| Subresource {

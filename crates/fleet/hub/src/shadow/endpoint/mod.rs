@@ -1,9 +1,10 @@
-//! The templates endpoint: a Kubernetes API of its own, in which the standard URLs address templates.
+//! The templates endpoint: a Kubernetes API in which the standard URLs address templates.
 //!
-//! It lies below `templates/all/proxy`, or `namespaces/{ns}/templates/{subscription}/proxy` for the templates of one
-//! Subscription ([`feeds`](super::feeds)), in the group `proxies.clusternet.io`. As a `proxy` subresource it passes a
-//! kube-apiserver's aggregator without a request timeout. Every authenticated user may reach it, so each request is
-//! authorized here: one for a template as the same request to the group `shadow`, any other as itself.
+//! It is served in the group `proxies.clusternet.io` below `templates/all/proxy`, or below
+//! `namespaces/{ns}/templates/{subscription}/proxy` for the templates of one Subscription ([`feeds`](super::feeds)). As
+//! a `proxy` subresource it passes kube-apiserver's aggregator without a request timeout. Every authenticated user can
+//! reach it, so each request is authorized here: a template request as the equivalent request to the group `shadow`,
+//! and any other request unchanged.
 
 mod discovery;
 
@@ -28,7 +29,7 @@ pub(crate) const RESOURCE: &str = "templates";
 /// The name below which all templates are served.
 const ALL: &str = "all";
 
-/// The path of the endpoint on the hub: for all templates, or for those of a Subscription, given as namespace and name.
+/// Returns the endpoint's path for all templates, or for those of the Subscription with the given namespace and name.
 pub fn endpoint_path(subscription: Option<(&str, &str)>) -> String {
     let root = format!("/apis/{}/{}", api::proxies::GROUP, api::proxies::VERSION);
     match subscription {
@@ -49,7 +50,7 @@ pub fn split_endpoint_url(url: &str) -> Option<(&str, Option<(&str, &str)>)> {
 }
 
 impl Shadow {
-    /// Answers a request below an [`endpoint_path`].
+    /// Handles a request below an [`endpoint_path`].
     pub(crate) async fn endpoint(
         &self,
         outer: &RequestInfo,
@@ -63,10 +64,10 @@ impl Shadow {
         let path = path.ok_or_else(rest::error::no_such_path)?;
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), path, &query);
-        let is_odd = |segment: &&str| !path_segment_problems(segment).is_empty();
+        let is_invalid = |segment: &&str| !path_segment_problems(segment).is_empty();
         if [&*outer.namespace, &outer.name, &info.namespace, &info.name]
             .iter()
-            .any(is_odd)
+            .any(is_invalid)
             || !info.rest.is_empty()
         {
             return Err(rest::error::no_such_path());
@@ -75,21 +76,21 @@ impl Shadow {
         if !info.is_resource_request {
             return self.discover(&catalog, &info, &request.into_parts().0).await;
         }
-        let mirror = catalog.serving(&info.group, &info.resource);
+        let mirror = catalog.find_in_group(&info.group, &info.resource);
         let mirror = mirror.filter(|it| it.versions.iter().any(|version| *version == info.version));
         let mirror = mirror.ok_or_else(rest::error::no_such_path)?;
-        if mirror.source == Source::Hub {
+        if mirror.source == Source::PassThrough {
             return self.pass_through(&catalog, &info, user, request).await;
         }
         let version = info.version.to_string();
         let info = as_shadow(info, mirror);
-        self.parent.require(user, &Attributes::of_request(&info)).await?;
+        self.client.require(user, &Attributes::of_request(&info)).await?;
         let scope = match subscription {
-            Some((namespace, name)) => Some(Scope::load(&self.parent, namespace, name).await?),
+            Some((namespace, name)) => Some(Scope::load(&self.client, namespace, name).await?),
             None => None,
         };
         let route = Route::Endpoint { version, scope };
-        self.answer_about(mirror.clone(), route, &info, user, request)
+        self.handle_kind(mirror.clone(), route, &info, user, request)
             .await
     }
 
@@ -105,15 +106,15 @@ impl Shadow {
             return Err(rest::error::no_such_path());
         }
         // Impersonation may drop extras that restrict the user; the review has all of them.
-        self.parent.require(user, &Attributes::of_request(info)).await?;
+        self.client.require(user, &Attributes::of_request(info)).await?;
         let (parts, body) = request.into_parts();
         if info.resource == "selfsubjectaccessreviews" && info.verb == "create" {
             return self.can_i(catalog, user, &parts, body).await;
         }
         let body = rest::read_body(body, &user.name).await?;
         let query = parts.uri.query().unwrap_or_default();
-        let relayed = relayed(&parts, &format!("{}?{query}", info.path), body)?;
-        let response = self.parent.relay(relayed, Some(user)).await?;
+        let relayed = relay_request(&parts, &format!("{}?{query}", info.path), body)?;
+        let response = self.client.relay(relayed, Some(user)).await?;
         if response.status() != StatusCode::NOT_FOUND || !matches!(parts.method, Method::POST | Method::PATCH)
         {
             return Ok(response);
@@ -130,7 +131,7 @@ impl Shadow {
         Err(error)
     }
 
-    /// Answers a SelfSubjectAccessReview as the endpoint would decide the request.
+    /// Evaluates a SelfSubjectAccessReview the way the endpoint would authorize the request.
     async fn can_i(
         &self,
         catalog: &Catalog,
@@ -147,7 +148,7 @@ impl Shadow {
                 .or(path[field].as_str())
                 .unwrap_or_default()
         };
-        let mut asked = RequestInfo {
+        let mut attributes = RequestInfo {
             is_resource_request: resource.is_object(),
             path: text("path").to_owned(),
             verb: text("verb").into(),
@@ -158,21 +159,26 @@ impl Shadow {
             name: text("name").into(),
             ..RequestInfo::default()
         };
-        match catalog.serving(&asked.group, &asked.resource) {
-            Some(mirror) if mirror.source != Source::Hub => asked = as_shadow(asked, mirror),
+        match catalog.find_in_group(&attributes.group, &attributes.resource) {
+            Some(mirror) if mirror.source != Source::PassThrough => {
+                attributes = as_shadow(attributes, mirror)
+            }
             Some(_) | None => {}
         }
-        let allowed = self.parent.allows(user, &Attributes::of_request(&asked)).await?;
-        let mut answer = json!({
+        let allowed = self
+            .client
+            .allows(user, &Attributes::of_request(&attributes))
+            .await?;
+        let mut response = json!({
             "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec,
             "status": {"allowed": allowed},
         });
-        meta::ensure_metadata(&mut answer);
-        Ok(rest::respond::json(StatusCode::CREATED, &answer))
+        meta::ensure_metadata(&mut response);
+        Ok(rest::respond::json(StatusCode::CREATED, &response))
     }
 }
 
-/// The same request to the shadow API.
+/// Returns the equivalent request to the shadow API.
 fn as_shadow(info: RequestInfo, mirror: &Mirror) -> RequestInfo {
     RequestInfo {
         group: GROUP.into(),
@@ -182,8 +188,8 @@ fn as_shadow(info: RequestInfo, mirror: &Mirror) -> RequestInfo {
     }
 }
 
-/// A request for the API server, with none of the caller's credentials.
-fn relayed(parts: &Parts, path: &str, body: Bytes) -> Result<Request<Bytes>, ApiError> {
+/// Builds a request for the API server that carries none of the caller's credentials.
+fn relay_request(parts: &Parts, path: &str, body: Bytes) -> Result<Request<Bytes>, ApiError> {
     let mut request = Request::builder().method(&parts.method).uri(path);
     for name in [ACCEPT, CONTENT_TYPE, IF_NONE_MATCH, USER_AGENT] {
         for value in parts.headers.get_all(&name) {
@@ -200,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_url_splits_into_hub_and_subscription() {
+    fn splits_url_into_hub_and_subscription() {
         for hub in ["https://hub:6443", "https://rancher/k8s/clusters/c-1"] {
             for subscription in [None, Some(("shop", "web")), Some(("templates", "all"))] {
                 let url = format!("{hub}{}/", endpoint_path(subscription));

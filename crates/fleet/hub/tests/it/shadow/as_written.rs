@@ -1,4 +1,4 @@
-//! A template is what the user wrote: the hub's defaults, admission and objects neither change nor refuse it.
+//! Templates are stored as written: the hub cluster's defaults, admission and objects neither change nor reject them.
 
 use api::annotations::KUBECTL_LAST_APPLIED;
 use api::{apps, labels};
@@ -22,8 +22,8 @@ fn collection(object: &Value) -> String {
     format!("{scope}/{}", resource.plural)
 }
 
-/// A template without what the hub adds to every one.
-fn written(mut template: Value) -> Value {
+/// Returns a template without the metadata that the hub adds.
+fn user_fields(mut template: Value) -> Value {
     let metadata = meta::ensure_metadata(&mut template);
     metadata.retain(|field, _| ["name", "labels", "annotations", "finalizers"].contains(&field.as_str()));
     for (map, key) in [
@@ -41,16 +41,16 @@ fn written(mut template: Value) -> Value {
 impl Fixture {
     /// `kubectl apply`; returns the template.
     async fn apply(&self, object: &Value) -> Value {
-        let mut wanted = object.clone();
-        meta::set_annotation(&mut wanted, KUBECTL_LAST_APPLIED, &object.to_string());
+        let mut desired = object.clone();
+        meta::set_annotation(&mut desired, KUBECTL_LAST_APPLIED, &object.to_string());
         let path = format!("{}/{}", collection(object), meta::name(object));
         let (status, live) = self.send("GET", &path, &[], &Value::Null).await;
         if status == 404 {
-            return self.create(&collection(object), &wanted).await;
+            return self.create(&collection(object), &desired).await;
         }
         let last = meta::annotation(&live, KUBECTL_LAST_APPLIED).expect("applied before");
         let schema = builtin::schema(&meta::gvk(object)).expect("a built-in kind");
-        let patch = patch::strategic_diff(&yaml(last), &wanted, &live, schema).expect("a patch");
+        let patch = patch::strategic_diff(&yaml(last), &desired, &live, schema).expect("a patch");
         let strategic = [("content-type", "application/strategic-merge-patch+json")];
         let (status, stored) = self.send("PATCH", &path, &strategic, &patch).await;
         assert_eq!(status, 200, "{stored}");
@@ -72,15 +72,15 @@ impl Fixture {
     /// Creates a real object on the hub.
     async fn create_on_hub(&self, text: &str) {
         let object = yaml(text);
-        let found = builtin::resource_of_kind(&meta::gvk(&object)).expect("a built-in kind");
+        let built_in = builtin::resource_of_kind(&meta::gvk(&object)).expect("a built-in kind");
         let resource = machinery::ApiResource {
-            group: found.group.to_string().into(),
-            version: found.version.to_string().into(),
-            plural: found.plural.to_string().into(),
+            group: built_in.group.to_string().into(),
+            version: built_in.version.to_string().into(),
+            plural: built_in.plural.to_string().into(),
             kind: meta::kind(&object).to_owned().into(),
-            namespaced: found.namespaced,
+            namespaced: built_in.namespaced,
         };
-        let namespace = found.namespaced.then_some("clusternet-reserved");
+        let namespace = built_in.namespaced.then_some("clusternet-reserved");
         self.client
             .create(&resource, namespace, &object)
             .await
@@ -118,7 +118,7 @@ fn samples() -> Vec<Value> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn templates_get_no_defaults_and_the_hubs_state_refuses_none() {
+async fn stores_templates_without_defaults_or_hub_admission() {
     for server_side in [false, true] {
         let fixture = Fixture::start().await;
         for text in [
@@ -134,7 +134,7 @@ async fn templates_get_no_defaults_and_the_hubs_state_refuses_none() {
                 false => fixture.apply(&object).await,
             };
             let first = apply().await;
-            assert_eq!(written(first.clone()), object);
+            assert_eq!(user_fields(first.clone()), object);
             assert_eq!(apply().await, first, "applying it again changes nothing");
         }
     }
@@ -167,9 +167,9 @@ async fn invalid_objects_and_unknown_fields_are_still_reported() {
         object["spec"]["replica"] = json!(2);
         object["spec"]["strategy"] = Value::Null;
         let path = format!("{DEPLOYMENTS}?dryRun=All&fieldValidation={validation}");
-        let (status, answer) = fixture.send("POST", &path, &[], &object).await;
-        assert_eq!(status, code, "{answer}");
-        assert!(code == 400 || written(answer) == deployment("web"));
+        let (status, response) = fixture.send("POST", &path, &[], &object).await;
+        assert_eq!(status, code, "{response}");
+        assert!(code == 400 || user_fields(response) == deployment("web"));
     }
 }
 
@@ -192,7 +192,7 @@ async fn absent_replicas_read_as_one_and_can_be_set() {
         )
         .await;
     assert_eq!(table["rows"][0]["cells"][1], "-/1");
-    assert_eq!(written(table["rows"][0]["object"].clone()), deployment("web"));
+    assert_eq!(user_fields(table["rows"][0]["object"].clone()), deployment("web"));
     let patch = json!([{"op": "replace", "path": "/spec/replicas", "value": 1}]);
     let (_, patched) = fixture
         .send(
@@ -204,7 +204,7 @@ async fn absent_replicas_read_as_one_and_can_be_set() {
         .await;
     let mut expected = deployment("web");
     expected["spec"]["replicas"] = json!(1);
-    assert_eq!(written(patched), expected);
+    assert_eq!(user_fields(patched), expected);
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,7 +226,7 @@ async fn list_items_that_share_a_merge_key_are_added_changed_and_removed() {
                 false => fixture.apply(&service).await,
             };
             assert_eq!(
-                written(stored),
+                user_fields(stored),
                 service,
                 "server-side from step {server_side_from}"
             );
@@ -254,7 +254,7 @@ async fn string_data_is_stored_as_data_and_its_keys_can_be_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn exported_state_is_left_out_and_an_edit_is_no_export() {
+async fn strips_exported_state_but_not_from_edits() {
     let fixture = Fixture::start().await;
     let service = |metadata: &str, addresses: &str| {
         yaml(&format!(
@@ -265,7 +265,7 @@ async fn exported_state_is_left_out_and_an_edit_is_no_export() {
     let exported = "name: a, uid: foreign, resourceVersion: '99', creationTimestamp: '2020-01-01T00:00:00Z',
         finalizers: [service.kubernetes.io/load-balancer-cleanup]";
     assert_eq!(
-        written(fixture.apply(&service(exported, addresses)).await),
+        user_fields(fixture.apply(&service(exported, addresses)).await),
         service("name: a", "")
     );
     assert_ne!(
@@ -277,12 +277,12 @@ async fn exported_state_is_left_out_and_an_edit_is_no_export() {
     let (_, edited) = fixture
         .send("PUT", "/namespaces/shop/services/b", &[], &read)
         .await;
-    assert_eq!(written(edited), service("name: b", addresses));
+    assert_eq!(user_fields(edited), service("name: b", addresses));
 
     let mut revised = deployment("web");
     meta::set_annotation(&mut revised, "deployment.kubernetes.io/revision", "12");
     let first = fixture.apply(&revised).await;
-    assert_eq!(written(first.clone()), deployment("web"));
+    assert_eq!(user_fields(first.clone()), deployment("web"));
     assert_eq!(fixture.apply(&revised).await, first);
 }
 
@@ -312,7 +312,7 @@ async fn a_template_stored_with_defaults_is_unchanged_by_the_same_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_valid_name_is_found_again_by_its_feed() {
+async fn feeds_resolve_any_valid_name() {
     let fixture = Fixture::start().await;
     for name in [
         "team:reader".to_owned(),

@@ -1,4 +1,4 @@
-//! The templates endpoint: what a scope shows and changes, and whose permissions count.
+//! Tests the templates endpoint: what a scope shows and changes, and whose permissions apply.
 
 use apiserver::authz::{AllowAll, Authorizer, RoleRef, Rule};
 use futures::future::BoxFuture;
@@ -31,8 +31,8 @@ impl Fixture {
         self
     }
 
-    /// Sends `METHOD PATH` through the scope of a Subscription, or with an empty name without one.
-    async fn through(
+    /// Sends `METHOD PATH` through a Subscription's scope, or unscoped if `scope` is empty.
+    async fn send_scoped(
         &self,
         scope: &str,
         request: &str,
@@ -48,7 +48,7 @@ impl Fixture {
 
     async fn status(&self, scope: &str, method: &str, path: &str, body: &Value) -> u16 {
         let headers: &[_] = if method == "PATCH" { &MERGE } else { &[] };
-        self.through(scope, &format!("{method} {path}"), headers, body)
+        self.send_scoped(scope, &format!("{method} {path}"), headers, body)
             .await
             .0
     }
@@ -62,48 +62,61 @@ impl Fixture {
 
 #[tokio::test(start_paused = true)]
 async fn a_scope_changes_nothing_that_another_subscription_delivers() {
-    let it = Fixture::start().await.with_subscriptions(&["a", "b"]).await;
+    let fixture = Fixture::start().await.with_subscriptions(&["a", "b"]).await;
     let (none, edit) = (Value::Null, json!({"data": {"k": "2"}}));
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 409);
+    assert_eq!(fixture.status("a", "POST", MAPS, &config_map("1")).await, 201);
+    assert_eq!(fixture.status("a", "POST", MAPS, &config_map("1")).await, 409);
     for (method, body) in [
         ("GET", &none),
         ("PATCH", &edit),
         ("PUT", &config_map("2")),
         ("DELETE", &none),
     ] {
-        assert_eq!(it.status("b", method, MAP, body).await, 404, "{method}");
+        assert_eq!(fixture.status("b", method, MAP, body).await, 404, "{method}");
     }
     assert_eq!(
-        it.through("b", &format!("GET {MAPS}"), &[], &none).await.1["items"],
+        fixture
+            .send_scoped("b", &format!("GET {MAPS}"), &[], &none)
+            .await
+            .1["items"],
         json!([])
     );
-    assert_eq!(it.status("b", "DELETE", MAPS, &none).await, 200);
-    assert_eq!(it.status("b", "POST", MAPS, &config_map("2")).await, 409);
+    assert_eq!(fixture.status("b", "DELETE", MAPS, &none).await, 200);
+    assert_eq!(fixture.status("b", "POST", MAPS, &config_map("2")).await, 409);
     let apply = format!("PATCH {MAP}?fieldManager=x&force=true");
-    assert_eq!(it.through("b", &apply, &APPLY, &config_map("2")).await.0, 409);
-    assert!(it.feeds("b").await.is_empty());
+    assert_eq!(
+        fixture.send_scoped("b", &apply, &APPLY, &config_map("2")).await.0,
+        409
+    );
+    assert!(fixture.feeds("b").await.is_empty());
 
     assert_eq!(
-        it.status("b", "POST", MAPS, &config_map("1")).await,
+        fixture.status("b", "POST", MAPS, &config_map("1")).await,
         201,
         "equal content is shared"
     );
-    assert_eq!(it.status("b", "PATCH", MAP, &edit).await, 409);
-    assert_eq!(it.status("a", "DELETE", MAP, &none).await, 200);
-    assert_eq!((it.feeds("a").await.len(), it.feeds("b").await.len()), (0, 1));
-    assert_eq!(it.status("a", "GET", MAP, &none).await, 404);
-    assert_eq!(it.status("b", "PATCH", MAP, &edit).await, 200);
-    assert_eq!(it.status("b", "DELETE", MAP, &none).await, 200);
-    assert_eq!(it.status("", "GET", MAP, &none).await, 404);
+    assert_eq!(fixture.status("b", "PATCH", MAP, &edit).await, 409);
+    assert_eq!(fixture.status("a", "DELETE", MAP, &none).await, 200);
+    assert_eq!(
+        (fixture.feeds("a").await.len(), fixture.feeds("b").await.len()),
+        (0, 1)
+    );
+    assert_eq!(fixture.status("a", "GET", MAP, &none).await, 404);
+    assert_eq!(fixture.status("b", "PATCH", MAP, &edit).await, 200);
+    assert_eq!(fixture.status("b", "DELETE", MAP, &none).await, 200);
+    assert_eq!(fixture.status("", "GET", MAP, &none).await, 404);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_real_writes_of_deliverable_objects_change_feeds() {
-    let it = Fixture::start().await.with_subscriptions(&["a"]).await;
-    assert_eq!(it.status("missing", "POST", MAPS, &config_map("1")).await, 400);
+    let fixture = Fixture::start().await.with_subscriptions(&["a"]).await;
     assert_eq!(
-        it.status("a", "POST", &format!("{MAPS}?dryRun=All"), &config_map("1"))
+        fixture.status("missing", "POST", MAPS, &config_map("1")).await,
+        400
+    );
+    assert_eq!(
+        fixture
+            .status("a", "POST", &format!("{MAPS}?dryRun=All"), &config_map("1"))
             .await,
         201
     );
@@ -114,95 +127,105 @@ async fn only_real_writes_of_deliverable_objects_change_feeds() {
         for plural in ["secrets", "configmaps"] {
             let path = format!("/api/v1/namespaces/shop/{plural}");
             assert_eq!(
-                it.status("a", "POST", &path, &json!({"metadata": metadata}))
+                fixture
+                    .status("a", "POST", &path, &json!({"metadata": metadata}))
                     .await,
                 201
             );
             let path = format!("{path}/{}", metadata["name"].as_str().unwrap());
-            assert_eq!(it.status("a", "GET", &path, &Value::Null).await, 200);
+            assert_eq!(fixture.status("a", "GET", &path, &Value::Null).await, 200);
         }
     }
-    assert!(it.feeds("a").await.is_empty());
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
+    assert!(fixture.feeds("a").await.is_empty());
+    assert_eq!(fixture.status("a", "POST", MAPS, &config_map("1")).await, 201);
     assert_eq!(
-        it.status("a", "DELETE", &format!("{MAP}?dryRun=All"), &Value::Null)
+        fixture
+            .status("a", "DELETE", &format!("{MAP}?dryRun=All"), &Value::Null)
             .await,
         200
     );
     assert_eq!(
-        it.status("a", "DELETE", MAP, &json!({"preconditions": {"uid": "other"}}))
+        fixture
+            .status("a", "DELETE", MAP, &json!({"preconditions": {"uid": "other"}}))
             .await,
         409
     );
-    assert_eq!(it.feeds("a").await, ["m"]);
+    assert_eq!(fixture.feeds("a").await, ["m"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn applying_again_restores_a_lost_feed() {
-    let it = Fixture::start().await.with_subscriptions(&["a"]).await;
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
+    let fixture = Fixture::start().await.with_subscriptions(&["a"]).await;
+    assert_eq!(fixture.status("a", "POST", MAPS, &config_map("1")).await, 201);
     let path = "/apis/apps.clusternet.io/v1alpha1/namespaces/default/subscriptions/a";
     assert_eq!(
-        it.status("a", "PATCH", path, &json!({"spec": {"feeds": []}}))
+        fixture
+            .status("a", "PATCH", path, &json!({"spec": {"feeds": []}}))
             .await,
         200
     );
-    assert_eq!(it.status("a", "GET", MAP, &Value::Null).await, 404);
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("2")).await, 201);
-    assert_eq!(it.feeds("a").await, ["m"]);
+    assert_eq!(fixture.status("a", "GET", MAP, &Value::Null).await, 404);
+    assert_eq!(fixture.status("a", "POST", MAPS, &config_map("2")).await, 201);
+    assert_eq!(fixture.feeds("a").await, ["m"]);
     assert_eq!(
-        it.manifest("configmaps.shop.m").await["template"]["data"]["k"],
+        fixture.manifest("configmaps.shop.m").await["template"]["data"]["k"],
         "2"
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn defaults_that_a_typed_client_sends_back_are_not_stored() {
-    let it = Fixture::start().await;
-    it.create(DEPLOYMENTS, &deployment("web")).await;
+    let fixture = Fixture::start().await;
+    fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let (path, typed) = (
         "/apis/apps/v1/namespaces/shop/deployments/web",
         [("accept", "application/json, */*")],
     );
-    let (_, mut shown) = it.through("", &format!("GET {path}"), &typed, &Value::Null).await;
+    let (_, mut shown) = fixture
+        .send_scoped("", &format!("GET {path}"), &typed, &Value::Null)
+        .await;
     assert_eq!(shown["spec"]["replicas"], 1);
     shown["spec"]["paused"] = json!(true);
     assert_eq!(
-        it.through("", &format!("PUT {path}"), &typed, &shown).await.0,
+        fixture
+            .send_scoped("", &format!("PUT {path}"), &typed, &shown)
+            .await
+            .0,
         200
     );
     let mut expected = deployment("web")["spec"].clone();
     expected["paused"] = json!(true);
     assert_eq!(
-        it.manifest("deployments.shop.web").await["template"]["spec"],
+        fixture.manifest("deployments.shop.web").await["template"]["spec"],
         expected
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn field_selectors_are_those_of_the_kind() {
-    let it = Fixture::start().await;
+    let fixture = Fixture::start().await;
     let secrets = "/api/v1/namespaces/shop/secrets";
     for name in ["a", "b"] {
         let secret = json!({"metadata": {"name": name}, "type": format!("example.com/{name}")});
-        assert_eq!(it.status("", "POST", secrets, &secret).await, 201);
+        assert_eq!(fixture.status("", "POST", secrets, &secret).await, 201);
     }
     for (selector, name) in [("type=example.com/a", "a"), ("type!=example.com/a", "b")] {
         let request = format!("GET {secrets}?fieldSelector={selector}");
-        let (_, list) = it.through("", &request, &[], &Value::Null).await;
+        let (_, list) = fixture.send_scoped("", &request, &[], &Value::Null).await;
         let names: Vec<&str> = list["items"].as_array().unwrap().iter().map(meta::name).collect();
         assert_eq!(names, [name]);
     }
     assert_eq!(
-        it.status("", "GET", &format!("{secrets}?fieldSelector=x=1"), &Value::Null)
+        fixture
+            .status("", "GET", &format!("{secrets}?fieldSelector=x=1"), &Value::Null)
             .await,
         400
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_endpoint_leads_nowhere_else() {
-    let it = Fixture::start().await;
+async fn does_not_expose_other_paths() {
+    let fixture = Fixture::start().await;
     for path in [
         "/metrics",
         "/openapi/v3/../../metrics",
@@ -212,15 +235,15 @@ async fn the_endpoint_leads_nowhere_else() {
         "/apis/apps.clusternet.io/v1alpha1/globalizations/a/status/../..",
         "/apis/apps/v9/deployments",
     ] {
-        assert_eq!(it.status("", "GET", path, &Value::Null).await, 404, "{path}");
+        assert_eq!(fixture.status("", "GET", path, &Value::Null).await, 404, "{path}");
     }
 }
 
-/// Knows users by an extra, as Azure RBAC does.
+/// Identifies users by an extra, as Azure RBAC does.
 #[derive(Debug)]
-struct ByExtra;
+struct ExtraAuthorizer;
 
-impl Authorizer for ByExtra {
+impl Authorizer for ExtraAuthorizer {
     fn authorize<'a>(
         &'a self,
         user: &'a UserInfo,
@@ -254,13 +277,13 @@ impl Authorizer for ByExtra {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_made_for_a_user_carry_the_extras() {
-    let it = Fixture::start_with(Env::system(), None, Arc::new(ByExtra)).await;
-    let it = it.with_subscriptions(&["a"]).await;
+async fn impersonated_requests_carry_user_extras() {
+    let fixture = Fixture::start_with(Env::system(), None, Arc::new(ExtraAuthorizer)).await;
+    let fixture = fixture.with_subscriptions(&["a"]).await;
     let mut jane = UserInfo::new("jane", &[]);
     jane.extra.insert("oid".into(), vec!["1".into()]);
     let path = format!("{}{MAPS}", endpoint_path(Some(("default", "a"))));
-    let (status, created) = it.request(jane, "POST", &path, &[], &config_map("1")).await;
+    let (status, created) = fixture.request(jane, "POST", &path, &[], &config_map("1")).await;
     assert_eq!(status, 201, "{created}");
-    assert_eq!(it.feeds("a").await, ["m"]);
+    assert_eq!(fixture.feeds("a").await, ["m"]);
 }

@@ -1,4 +1,4 @@
-//! What is written stays the template that its URL names, whatever a body leaves out or says otherwise.
+//! A write cannot change the name or type that a template has in its URL.
 
 use api::apps;
 use serde_json::{Value, json};
@@ -7,15 +7,14 @@ use super::{APPLY, DEPLOYMENTS, Fixture, deployment};
 
 const NAMELESS: &str = "the name of the object (web based on URL) was undeterminable: name must be provided";
 
-/// Whatever a body lacks: a template stays the object that its URL names, and says so.
 #[tokio::test(start_paused = true)]
-async fn a_body_that_lost_its_identity_is_not_written() {
+async fn rejects_a_body_without_name_or_type() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let widget = json!({"apiVersion": "example.io/v1", "kind": "Widget", "metadata": {"name": "web"}});
     fixture.create("/namespaces/shop/widgets", &widget).await;
-    let without = |whole: &Value, fields: &[&str]| {
-        let mut body = whole.clone();
+    let without = |complete: &Value, fields: &[&str]| {
+        let mut body = complete.clone();
         for field in fields {
             let (parent, field) = field.rsplit_once('/').expect("a pointer");
             let map = body.pointer_mut(parent).and_then(Value::as_object_mut);
@@ -31,9 +30,9 @@ async fn a_body_that_lost_its_identity_is_not_written() {
     ] {
         let is_scale = path.ends_with("/scale");
         let before = fixture.manifest(manifest).await;
-        let (_, whole) = fixture.send("GET", &path, &[], &Value::Null).await;
+        let (_, complete) = fixture.send("GET", &path, &[], &Value::Null).await;
         let untyped: &[&str] = &["/apiVersion", "/kind"];
-        for (lost, said) in [
+        for (removed, expected) in [
             (&["/metadata/name"] as &[&str], NAMELESS),
             (&["/metadata"], NAMELESS),
             (
@@ -44,33 +43,32 @@ async fn a_body_that_lost_its_identity_is_not_written() {
             (&["/apiVersion"], "the object provided is a "),
             (untyped, "the object provided is a \"\" of \"\""),
         ] {
-            // What a scale does not say of its type it has.
-            let said = match (is_scale, lost.contains(&"/metadata")) {
-                (true, false) if lost != ["/metadata/name"] => continue,
+            // A Scale's missing type is defaulted.
+            let expected = match (is_scale, removed.contains(&"/metadata")) {
+                (true, false) if removed != ["/metadata/name"] => continue,
                 (true, _) => NAMELESS,
-                (false, _) => said,
+                (false, _) => expected,
             };
-            let body = without(&whole, lost);
+            let body = without(&complete, removed);
             let replaced = json!([{"op": "replace", "path": "", "value": body}]);
             let (_, json_patch) = patch("json-patch+json");
-            let merge = machinery::patch::merge_diff(&whole, &body);
+            let merge = machinery::patch::merge_diff(&complete, &body);
             let (_, merge_patch) = patch("merge-patch+json");
             for (verb, kind, body) in [
                 ("PUT", "application/json", &body),
                 ("PATCH", &json_patch, &replaced),
                 ("PATCH", &merge_patch, &merge),
             ] {
-                let (status, refused) = fixture.send(verb, &path, &[("content-type", kind)], body).await;
-                assert_eq!(status, 400, "{kind} {path} without {lost:?}: {refused}");
-                let message = refused["message"].as_str().expect("text");
+                let (status, error) = fixture.send(verb, &path, &[("content-type", kind)], body).await;
+                assert_eq!(status, 400, "{kind} {path} without {removed:?}: {error}");
+                let message = error["message"].as_str().expect("text");
                 assert!(
-                    message.starts_with(said),
-                    "{kind} {path} without {lost:?}: {message}"
+                    message.starts_with(expected),
+                    "{kind} {path} without {removed:?}: {message}"
                 );
             }
         }
-        let named =
-            json!({"apiVersion": whole["apiVersion"], "kind": whole["kind"], "metadata": {"name": "other"}});
+        let named = json!({"apiVersion": complete["apiVersion"], "kind": complete["kind"], "metadata": {"name": "other"}});
         let (status, _) = fixture.send("PUT", &path, &[], &named).await;
         assert_eq!(status, 400);
         assert_eq!(fixture.manifest(manifest).await, before, "{path}");
@@ -87,13 +85,13 @@ async fn a_body_that_lost_its_identity_is_not_written() {
     }
 }
 
-/// What is applied says what it is; only its name may be that of the template there is.
+/// Only the name may be omitted, and only if the template exists.
 #[tokio::test(start_paused = true)]
-async fn what_is_applied_says_what_it_is() {
+async fn apply_requires_api_version_and_kind() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let before = fixture.manifest("deployments.shop.web").await;
-    for (config, said) in [
+    for (config, expected) in [
         (json!({}), "invalid object type: /, Kind="),
         (
             json!({"kind": "Deployment"}),
@@ -110,15 +108,15 @@ async fn what_is_applied_says_what_it_is() {
     ] {
         for name in ["web", "new"] {
             let path = format!("{DEPLOYMENTS}/{name}?fieldManager=x");
-            let (status, refused) = fixture.send("PATCH", &path, &APPLY, &config).await;
-            assert_eq!((status, &refused["message"]), (400, &json!(said)), "{config}");
+            let (status, error) = fixture.send("PATCH", &path, &APPLY, &config).await;
+            assert_eq!((status, &error["message"]), (400, &json!(expected)), "{config}");
         }
     }
     let typed = json!({"apiVersion": "apps/v1", "kind": "Deployment"});
     let path = format!("{DEPLOYMENTS}/new?fieldManager=x");
-    let (status, refused) = fixture.send("PATCH", &path, &APPLY, &typed).await;
+    let (status, error) = fixture.send("PATCH", &path, &APPLY, &typed).await;
     assert_eq!(
-        (status, refused["message"].as_str()),
+        (status, error["message"].as_str()),
         (400, Some(NAMELESS.replace("(web ", "(new ").as_str()))
     );
     let (status, _) = fixture
@@ -128,9 +126,9 @@ async fn what_is_applied_says_what_it_is() {
     assert_eq!(fixture.manifest("deployments.shop.web").await, before);
 }
 
-/// Older hubs took what is applied without a version, and noted its managers so.
+/// Older hubs accepted an apply without an `apiVersion` and recorded its managers that way.
 #[tokio::test(start_paused = true)]
-async fn managers_that_were_stored_without_a_version_stand_in_no_ones_way() {
+async fn managers_stored_without_api_version_do_not_block_apply() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let mut manifest = fixture.manifest("deployments.shop.web").await;

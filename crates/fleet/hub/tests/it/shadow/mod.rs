@@ -1,12 +1,12 @@
-//! The shadow API plugged into an embedded API server: what users write and read there, and what becomes of it.
+//! Tests the shadow API in an embedded API server.
 
 mod as_written;
-mod definitions;
+mod crd_templates;
 mod endpoint;
 mod identities;
-mod lone;
 mod plurals;
 mod reads;
+mod subresource_group;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,11 +35,11 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        Self::start_beside(None).await
+        Self::start_with_group(None).await
     }
 
-    /// A hub on a parent that serves this group too.
-    async fn start_beside(group: Option<Arc<dyn GroupHandler>>) -> Self {
+    /// Starts a hub whose API server also serves `group`.
+    async fn start_with_group(group: Option<Arc<dyn GroupHandler>>) -> Self {
         Self::start_in(Env::system(), group).await
     }
 
@@ -64,14 +64,14 @@ impl Fixture {
         if let Some(group) = group {
             server.add_group(group);
         }
-        // Others go on while an answer is on its way.
+        // Yield before each response so that concurrent requests interleave.
         let service = server.client_service(UserInfo::loopback());
         let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
-            let answer = service.clone().oneshot(request);
+            let response = service.clone().oneshot(request);
             async {
-                let answer = answer.await;
+                let response = response.await;
                 tokio::task::yield_now().await;
-                answer
+                response
             }
         }));
         for crd in api::crds() {
@@ -193,7 +193,7 @@ fn deployment(name: &str) -> Value {
 const DEPLOYMENTS: &str = "/namespaces/shop/deployments";
 
 #[tokio::test(start_paused = true)]
-async fn what_is_created_becomes_a_manifest_and_nothing_runs() {
+async fn create_stores_only_a_manifest() {
     let fixture = Fixture::start().await;
     let created = fixture.create(DEPLOYMENTS, &deployment("web")).await;
     assert_eq!((meta::name(&created), meta::namespace(&created)), ("web", "shop"));
@@ -213,27 +213,27 @@ async fn what_is_created_becomes_a_manifest_and_nothing_runs() {
         .await
         .expect("a list");
     assert!(live.items.is_empty());
-    let (status, got) = fixture
+    let (status, actual) = fixture
         .send("GET", &format!("{DEPLOYMENTS}/web"), &[], &Value::Null)
         .await;
-    assert_eq!((status, &got), (200, &created));
+    assert_eq!((status, &actual), (200, &created));
     let (status, error) = fixture.send("POST", DEPLOYMENTS, &[], &deployment("web")).await;
     assert_eq!(status, 409);
     assert_eq!(error["message"], "deployments.apps \"web\" already exists");
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_are_found_before_anything_is_stored() {
+async fn validates_before_storing() {
     let fixture = Fixture::start().await;
-    let mut bad = deployment("web");
-    bad["spec"]["selector"]["matchLabels"]["app"] = json!("other");
+    let mut invalid = deployment("web");
+    invalid["spec"]["selector"]["matchLabels"]["app"] = json!("other");
     let mut other_namespace = deployment("web");
     other_namespace["metadata"]["namespace"] = json!("elsewhere");
     let mut nameless = deployment("web");
     nameless["metadata"]["name"] = json!("");
     let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
     for (object, code) in [
-        (bad, 422),
+        (invalid, 422),
         (other_namespace, 400),
         (nameless, 422),
         (config_map, 400),
@@ -260,7 +260,7 @@ async fn faults_are_found_before_anything_is_stored() {
         fixture.create("/namespaces/a/widgets", &skipped).await["spec"]["size"],
         0
     );
-    let (status, tried) = fixture
+    let (status, dry_run) = fixture
         .send(
             "POST",
             &format!("{DEPLOYMENTS}?dryRun=All"),
@@ -268,7 +268,7 @@ async fn faults_are_found_before_anything_is_stored() {
             &deployment("web"),
         )
         .await;
-    assert_eq!((status, meta::name(&tried)), (201, "web"));
+    assert_eq!((status, meta::name(&dry_run)), (201, "web"));
     let (status, _) = fixture
         .send("GET", &format!("{DEPLOYMENTS}/web"), &[], &Value::Null)
         .await;
@@ -276,15 +276,15 @@ async fn faults_are_found_before_anything_is_stored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn names_that_exist_on_the_parent_do_not_stand_in_the_way() {
+async fn template_names_do_not_conflict_with_hub_objects() {
     let fixture = Fixture::start().await;
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}});
     let created = fixture.create("/namespaces", &namespace).await;
     assert_eq!(meta::name(&created), "default");
-    let (_, got) = fixture
+    let (_, actual) = fixture
         .send("GET", "/namespaces/default", &[], &Value::Null)
         .await;
-    assert_eq!(meta::uid(&got), meta::uid(&created));
+    assert_eq!(meta::uid(&actual), meta::uid(&created));
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "system:far:too-free"}, "rules": []});
     let created = fixture.create("/clusterroles", &role).await;
@@ -297,7 +297,7 @@ async fn names_that_exist_on_the_parent_do_not_stand_in_the_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn updates_lock_optimistically_and_drop_lost_labels() {
+async fn updates_lock_optimistically_and_drop_removed_labels() {
     let fixture = Fixture::start().await;
     let first = fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let path = format!("{DEPLOYMENTS}/web");
@@ -322,7 +322,7 @@ async fn updates_lock_optimistically_and_drop_lost_labels() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn patches_that_come_together_all_count() {
+async fn applies_all_concurrent_patches() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let path = format!("{DEPLOYMENTS}/web");
@@ -337,7 +337,7 @@ async fn patches_that_come_together_all_count() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn patches_of_three_kinds_and_scale() {
+async fn supports_three_patch_types_and_scale() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let path = format!("{DEPLOYMENTS}/web");
@@ -371,15 +371,15 @@ async fn patches_of_three_kinds_and_scale() {
         (None, Some("y"))
     );
     let scale = format!("{path}/scale");
-    let (_, mut seen) = fixture.send("GET", &scale, &[], &Value::Null).await;
+    let (_, mut current) = fixture.send("GET", &scale, &[], &Value::Null).await;
     assert_eq!(
-        (&seen["kind"], &seen["spec"]["replicas"]),
+        (&current["kind"], &current["spec"]["replicas"]),
         (&json!("Scale"), &json!(7))
     );
-    seen["spec"]["replicas"] = json!(2);
-    let (status, stored) = fixture.send("PUT", &scale, &[], &seen).await;
+    current["spec"]["replicas"] = json!(2);
+    let (status, stored) = fixture.send("PUT", &scale, &[], &current).await;
     assert_eq!((status, &stored["spec"]["replicas"]), (200, &json!(2)));
-    assert_eq!(fixture.send("PUT", &scale, &[], &seen).await.0, 409);
+    assert_eq!(fixture.send("PUT", &scale, &[], &current).await.0, 409);
     let merge = [("content-type", "application/merge-patch+json")];
     let (status, _) = fixture
         .send("PATCH", &scale, &merge, &json!({"spec": {"replicas": 5}}))
@@ -394,7 +394,7 @@ async fn patches_of_three_kinds_and_scale() {
 const APPLY: [(&str, &str); 1] = [("content-type", "application/apply-patch+yaml")];
 
 #[tokio::test(start_paused = true)]
-async fn applying_on_the_server_tracks_who_manages_what() {
+async fn server_side_apply_tracks_field_managers() {
     let fixture = Fixture::start().await;
     let path = format!("{DEPLOYMENTS}/web");
     let apply = async |query: &str, config: &Value| {
@@ -417,8 +417,8 @@ async fn applying_on_the_server_tracks_who_manages_what() {
         (status, &nameless["details"]["causes"][0]["field"]),
         (422, &json!("fieldManager"))
     );
-    let (status, tried) = apply("fieldManager=a&dryRun=All", &deployment("web")).await;
-    assert_eq!((status, meta::name(&tried)), (201, "web"), "{tried}");
+    let (status, dry_run) = apply("fieldManager=a&dryRun=All", &deployment("web")).await;
+    assert_eq!((status, meta::name(&dry_run)), (201, "web"), "{dry_run}");
     let mut first = deployment("web");
     first["spec"]["replicas"] = json!(2);
     let (status, created) = apply("fieldManager=a", &first).await;
@@ -455,10 +455,10 @@ async fn applying_on_the_server_tracks_who_manages_what() {
         (200, vec!["a Apply".to_owned(), "editor Update".to_owned()]),
         "{edited}"
     );
-    // What a manager no longer applies goes.
-    let mut less = deployment("web");
-    less["metadata"]["labels"] = json!({});
-    let (status, applied) = apply("fieldManager=a&force=true", &less).await;
+    // A field that its manager no longer applies is removed.
+    let mut reduced = deployment("web");
+    reduced["metadata"]["labels"] = json!({});
+    let (status, applied) = apply("fieldManager=a&force=true", &reduced).await;
     assert_eq!((status, meta::label(&applied, "app")), (200, None), "{applied}");
     let (status, unknown) = apply("fieldManager=a&fieldValidation=Strict", &{
         let mut config = deployment("web");
@@ -482,7 +482,7 @@ async fn applying_on_the_server_tracks_who_manages_what() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forms_come_in_two_versions_and_fit_what_they_are_of() {
+async fn serves_tables_and_partial_metadata_in_both_versions() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let one = format!("{DEPLOYMENTS}/web");
@@ -496,13 +496,13 @@ async fn forms_come_in_two_versions_and_fit_what_they_are_of() {
             (&one, "PartialObjectMetadataList", 406),
         ] {
             let accept = format!("application/json;as={form};v={version};g=meta.k8s.io");
-            let (status, shown) = fixture
+            let (status, response) = fixture
                 .send("GET", path, &[("accept", &accept)], &Value::Null)
                 .await;
-            assert_eq!(status, code, "{path} {accept}: {shown}");
+            assert_eq!(status, code, "{path} {accept}: {response}");
             if code == 200 {
                 assert_eq!(
-                    shown["apiVersion"],
+                    response["apiVersion"],
                     format!("meta.k8s.io/{version}"),
                     "{path} {accept}"
                 );
@@ -512,7 +512,7 @@ async fn forms_come_in_two_versions_and_fit_what_they_are_of() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn templates_that_nobody_applied_are_not_tracked() {
+async fn managed_fields_start_with_the_first_apply() {
     let fixture = Fixture::start().await;
     let mut object = deployment("web");
     object["metadata"]["managedFields"] = json!([{"manager": "x", "operation": "Update", "apiVersion": "apps/v1",
@@ -529,7 +529,7 @@ async fn templates_that_nobody_applied_are_not_tracked() {
         None,
         "{manifest}"
     );
-    // A custom kind is applied by its definition's schema.
+    // A custom kind is applied with its CRD's schema.
     let widget = json!({"apiVersion": "example.io/v1", "kind": "Widget", "metadata": {"name": "w"}, "spec": {"size": 4}});
     let (status, applied) = fixture
         .send("PATCH", "/namespaces/a/widgets/w?fieldManager=a", &APPLY, &widget)
@@ -538,12 +538,13 @@ async fn templates_that_nobody_applied_are_not_tracked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bodies_and_options_are_judged_as_the_client_wants_it() {
+async fn honours_field_validation() {
     let fixture = Fixture::start().await;
-    let twice = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"a":"1","a":"2"}}"#;
+    let duplicated =
+        r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"a":"1","a":"2"}}"#;
     let post = async |query: &str| {
         let request = Request::post(format!("{SHADOW}/namespaces/shop/configmaps?dryRun=All&{query}"))
-            .body(Body::from(twice))
+            .body(Body::from(duplicated))
             .expect("good parts");
         let user = Caller::User(UserInfo::new("jane", &[]));
         let response = fixture.server.handle(request, user).await;
@@ -565,55 +566,43 @@ async fn bodies_and_options_are_judged_as_the_client_wants_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn options_are_judged_as_by_kubernetes() {
+async fn validates_options_like_kube_apiserver() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let merge = [("content-type", "application/merge-patch+json")];
     let one = format!("{DEPLOYMENTS}/web");
-    let nothing = Value::Null;
+    let null = Value::Null;
     for (method, path, query, body, code) in [
-        ("GET", &one[..], "export=1", nothing.clone(), 400),
-        ("GET", &one, "dryRun=Some", nothing.clone(), 200),
-        ("GET", DEPLOYMENTS, "limit=x", nothing.clone(), 400),
-        ("GET", DEPLOYMENTS, "timeoutSeconds=x", nothing.clone(), 400),
+        ("GET", &one[..], "export=1", null.clone(), 400),
+        ("GET", &one, "dryRun=Some", null.clone(), 200),
+        ("GET", DEPLOYMENTS, "limit=x", null.clone(), 400),
+        ("GET", DEPLOYMENTS, "timeoutSeconds=x", null.clone(), 400),
         (
             "GET",
             DEPLOYMENTS,
             "resourceVersionMatch=Exact",
-            nothing.clone(),
+            null.clone(),
             422,
         ),
-        ("GET", DEPLOYMENTS, "sendInitialEvents=1", nothing.clone(), 422),
-        ("GET", DEPLOYMENTS, "labelSelector=a+in+(", nothing.clone(), 400),
-        (
-            "GET",
-            DEPLOYMENTS,
-            "watch=1&timeoutSeconds=x",
-            nothing.clone(),
-            400,
-        ),
+        ("GET", DEPLOYMENTS, "sendInitialEvents=1", null.clone(), 422),
+        ("GET", DEPLOYMENTS, "labelSelector=a+in+(", null.clone(), 400),
+        ("GET", DEPLOYMENTS, "watch=1&timeoutSeconds=x", null.clone(), 400),
         (
             "GET",
             DEPLOYMENTS,
             "watch=1&sendInitialEvents=1",
-            nothing.clone(),
+            null.clone(),
             422,
         ),
         ("PATCH", &one, "fieldManager=a%0A", json!({}), 422),
         ("PATCH", &one, "force=0", json!({}), 422),
         ("PUT", &one, "dryRun=", deployment("web"), 422),
-        ("DELETE", &one, "gracePeriodSeconds=x", nothing.clone(), 400),
-        ("DELETE", &one, "propagationPolicy=Foo", nothing.clone(), 422),
-        ("DELETE", &one, "dryRun=Some", nothing.clone(), 422),
-        ("DELETE", &one, "uid=other", nothing.clone(), 409),
-        ("DELETE", DEPLOYMENTS, "limit=x", nothing.clone(), 400),
-        (
-            "DELETE",
-            DEPLOYMENTS,
-            "propagationPolicy=Foo",
-            nothing.clone(),
-            422,
-        ),
+        ("DELETE", &one, "gracePeriodSeconds=x", null.clone(), 400),
+        ("DELETE", &one, "propagationPolicy=Foo", null.clone(), 422),
+        ("DELETE", &one, "dryRun=Some", null.clone(), 422),
+        ("DELETE", &one, "uid=other", null.clone(), 409),
+        ("DELETE", DEPLOYMENTS, "limit=x", null.clone(), 400),
+        ("DELETE", DEPLOYMENTS, "propagationPolicy=Foo", null.clone(), 422),
         ("DELETE", &one, "", json!({"gracePeriodSeconds": "x"}), 400),
         ("DELETE", &one, "", json!({"kind": "Pod"}), 400),
         ("DELETE", &one, "", json!([1]), 400),
@@ -628,10 +617,10 @@ async fn options_are_judged_as_by_kubernetes() {
         ),
     ] {
         let path = format!("{path}?{query}");
-        let (status, answer) = fixture
+        let (status, response) = fixture
             .send(method, &path, &merge[..usize::from(method == "PATCH")], &body)
             .await;
-        assert_eq!(status, code, "{method} {path} {body}: {answer}");
+        assert_eq!(status, code, "{method} {path} {body}: {response}");
     }
 }
 
@@ -649,10 +638,14 @@ async fn deletes_honour_preconditions_and_collections() {
             .0,
         409
     );
-    let (status, answer) = fixture
+    let (status, response) = fixture
         .send("DELETE", &format!("{DEPLOYMENTS}/a"), &[], &Value::Null)
         .await;
-    assert_eq!((status, &answer["status"]), (200, &json!("Success")), "{answer}");
+    assert_eq!(
+        (status, &response["status"]),
+        (200, &json!("Success")),
+        "{response}"
+    );
     assert_eq!(
         fixture
             .send("DELETE", &format!("{DEPLOYMENTS}/a"), &[], &Value::Null)
@@ -674,7 +667,7 @@ async fn deletes_honour_preconditions_and_collections() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn across_namespaces_templates_are_listed_and_nothing_else() {
+async fn only_list_works_across_namespaces() {
     let fixture = Fixture::start().await;
     let created = fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let merge = [("content-type", "application/merge-patch+json")];
@@ -689,16 +682,16 @@ async fn across_namespaces_templates_are_listed_and_nothing_else() {
         ("GET", "/deployments", &[], 200),
     ] {
         let body = if method == "GET" { &Value::Null } else { &created };
-        let (got, answer) = fixture.send(method, path, headers, body).await;
-        assert_eq!(got, status, "{method} {path}: {answer}");
+        let (actual, response) = fixture.send(method, path, headers, body).await;
+        assert_eq!(actual, status, "{method} {path}: {response}");
     }
     let (_, list) = fixture.send("GET", DEPLOYMENTS, &[], &Value::Null).await;
     assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
 }
 
-/// clusternet#528: the namespace controller visits every group.
+/// The namespace controller visits every group.
 #[tokio::test(start_paused = true)]
-async fn a_namespaces_end_does_not_reach_templates() {
+async fn namespace_deletion_keeps_templates() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let controller = "system:serviceaccount:kube-system:namespace-controller";
@@ -715,7 +708,7 @@ async fn a_namespaces_end_does_not_reach_templates() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_custom_kind_is_shown_and_foreign_equals_do_not_mix() {
+async fn serves_a_custom_kind_apart_from_other_groups() {
     let fixture = Fixture::start().await;
     let widget =
         json!({"apiVersion": "example.io/v1", "kind": "Widget", "metadata": {"name": "w"}, "spec": {}});
@@ -747,7 +740,7 @@ async fn a_new_custom_kind_is_shown_and_foreign_equals_do_not_mix() {
         .as_array()
         .expect("a list")
         .iter()
-        .filter_map(|found| found["name"].as_str())
+        .filter_map(|entry| entry["name"].as_str())
         .collect();
     assert!(
         names.contains(&"widgets") && names.contains(&"deployments/scale"),

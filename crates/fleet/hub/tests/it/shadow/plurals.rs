@@ -1,4 +1,4 @@
-//! Several groups have one plural.
+//! Groups that share a plural.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::{Fixture, widget_crd};
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_displaces_no_group_in_any_hub() {
-    // Within one second only templates tell who was there.
+async fn new_crd_does_not_take_over_a_plural_on_any_replica() {
+    // For CRDs created in the same second, only stored templates show which came first.
     for (seconds_later, has_templates) in [(0, true), (5, true), (5, false)] {
         let env = testplane::paused_env();
         let fixture = Fixture::start_in(env.clone(), None).await;
@@ -22,12 +22,12 @@ async fn a_newcomer_displaces_no_group_in_any_hub() {
         }
         tokio::time::sleep(Duration::from_secs(seconds_later)).await;
         for group in ["a.example.io", "z.example.io"] {
-            let mut newcomer = widget_crd();
-            newcomer["metadata"]["name"] = json!(format!("widgets.{group}"));
-            newcomer["spec"]["group"] = json!(group);
+            let mut new_crd = widget_crd();
+            new_crd["metadata"]["name"] = json!(format!("widgets.{group}"));
+            new_crd["spec"]["group"] = json!(group);
             fixture
                 .client
-                .create(&CUSTOM_RESOURCE_DEFINITIONS, None, &newcomer)
+                .create(&CUSTOM_RESOURCE_DEFINITIONS, None, &new_crd)
                 .await
                 .expect("a good definition");
         }
@@ -41,8 +41,8 @@ async fn a_newcomer_displaces_no_group_in_any_hub() {
         assert!(next.shadow().refresh().await);
         let (_, running) = fixture.send("GET", "", &[], &Value::Null).await;
         for list in [running, next.shadow().discovery()] {
-            let mut shown = list["resources"].as_array().expect("a list").iter();
-            let widgets = shown.find(|it| it["name"] == "widgets").expect("shown");
+            let mut served = list["resources"].as_array().expect("a list").iter();
+            let widgets = served.find(|it| it["name"] == "widgets").expect("shown");
             assert_eq!(widgets["group"], "example.io", "{seconds_later} {has_templates}");
         }
     }

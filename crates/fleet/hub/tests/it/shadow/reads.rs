@@ -60,9 +60,9 @@ async fn a_template_has_no_status_to_write() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let path = format!("{DEPLOYMENTS}/web/status");
-    let (status, seen) = fixture.send("GET", &path, &[], &Value::Null).await;
+    let (status, object) = fixture.send("GET", &path, &[], &Value::Null).await;
     assert_eq!(
-        (status, meta::name(&seen), seen.get("status")),
+        (status, meta::name(&object), object.get("status")),
         (200, "web", None)
     );
     for (method, headers) in [
@@ -84,7 +84,7 @@ async fn a_template_has_no_status_to_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_select_and_come_as_tables() {
+async fn lists_support_selectors_pages_and_tables() {
     let fixture = Fixture::start().await;
     for name in ["a", "b", "c"] {
         fixture.create(DEPLOYMENTS, &deployment(name)).await;
@@ -152,7 +152,7 @@ async fn lists_select_and_come_as_tables() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_garbage_collector_of_the_parent_is_told_that_its_streaming_list_is_complete() {
+async fn garbage_collector_gets_the_initial_events_bookmark() {
     let fixture = Fixture::start().await;
     fixture.create(DEPLOYMENTS, &deployment("unseen")).await;
     let query = "watch=1&sendInitialEvents=1&allowWatchBookmarks=1&resourceVersionMatch=NotOlderThan";

@@ -1,4 +1,4 @@
-//! A parent API server of a few objects, and a hub's HTTP server on pipes.
+//! A fake API server, and a hub's HTTP server on pipes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,13 +17,13 @@ use rest::{Body, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 use tokio::io::{DuplexStream, duplex};
 
-/// A parent that answers gets, lists and (silent) watches.
+/// An in-memory API server whose watches send no events.
 #[derive(Clone, Default)]
-pub(crate) struct Parent {
+pub(crate) struct FakeApiServer {
     objects: Arc<Mutex<BTreeMap<String, Value>>>,
 }
 
-impl Parent {
+impl FakeApiServer {
     pub(crate) fn new() -> Self {
         Self::default()
     }
@@ -56,19 +56,19 @@ impl Parent {
     }
 
     pub(crate) fn client(&self) -> Client {
-        let parent = self.clone();
+        let server = self.clone();
         Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
-            let parent = parent.clone();
+            let server = server.clone();
             async move {
                 let (parts, body) = request.into_parts();
                 let body = body.collect().await.expect("a body in memory").to_bytes();
                 let body = serde_json::from_slice(&body).unwrap_or_default();
-                Ok::<_, Infallible>(parent.answer(&Request::from_parts(parts, ()), body))
+                Ok::<_, Infallible>(server.respond(&Request::from_parts(parts, ()), body))
             }
         }))
     }
 
-    fn answer(&self, request: &Request<()>, body: Value) -> Response<Body> {
+    fn respond(&self, request: &Request<()>, body: Value) -> Response<Body> {
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
         let mut objects = self.objects.lock().expect("no panic");
@@ -94,11 +94,11 @@ impl Parent {
             }
             "watch" => return Response::new(Body::from_stream(futures::stream::pending())),
             "create" if *info.resource == *"tokenreviews" => {
-                let good = body["spec"]["token"] == "good";
+                let is_valid = body["spec"]["token"] == "good";
                 let user = json!({"username": "jane", "groups": ["ops"]});
                 (
                     StatusCode::CREATED,
-                    json!({"status": {"authenticated": good, "user": user}}),
+                    json!({"status": {"authenticated": is_valid, "user": user}}),
                 )
             }
             "create" if *info.resource == *"subjectaccessreviews" => (
@@ -111,7 +111,7 @@ impl Parent {
                 (StatusCode::CREATED, body)
             }
             "patch" => {
-                // Only what is applied need not be there.
+                // Server-side apply may create the object.
                 let key = format!("{prefix}{}/{}", info.namespace, info.name);
                 let object = objects.entry(key).or_insert_with(|| json!({}));
                 machinery::patch::merge_patch(object, &body);
@@ -130,7 +130,7 @@ impl Parent {
 
 /// A connection to the hub. The caller's identity is `jane`; each header `x-extra: KEY=VALUE` is one of its extras.
 pub(crate) fn connect(hub: &Hub) -> DuplexStream {
-    let (near, far) = duplex(64 << 10);
+    let (client_end, server_end) = duplex(64 << 10);
     let hub = hub.clone();
     tokio::spawn(async move {
         let service = service_fn(move |request: Request<Incoming>| {
@@ -138,11 +138,11 @@ pub(crate) fn connect(hub: &Hub) -> DuplexStream {
             async move { Ok::<_, Infallible>(handle(&hub, request).await) }
         });
         let connection =
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
-        // Broken connections are the other side's business.
+            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server_end), service);
+        // The client side reports broken connections.
         drop(connection.with_upgrades().await);
     });
-    near
+    client_end
 }
 
 async fn handle(hub: &Hub, mut request: Request<Incoming>) -> Response<Body> {
@@ -165,7 +165,7 @@ async fn handle(hub: &Hub, mut request: Request<Incoming>) -> Response<Body> {
     panic!("no group for {}", info.path);
 }
 
-/// One request; the answer as JSON.
+/// Sends one request and returns the response as JSON.
 pub(crate) async fn call(
     hub: &Hub,
     method: &str,

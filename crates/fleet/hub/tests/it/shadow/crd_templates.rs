@@ -22,7 +22,7 @@ fn object(api_version: &str, kind: &str, size: i64) -> Value {
 }
 
 impl Fixture {
-    /// `name group` of the discovery entries of a kind.
+    /// Returns `name group` for each discovery entry of a kind.
     async fn served(&self, kind: &str) -> Vec<String> {
         let (_, discovery) = self.send("GET", "", &[], &Value::Null).await;
         let entries = machinery::json::list(&discovery["resources"])
@@ -39,18 +39,18 @@ impl Fixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crd_template_defines_a_kind_at_once_and_its_objects_outlive_it() {
+async fn crd_template_defines_a_kind_immediately_and_its_objects_outlive_it() {
     let fixture = Fixture::start().await;
-    let mut definition = crd("Pool", "db.example");
-    let mut beta = definition["spec"]["versions"][0].clone();
+    let mut template = crd("Pool", "db.example");
+    let mut beta = template["spec"]["versions"][0].clone();
     machinery::patch::merge_patch(&mut beta, &json!({"name": "v1beta1", "storage": false}));
-    definition["spec"]["versions"]
+    template["spec"]["versions"]
         .as_array_mut()
         .expect("a list")
         .push(beta);
-    fixture.create(&format!("{CRDS}?dryRun=All"), &definition).await;
+    fixture.create(&format!("{CRDS}?dryRun=All"), &template).await;
     assert_eq!(fixture.served("Pool").await, [""; 0]);
-    fixture.create(CRDS, &definition).await;
+    fixture.create(CRDS, &template).await;
     assert_eq!(fixture.served("Pool").await, ["pools db.example"]);
     let pools = "/namespaces/a/pools";
     for (api_version, size, code) in [
@@ -91,13 +91,13 @@ async fn a_crd_template_defines_a_kind_at_once_and_its_objects_outlive_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crd_template_wins_over_the_hubs_crd_and_its_edits_count_at_once() {
+async fn crd_template_overrides_the_hub_crd_and_edits_apply_immediately() {
     let fixture = Fixture::start().await;
-    let mut definition = widget_crd();
+    let mut template = widget_crd();
     for (method, path, minimum, code) in [("POST", "", -5, 201), ("PUT", "/widgets.example.io", 10, 422)] {
         let size = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/size";
-        *definition.pointer_mut(size).expect("a field") = json!({"type": "integer", "minimum": minimum});
-        assert!(fixture.code(method, &format!("{CRDS}{path}"), &definition).await < 300);
+        *template.pointer_mut(size).expect("a field") = json!({"type": "integer", "minimum": minimum});
+        assert!(fixture.code(method, &format!("{CRDS}{path}"), &template).await < 300);
         let widget = object("example.io/v1", "Widget", minimum.clamp(0, 5));
         assert_eq!(
             fixture
@@ -111,10 +111,10 @@ async fn a_crd_template_wins_over_the_hubs_crd_and_its_edits_count_at_once() {
 #[tokio::test(start_paused = true)]
 async fn kinds_that_share_a_plural_coexist_and_keep_their_resource_names() {
     let fixture = Fixture::start().await;
-    let own = crd("Gateway", "raven.openyurt.io");
+    let builtin_crd = crd("Gateway", "raven.openyurt.io");
     fixture
         .client
-        .create(&CUSTOM_RESOURCE_DEFINITIONS, None, &own)
+        .create(&CUSTOM_RESOURCE_DEFINITIONS, None, &builtin_crd)
         .await
         .expect("a valid CRD");
     let groups = ["a.mesh.example", "b.routes.example"];

@@ -1,4 +1,4 @@
-//! A group of the parent's that has only subresources, beside a normal one with the same plural.
+//! An API group that has only subresources, next to a normal group with the same plural.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,14 +12,14 @@ use tracing::{Event, Metadata, Subscriber};
 
 use super::*;
 
-const LONE: &str = "subresources.example.io";
+const SUBRESOURCE_GROUP: &str = "subresources.example.io";
 
-/// Starts and stops machines that another group has.
-struct Buttons;
+/// Serves `start` and `stop` for the machines of another group.
+struct SubresourceGroup;
 
-impl GroupHandler for Buttons {
+impl GroupHandler for SubresourceGroup {
     fn group(&self) -> &str {
-        LONE
+        SUBRESOURCE_GROUP
     }
 
     fn version(&self) -> &str {
@@ -28,7 +28,7 @@ impl GroupHandler for Buttons {
 
     fn discovery(&self) -> Value {
         let resource = |name: &str| json!({"name": name, "singularName": "", "namespaced": true, "kind": "Machine", "verbs": ["update"]});
-        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": format!("{LONE}/v1"),
+        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": format!("{SUBRESOURCE_GROUP}/v1"),
             "resources": [resource("machines/start"), resource("machines/stop")]})
     }
 
@@ -39,17 +39,17 @@ impl GroupHandler for Buttons {
 
 /// Counts the log lines that name the group.
 #[derive(Clone, Default)]
-struct Lines(Arc<AtomicUsize>);
+struct LogCounter(Arc<AtomicUsize>);
 
-impl Visit for Lines {
+impl Visit for LogCounter {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        if field.name() == "group_version" && format!("{value:?}").contains(LONE) {
+        if field.name() == "group_version" && format!("{value:?}").contains(SUBRESOURCE_GROUP) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-impl Subscriber for Lines {
+impl Subscriber for LogCounter {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= tracing::Level::INFO
     }
@@ -72,10 +72,10 @@ impl Subscriber for Lines {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_with_only_subresources_does_no_harm() {
-    let lines = Lines::default();
-    let _listening = runtime::trace_thread(lines.clone());
-    let fixture = Fixture::start_beside(Some(Arc::new(Buttons))).await;
+async fn ignores_a_group_with_only_subresources() {
+    let logs = LogCounter::default();
+    let _guard = runtime::trace_thread(logs.clone());
+    let fixture = Fixture::start_with_group(Some(Arc::new(SubresourceGroup))).await;
     let mut machines = widget_crd();
     machines["metadata"]["name"] = json!("machines.example.io");
     machines["spec"]["names"] =
@@ -89,12 +89,12 @@ async fn a_group_with_only_subresources_does_no_harm() {
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
     let (_, discovery) = fixture.send("GET", "", &[], &Value::Null).await;
-    let shown = discovery["resources"].as_array().expect("a list").iter();
-    let shown: Vec<(&str, &str)> = shown
+    let served = discovery["resources"].as_array().expect("a list").iter();
+    let served: Vec<(&str, &str)> = served
         .filter_map(|it| Some((it["name"].as_str()?, it["group"].as_str()?)))
         .filter(|(name, _)| name.starts_with("machines") || *name == "deployments")
         .collect();
-    assert_eq!(shown, [("deployments", "apps"), ("machines", "example.io")]);
+    assert_eq!(served, [("deployments", "apps"), ("machines", "example.io")]);
 
     let machine =
         json!({"apiVersion": "example.io/v1", "kind": "Machine", "metadata": {"name": "m"}, "spec": {}});
@@ -103,9 +103,9 @@ async fn a_group_with_only_subresources_does_no_harm() {
         fixture.manifest("machines.a.m").await["template"]["apiVersion"],
         "example.io/v1"
     );
-    let press = "/namespaces/a/machines/m/start";
-    assert_eq!(fixture.send("PUT", press, &[], &machine).await.0, 404);
+    let subresource = "/namespaces/a/machines/m/start";
+    assert_eq!(fixture.send("PUT", subresource, &[], &machine).await.0, 404);
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
 
-    assert_eq!(lines.0.load(Ordering::Relaxed), 1, "it is said once");
+    assert_eq!(logs.0.load(Ordering::Relaxed), 1, "it is said once");
 }

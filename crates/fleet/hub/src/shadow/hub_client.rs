@@ -27,19 +27,18 @@ const SELF_REVIEWS: ApiResource = ApiResource::cluster(
     "SelfSubjectAccessReview",
 );
 
-/// How long it is remembered whether the hub may impersonate a key of the user extras.
+/// How long to cache whether the hub may impersonate a user extra's key.
 const EXTRAS_TTL: Duration = Duration::from_secs(60);
 
-/// The parent.
-pub(crate) struct Parent {
+pub(crate) struct HubClient {
     client: Client,
-    reserved: String,
+    reserved_namespace: String,
     /// Whether the hub may impersonate each key of the user extras, and when that expires.
     extras: Mutex<BTreeMap<String, (bool, Instant)>>,
 }
 
-/// An answer with what the parent warns of.
-pub(crate) struct Answer {
+/// A response body with the API server's warnings.
+pub(crate) struct ApiResponse {
     pub(crate) value: Value,
     pub(crate) warnings: Vec<HeaderValue>,
 }
@@ -80,29 +79,28 @@ impl fmt::Display for Parameters {
     }
 }
 
-impl Parent {
-    pub(crate) fn new(client: Client, reserved: String) -> Self {
+impl HubClient {
+    pub(crate) fn new(client: Client, reserved_namespace: String) -> Self {
         Self {
             client,
-            reserved,
+            reserved_namespace,
             extras: Mutex::default(),
         }
     }
 
-    /// The namespace of the Manifests.
-    pub(crate) fn reserved(&self) -> &str {
-        &self.reserved
+    pub(crate) fn reserved_namespace(&self) -> &str {
+        &self.reserved_namespace
     }
 
     pub(crate) async fn get_manifest(&self, name: &str) -> Result<Option<Value>, ApiError> {
         self.client
-            .get_opt(&MANIFESTS, Some(&self.reserved), name)
+            .get_opt(&MANIFESTS, Some(&self.reserved_namespace), name)
             .await
             .map_err(extension::from_parent)
     }
 
     pub(crate) async fn list_manifests(&self, parameters: Parameters) -> Result<Value, ApiError> {
-        let path = MANIFESTS.path(Some(&self.reserved), None);
+        let path = MANIFESTS.path(Some(&self.reserved_namespace), None);
         Ok(self
             .send(Method::GET, &path, &parameters, None, None)
             .await?
@@ -111,7 +109,7 @@ impl Parent {
 
     pub(crate) async fn watch_manifests(&self, options: &WatchOptions) -> Result<WatchStream, ApiError> {
         self.client
-            .watch(&MANIFESTS, Some(&self.reserved), options)
+            .watch(&MANIFESTS, Some(&self.reserved_namespace), options)
             .await
             .map_err(extension::from_parent)
     }
@@ -121,7 +119,7 @@ impl Parent {
         manifest: &Value,
         parameters: &Parameters,
     ) -> Result<Value, ApiError> {
-        let path = MANIFESTS.path(Some(&self.reserved), None);
+        let path = MANIFESTS.path(Some(&self.reserved_namespace), None);
         Ok(self
             .send(Method::POST, &path, parameters, Some(manifest), None)
             .await?
@@ -133,7 +131,10 @@ impl Parent {
         manifest: &Value,
         parameters: &Parameters,
     ) -> Result<Value, ApiError> {
-        let path = MANIFESTS.path(Some(&self.reserved), Some(machinery::meta::name(manifest)));
+        let path = MANIFESTS.path(
+            Some(&self.reserved_namespace),
+            Some(machinery::meta::name(manifest)),
+        );
         Ok(self
             .send(Method::PUT, &path, parameters, Some(manifest), None)
             .await?
@@ -146,7 +147,7 @@ impl Parent {
         options: &Value,
         parameters: &Parameters,
     ) -> Result<Value, ApiError> {
-        let path = MANIFESTS.path(Some(&self.reserved), Some(name));
+        let path = MANIFESTS.path(Some(&self.reserved_namespace), Some(name));
         let options = Some(options).filter(|options| !options.is_null());
         Ok(self
             .send(Method::DELETE, &path, parameters, options, None)
@@ -154,7 +155,7 @@ impl Parent {
             .value)
     }
 
-    /// Asks whether somebody may do something.
+    /// Returns whether the user is authorized, using a SubjectAccessReview.
     pub(crate) async fn allows(&self, user: &UserInfo, attributes: &Attributes) -> Result<bool, ApiError> {
         let reviews = crate::reviews(self.client.clone());
         Ok(reviews.review(user, attributes).await?.verdict == Verdict::Allowed)
@@ -254,12 +255,12 @@ impl Parent {
     }
 
     async fn may_impersonate_extra(&self, key: &str) -> Result<bool, ApiError> {
-        let known = {
+        let cached = {
             let mut extras = lock(&self.extras);
             extras.retain(|_, (_, expires)| *expires > Instant::now());
             extras.get(key).map(|(allowed, _)| *allowed)
         };
-        if let Some(allowed) = known {
+        if let Some(allowed) = cached {
             return Ok(allowed);
         }
         let review = json!({
@@ -280,14 +281,14 @@ impl Parent {
         Ok(allowed)
     }
 
-    /// Posts an object as somebody else, without effect.
+    /// Sends a dry-run create as the user.
     pub(crate) async fn dry_run(
         &self,
         path: &str,
         parameters: &Parameters,
         object: &Value,
         user: &UserInfo,
-    ) -> Result<Answer, ApiError> {
+    ) -> Result<ApiResponse, ApiError> {
         self.send(Method::POST, path, parameters, Some(object), Some(user))
             .await
     }
@@ -299,7 +300,7 @@ impl Parent {
         parameters: &Parameters,
         body: Option<&Value>,
         user: Option<&UserInfo>,
-    ) -> Result<Answer, ApiError> {
+    ) -> Result<ApiResponse, ApiError> {
         let content_type = if method == Method::PATCH {
             "application/merge-patch+json"
         } else {
@@ -322,17 +323,17 @@ impl Parent {
             .request(request)
             .await
             .map_err(extension::from_parent)?;
-        read(&response)
+        parse_response(&response)
     }
 }
 
-fn read(response: &Response<Bytes>) -> Result<Answer, ApiError> {
+fn parse_response(response: &Response<Bytes>) -> Result<ApiResponse, ApiError> {
     if !response.status().is_success() {
         return Err(ApiError::from_body(response.status().as_u16(), response.body()));
     }
     let value = serde_json::from_slice(response.body())
         .map_err(|error| respond::bad_gateway(format!("the API server's response is not JSON: {error}")))?;
-    Ok(Answer {
+    Ok(ApiResponse {
         value,
         warnings: response.headers().get_all(WARNING).iter().cloned().collect(),
     })
