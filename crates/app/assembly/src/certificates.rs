@@ -77,7 +77,7 @@ impl CertificateRenewer {
         let load = || Pki::load_or_create(&*self.disk, &self.names, &self.env);
         let mut pki = load()?;
         if self.next_rotation_step_at(&pki) <= self.env.now() {
-            let step = Pki::succeed(&*self.disk, &self.env)?;
+            let step = Pki::rotate_ca(&*self.disk, &self.env)?;
             tracing::info!(control_plane = self.name, ?step, "CA rotation advanced");
             pki = load()?;
         }
@@ -97,7 +97,7 @@ impl CertificateRenewer {
         if self.components == Components::Expected {
             for program in ["kube-controller-manager", "kube-scheduler"] {
                 let user = format!("system:{program}");
-                let identity = pki.authority.issue_client(&user, &[], LEAF_LIFETIME, &self.env)?;
+                let identity = pki.ca.issue_client(&user, &[], LEAF_LIFETIME, &self.env)?;
                 let kubeconfig = Kubeconfig {
                     user,
                     credential: Credential::Certificate(identity),
@@ -119,7 +119,7 @@ impl CertificateRenewer {
     fn next_rotation_step_at(&self, pki: &Pki) -> Timestamp {
         match pki.next_step {
             (Step::Announce, due) => due,
-            (Step::Succeed | Step::Forget, due) => due.max(self.rotation_allowed_at),
+            (Step::Promote | Step::Retire, due) => due.max(self.rotation_allowed_at),
         }
     }
 }

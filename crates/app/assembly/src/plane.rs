@@ -123,10 +123,7 @@ impl ControlPlane {
             Ok::<(), Error>(())
         });
         let certificate = ServingCertificate::new(&pki.serving)?;
-        let cas = [
-            pki.trusted_pem.as_str(),
-            pki.front_proxy_authority.certificate_pem(),
-        ];
+        let cas = [pki.trusted_pem.as_str(), pki.front_proxy_ca.certificate_pem()];
         let tls = server_config(certificate.clone(), &cas)?;
         let (handler, shutdown) = (server.clone(), tasks.shutdown().clone());
         tasks.spawn(format!("{name}: listener"), async move {
@@ -318,7 +315,7 @@ pub(crate) async fn start_api_server(
     settings: &Settings,
 ) -> Result<Arc<ApiServer>, Error> {
     let front_proxy = FrontProxy::new(
-        pki.front_proxy_authority.certificate_pem(),
+        pki.front_proxy_ca.certificate_pem(),
         vec!["front-proxy-client".to_owned()],
         FrontProxyHeaders::default(),
     )?;

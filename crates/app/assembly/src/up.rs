@@ -372,7 +372,7 @@ fn rotate_keys(
 ) -> Result<(), Error> {
     let keys = || plane::open_keys_offline(&config.data_dir, env);
     if config.rotate_ca {
-        print_line(describe_step(Pki::succeed(&keys()?, env)?).to_owned())?;
+        print_line(describe_step(Pki::rotate_ca(&keys()?, env)?).to_owned())?;
     }
     if config.rotate_token_key {
         let retired = config
@@ -393,11 +393,11 @@ fn describe_step(step: Step) -> &'static str {
         Step::Announce => {
             "a new CA is announced: it starts signing in 30 days, or at the next start with --rotate-ca"
         }
-        Step::Succeed => {
+        Step::Promote => {
             "the new CA is signing: the old one is trusted until 60 days after the announcement, or the next start \
              with --rotate-ca"
         }
-        Step::Forget => "the old CA is no longer trusted",
+        Step::Retire => "the old CA is no longer trusted",
     }
 }
 

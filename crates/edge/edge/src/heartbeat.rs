@@ -124,7 +124,7 @@ impl Heartbeat {
     /// Renews the Lease in the cloud, for ever.
     pub(crate) async fn run(&self, env: &Env) {
         let (client, mut written) = (self.cloud.client(), self.written.subscribe());
-        let (complaint, mut node_uid) = (rest::complaint::Complaint::default(), None);
+        let (complaint, mut node_uid) = (rest::throttled_log::ThrottledLog::default(), None);
         loop {
             self.cloud.online().await;
             let latest = written.borrow_and_update().clone();
@@ -143,7 +143,7 @@ impl Heartbeat {
             let next = match timeout(period, self.renew(&client, &lease, &mut node_uid, env)).await {
                 Ok(Ok(())) => started + period,
                 Ok(Err(error)) => {
-                    complaint.about("cannot renew the node's Lease", &runtime::Chain(&error));
+                    complaint.warn("cannot renew the node's Lease", &runtime::Chain(&error));
                     started + RETRY_PERIOD
                 }
                 Err(_) => started,

@@ -9,8 +9,8 @@ use std::time::Duration;
 use http::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rest::complaint::Complaint;
 use rest::listen::{Handle, Limits};
+use rest::throttled_log::ThrottledLog;
 use rest::{Body, Peer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -47,7 +47,7 @@ pub(crate) async fn serve_plain(
     handler: Arc<dyn Handle>,
     limits: Limits,
 ) {
-    let (mut connections, complaint) = (JoinSet::new(), Complaint::default());
+    let (mut connections, complaint) = (JoinSet::new(), ThrottledLog::default());
     loop {
         let accepted = tokio::select! {
             biased;
@@ -56,14 +56,14 @@ pub(crate) async fn serve_plain(
         };
         match accepted {
             Ok((_, address)) if connections.len() >= limits.connections => {
-                complaint.about("too many connections are open: a new one is closed", &address);
+                complaint.warn("too many connections are open: a new one is closed", &address);
             }
             Ok((stream, address)) => {
                 let address = SocketAddr::new(address.ip().to_canonical(), address.port());
                 connections.spawn(serve_connection(stream, address, Arc::clone(&handler), limits));
             }
             Err(error) => {
-                complaint.about("connections cannot be accepted", &error);
+                complaint.warn("connections cannot be accepted", &error);
                 // Most often descriptors ran out, and others must close theirs first.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

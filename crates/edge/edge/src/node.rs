@@ -14,8 +14,8 @@ use http::{Request, Response, header};
 use http_body_util::Full;
 use kubeio::Client;
 use prometheus_client::registry::Registry;
-use rest::complaint::Complaint;
 use rest::listen::{Handle, Limits};
+use rest::throttled_log::ThrottledLog;
 use rest::{Body, BoxError, Peer};
 use runtime::{CancellationToken, Supervisor};
 use tokio::net::TcpListener;
@@ -260,7 +260,7 @@ impl Node {
     /// A node that boots offline may get its address late, and must serve its kubelet meanwhile.
     async fn serve_pool(self: Arc<Self>, shutdown: CancellationToken) -> Result<(), BoxError> {
         let binding = async {
-            let (address, complaint) = (self.address().await, Complaint::default());
+            let (address, complaint) = (self.address().await, ThrottledLog::default());
             loop {
                 match bind(
                     "--node-ip, --multiplexer-port",
@@ -269,7 +269,7 @@ impl Node {
                 .await
                 {
                     Ok(socket) => return socket,
-                    Err(error) => complaint.about("cannot serve the pool", &runtime::Chain(&error)),
+                    Err(error) => complaint.warn("cannot serve the pool", &runtime::Chain(&error)),
                 }
                 tokio::time::sleep(ADDRESS_PERIOD).await;
             }

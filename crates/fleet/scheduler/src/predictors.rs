@@ -304,7 +304,7 @@ mod tests {
             ..Limits::default()
         };
         tokio::spawn(serve(listener, tls, parent, limits, CancellationToken::new()));
-        let trust = Trust::Ca(pki.authority.certificate_pem().into());
+        let trust = Trust::Ca(pki.ca.certificate_pem().into());
         let client = Client::from_token(&Connection {
             server,
             trust,

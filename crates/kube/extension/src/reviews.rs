@@ -80,7 +80,7 @@ impl AccessReviewer for Reviews {
             Ok(Decision {
                 verdict,
                 reason: text("reason"),
-                problem: text("evaluationError"),
+                evaluation_error: text("evaluationError"),
             })
         })
     }

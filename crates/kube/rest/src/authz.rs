@@ -1,4 +1,4 @@
-//! The vocabulary of authorization: what a user wants to do, and the decision. Who decides is the server's matter.
+//! Authorization attributes and decisions. The server supplies the authorizer.
 
 use machinery::{ApiError, Reason};
 use smol_str::SmolStr;
@@ -6,36 +6,31 @@ use smol_str::SmolStr;
 use crate::request_info::RequestInfo;
 use crate::user::UserInfo;
 
-/// What somebody wants to do.
+/// The action to authorize.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Attributes {
-    /// The verb; for paths that are no resources the lower-case method.
+    /// The lower-case HTTP method for non-resource requests.
     pub verb: SmolStr,
-    /// What to.
     pub target: Target,
-    /// The only node whose objects a field selector lets through, empty for any.
+    /// The node that the field selector restricts the request to; empty for any.
     pub selected_node: SmolStr,
 }
 
-/// What an action is about.
+/// The resource or non-resource path of an action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// Objects.
     Resource {
-        /// The API group, empty for core.
+        /// Empty for the core group.
         group: SmolStr,
-        /// The version, which no rule looks at.
+        /// Ignored by RBAC rules.
         version: SmolStr,
-        /// The plural.
         resource: SmolStr,
-        /// The subresource, empty for none.
         subresource: SmolStr,
-        /// The namespace, empty for all.
+        /// Empty for all namespaces.
         namespace: SmolStr,
-        /// The object's name, empty for any.
+        /// Empty for any object.
         name: SmolStr,
     },
-    /// A path that is no resource.
     Path(String),
 }
 
@@ -46,8 +41,7 @@ impl Default for Target {
 }
 
 impl Attributes {
-    /// What a request wants to do.
-    pub fn of_request(info: &RequestInfo) -> Self {
+    pub fn from_request(info: &RequestInfo) -> Self {
         let target = if info.is_resource_request {
             Target::Resource {
                 group: info.group.clone(),
@@ -56,7 +50,7 @@ impl Attributes {
                 subresource: info.subresource.clone(),
                 namespace: info.namespace.clone(),
                 name: if info.name.is_empty() {
-                    info.selected.clone()
+                    info.selected_name.clone()
                 } else {
                     info.name.clone()
                 },
@@ -71,7 +65,7 @@ impl Attributes {
         }
     }
 
-    /// An action on one resource.
+    /// Returns the attributes of an action on `resource` or `resource/subresource`.
     pub fn resource(verb: &str, group: &str, resource: &str, namespace: &str, name: &str) -> Self {
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
         Self {
@@ -88,7 +82,7 @@ impl Attributes {
         }
     }
 
-    /// An action on a path that is no resource.
+    /// Returns the attributes of an action on a non-resource path.
     pub fn path(verb: &str, path: &str) -> Self {
         Self {
             verb: SmolStr::new(verb),
@@ -97,7 +91,7 @@ impl Attributes {
         }
     }
 
-    /// The namespace, empty for cluster scope.
+    /// Returns the namespace, empty for cluster scope.
     pub fn namespace(&self) -> &str {
         match &self.target {
             Target::Resource { namespace, .. } => namespace,
@@ -105,12 +99,12 @@ impl Attributes {
         }
     }
 
-    /// The 403 that says in Kubernetes' words that a user may not.
+    /// Returns kube-apiserver's 403 for this user and action.
     pub fn forbidden(&self, user: &UserInfo, reason: &str) -> ApiError {
         let verb = &self.verb;
-        // Kubernetes quotes as Go does; for names without control characters that is what Debug does.
-        let who = format!("User {:?}", user.name);
-        let because = if reason.is_empty() {
+        // `Debug` quotes like Go's `%q` for names without control characters.
+        let subject = format!("User {:?}", user.name);
+        let suffix = if reason.is_empty() {
             String::new()
         } else {
             format!(": {reason}")
@@ -118,7 +112,7 @@ impl Attributes {
         match &self.target {
             Target::Path(path) => ApiError::new(
                 Reason::Forbidden,
-                format!("forbidden: {who} cannot {verb} path {path:?}{because}"),
+                format!("forbidden: {subject} cannot {verb} path {path:?}{suffix}"),
             ),
             Target::Resource {
                 group,
@@ -143,7 +137,7 @@ impl Attributes {
                     resource,
                     name,
                     &format!(
-                        "{who} cannot {verb} resource {full:?} in API group {:?} {scope}{because}",
+                        "{subject} cannot {verb} resource {full:?} in API group {:?} {scope}{suffix}",
                         group.as_str()
                     ),
                 )
@@ -152,74 +146,67 @@ impl Attributes {
     }
 }
 
-/// 403 about an object, in Kubernetes' words.
-pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> ApiError {
+/// Returns kube-apiserver's 403 for an object.
+pub fn forbidden(group: &str, resource: &str, name: &str, reason: &str) -> ApiError {
     let qualified = if group.is_empty() {
         resource.to_owned()
     } else {
         format!("{resource}.{group}")
     };
     let message = if name.is_empty() {
-        format!("{qualified} is forbidden: {why}")
+        format!("{qualified} is forbidden: {reason}")
     } else {
-        format!("{qualified} {name:?} is forbidden: {why}")
+        format!("{qualified} {name:?} is forbidden: {reason}")
     };
     ApiError::new(Reason::Forbidden, message).about(group, resource, name)
 }
 
-/// An authorizer's answer.
+/// An authorizer's decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether the action is allowed.
     pub verdict: Verdict,
-    /// Why, as `SubjectAccessReview.status.reason` says it; may be empty.
+    /// As `SubjectAccessReview.status.reason`; may be empty.
     pub reason: String,
-    /// What went wrong on the way; may be empty.
-    pub problem: String,
+    /// May be empty.
+    pub evaluation_error: String,
 }
 
-/// Whether an action is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is.
     Allowed,
-    /// Nothing allows it.
+    /// Neither allowed nor explicitly denied.
     NoOpinion,
-    /// It is explicitly denied.
     Denied,
 }
 
 impl Decision {
-    /// Allowed, for a reason.
     pub fn allowed(reason: impl Into<String>) -> Self {
         Self {
             verdict: Verdict::Allowed,
             reason: reason.into(),
-            problem: String::new(),
+            evaluation_error: String::new(),
         }
     }
 
-    /// Not allowed by anything.
     pub fn no_opinion() -> Self {
         Self {
             verdict: Verdict::NoOpinion,
             reason: String::new(),
-            problem: String::new(),
+            evaluation_error: String::new(),
         }
     }
 
-    /// Whether the action is allowed.
     pub fn is_allowed(&self) -> bool {
         self.verdict == Verdict::Allowed
     }
 
-    /// Ends in 403 unless it is.
+    /// Returns a 403 unless the action is allowed.
     pub fn enforce(&self, user: &UserInfo, attributes: &Attributes) -> Result<(), ApiError> {
         if self.is_allowed() {
             return Ok(());
         }
         let reason = if self.reason.is_empty() {
-            &self.problem
+            &self.evaluation_error
         } else {
             &self.reason
         };

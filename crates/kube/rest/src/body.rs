@@ -1,4 +1,4 @@
-//! Bodies of requests and answers: some bytes, or any stream of them.
+//! Request and response bodies, buffered or streamed.
 
 use std::fmt;
 use std::pin::Pin;
@@ -10,12 +10,11 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 
-use crate::bulk::{LARGE, Pace, Room, hold};
+use crate::bulk::{FairBudget, LARGE, MinRate, with_guard};
 
-/// Whatever goes wrong while a body is read.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A body of bytes.
+/// An HTTP body.
 pub struct Body(Inner);
 
 enum Inner {
@@ -23,24 +22,19 @@ enum Inner {
     Stream(UnsyncBoxBody<Bytes, BoxError>),
 }
 
-/// Why a body was not read to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// It has more bytes than allowed.
     #[error("limit is {0} bytes")]
     TooLarge(usize),
-    /// The connection failed.
     #[error("{0}")]
-    Broken(BoxError),
+    Transport(BoxError),
 }
 
 impl Body {
-    /// No bytes.
     pub fn empty() -> Self {
         Self(Inner::Full(None))
     }
 
-    /// Any other body.
     pub fn new<B>(body: B) -> Self
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
@@ -49,7 +43,6 @@ impl Body {
         Self(Inner::Stream(UnsyncBoxBody::new(body.map_err(Into::into))))
     }
 
-    /// A body whose chunks come from a stream.
     pub fn from_stream<S>(stream: S) -> Self
     where
         S: Stream<Item = Result<Bytes, BoxError>> + Send + 'static,
@@ -60,20 +53,30 @@ impl Body {
         ))
     }
 
-    /// All its bytes, at most `limit`.
+    /// Reads the whole body, up to `limit` bytes.
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] as soon as it is known to be, [`ReadError::Broken`] if the stream fails.
+    /// [`ReadError::TooLarge`] as soon as it is known to exceed the limit, [`ReadError::Transport`] if the stream
+    /// fails.
     pub async fn read(self, limit: usize) -> Result<Bytes, ReadError> {
         self.read_to_end(limit, None).await
     }
 
-    /// The same. If it is large and still under way, it has room of its own until all that refers to its bytes is gone.
-    pub(crate) async fn read_within(self, limit: usize, room: &Room, user: &str) -> Result<Bytes, ReadError> {
-        self.read_to_end(limit, Some((room, user))).await
+    /// Like [`Self::read`], but a large body that is still arriving reserves memory until its bytes are dropped.
+    pub(crate) async fn read_within(
+        self,
+        limit: usize,
+        budget: &FairBudget,
+        user: &str,
+    ) -> Result<Bytes, ReadError> {
+        self.read_to_end(limit, Some((budget, user))).await
     }
 
-    async fn read_to_end(self, limit: usize, room: Option<(&Room, &str)>) -> Result<Bytes, ReadError> {
+    async fn read_to_end(
+        self,
+        limit: usize,
+        budget: Option<(&FairBudget, &str)>,
+    ) -> Result<Bytes, ReadError> {
         let mut stream = match self.0 {
             Inner::Full(bytes) => {
                 let bytes = bytes.unwrap_or_default();
@@ -91,24 +94,24 @@ impl Body {
         }
         let mut first = Bytes::new();
         let mut rest: Option<BytesMut> = None;
-        let mut place = None;
-        let mut pace: Option<Pace> = None;
+        let mut reservation = None;
+        let mut min_rate: Option<MinRate> = None;
         loop {
-            let so_far = rest.as_ref().map_or(first.len(), BytesMut::len);
-            let frame = match &pace {
-                Some(pace) => tokio::time::timeout_at(pace.due(so_far), stream.frame()).await,
+            let received = rest.as_ref().map_or(first.len(), BytesMut::len);
+            let frame = match &min_rate {
+                Some(min_rate) => tokio::time::timeout_at(min_rate.deadline(received), stream.frame()).await,
                 None => Ok(stream.frame().await),
             };
-            let Some(frame) = frame.map_err(|_| ReadError::Broken("it arrives too slowly".into()))? else {
+            let Some(frame) = frame.map_err(|_| ReadError::Transport("it arrives too slowly".into()))? else {
                 break;
             };
-            let Ok(data) = frame.map_err(ReadError::Broken)?.into_data() else {
+            let Ok(data) = frame.map_err(ReadError::Transport)?.into_data() else {
                 continue;
             };
-            let size = so_far + data.len();
+            let size = received + data.len();
             if size > limit {
-                // The rest is held to no pace.
-                drop((first, rest, data, place));
+                // The minimum rate does not apply to the discarded remainder.
+                drop((first, rest, data, reservation));
                 discard(stream).await;
                 return Err(ReadError::TooLarge(limit));
             }
@@ -122,19 +125,20 @@ impl Body {
                     rest = Some(buffer);
                 }
             }
-            if let Some((room, user)) = room.filter(|_| place.is_none() && !stream.is_end_stream()) {
+            if let Some((budget, user)) = budget.filter(|_| reservation.is_none() && !stream.is_end_stream())
+            {
                 let left = stream.size_hint().exact();
                 let left = left.and_then(|left| usize::try_from(left).ok());
                 if size + left.unwrap_or(0) >= LARGE {
-                    let whole = left.map_or(limit, |left| size + left);
-                    place = room.take(user, whole).await;
-                    pace = Some(Pace::from_now(whole));
+                    let total = left.map_or(limit, |left| size + left);
+                    reservation = budget.reserve(user, total).await;
+                    min_rate = Some(MinRate::start(total));
                 }
             }
         }
         let bytes = rest.map_or(first, BytesMut::freeze);
-        Ok(match place {
-            Some(place) => hold(bytes, place),
+        Ok(match reservation {
+            Some(reservation) => with_guard(bytes, reservation),
             None => bytes,
         })
     }
@@ -179,16 +183,16 @@ impl fmt::Debug for Body {
     }
 }
 
-/// So much of a body that is too large is still taken in, and dropped: most clients look at the answer only once they
-/// have sent everything, and would find a connection that broke instead.
+/// The number of bytes of an oversized body that are drained. Most clients read the response only after sending
+/// everything, and would otherwise see a broken connection.
 const DISCARD_LIMIT: usize = 16 * 1_024 * 1_024;
 
 async fn discard(mut stream: UnsyncBoxBody<Bytes, BoxError>) {
-    let mut room = DISCARD_LIMIT;
+    let mut remaining = DISCARD_LIMIT;
     while let Some(Ok(frame)) = stream.frame().await {
         let size = frame.data_ref().map_or(0, Bytes::len);
-        match room.checked_sub(size) {
-            Some(left) => room = left,
+        match remaining.checked_sub(size) {
+            Some(left) => remaining = left,
             None => return,
         }
     }
@@ -245,10 +249,10 @@ mod tests {
         assert!(chunks(&[2, 3, 4]).read(8).await.is_err());
     }
 
-    /// A body of a known or unknown length, whose chunks come when they are sent.
-    fn sent(length: Option<usize>) -> (mpsc::UnboundedSender<Bytes>, Body) {
-        struct Sent(Option<u64>, mpsc::UnboundedReceiver<Bytes>);
-        impl HttpBody for Sent {
+    /// Returns a body of known or unknown length that is fed through a channel.
+    fn channel_body(length: Option<usize>) -> (mpsc::UnboundedSender<Bytes>, Body) {
+        struct ChannelBody(Option<u64>, mpsc::UnboundedReceiver<Bytes>);
+        impl HttpBody for ChannelBody {
             type Data = Bytes;
             type Error = BoxError;
             fn poll_frame(
@@ -273,59 +277,62 @@ mod tests {
         }
         let (sender, receiver) = mpsc::unbounded_channel();
         let length = length.map(|length| length as u64);
-        (sender, Body::new(Sent(length, receiver)))
+        (sender, Body::new(ChannelBody(length, receiver)))
     }
 
     #[tokio::test]
-    async fn a_body_that_stalls_soon_loses_its_room() {
+    async fn a_stalled_body_loses_its_reservation() {
         tokio::time::pause();
-        let (room, start) = (Room::of(LARGE, LARGE), tokio::time::Instant::now());
-        let (sender, body) = sent(Some(LARGE));
+        let (budget, start) = (FairBudget::new(LARGE, LARGE), tokio::time::Instant::now());
+        let (sender, body) = channel_body(Some(LARGE));
         sender.send(Bytes::from_static(b"{")).unwrap();
-        assert!(body.read_within(LARGE, &room, "ann").await.is_err());
-        assert_eq!((start.elapsed().as_secs(), room.left()), (5, LARGE));
+        assert!(body.read_within(LARGE, &budget, "ann").await.is_err());
+        assert_eq!((start.elapsed().as_secs(), budget.available()), (5, LARGE));
     }
 
     #[tokio::test]
-    async fn a_body_that_turns_out_too_large_has_no_room_while_its_rest_comes() {
-        let room = Room::of(LARGE, LARGE);
-        let (sender, body) = sent(None);
-        let mut read = std::pin::pin!(body.read_within(LARGE, &room, "ann"));
+    async fn an_oversized_body_is_drained_without_a_reservation() {
+        let budget = FairBudget::new(LARGE, LARGE);
+        let (sender, body) = channel_body(None);
+        let mut read = std::pin::pin!(body.read_within(LARGE, &budget, "ann"));
         for (chunk, left) in [(LARGE, 0), (1, LARGE)] {
             sender.send(Bytes::from(vec![b'x'; chunk])).unwrap();
             assert!(futures::poll!(read.as_mut()).is_pending());
-            assert_eq!(room.left(), left);
+            assert_eq!(budget.available(), left);
         }
     }
 
     #[tokio::test]
-    async fn large_bodies_are_read_as_there_is_room_and_no_other_waits() {
+    async fn only_large_bodies_wait_for_the_budget() {
         const LIMIT: usize = 4 * LARGE;
-        let room = Room::of(LIMIT, LIMIT);
+        let budget = FairBudget::new(LIMIT, LIMIT);
         let bytes = |size: usize| Bytes::from(vec![b'x'; size]);
-        // One of a length that nobody knows takes all of it, once it is seen to be large.
-        let (sender, unknown) = sent(None);
-        let mut unknown = std::pin::pin!(unknown.read_within(LIMIT, &room, "ann"));
+        // A body of unknown length reserves the whole limit once it turns out to be large.
+        let (sender, unknown) = channel_body(None);
+        let mut unknown = std::pin::pin!(unknown.read_within(LIMIT, &budget, "ann"));
         for (chunk, left) in [(LARGE - 1, LIMIT), (1, 0), (LARGE, 0)] {
             sender.send(bytes(chunk)).unwrap();
             assert!(futures::poll!(unknown.as_mut()).is_pending());
-            assert_eq!(room.left(), left);
+            assert_eq!(budget.available(), left);
         }
-        let (large, waiting) = sent(Some(LARGE));
-        let mut waiting = std::pin::pin!(waiting.read_within(LIMIT, &room, "ann"));
+        let (large, waiting) = channel_body(Some(LARGE));
+        let mut waiting = std::pin::pin!(waiting.read_within(LIMIT, &budget, "ann"));
         large.send(bytes(1)).unwrap();
         large.send(bytes(LARGE - 1)).unwrap();
         assert!(futures::poll!(waiting.as_mut()).is_pending());
-        // Small ones, and those that are in memory as a whole, take none.
-        let (small, read) = sent(Some(LARGE - 1));
+        // Small bodies and fully buffered ones reserve nothing.
+        let (small, read) = channel_body(Some(LARGE - 1));
         small.send(bytes(LARGE - 1)).unwrap();
         assert_eq!(
-            read.read_within(LIMIT, &room, "ann").await.unwrap().len(),
+            read.read_within(LIMIT, &budget, "ann").await.unwrap().len(),
             LARGE - 1
         );
-        let whole = Body::new(http_body_util::Full::new(bytes(LIMIT)));
-        assert_eq!(whole.read_within(LIMIT, &room, "ann").await.unwrap().len(), LIMIT);
-        // The room is free again when the bytes are gone.
+        let buffered = Body::new(http_body_util::Full::new(bytes(LIMIT)));
+        assert_eq!(
+            buffered.read_within(LIMIT, &budget, "ann").await.unwrap().len(),
+            LIMIT
+        );
+        // Dropping the bytes releases the reservation.
         drop(sender);
         let read = unknown.await.unwrap();
         let part = read.slice(..1);
@@ -333,15 +340,15 @@ mod tests {
         assert!(futures::poll!(waiting.as_mut()).is_pending());
         drop(part);
         let read = waiting.await.unwrap();
-        assert_eq!((read.len(), room.left()), (LARGE, LIMIT - LARGE));
+        assert_eq!((read.len(), budget.available()), (LARGE, LIMIT - LARGE));
         drop(read);
-        // So it is when a client goes away.
-        let (large, left) = sent(Some(LARGE));
+        // So does a client that disconnects.
+        let (large, left) = channel_body(Some(LARGE));
         large.send(bytes(1)).unwrap();
-        let mut left = Box::pin(left.read_within(LIMIT, &room, "ann"));
+        let mut left = Box::pin(left.read_within(LIMIT, &budget, "ann"));
         assert!(futures::poll!(left.as_mut()).is_pending());
-        assert_eq!(room.left(), LIMIT - LARGE);
+        assert_eq!(budget.available(), LIMIT - LARGE);
         drop(left);
-        assert_eq!(room.left(), LIMIT);
+        assert_eq!(budget.available(), LIMIT);
     }
 }

@@ -1,6 +1,5 @@
-//! Requests with large bodies. What is done with one can take a while and many times its size in memory: so they are
-//! worked on a few at a time, and away from the threads that answer everybody else. Those that wait for that, and those
-//! that are still coming in, have a bounded [`Room`].
+//! Limits for requests with large bodies. Processing one is slow and takes many times its size in memory, so only a few
+//! run at a time, off the async workers. Bodies that are queued or still arriving share a [`FairBudget`].
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -13,78 +12,78 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// Bodies of this size are large.
+/// The size in bytes from which a body counts as large.
 pub const LARGE: usize = 128 * 1_024;
-/// Large bodies have at most so many bytes together.
-const ROOM: usize = 64 * 1_024 * 1_024;
-/// Those of one user have at most so many, also of one whom flow control exempts.
-const SHARE: usize = ROOM / 4;
-/// So many of one user are worked on at a time. One more turn is always left for the others.
-const AT_A_TIME: usize = 2;
-/// One that still waits for something after this long, as for a slow webhook, no longer counts among them.
-const TURN: Duration = Duration::from_secs(1);
+/// The memory for all large bodies together.
+const BUDGET_BYTES: usize = 64 * 1_024 * 1_024;
+/// The memory for one user's large bodies, even if flow control exempts the user.
+const USER_BYTES: usize = BUDGET_BYTES / 4;
+/// The number of slots per user. One more always remains for other users.
+const USER_CONCURRENCY: usize = 2;
+/// A request that is still pending after this long, for example on a slow webhook, releases its slot.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Admits large bodies.
+/// Limits how many large bodies are processed concurrently.
 #[derive(Debug)]
-pub struct Bulk(Room);
+pub struct BulkLimiter(FairBudget);
 
-impl Default for Bulk {
+impl Default for BulkLimiter {
     fn default() -> Self {
-        Self(Room::of(AT_A_TIME + 1, AT_A_TIME))
+        Self(FairBudget::new(USER_CONCURRENCY + 1, USER_CONCURRENCY))
     }
 }
 
-impl Bulk {
-    /// Does what is to be done with a user's body of a size.
+impl BulkLimiter {
+    /// Runs the work for a user's body of `size` bytes.
     pub async fn run<T>(&self, user: &str, size: usize, work: impl Future<Output = T>) -> T {
         if size < LARGE {
             return work.await;
         }
-        let turn = self.0.take(user, 1).await;
+        let slot = self.0.reserve(user, 1).await;
         let mut work = pin!(work);
-        // Step by step, so that it can be dropped while it waits.
-        let mut steps = poll_fn(|context| aside(|| work.as_mut().poll(context)));
-        let done = tokio::time::timeout(TURN, &mut steps).await;
-        drop(turn);
-        match done {
-            Ok(done) => done,
+        // Block for one poll at a time, so that the work can be cancelled while it is pending.
+        let mut steps = poll_fn(|context| run_blocking(|| work.as_mut().poll(context)));
+        let output = tokio::time::timeout(SLOT_TIMEOUT, &mut steps).await;
+        drop(slot);
+        match output {
+            Ok(output) => output,
             Err(_) => steps.await,
         }
     }
 }
 
-/// Does something that takes long, while another thread takes over what waits for this one.
-pub fn aside<T>(work: impl FnOnce() -> T) -> T {
-    if has_threads() {
+/// Runs blocking work while another thread takes over this worker's tasks.
+pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+    if is_multi_threaded() {
         tokio::task::block_in_place(work)
     } else {
         work()
     }
 }
 
-/// Whether another thread can take over: in a simulation none can.
-pub fn has_threads() -> bool {
+/// Returns whether the runtime has worker threads. A simulation has none.
+pub fn is_multi_threaded() -> bool {
     Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
-/// Bytes of memory for large bodies, or turns to work on them.
+/// A budget of bytes or slots, with a cap for each user.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct FairBudget {
     free: Arc<Semaphore>,
     share: usize,
-    /// What is free of the share of each user who has a place or waits for one.
+    /// The unused share of each user who holds or awaits a reservation.
     shares: Mutex<BTreeMap<String, Weak<Semaphore>>>,
 }
 
-impl Default for Room {
+impl Default for FairBudget {
     fn default() -> Self {
-        Self::of(ROOM, SHARE)
+        Self::new(BUDGET_BYTES, USER_BYTES)
     }
 }
 
-impl Room {
-    /// Of so many bytes, of which one user gets at most `share`.
-    pub(crate) fn of(size: usize, share: usize) -> Self {
+impl FairBudget {
+    /// Creates a budget of `size` units, of which one user gets at most `share`.
+    pub(crate) fn new(size: usize, share: usize) -> Self {
         Self {
             free: Arc::new(Semaphore::new(size)),
             share,
@@ -92,70 +91,69 @@ impl Room {
         }
     }
 
-    /// Waits until there is room for so many bytes, and takes it: all at once, so that nobody who has some waits for
-    /// more. What is beyond a user's share waits for that first, where it is in nobody else's way.
-    pub(crate) async fn take(&self, user: &str, bytes: usize) -> Option<Place> {
+    /// Reserves `bytes` all at once, so that no holder waits for more. A user waits for their own share first, which
+    /// blocks no other user.
+    pub(crate) async fn reserve(&self, user: &str, bytes: usize) -> Option<Reservation> {
         let bytes = u32::try_from(bytes.min(self.share)).unwrap_or(u32::MAX);
-        // Neither is ever closed.
-        let own = self.share_of(user).acquire_many_owned(bytes).await.ok()?;
-        let common = self.free.clone().acquire_many_owned(bytes).await.ok()?;
-        Some([common, own])
+        // Neither semaphore is ever closed.
+        let user_permit = self.user_share(user).acquire_many_owned(bytes).await.ok()?;
+        let global_permit = self.free.clone().acquire_many_owned(bytes).await.ok()?;
+        Some([global_permit, user_permit])
     }
 
-    fn share_of(&self, user: &str) -> Arc<Semaphore> {
+    fn user_share(&self, user: &str) -> Arc<Semaphore> {
         let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
         shares.retain(|_, share| share.strong_count() > 0);
-        let known = shares.entry(user.to_owned()).or_default();
-        let share = known
+        let entry = shares.entry(user.to_owned()).or_default();
+        let share = entry
             .upgrade()
             .unwrap_or_else(|| Arc::new(Semaphore::new(self.share)));
-        *known = Arc::downgrade(&share);
+        *entry = Arc::downgrade(&share);
         share
     }
 
     #[cfg(test)]
-    pub(crate) fn left(&self) -> usize {
+    pub(crate) fn available(&self) -> usize {
         self.free.available_permits()
     }
 }
 
-/// How fast a body that has room must come, while others may wait for that room: fast enough to be whole in a minute.
-pub(crate) struct Pace {
+/// The minimum transfer rate of a body that holds a reservation: it must complete within a minute.
+pub(crate) struct MinRate {
     since: Instant,
-    whole: usize,
+    total: usize,
 }
 
-impl Pace {
-    /// Of a body of so many bytes.
-    pub(crate) fn from_now(whole: usize) -> Self {
+impl MinRate {
+    pub(crate) fn start(total: usize) -> Self {
         Self {
             since: Instant::now(),
-            whole,
+            total,
         }
     }
 
-    /// By when more than so many bytes must be there.
-    pub(crate) fn due(&self, bytes: usize) -> Instant {
+    /// Returns the time by which more than `bytes` must have arrived.
+    pub(crate) fn deadline(&self, bytes: usize) -> Instant {
         const SLACK: Duration = Duration::from_secs(5);
-        self.since + SLACK + Duration::from_secs((60 * bytes / self.whole) as u64)
+        self.since + SLACK + Duration::from_secs((60 * bytes / self.total) as u64)
     }
 }
 
-/// Some of a room and of a share in it, free again when this is dropped.
-pub(crate) type Place = [OwnedSemaphorePermit; 2];
+/// The global and per-user permits of a reservation.
+pub(crate) type Reservation = [OwnedSemaphorePermit; 2];
 
-/// The same bytes, which keep a place as long as they are referred to.
-pub fn hold(bytes: Bytes, place: impl Send + 'static) -> Bytes {
-    struct Held<P> {
+/// Returns the same bytes, which keep `guard` alive while they are referenced.
+pub fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<P> {
         bytes: Bytes,
-        _place: P,
+        _guard: P,
     }
-    impl<P> AsRef<[u8]> for Held<P> {
+    impl<P> AsRef<[u8]> for Guarded<P> {
         fn as_ref(&self) -> &[u8] {
             &self.bytes
         }
     }
-    Bytes::from_owner(Held { bytes, _place: place })
+    Bytes::from_owner(Guarded { bytes, _guard: guard })
 }
 
 #[cfg(test)]
@@ -166,13 +164,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn admits_a_few_at_a_time() {
-        let (bulk, running, most) = (Bulk::default(), AtomicUsize::new(0), AtomicUsize::new(0));
+    async fn limits_concurrency() {
+        let (bulk, running, peak) = (BulkLimiter::default(), AtomicUsize::new(0), AtomicUsize::new(0));
         let work = |size: usize| {
-            let (bulk, running, most) = (&bulk, &running, &most);
+            let (bulk, running, peak) = (&bulk, &running, &peak);
             async move {
                 let busy = async {
-                    most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                    peak.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                     tokio::task::yield_now().await;
                     running.fetch_sub(1, Ordering::SeqCst);
                 };
@@ -180,47 +178,48 @@ mod tests {
             }
         };
         futures::future::join_all((0..9).map(|_| work(LARGE))).await;
-        assert_eq!(most.swap(0, Ordering::SeqCst), AT_A_TIME);
+        assert_eq!(peak.swap(0, Ordering::SeqCst), USER_CONCURRENCY);
         futures::future::join_all((0..9).map(|_| work(LARGE - 1))).await;
-        assert_eq!(most.into_inner(), 9);
+        assert_eq!(peak.into_inner(), 9);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_that_waits_for_ever_lets_others_have_their_turn() {
-        let bulk = Bulk::default();
-        let stuck = (0..AT_A_TIME).map(|_| bulk.run("ann", LARGE, std::future::pending::<()>()));
+    async fn stuck_work_releases_its_slot() {
+        let bulk = BulkLimiter::default();
+        let stuck = (0..USER_CONCURRENCY).map(|_| bulk.run("ann", LARGE, std::future::pending::<()>()));
         let mut stuck = futures::future::join_all(stuck);
         assert!(futures::poll!(&mut stuck).is_pending());
         assert!(futures::poll!(pin!(bulk.run("ann", LARGE, async {}))).is_pending());
         assert!(futures::poll!(pin!(bulk.run("bob", LARGE, async {}))).is_ready());
-        tokio::time::advance(2 * TURN).await;
+        tokio::time::advance(2 * SLOT_TIMEOUT).await;
         assert!(futures::poll!(&mut stuck).is_pending());
         assert!(futures::poll!(pin!(bulk.run("ann", LARGE, async {}))).is_ready());
     }
 
     #[tokio::test]
-    async fn one_user_neither_holds_all_the_room_nor_stands_in_line_for_it() {
+    async fn one_user_cannot_exhaust_the_budget_or_block_its_queue() {
         const BODY: usize = 3 << 20;
-        let room = Room::default();
-        let mut flood = futures::future::join_all((0..24).map(|_| room.take("noisy", BODY)));
+        let budget = FairBudget::default();
+        let mut flood = futures::future::join_all((0..24).map(|_| budget.reserve("noisy", BODY)));
         assert!(futures::poll!(&mut flood).is_pending());
-        assert_eq!(room.left(), ROOM - SHARE / BODY * BODY);
-        assert!(room.take("quiet", BODY).await.is_some());
+        assert_eq!(budget.available(), BUDGET_BYTES - USER_BYTES / BODY * BODY);
+        assert!(budget.reserve("quiet", BODY).await.is_some());
         drop(flood);
-        let _place = room.take("last", BODY).await;
-        assert_eq!(room.left(), ROOM - BODY);
-        assert_eq!(room.shares.lock().unwrap().len(), 1);
+        let _guard = budget.reserve("last", BODY).await;
+        assert_eq!(budget.available(), BUDGET_BYTES - BODY);
+        assert_eq!(budget.shares.lock().unwrap().len(), 1);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn keeps_no_worker_from_others() {
-        let bulk = Arc::new(Bulk::default());
-        let (tell, told) = std::sync::mpsc::channel();
+    async fn does_not_block_runtime_workers() {
+        let bulk = Arc::new(BulkLimiter::default());
+        let (sender, receiver) = std::sync::mpsc::channel();
         let busy = tokio::spawn(async move {
-            // blocks its thread until somebody else has run
-            bulk.run("ann", LARGE, async move { told.recv().is_ok() }).await
+            // Blocks its thread until the other task has run.
+            bulk.run("ann", LARGE, async move { receiver.recv().is_ok() })
+                .await
         });
-        let other = tokio::spawn(async move { tell.send(()).is_ok() });
+        let other = tokio::spawn(async move { sender.send(()).is_ok() });
         assert!(busy.await.unwrap() && other.await.unwrap());
     }
 }

@@ -1,31 +1,31 @@
-//! The one form in which an object is stored, however it was written.
+//! The canonical form in which objects are stored.
 
 use codec::protobuf::{self, Quantities, Stage};
 use machinery::quantity::Quantity;
 use serde_json::Value;
 
 const QUANTITIES: Quantities = Quantities {
-    single: |value| Some(read(value)?.to_string()),
-    of_resource: |value| Some(read(value)?.rounded_to_milli().to_string()),
+    single: |value| Some(parse_quantity(value)?.to_string()),
+    of_resource: |value| Some(parse_quantity(value)?.rounded_to_milli().to_string()),
 };
 
-/// Leaves out what is empty and the same as absent, and writes quantities as Kubernetes does: `0.5` is `500m`, and
-/// what lists of resources hold is rounded up to thousandths.
+/// Drops empty fields that mean the same as absent ones, and formats quantities as Kubernetes does: `0.5` becomes
+/// `500m`, and values in resource lists are rounded up to thousandths.
 ///
 /// # Errors
 /// [`protobuf::Error::Field`] for a value that its field cannot hold.
-pub fn settle(object: &mut Value) -> Result<(), protobuf::Error> {
+pub fn normalize(object: &mut Value) -> Result<(), protobuf::Error> {
     protobuf::normalize(object, QUANTITIES, Stage::Read)
 }
 
-/// The same for what the server itself has made, changed or stored, which is no worse off if it cannot be settled.
-pub fn restore(object: &mut Value) {
+/// Like [`normalize`], for objects that the server created, changed or stored. Errors are only logged.
+pub fn normalize_stored(object: &mut Value) {
     if let Err(error) = protobuf::normalize(object, QUANTITIES, Stage::Stored) {
         tracing::debug!(%error, "an object stays as it is");
     }
 }
 
-fn read(value: &Value) -> Option<Quantity> {
+fn parse_quantity(value: &Value) -> Option<Quantity> {
     match value.as_str() {
         Some(text) => Quantity::parse(text.trim()).ok(),
         None => Quantity::from_json(value).ok(),
@@ -52,16 +52,16 @@ mod tests {
         ] {
             let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"overhead": {"cpu": written},
                 "volumes": [{"name": "v", "emptyDir": {"sizeLimit": written}}]}});
-            settle(&mut pod).unwrap();
+            normalize(&mut pod).unwrap();
             assert_eq!(pod["spec"]["overhead"]["cpu"], limit);
             assert_eq!(pod["spec"]["volumes"][0]["emptyDir"]["sizeLimit"], size);
             let once = pod.clone();
-            settle(&mut pod).unwrap();
+            normalize(&mut pod).unwrap();
             assert_eq!(pod, once, "settled is settled");
         }
         for bad in [json!("abc"), json!(""), json!(true), json!([]), json!({})] {
             let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"overhead": {"cpu": bad}}});
-            let error = settle(&mut pod).unwrap_err().to_string();
+            let error = normalize(&mut pod).unwrap_err().to_string();
             assert!(
                 error.starts_with("spec.overhead.cpu: quantities must match"),
                 "{error}"

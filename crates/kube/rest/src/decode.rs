@@ -1,4 +1,4 @@
-//! Request bodies: JSON, YAML and Kubernetes protobuf, read into a tree.
+//! Decodes JSON, YAML and Kubernetes protobuf request bodies.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -9,22 +9,18 @@ use machinery::{ApiError, Reason};
 use serde::de::{self, Deserialize, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-/// What a body is written in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyFormat {
-    /// JSON.
     Json,
-    /// YAML.
     Yaml,
-    /// Kubernetes' protobuf.
     Protobuf,
 }
 
 impl BodyFormat {
-    /// From a `Content-Type`; nothing means JSON.
+    /// Parses a `Content-Type`. An empty one means JSON.
     ///
     /// # Errors
-    /// 415 for anything else.
+    /// 415 for an unsupported type.
     pub fn from_content_type(content_type: &str) -> Result<Self, ApiError> {
         let essence = content_type.split(';').next().unwrap_or_default().trim();
         match essence.to_ascii_lowercase().as_str() {
@@ -40,7 +36,7 @@ impl BodyFormat {
     }
 }
 
-/// 415, in Kubernetes' words.
+/// Returns kube-apiserver's 415.
 pub fn unsupported(supported: &[&str]) -> ApiError {
     ApiError::new(
         Reason::UnsupportedMediaType,
@@ -51,15 +47,15 @@ pub fn unsupported(supported: &[&str]) -> ApiError {
     )
 }
 
-/// A body as a tree, and what is to be said of fields that it names twice.
+/// Decodes a body and returns it with a warning for each duplicate field.
 ///
 /// # Errors
-/// 400 for what cannot be read, 413 for what would take too much memory.
+/// 400 if it is malformed, 413 if it would take too much memory.
 pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     match format {
         BodyFormat::Json => json(body),
         BodyFormat::Yaml => {
-            // most of what is sent as YAML is JSON
+            // Most bodies sent as YAML are JSON.
             if body.starts_with(b"{") {
                 match json(body) {
                     Err(error) if error.reason == Reason::BadRequest => {}
@@ -68,14 +64,17 @@ pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), A
             }
             let text = std::str::from_utf8(body)
                 .map_err(|error| ApiError::bad_request(format!("error converting YAML to JSON: {error}")))?;
-            let room = Room::default();
-            let (mut documents, repeated) = match yaml::parse_with(text, yaml::Duplicates::Refuse, &room) {
+            let budget = Room::default();
+            let (mut documents, duplicates) = match yaml::parse_with(text, yaml::Duplicates::Refuse, &budget)
+            {
                 Ok(documents) => (documents, None),
-                Err(_) if room.is_spent() => return Err(too_large()),
+                Err(_) if budget.is_spent() => return Err(too_large()),
                 Err(strict) => {
-                    let room = Room::default();
-                    let lenient = yaml::parse_with(text, yaml::Duplicates::LastWins, &room)
-                        .map_err(|error| unread(&room, format!("error converting YAML to JSON: {error}")))?;
+                    let budget = Room::default();
+                    let lenient =
+                        yaml::parse_with(text, yaml::Duplicates::LastWins, &budget).map_err(|error| {
+                            decode_error(&budget, format!("error converting YAML to JSON: {error}"))
+                        })?;
                     (lenient, Some(format!("line {}: {}", strict.line, strict.message)))
                 }
             };
@@ -84,7 +83,7 @@ pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), A
             } else {
                 documents.swap_remove(0)
             };
-            Ok((value, Vec::from_iter(repeated)))
+            Ok((value, Vec::from_iter(duplicates)))
         }
         BodyFormat::Protobuf => match protobuf::decode(body) {
             Ok(value) => Ok((value, Vec::new())),
@@ -103,31 +102,31 @@ fn too_large() -> ApiError {
     )
 }
 
-/// Why a body was not read: for want of room, or else as the message says.
-fn unread(room: &Room, message: String) -> ApiError {
-    if room.is_spent() {
+/// Returns 413 if the budget is spent, and otherwise 400 with `message`.
+fn decode_error(budget: &Room, message: String) -> ApiError {
+    if budget.is_spent() {
         too_large()
     } else {
         ApiError::bad_request(message)
     }
 }
 
-/// JSON as a tree, and what is to be said of fields that it names twice (the last one counts).
+/// Like [`decode`] for JSON. The last of duplicate fields wins.
 ///
 /// # Errors
-/// 400 for what cannot be read, 413 for what would take too much memory.
+/// 400 if it is malformed, 413 if it would take too much memory.
 pub fn json(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     json_within(body, &Room::default())
 }
 
-/// The same in another room than that of a request.
-pub fn json_within(body: &[u8], room: &Room) -> Result<(Value, Vec<String>), ApiError> {
-    let repeated = Cell::new(false);
+/// Like [`json`], with a custom memory budget.
+pub fn json_within(body: &[u8], budget: &Room) -> Result<(Value, Vec<String>), ApiError> {
+    let duplicates = Cell::new(false);
     let read = |names| {
-        let room = room.clone();
-        let seed = Tree {
-            room: &room,
-            repeated: &repeated,
+        let budget = budget.clone();
+        let seed = ValueSeed {
+            budget: &budget,
+            duplicates: &duplicates,
             names,
             path: "",
             path_length: 0,
@@ -135,10 +134,10 @@ pub fn json_within(body: &[u8], room: &Room) -> Result<(Value, Vec<String>), Api
         let mut deserializer = serde_json::Deserializer::from_slice(body);
         seed.deserialize(&mut deserializer)
             .and_then(|value| deserializer.end().map(|()| value))
-            .map_err(|error| unread(&room, format!("the body is not valid JSON: {error}")))
+            .map_err(|error| decode_error(&budget, format!("the body is not valid JSON: {error}")))
     };
     let value = read(None)?;
-    if !repeated.get() {
+    if !duplicates.get() {
         return Ok((value, Vec::new()));
     }
     let names = RefCell::new(BTreeSet::new());
@@ -153,22 +152,22 @@ pub fn json_within(body: &[u8], room: &Room) -> Result<(Value, Vec<String>), Api
     ))
 }
 
-/// The names on the way to a field may have so many bytes together: messages repeat them.
+/// The maximum length of a field path in bytes, because messages repeat it.
 const PATH_LIMIT: usize = 8 * 1_024;
-/// So many fields that come twice are told.
-const NAMES_LIMIT: usize = 1_000;
+/// The maximum number of duplicate fields reported.
+const MAX_DUPLICATES: usize = 1_000;
 
-/// Reads a tree and notices names that come twice in one object; only if asked does it keep their paths.
+/// Deserializes a value and detects duplicate keys. Records their paths only if `names` is set.
 #[derive(Clone, Copy)]
-struct Tree<'a> {
-    room: &'a Room,
-    repeated: &'a Cell<bool>,
+struct ValueSeed<'a> {
+    budget: &'a Room,
+    duplicates: &'a Cell<bool>,
     names: Option<&'a RefCell<BTreeSet<String>>>,
     path: &'a str,
     path_length: usize,
 }
 
-impl<'de> DeserializeSeed<'de> for Tree<'_> {
+impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: de::Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -176,7 +175,7 @@ impl<'de> DeserializeSeed<'de> for Tree<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Tree<'_> {
+impl<'de> Visitor<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -226,8 +225,8 @@ impl<'de> Visitor<'de> for Tree<'_> {
             if self.names.is_some() {
                 path = format!("{}[{}]", self.path, items.len());
             }
-            match sequence.next_element_seed(Tree { path: &path, ..self })? {
-                Some(item) => self.room.push(&mut items, item).map_err(de::Error::custom)?,
+            match sequence.next_element_seed(ValueSeed { path: &path, ..self })? {
+                Some(item) => self.budget.push(&mut items, item).map_err(de::Error::custom)?,
                 None => return Ok(Value::Array(items)),
             }
         }
@@ -250,17 +249,17 @@ impl<'de> Visitor<'de> for Tree<'_> {
                     format!("{}.{key}", self.path)
                 };
             }
-            let inner = Tree {
+            let inner = ValueSeed {
                 path: &path,
                 path_length,
                 ..self
             };
             let value = entries.next_value_seed(inner)?;
-            let former = self.room.insert(&mut map, key, value);
-            if former.map_err(de::Error::custom)?.is_some() {
-                self.repeated.set(true);
+            let previous = self.budget.insert(&mut map, key, value);
+            if previous.map_err(de::Error::custom)?.is_some() {
+                self.duplicates.set(true);
                 if let Some(names) = self.names
-                    && names.borrow().len() < NAMES_LIMIT
+                    && names.borrow().len() < MAX_DUPLICATES
                 {
                     names.borrow_mut().insert(path.clone());
                 }
@@ -275,13 +274,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_json_and_names_what_comes_twice() {
-        let (value, repeated) = json(br#"{"a":{"b":[{"c":1,"c":2}]},"x":null,"n":-1,"f":1.5}"#).unwrap();
+    fn reads_json_and_reports_duplicate_fields() {
+        let (value, duplicates) = json(br#"{"a":{"b":[{"c":1,"c":2}]},"x":null,"n":-1,"f":1.5}"#).unwrap();
         assert_eq!(value["a"]["b"][0]["c"], 2);
-        assert_eq!(repeated, [r#"duplicate field "a.b[0].c""#]);
-        let (value, repeated) = decode(BodyFormat::Yaml, b"a: 1\na: 2").unwrap();
+        assert_eq!(duplicates, [r#"duplicate field "a.b[0].c""#]);
+        let (value, duplicates) = decode(BodyFormat::Yaml, b"a: 1\na: 2").unwrap();
         assert_eq!(value["a"], 2);
-        assert_eq!(repeated, [r#"line 2: key "a" already set in map"#]);
+        assert_eq!(duplicates, [r#"line 2: key "a" already set in map"#]);
         assert!(json(br#"{"a":1} x"#).is_err());
         let deep = "[".repeat(100_000);
         assert!(json(deep.as_bytes()).is_err());
@@ -310,12 +309,12 @@ mod tests {
             }
         }
         let many: String = (0..5_000).map(|n| format!(r#""k{n}":1,"k{n}":2,"#)).collect();
-        let (_, repeated) = json(format!("{{{many}\"z\":1}}").as_bytes()).unwrap();
-        assert_eq!(repeated.len(), NAMES_LIMIT);
+        let (_, duplicates) = json(format!("{{{many}\"z\":1}}").as_bytes()).unwrap();
+        assert_eq!(duplicates.len(), MAX_DUPLICATES);
     }
 
     #[test]
-    fn knows_content_types() {
+    fn parses_content_types() {
         assert_eq!(BodyFormat::from_content_type("").unwrap(), BodyFormat::Json);
         assert_eq!(
             BodyFormat::from_content_type("application/json; charset=utf-8").unwrap(),

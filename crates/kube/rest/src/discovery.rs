@@ -1,4 +1,4 @@
-//! What a client can find out about the server: groups, versions and resources, in the old and the aggregated form.
+//! API discovery of groups, versions and resources, in the legacy and the aggregated format.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +17,6 @@ use crate::resource::{Descriptor, Subresource, version_rank};
 /// The content type of the aggregated form.
 pub const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// Whether a request asks for the aggregated form.
 pub fn wants_aggregated(headers: &HeaderMap) -> bool {
     let accept = headers
         .get(ACCEPT)
@@ -31,56 +30,53 @@ pub fn wants_aggregated(headers: &HeaderMap) -> bool {
     })
 }
 
-/// The place of a version in discovery: the higher, the earlier.
+/// The priority of a version in discovery. Higher ones are listed first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Priority {
-    /// A group has the highest of its versions'.
+    /// A group has the highest priority of its versions.
     pub group: i64,
-    /// Among the versions of its group.
+    /// The priority within the group.
     pub version: i64,
 }
 
-/// A group version whose resources another server lists.
-pub struct Listed {
-    /// Its group.
+/// A group version that another server serves.
+pub struct RemoteVersion {
     pub group: SmolStr,
-    /// Its version.
     pub version: SmolStr,
-    /// Its `APIResourceList`; `None` while that is not available.
+    /// Returns its `APIResourceList`, or `None` while that is unavailable.
     pub resources: Box<dyn Fn() -> Option<Value> + Send + Sync>,
 }
 
 type Priorities = Box<dyn Fn(&str, &str) -> Priority + Send + Sync>;
 
-/// Everything that can be discovered at one moment.
+/// A snapshot of the served APIs.
 pub struct Discovery {
-    described: Vec<Arc<Descriptor>>,
+    descriptors: Vec<Arc<Descriptor>>,
     handlers: Vec<Arc<dyn GroupHandler>>,
-    listed: Vec<Listed>,
+    remote: Vec<RemoteVersion>,
     priority: Priorities,
 }
 
 impl Discovery {
-    /// Of resources, in the order in which they are to be listed, and of computed groups.
-    pub fn new(described: Vec<Arc<Descriptor>>, handlers: Vec<Arc<dyn GroupHandler>>) -> Self {
+    /// Lists the resources in the given order, and the handlers' groups.
+    pub fn new(descriptors: Vec<Arc<Descriptor>>, handlers: Vec<Arc<dyn GroupHandler>>) -> Self {
         let priority = Box::new(|_: &str, _: &str| Priority {
             group: 1_000,
             version: 100,
         });
         Self {
-            described,
+            descriptors,
             handlers,
-            listed: Vec::new(),
+            remote: Vec::new(),
             priority,
         }
     }
 
-    /// With the group versions of other servers.
-    pub fn with_listed(self, listed: Vec<Listed>) -> Self {
-        Self { listed, ..self }
+    pub fn with_remote(self, remote: Vec<RemoteVersion>) -> Self {
+        Self { remote, ..self }
     }
 
-    /// With an order of groups and versions other than by name.
+    /// Orders groups and versions by priority instead of by name.
     pub fn with_priority(self, priority: impl Fn(&str, &str) -> Priority + Send + Sync + 'static) -> Self {
         Self {
             priority: Box::new(priority),
@@ -88,18 +84,18 @@ impl Discovery {
         }
     }
 
-    fn described<'a>(
+    fn descriptors<'a>(
         &'a self,
         group: &'a str,
         version: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Descriptor>> {
-        self.described
+        self.descriptors
             .iter()
             .filter(move |it| it.group == group && it.version == version)
     }
 
     fn priority(&self, group: &str, version: &str) -> Priority {
-        // Clients take the first resource of a name, and a computed group may mirror the names of all others.
+        // Clients pick the first resource with a name, and a handler's group may mirror the names of all others.
         if self.handlers.iter().any(|handler| handler.group() == group) {
             return Priority { group: 1, version: 1 };
         }
@@ -114,22 +110,22 @@ impl Discovery {
         })
     }
 
-    /// Named groups with their versions, preferred first.
+    /// Returns the named groups with their versions, preferred first.
     fn groups(&self) -> Vec<(SmolStr, Vec<SmolStr>)> {
         let mut groups: BTreeMap<SmolStr, Vec<SmolStr>> = BTreeMap::new();
-        let described = self
-            .described
+        let descriptors = self
+            .descriptors
             .iter()
             .map(|it| (it.group.as_str(), it.version.as_str()));
         let computed = self
             .handlers
             .iter()
             .map(|handler| (handler.group(), handler.version()));
-        let listed = self
-            .listed
+        let remote = self
+            .remote
             .iter()
             .map(|it| (it.group.as_str(), it.version.as_str()));
-        for (group, version) in described.chain(computed).chain(listed) {
+        for (group, version) in descriptors.chain(computed).chain(remote) {
             groups.entry(group.into()).or_default().push(version.into());
         }
         groups.remove("");
@@ -175,14 +171,14 @@ impl Discovery {
     pub fn resources(&self, group: &str, version: &str) -> Option<Value> {
         let mut resources = Vec::new();
         let mut api_version = None;
-        for served in self.described(group, version) {
-            api_version = Some(served.api_version.to_string());
-            resources.push(old_resource(served));
+        for descriptor in self.descriptors(group, version) {
+            api_version = Some(descriptor.api_version.to_string());
+            resources.push(legacy_resource(descriptor));
             resources.extend(
-                served
+                descriptor
                     .subresources
                     .iter()
-                    .map(|subresource| old_subresource(served, subresource)),
+                    .map(|subresource| legacy_subresource(descriptor, subresource)),
             );
         }
         for handler in self
@@ -227,27 +223,27 @@ impl Discovery {
     }
 
     fn version(&self, group: &str, version: &str) -> Value {
-        if let Some(listed) = self
-            .listed
+        if let Some(remote) = self
+            .remote
             .iter()
             .find(|it| it.group == group && it.version == version)
         {
-            let Some(list) = (listed.resources)() else {
+            let Some(list) = (remote.resources)() else {
                 return json!({"version": version, "freshness": "Stale"});
             };
-            let resources = converted(group, version, &list);
+            let resources = to_aggregated(group, version, &list);
             return json!({"version": version, "freshness": "Current", "resources": resources});
         }
         let mut resources: Vec<Value> = self
-            .described(group, version)
-            .map(|served| new_resource(served))
+            .descriptors(group, version)
+            .map(|descriptor| aggregated_resource(descriptor))
             .collect();
         for handler in self
             .handlers
             .iter()
             .filter(|handler| handler.group() == group && handler.version() == version)
         {
-            resources.extend(converted(group, version, &handler.discovery()));
+            resources.extend(to_aggregated(group, version, &handler.discovery()));
         }
         json!({"version": version, "freshness": "Current", "resources": resources})
     }
@@ -261,35 +257,38 @@ fn group(name: &str, versions: &[SmolStr]) -> Value {
     json!({"name": name, "versions": versions, "preferredVersion": versions.first()})
 }
 
-fn put_words(object: &mut Value, field: &str, words: &[SmolStr]) {
-    if !words.is_empty() {
-        object[field] = words.iter().map(SmolStr::as_str).collect::<Vec<_>>().into();
+fn set_list(object: &mut Value, field: &str, items: &[SmolStr]) {
+    if !items.is_empty() {
+        object[field] = items.iter().map(SmolStr::as_str).collect::<Vec<_>>().into();
     }
 }
 
-fn old_resource(served: &Descriptor) -> Value {
+fn legacy_resource(descriptor: &Descriptor) -> Value {
     let mut value = json!({
-        "name": served.plural.as_str(), "singularName": served.singular.as_str(), "namespaced": served.namespaced,
-        "kind": served.kind.as_str(), "verbs": served.verbs,
+        "name": descriptor.plural.as_str(), "singularName": descriptor.singular.as_str(), "namespaced": descriptor.namespaced,
+        "kind": descriptor.kind.as_str(), "verbs": descriptor.verbs,
     });
-    put_words(&mut value, "shortNames", &served.short_names);
-    put_words(&mut value, "categories", &served.categories);
-    if served.allows("list") {
-        let core = if served.storage_version.contains('/') {
+    set_list(&mut value, "shortNames", &descriptor.short_names);
+    set_list(&mut value, "categories", &descriptor.categories);
+    if descriptor.allows("list") {
+        let core = if descriptor.storage_version.contains('/') {
             ""
         } else {
             "/"
         };
-        let hash = Sha256::digest(format!("{core}{}/{}", served.storage_version, served.kind));
+        let hash = Sha256::digest(format!(
+            "{core}{}/{}",
+            descriptor.storage_version, descriptor.kind
+        ));
         value["storageVersionHash"] = json!(base64::prelude::BASE64_STANDARD.encode(&hash[..8]));
     }
     value
 }
 
-fn old_subresource(served: &Descriptor, subresource: &Subresource) -> Value {
+fn legacy_subresource(descriptor: &Descriptor, subresource: &Subresource) -> Value {
     let mut value = json!({
-        "name": format!("{}/{}", served.plural, subresource.name), "singularName": "",
-        "namespaced": served.namespaced, "kind": subresource.kind.as_str(), "verbs": subresource.verbs,
+        "name": format!("{}/{}", descriptor.plural, subresource.name), "singularName": "",
+        "namespaced": descriptor.namespaced, "kind": subresource.kind.as_str(), "verbs": subresource.verbs,
     });
     if let Some((group, version)) = &subresource.group_version {
         value["group"] = json!(group.as_str());
@@ -302,21 +301,21 @@ fn kind(group: &str, version: &str, kind: &str) -> Value {
     json!({"group": group, "version": version, "kind": kind})
 }
 
-fn new_resource(served: &Descriptor) -> Value {
+fn aggregated_resource(descriptor: &Descriptor) -> Value {
     let mut value = json!({
-        "resource": served.plural.as_str(), "responseKind": kind(&served.group, &served.version, &served.kind),
-        "scope": if served.namespaced { "Namespaced" } else { "Cluster" },
-        "singularResource": served.singular.as_str(), "verbs": served.verbs,
+        "resource": descriptor.plural.as_str(), "responseKind": kind(&descriptor.group, &descriptor.version, &descriptor.kind),
+        "scope": if descriptor.namespaced { "Namespaced" } else { "Cluster" },
+        "singularResource": descriptor.singular.as_str(), "verbs": descriptor.verbs,
     });
-    put_words(&mut value, "shortNames", &served.short_names);
-    put_words(&mut value, "categories", &served.categories);
-    let subresources: Vec<Value> = served
+    set_list(&mut value, "shortNames", &descriptor.short_names);
+    set_list(&mut value, "categories", &descriptor.categories);
+    let subresources: Vec<Value> = descriptor
         .subresources
         .iter()
         .map(|subresource| {
             let (group, version) = match &subresource.group_version {
                 Some((group, version)) => (group.as_str(), version.as_str()),
-                None => (served.group.as_str(), served.version.as_str()),
+                None => (descriptor.group.as_str(), descriptor.version.as_str()),
             };
             json!({
                 "subresource": subresource.name.as_str(), "responseKind": kind(group, version, &subresource.kind),
@@ -330,12 +329,12 @@ fn new_resource(served: &Descriptor) -> Value {
     value
 }
 
-/// An `APIResourceList` in the aggregated form.
-fn converted(group: &str, version: &str, list: &Value) -> Vec<Value> {
+/// Converts an `APIResourceList` to the aggregated format.
+fn to_aggregated(group: &str, version: &str, list: &Value) -> Vec<Value> {
     let mut resources: Vec<Map<String, Value>> = Vec::new();
-    let mut places: BTreeMap<String, usize> = BTreeMap::new();
+    let mut indexes: BTreeMap<String, usize> = BTreeMap::new();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let own = |value: &Value, field: &str, default: &str| match value[field].as_str() {
+    let field_or = |value: &Value, field: &str, default: &str| match value[field].as_str() {
         Some(word) if !word.is_empty() => word.to_owned(),
         _ => default.to_owned(),
     };
@@ -343,29 +342,29 @@ fn converted(group: &str, version: &str, list: &Value) -> Vec<Value> {
         Some(true) => "Namespaced",
         Some(false) | None => "Cluster",
     };
-    let mut listed: Vec<&Value> = list["resources"].as_array().into_iter().flatten().collect();
-    listed.sort_by_key(|resource| resource["name"].as_str().is_some_and(|name| name.contains('/')));
-    for resource in listed {
+    let mut entries: Vec<&Value> = list["resources"].as_array().into_iter().flatten().collect();
+    entries.sort_by_key(|resource| resource["name"].as_str().is_some_and(|name| name.contains('/')));
+    for resource in entries {
         let name = text(&resource["name"]);
         let response = kind(
-            &own(resource, "group", group),
-            &own(resource, "version", version),
+            &field_or(resource, "group", group),
+            &field_or(resource, "version", version),
             &text(&resource["kind"]),
         );
         if let Some((parent, subresource)) = name.split_once('/') {
             let entry =
                 json!({"subresource": subresource, "responseKind": response, "verbs": resource["verbs"]});
-            // As with Kubernetes, one that has only subresources is there, and can do nothing itself.
-            let place = *places.entry(parent.to_owned()).or_insert(resources.len());
-            if place == resources.len() {
-                let lone = json!({
+            // As in kube-apiserver, a resource that has only subresources is listed without verbs.
+            let index = *indexes.entry(parent.to_owned()).or_insert(resources.len());
+            if index == resources.len() {
+                let placeholder = json!({
                     "resource": parent, "responseKind": kind("", "", ""), "scope": scope(resource),
                     "singularResource": "", "verbs": [],
                 });
-                let map = lone.as_object().cloned().unwrap_or_default();
+                let map = placeholder.as_object().cloned().unwrap_or_default();
                 resources.push(map);
             }
-            if let Some(map) = resources.get_mut(place) {
+            if let Some(map) = resources.get_mut(index) {
                 match map.get_mut("subresources").and_then(Value::as_array_mut) {
                     Some(list) => list.push(entry),
                     None => {
@@ -388,7 +387,7 @@ fn converted(group: &str, version: &str, list: &Value) -> Vec<Value> {
                 map.insert(field.to_owned(), resource[field].clone());
             }
         }
-        places.entry(name).or_insert(resources.len());
+        indexes.entry(name).or_insert(resources.len());
         resources.push(map);
     }
     resources.into_iter().map(Value::Object).collect()
@@ -403,7 +402,7 @@ mod tests {
         let resource =
             |name: &str| json!({"name": name, "kind": "Machine", "namespaced": true, "verbs": ["update"]});
         let list = json!({"resources": [resource("machines/start"), resource("machines/stop")]});
-        let converted = converted("subresources.example.io", "v1", &list);
+        let converted = to_aggregated("subresources.example.io", "v1", &list);
         assert_eq!(converted.len(), 1);
         assert_eq!(
             (
@@ -419,13 +418,13 @@ mod tests {
     #[test]
     fn a_subresource_may_be_listed_before_its_resource() {
         let list = json!({"resources": [{"name": "machines/start"}, {"name": "machines"}]});
-        let converted = converted("example.io", "v1", &list);
+        let converted = to_aggregated("example.io", "v1", &list);
         assert_eq!(converted.len(), 1);
         assert_eq!(converted[0]["subresources"][0]["subresource"], "start");
     }
 
     #[test]
-    fn both_forms_say_the_same() {
+    fn legacy_and_aggregated_discovery_agree() {
         let discovery = Discovery::new(crate::resource::builtin::all().to_vec(), Vec::new());
         let old = discovery.resources("apps", "v1").unwrap();
         let names: Vec<&str> = old["resources"]
@@ -442,7 +441,7 @@ mod tests {
             .iter()
             .find(|item| item["metadata"]["name"] == "apps")
             .unwrap();
-        let converted = converted("apps", "v1", &old);
+        let converted = to_aggregated("apps", "v1", &old);
         assert_eq!(
             converted.len(),
             apps["versions"][0]["resources"].as_array().unwrap().len()

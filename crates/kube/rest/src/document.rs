@@ -9,10 +9,9 @@ use sha2::{Digest, Sha256};
 use crate::body::Body;
 use crate::respond;
 
-/// The Kubernetes version that this server is to its clients.
+/// The Kubernetes version that this server reports.
 pub const GIT_VERSION: &str = "v1.34.1+tombolo";
 
-/// An `ETag` for a document.
 pub fn etag(document: &str) -> String {
     let hash = Sha256::digest(document.as_bytes());
     let mut text = String::with_capacity(hash.len() * 2 + 2);
@@ -24,27 +23,27 @@ pub fn etag(document: &str) -> String {
     text
 }
 
-/// A document with an `ETag`; 304 if the client has it already.
-pub fn tagged(headers: &HeaderMap, content_type: &'static str, document: &Value) -> Response<Body> {
+/// Responds with a document and its `ETag`, or with 304 if the client has it cached.
+pub fn with_etag(headers: &HeaderMap, content_type: &'static str, document: &Value) -> Response<Body> {
     let text = document.to_string();
     let etag = etag(&text);
-    unless_known(headers, content_type, &etag, || Bytes::from(text))
+    conditional(headers, content_type, &etag, || Bytes::from(text))
 }
 
-/// Whether the client has the document of this tag.
-pub fn is_known(headers: &HeaderMap, etag: &str) -> bool {
-    let known = headers.get(IF_NONE_MATCH);
-    known.is_some_and(|known| known.as_bytes() == etag.as_bytes())
+/// Returns whether `If-None-Match` equals `etag`.
+pub fn is_cached(headers: &HeaderMap, etag: &str) -> bool {
+    let cached = headers.get(IF_NONE_MATCH);
+    cached.is_some_and(|cached| cached.as_bytes() == etag.as_bytes())
 }
 
-/// A document that is made only if the client does not have it already, which its `ETag` tells.
-pub fn unless_known(
+/// Like [`with_etag`], but calls `make` only if the client does not have the document cached.
+pub fn conditional(
     headers: &HeaderMap,
     content_type: &'static str,
     etag: &str,
     make: impl FnOnce() -> Bytes,
 ) -> Response<Body> {
-    let mut response = if is_known(headers, etag) {
+    let mut response = if is_cached(headers, etag) {
         respond::bytes(StatusCode::NOT_MODIFIED, content_type, Bytes::new())
     } else {
         respond::large_bytes(content_type, make(), headers)

@@ -1,8 +1,7 @@
-//! Errors that every server answers in the same words.
+//! Errors that all servers share.
 
 use machinery::{ApiError, Reason};
 
-/// Nothing is served at this path.
 pub fn no_such_path() -> ApiError {
     ApiError::new(
         Reason::NotFound,
@@ -10,7 +9,6 @@ pub fn no_such_path() -> ApiError {
     )
 }
 
-/// The resource does not do that.
 pub fn no_such_verb() -> ApiError {
     ApiError::new(
         Reason::MethodNotAllowed,

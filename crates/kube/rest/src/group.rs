@@ -1,4 +1,4 @@
-//! API groups that are computed, which any server can be given.
+//! API groups that are served by a handler instead of from storage.
 
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -9,33 +9,31 @@ use crate::kinds;
 use crate::request_info::RequestInfo;
 use crate::user::UserInfo;
 
-/// A version of an API group that is computed, not stored. Requests are authenticated and authorized before.
+/// Serves one version of an API group. Requests are already authenticated and authorized.
 pub trait GroupHandler: Send + Sync {
-    /// The group's name.
     fn group(&self) -> &str;
 
-    /// Its version.
     fn version(&self) -> &str;
 
-    /// Its `APIResourceList`.
+    /// Returns the `APIResourceList`.
     fn discovery(&self) -> Value;
 
-    /// What its OpenAPI document changes with.
+    /// Returns a value that changes whenever the OpenAPI document does.
     fn openapi_state(&self) -> String {
         self.discovery().to_string()
     }
 
-    /// Its OpenAPI v3 document.
+    /// Returns the OpenAPI v3 document.
     fn openapi(&self) -> BoxFuture<'_, Value> {
         Box::pin(async { kinds::openapi(self.group(), self.version(), &[]) })
     }
 
-    /// Whether a request is meant to stay open although its path does not say so, as where a name leads to an API of its own.
+    /// Returns whether a request is long-running although its path does not show it, for example below a nested API.
     fn is_long_running(&self, _info: &RequestInfo, _query: &crate::query::Query) -> bool {
         false
     }
 
-    /// Answers a request below `/apis/GROUP/VERSION/`. Upgrades are in the request's extensions, as hyper puts them.
+    /// Handles a request below `/apis/GROUP/VERSION/`. hyper puts upgrades in the request's extensions.
     fn handle(
         &self,
         info: RequestInfo,

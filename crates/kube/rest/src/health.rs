@@ -14,21 +14,21 @@ use prometheus_client::registry::Registry;
 use crate::body::Body;
 use crate::query::Query;
 
-/// What a check found: why it is not healthy.
+/// The error says why the check failed.
 pub type CheckResult = Result<(), String>;
 
 type Check = Arc<dyn Fn() -> BoxFuture<'static, CheckResult> + Send + Sync>;
 
-/// Which questions a check answers.
+/// Selects the endpoints that run a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Whether the process works at all: `/livez`, `/readyz` and `/healthz`.
+    /// `/livez`, `/readyz` and `/healthz`.
     Live,
-    /// Whether it can serve now: `/readyz` only.
+    /// `/readyz` only.
     Ready,
 }
 
-/// The checks of a process. More can be added while it runs.
+/// The health checks of a process. More can be added at run time.
 #[derive(Clone)]
 pub struct Health {
     checks: Arc<RwLock<Vec<(String, Kind, Check)>>>,
@@ -41,7 +41,7 @@ impl fmt::Debug for Health {
 }
 
 impl Default for Health {
-    /// With the check `ping`, which says that requests are answered.
+    /// Starts with the `ping` check, which always passes.
     fn default() -> Self {
         let health = Self {
             checks: Arc::default(),
@@ -52,7 +52,7 @@ impl Default for Health {
 }
 
 impl Health {
-    /// Adds a check; one of the same name is replaced.
+    /// Adds a check, replacing any of the same name.
     pub fn add(
         &self,
         name: &str,
@@ -64,8 +64,8 @@ impl Health {
         checks.push((name.to_owned(), kind, Arc::new(check)));
     }
 
-    /// `/metrics/slis`: how each check of each endpoint goes now, for Prometheus (KEP-3466).
-    pub async fn indicators(&self) -> Response<Body> {
+    /// Serves `/metrics/slis`: the current result of each check per endpoint (KEP-3466).
+    pub async fn slis(&self) -> Response<Body> {
         let checks = self.checks.read().unwrap_or_else(PoisonError::into_inner).clone();
         let results = Family::<[(&str, String); 2], Gauge>::default();
         for (name, kind, run) in checks {
@@ -85,10 +85,10 @@ impl Health {
         plain(StatusCode::OK, crate::metrics::to_text(&registry))
     }
 
-    /// Answers a path, `None` if it is no health path.
-    pub async fn answer(&self, path: &str, query: &Query) -> Option<Response<Body>> {
+    /// Returns `None` if the path is not a health endpoint.
+    pub async fn handle(&self, path: &str, query: &Query) -> Option<Response<Body>> {
         let (endpoint, check) = split(path)?;
-        let chosen: Vec<(String, Check)> = {
+        let selected: Vec<(String, Check)> = {
             let checks = self.checks.read().unwrap_or_else(PoisonError::into_inner);
             checks
                 .iter()
@@ -98,20 +98,20 @@ impl Health {
                 .map(|(name, _, check)| (name.clone(), check.clone()))
                 .collect()
         };
-        if chosen.is_empty() {
+        if selected.is_empty() {
             return Some(plain(StatusCode::NOT_FOUND, "404 page not found\n".to_owned()));
         }
         let excluded: Vec<&str> = query.all("exclude").collect();
         let mut report = String::new();
         let mut healthy = true;
-        for (name, run) in chosen {
+        for (name, run) in selected {
             if excluded.contains(&name.as_str()) {
                 report.push_str(&format!("[+]{name} excluded: ok\n"));
                 continue;
             }
             match run().await {
                 Ok(()) => report.push_str(&format!("[+]{name} ok\n")),
-                // The reason is for the log: whoever may ask this is not always whom it may be told.
+                // The reason is only logged: the caller may not be entitled to see it.
                 Err(error) => {
                     tracing::warn!(check = %name, %error, "a health check failed");
                     healthy = false;
@@ -133,12 +133,12 @@ impl Health {
     }
 }
 
-/// Whether a path is one of these.
+/// Returns whether a path is a health endpoint.
 pub fn is_probe(path: &str) -> bool {
     split(path).is_some()
 }
 
-/// The endpoint and the single check of a path.
+/// Splits a path into the endpoint and the check's name.
 fn split(path: &str) -> Option<(&str, &str)> {
     let path = path.strip_prefix('/')?;
     let (endpoint, check) = path.split_once('/').unwrap_or((path, ""));
@@ -162,9 +162,9 @@ fn plain(status: StatusCode, text: String) -> Response<Body> {
 mod tests {
     use super::*;
 
-    async fn check(health: &Health, uri: &str, want: Option<(u16, &str)>) {
+    async fn check(health: &Health, uri: &str, expected: Option<(u16, &str)>) {
         let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
-        let got = match health.answer(path, &Query::parse(query)).await {
+        let actual = match health.handle(path, &Query::parse(query)).await {
             None => None,
             Some(response) => {
                 let code = response.status().as_u16();
@@ -173,14 +173,14 @@ mod tests {
             }
         };
         assert_eq!(
-            got.as_ref().map(|(code, text)| (*code, text.as_str())),
-            want,
+            actual.as_ref().map(|(code, text)| (*code, text.as_str())),
+            expected,
             "{uri}"
         );
     }
 
     #[tokio::test]
-    async fn answers_as_kubernetes_does() {
+    async fn responds_like_kube_apiserver() {
         let health = Health::default();
         check(&health, "/healthz", Some((200, "ok"))).await;
         check(

@@ -1,13 +1,13 @@
-//! Which object a body is: its name, namespace, version and kind have to be those of the request's path. What lost them
-//! lost the rest too, and would empty the object that it is written over.
+//! Checks that a body's name, namespace, version and kind match the request path. A body that has lost them has lost
+//! the rest too, and would empty the object that it overwrites.
 
 use machinery::{ApiError, Gvk, meta};
 use serde_json::Value;
 
-/// Whether an object that is to be changed has the name that its path has.
+/// Checks that an updated object has the name in the path.
 ///
 /// # Errors
-/// 400 for another name, and for none.
+/// 400 if the name differs or is missing.
 pub fn check_name(found: &str, name: &str) -> Result<(), ApiError> {
     if found == name {
         return Ok(());
@@ -21,17 +21,17 @@ pub fn check_name(found: &str, name: &str) -> Result<(), ApiError> {
     })
 }
 
-/// 400 for a body of which nobody can say what it is.
+/// Returns the 400 for a body without a name.
 pub fn undeterminable(name: &str) -> ApiError {
     ApiError::bad_request(format!(
         "the name of the object ({name} based on URL) was undeterminable: name must be provided"
     ))
 }
 
-/// Whether an object is in the namespace that its path has, as far as it says so.
+/// Checks that an object's namespace, if set, is the one in the path.
 ///
 /// # Errors
-/// 400 for another namespace.
+/// 400 if it differs.
 pub fn check_namespace(found: &str, namespace: &str) -> Result<(), ApiError> {
     if found.is_empty() || found == namespace {
         return Ok(());
@@ -41,10 +41,10 @@ pub fn check_namespace(found: &str, namespace: &str) -> Result<(), ApiError> {
     ))
 }
 
-/// Whether a configuration to apply is of the kind that its path has: unlike other bodies it has to say so.
+/// Checks that an apply configuration has the kind of the path. Unlike other bodies, it must state its kind.
 ///
 /// # Errors
-/// 400 if it says another, or nothing.
+/// 400 if the kind differs or is missing.
 pub fn check_applied(config: &Value, is_expected: impl FnOnce(&Gvk) -> bool) -> Result<(), ApiError> {
     let gvk = meta::gvk(config);
     if is_expected(&gvk) {
@@ -56,10 +56,10 @@ pub fn check_applied(config: &Value, is_expected: impl FnOnce(&Gvk) -> bool) -> 
     )))
 }
 
-/// Whether a body is of a version and kind, as far as it says so; puts there what it does not say.
+/// Checks a body's `apiVersion` and `kind`, and fills in missing ones.
 ///
 /// # Errors
-/// 400 for another version or kind, and for what is no object.
+/// 400 if either differs, or if the body is not an object.
 pub fn check_type(object: &mut Value, expected_version: &str, expected_kind: &str) -> Result<(), ApiError> {
     let Some(map) = object.as_object_mut() else {
         return Err(ApiError::bad_request("the body is not an object"));

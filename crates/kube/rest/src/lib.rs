@@ -1,15 +1,14 @@
 //! The Kubernetes wire protocol without a storage back end: listeners, request parsing, content negotiation, `Status`,
 //! list, watch and Table encoding, discovery, health and metrics.
 //!
-//! A server implements [`listen::Handle`], or one API group as a [`GroupHandler`]. What a kind looks like is a
-//! [`resource::Descriptor`]; a [`present::Presenter`] writes its objects in the form that a client asks for.
+//! A server implements [`listen::Handle`], or [`GroupHandler`] for one API group. A [`resource::Descriptor`] describes
+//! a resource, and a [`present::Presenter`] encodes its objects in the negotiated form.
 
 pub mod authn;
 pub mod authz;
 pub mod body;
 pub mod bulk;
 pub mod canonical;
-pub mod complaint;
 pub mod decode;
 pub mod discovery;
 pub mod document;
@@ -36,6 +35,7 @@ pub mod resource;
 pub mod respond;
 pub mod scale;
 pub mod table;
+pub mod throttled_log;
 pub mod user;
 pub mod validation;
 

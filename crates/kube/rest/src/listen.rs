@@ -1,9 +1,9 @@
-//! Serving over TLS: accepts connections, bounds what strangers can make it hold, and hands each request to a
-//! [`Handle`]. Knows nothing of what requests mean. The entry point is [`serve`].
+//! The TLS listener: accepts connections, bounds the resources that unauthenticated clients can hold, and passes each
+//! request to a [`Handle`]. The entry point is [`serve`].
 
 mod bind;
-mod open;
-mod rest;
+mod connections;
+mod drain;
 mod websocket;
 
 use std::collections::BTreeMap;
@@ -29,52 +29,51 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::body::Body;
-use crate::complaint::Complaint;
+use crate::throttled_log::ThrottledLog;
 use crate::user::Peer;
 
 pub use bind::bind;
 
-/// How much of a body an HTTP/2 client may send before it is read.
+/// The number of body bytes that an HTTP/2 client may send ahead of the reader.
 const STREAM_WINDOW: u32 = 128 * 1024;
 
-/// Open connections, where the process has descriptors enough.
-const CONNECTIONS: usize = 20_000;
+/// The connection limit if the process has enough file descriptors.
+const MAX_CONNECTIONS: usize = 20_000;
 
-/// Answers the requests of a listener.
+/// Handles the requests of a listener.
 pub trait Handle: Send + Sync + 'static {
-    /// Answers one request of a peer.
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>>;
 }
 
-/// What a listener may be made to hold. By default handshakes and connections are fewer, in proportion, where there are
-/// not as many descriptors.
+/// The resource limits of a listener. The defaults for handshakes and connections shrink in proportion if file
+/// descriptors are scarce.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Unfinished TLS handshakes (default 1,024). One more ends the oldest of them.
+    /// Concurrent TLS handshakes (default 1,024). One more evicts the oldest.
     pub handshakes: usize,
-    /// How long a handshake may take (default 10 s).
+    /// Default 10 s.
     pub handshake_timeout: Duration,
-    /// Open connections (default 20,000), the last eighth for addresses that have few. One more is closed at once.
+    /// Open connections (default 20,000). The last eighth is reserved for addresses that have few.
     pub connections: usize,
-    /// Open files of the whole process from which on a new connection is closed too (default: its limit less an eighth,
-    /// or less 256 at most). The rest is for the store and for calls to other servers.
+    /// The number of open files in the process at which new connections are closed (default: its limit minus an eighth,
+    /// at most minus 256). The rest is for the store and outbound calls.
     pub descriptors: usize,
     /// How long an HTTP/1.1 client may take for a request's headers, and be idle between requests (default 60 s).
     pub header_timeout: Duration,
-    /// How long the rest of a body is waited for that nobody read (default 5 s); then the connection ends.
-    pub body_rest: Duration,
-    /// Bytes of a request's headers (default 64 KiB).
+    /// How long to wait for the unread remainder of a body before closing the connection (default 5 s).
+    pub body_drain: Duration,
+    /// The maximum size of a request's headers (default 64 KiB).
     pub header_bytes: u32,
-    /// Open HTTP/2 streams of one connection (default 250, as Go's server has it).
+    /// HTTP/2 streams per connection (default 250, as in Go's server).
     pub streams: u32,
-    /// How long answers may still run once the listener is told to end (default 5 s).
+    /// How long requests may continue after shutdown begins (default 5 s).
     pub drain: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         let files = getrlimit(Resource::Nofile).current;
-        Self::within(
+        Self::for_file_limit(
             files
                 .and_then(|files| usize::try_from(files).ok())
                 .unwrap_or(usize::MAX),
@@ -83,17 +82,16 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The defaults of a process that may have so many open files.
-    fn within(files: usize) -> Self {
+    fn for_file_limit(files: usize) -> Self {
         let descriptors = files - (files / 8).min(256);
-        let connections = descriptors.min(CONNECTIONS);
+        let connections = descriptors.min(MAX_CONNECTIONS);
         Self {
-            handshakes: 1_024 * connections / CONNECTIONS,
+            handshakes: 1_024 * connections / MAX_CONNECTIONS,
             handshake_timeout: Duration::from_secs(10),
             connections,
             descriptors,
             header_timeout: Duration::from_secs(60),
-            body_rest: Duration::from_secs(5),
+            body_drain: Duration::from_secs(5),
             header_bytes: 64 * 1024,
             streams: 250,
             drain: Duration::from_secs(5),
@@ -101,7 +99,7 @@ impl Limits {
     }
 }
 
-/// Serves a listener until `shutdown`, then lets running answers end for [`Limits::drain`].
+/// Serves a listener until `shutdown`, then waits up to [`Limits::drain`] for requests in flight.
 pub fn serve(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
@@ -120,17 +118,17 @@ async fn accept(
     shutdown: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
-    let door = Arc::new(Door {
+    let acceptor = Arc::new(Acceptor {
         handler,
-        acceptor: TlsAcceptor::from(tls),
+        tls: TlsAcceptor::from(tls),
         limits,
         shutdown: shutdown.clone(),
-        end: CancellationToken::new(),
+        abort: CancellationToken::new(),
         handshakes: Handshakes::default(),
-        open: Mutex::default(),
-        complaint: Complaint::default(),
-        nonsense: Complaint::default(),
-        too_large: Arc::default(),
+        connections: Mutex::default(),
+        overload_log: ThrottledLog::default(),
+        protocol_log: ThrottledLog::default(),
+        too_large_log: Arc::default(),
     });
     loop {
         let accepted = tokio::select! {
@@ -145,88 +143,86 @@ async fn accept(
                 SocketAddr::new(address.ip().to_canonical(), address.port()),
             ),
             Err(error) => {
-                door.complaint.about("cannot accept connections", &error);
-                // Most often file descriptors ran out: others must close theirs first.
+                acceptor.overload_log.warn("cannot accept connections", &error);
+                // Usually file descriptors ran out, so wait for some to be closed.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
         };
         let descriptor = stream.as_raw_fd().unsigned_abs() as usize;
-        if !door.open().admit(address.ip(), descriptor, &limits) {
-            door.complaint
-                .about("too many open connections: closing a new one", &address);
+        if !acceptor.connections().admit(address.ip(), descriptor, &limits) {
+            acceptor
+                .overload_log
+                .warn("too many open connections: closing a new one", &address);
             continue;
         }
-        let (ticket, evicted) = door.handshakes.begin(limits.handshakes);
+        let (ticket, evicted) = acceptor.handshakes.begin(limits.handshakes);
         if evicted {
-            door.complaint.about(
+            acceptor.overload_log.warn(
                 "too many TLS handshakes in progress: closing the oldest",
                 &address,
             );
         }
-        let door = door.clone();
+        let acceptor = acceptor.clone();
         tasks.spawn(async move {
-            door.attend(stream, address, ticket).await;
-            door.open().close(address.ip());
+            acceptor.serve_connection(stream, address, ticket).await;
+            acceptor.connections().close(address.ip());
         });
-        // After a restart a whole fleet comes at once. It waits in the kernel's queue, where that costs nothing, and not
-        // among the tasks, where each step of what is under way would wait for thousands of handshakes.
+        // After a restart the whole fleet reconnects at once. Waiting in the kernel's backlog is free, whereas
+        // thousands of handshake tasks would delay every request in flight.
         tokio::task::yield_now().await;
     }
     drop(listener);
     tasks.close();
     if tokio::time::timeout(limits.drain, tasks.wait()).await.is_err() {
-        door.end.cancel();
+        acceptor.abort.cancel();
         tasks.wait().await;
     }
 }
 
-struct Door {
+struct Acceptor {
     handler: Arc<dyn Handle>,
-    acceptor: TlsAcceptor,
+    tls: TlsAcceptor,
     limits: Limits,
-    /// Ends connections when their running requests are answered.
+    /// Closes connections after their requests complete.
     shutdown: CancellationToken,
-    /// Ends connections at once.
-    end: CancellationToken,
+    /// Closes connections immediately.
+    abort: CancellationToken,
     handshakes: Handshakes,
-    open: Mutex<open::Open>,
-    /// About what is held too often.
-    complaint: Complaint,
-    /// About what peers say.
-    nonsense: Complaint,
-    /// About what they send too much of.
-    too_large: Arc<Complaint>,
+    connections: Mutex<connections::Connections>,
+    overload_log: ThrottledLog,
+    protocol_log: ThrottledLog,
+    too_large_log: Arc<ThrottledLog>,
 }
 
-impl Door {
-    fn open(&self) -> MutexGuard<'_, open::Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+impl Acceptor {
+    fn connections(&self) -> MutexGuard<'_, connections::Connections> {
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn attend(&self, stream: TcpStream, address: SocketAddr, ticket: Ticket) {
+    async fn serve_connection(&self, stream: TcpStream, address: SocketAddr, ticket: Ticket) {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "a connection's delay cannot be switched off");
         }
-        let number = ticket.number;
+        let id = ticket.id;
         let stream = tokio::select! {
             biased;
-            () = self.end.cancelled() => None,
+            () = self.abort.cancelled() => None,
             () = self.shutdown.cancelled() => None,
             () = ticket.evicted.cancelled() => None,
-            done = tokio::time::timeout(self.limits.handshake_timeout, self.acceptor.accept(stream)) => match done {
+            done = tokio::time::timeout(self.limits.handshake_timeout, self.tls.accept(stream)) => match done {
                 Ok(Ok(stream)) => Some(stream),
                 Ok(Err(error)) => {
                     tracing::debug!(%error, peer = %address, "a TLS handshake failed");
                     if error.kind() == std::io::ErrorKind::InvalidData {
-                        self.nonsense.about("a TLS handshake failed", &format_args!("{address}: {error}"));
+                        self.protocol_log.warn("a TLS handshake failed", &format_args!("{address}: {error}"));
                     }
                     None
                 }
                 Err(_) => None,
             },
         };
-        let in_time = self.handshakes.end(number);
+        let in_time = self.handshakes.finish(id);
         let Some(stream) = stream.filter(|_| in_time) else {
             return;
         };
@@ -236,7 +232,12 @@ impl Door {
             address: Some(address),
             certificates: session
                 .peer_certificates()
-                .map(|chain| chain.iter().map(|one| one.clone().into_owned()).collect())
+                .map(|chain| {
+                    chain
+                        .iter()
+                        .map(|certificate| certificate.clone().into_owned())
+                        .collect()
+                })
                 .unwrap_or_default(),
         };
         let served = if is_http2 {
@@ -246,8 +247,8 @@ impl Door {
         };
         if let Err(error) = served {
             tracing::debug!(%error, peer = %address, "a connection ended early");
-            if is_nonsense(&error) {
-                self.nonsense.about(
+            if is_protocol_error(&error) {
+                self.protocol_log.warn(
                     "closed a connection after a protocol error",
                     &format_args!("{address}: {error}"),
                 );
@@ -255,10 +256,10 @@ impl Door {
         }
     }
 
-    fn answers(&self) -> Answers {
-        Answers {
+    fn responder(&self) -> Responder {
+        Responder {
             handler: self.handler.clone(),
-            too_large: self.too_large.clone(),
+            too_large_log: self.too_large_log.clone(),
         }
     }
 
@@ -273,12 +274,18 @@ impl Door {
                     .max(8_192),
             )
             .max_headers(256);
-        let rest = self.limits.body_rest;
-        let switch = websocket::Switch::default();
-        let switched = switch.clone().carry(self.shutdown.clone());
+        let drain_timeout = self.limits.body_drain;
+        let switch = websocket::PendingWatch::default();
+        let switched = switch.clone().run(self.shutdown.clone());
         let service = service_fn(move |request| {
-            let answered = answer_in_turn(self.answers(), request, peer.clone(), rest, switch.clone());
-            Box::pin(answered)
+            let response = respond_http1(
+                self.responder(),
+                request,
+                peer.clone(),
+                drain_timeout,
+                switch.clone(),
+            );
+            Box::pin(response)
         });
         let connection = builder
             .serve_connection(TokioIo::new(stream), service)
@@ -288,11 +295,11 @@ impl Door {
             biased;
             result = connection.as_mut() => {
                 result?;
-                return self.until_end(switched).await;
+                return self.until_abort(switched).await;
             }
             () = self.shutdown.cancelled() => connection.as_mut().graceful_shutdown(),
         }
-        self.until_end(connection).await
+        self.until_abort(connection).await
     }
 
     async fn serve_http2(&self, stream: TlsStream<TcpStream>, peer: Peer) -> Result<(), hyper::Error> {
@@ -305,13 +312,14 @@ impl Door {
             .max_pending_accept_reset_streams(200)
             .max_local_error_reset_streams(200)
             .initial_stream_window_size(STREAM_WINDOW)
-            // Room for all streams: the unread bodies of requests in a queue must not hold up those they wait for.
+            // Cover all streams, so that unread bodies of queued requests cannot block the requests that they wait
+            // for.
             .initial_connection_window_size(STREAM_WINDOW.saturating_mul(self.limits.streams).min(1 << 30))
             .max_send_buf_size(64 * 1024)
             .keep_alive_interval(Duration::from_secs(30))
             .keep_alive_timeout(Duration::from_secs(20));
-        let answers = self.answers();
-        let service = service_fn(move |request| answer(answers.clone(), request, peer.clone()));
+        let responder = self.responder();
+        let service = service_fn(move |request| respond_http2(responder.clone(), request, peer.clone()));
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
         tokio::select! {
@@ -319,89 +327,90 @@ impl Door {
             result = connection.as_mut() => return result,
             () = self.shutdown.cancelled() => connection.as_mut().graceful_shutdown(),
         }
-        self.until_end(connection).await
+        self.until_abort(connection).await
     }
 
-    async fn until_end(
+    async fn until_abort(
         &self,
         connection: impl Future<Output = Result<(), hyper::Error>>,
     ) -> Result<(), hyper::Error> {
         tokio::select! {
             biased;
             result = connection => result,
-            () = self.end.cancelled() => Ok(()),
+            () = self.abort.cancelled() => Ok(()),
         }
     }
 }
 
-/// Whether a peer sent what is no HTTP, rather than went away.
-fn is_nonsense(error: &hyper::Error) -> bool {
-    let gone = std::error::Error::source(error).is_some_and(|cause| cause.is::<std::io::Error>());
-    !(gone || error.is_incomplete_message() || error.is_canceled() || error.is_timeout())
+/// Returns whether the peer sent invalid HTTP, as opposed to disconnecting.
+fn is_protocol_error(error: &hyper::Error) -> bool {
+    let is_io = std::error::Error::source(error).is_some_and(|cause| cause.is::<std::io::Error>());
+    !(is_io || error.is_incomplete_message() || error.is_canceled() || error.is_timeout())
 }
 
-/// What one connection's requests are answered by.
 #[derive(Clone)]
-struct Answers {
+struct Responder {
     handler: Arc<dyn Handle>,
-    too_large: Arc<Complaint>,
+    too_large_log: Arc<ThrottledLog>,
 }
 
-impl Answers {
-    async fn answer(self, request: Request<Body>, peer: Peer) -> Response<Body> {
+impl Responder {
+    async fn respond(self, request: Request<Body>, peer: Peer) -> Response<Body> {
         let address = peer.address;
         let response = self.handler.handle(request, peer).await;
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
             let from = address.map_or_else(String::new, |address| address.to_string());
-            self.too_large
-                .about("rejected a request that was too large", &from);
+            self.too_large_log
+                .warn("rejected a request that was too large", &from);
         }
         response
     }
 }
 
-async fn answer(
-    answers: Answers,
+async fn respond_http2(
+    responder: Responder,
     request: Request<Incoming>,
     peer: Peer,
 ) -> Result<Response<Body>, Infallible> {
     if http_body::Body::is_end_stream(request.body()) {
-        return Ok(answers.answer(request.map(Body::new), peer).await);
+        return Ok(responder.respond(request.map(Body::new), peer).await);
     }
     let (parts, body) = request.into_parts();
-    let (lent, rest) = rest::lend(body);
-    let response = answers
-        .answer(Request::from_parts(parts, Body::new(lent)), peer)
+    let (borrowed, remainder) = drain::lend(body);
+    let response = responder
+        .respond(Request::from_parts(parts, Body::new(borrowed)), peer)
         .await;
-    // A stream that is left open is reset, and curl loses an early refusal over that.
+    // A stream that is left open is reset, which makes curl lose an early error response.
     if response.status().is_client_error() {
-        rest.take_in(false, Duration::from_secs(1)).await;
+        remainder.drain(false, Duration::from_secs(1)).await;
     }
     Ok(response)
 }
 
-/// The same where the next request comes behind the body of this one.
-async fn answer_in_turn(
-    answers: Answers,
+/// In HTTP/1.1 the next request follows this one's body, so the body is drained or the connection closed.
+async fn respond_http1(
+    responder: Responder,
     request: Request<Incoming>,
     peer: Peer,
-    time: Duration,
-    switch: websocket::Switch,
+    drain_timeout: Duration,
+    switch: websocket::PendingWatch,
 ) -> Result<Response<Body>, Infallible> {
-    let offer = websocket::Offer::of(&request);
-    let waits = request.headers().contains_key(header::EXPECT);
+    let offer = websocket::Handshake::from_request(&request);
+    let expects_continue = request.headers().contains_key(header::EXPECT);
     let (parts, body) = request.into_parts();
-    let (lent, rest) = rest::lend(body);
-    let request = Request::from_parts(parts, Body::new(lent));
-    let mut response = switch.answer(offer, answers.answer(request, peer).await);
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS && !rest.take_in(waits, time).await {
+    let (borrowed, remainder) = drain::lend(body);
+    let request = Request::from_parts(parts, Body::new(borrowed));
+    let mut response = switch.upgrade_if_watch(offer, responder.respond(request, peer).await);
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS
+        && !remainder.drain(expects_continue, drain_timeout).await
+    {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }
     Ok(response)
 }
 
-/// The unfinished handshakes, oldest first.
+/// The handshakes in progress, oldest first.
 #[derive(Debug, Default)]
 struct Handshakes {
     next: AtomicU64,
@@ -409,15 +418,15 @@ struct Handshakes {
 }
 
 struct Ticket {
-    number: u64,
+    id: u64,
     evicted: CancellationToken,
 }
 
 impl Handshakes {
-    /// Enters one more; the oldest has to go if that is too many.
+    /// Registers a handshake, and returns whether the oldest was evicted for it.
     fn begin(&self, limit: usize) -> (Ticket, bool) {
         let ticket = Ticket {
-            number: self.next.fetch_add(1, Ordering::Relaxed),
+            id: self.next.fetch_add(1, Ordering::Relaxed),
             evicted: CancellationToken::new(),
         };
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -426,7 +435,7 @@ impl Handshakes {
         } else {
             None
         };
-        running.insert(ticket.number, ticket.evicted.clone());
+        running.insert(ticket.id, ticket.evicted.clone());
         drop(running);
         let evicted = oldest.is_some();
         if let Some((_, token)) = oldest {
@@ -435,10 +444,10 @@ impl Handshakes {
         (ticket, evicted)
     }
 
-    /// Whether one ended before it was evicted.
-    fn end(&self, number: u64) -> bool {
+    /// Returns `false` if the handshake was already evicted.
+    fn finish(&self, id: u64) -> bool {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        running.remove(&number).is_some()
+        running.remove(&id).is_some()
     }
 }
 

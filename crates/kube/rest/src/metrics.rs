@@ -1,5 +1,5 @@
-//! `/metrics`: what the server counts, under the names that dashboards for Kubernetes know, and what others add.
-//! Labels are bounded: a resource that is not served is counted under no name.
+//! `/metrics`, with the metric names that Kubernetes dashboards expect. Label cardinality is bounded: unknown resources
+//! get empty labels.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,14 +23,13 @@ use smol_str::SmolStr;
 use crate::body::Body;
 use crate::request_info::RequestInfo;
 
-/// What a request is counted under.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
     verb: &'static str,
-    group: Name,
-    version: Name,
-    resource: Name,
-    subresource: Name,
+    group: LabelValue,
+    version: LabelValue,
+    resource: LabelValue,
+    subresource: LabelValue,
     scope: &'static str,
 }
 
@@ -41,11 +40,11 @@ struct TotalLabels {
     code: u16,
 }
 
-/// A label's value that costs a request no allocation.
+/// A label value that needs no allocation per request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-struct Name(SmolStr);
+struct LabelValue(SmolStr);
 
-impl EncodeLabelValue for Name {
+impl EncodeLabelValue for LabelValue {
     fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> fmt::Result {
         self.0.as_str().encode(encoder)
     }
@@ -57,12 +56,12 @@ struct ResourceLabels {
     resource: String,
 }
 
-/// Whether a request is about something that the server serves.
+/// Whether a request's resource is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Known {
-    /// It is: its names are labels.
+pub enum ResourceLabeling {
+    /// Its names become labels.
     Served,
-    /// It is not: its names come from a stranger.
+    /// Its names are client input, so the labels stay empty.
     Unknown,
 }
 
@@ -101,7 +100,6 @@ fn durations() -> Histogram {
 }
 
 impl Metrics {
-    /// Nothing counted yet.
     pub fn new() -> Self {
         let inner = Inner {
             registry: Mutex::default(),
@@ -143,12 +141,12 @@ impl Metrics {
         Self(Arc::new(inner))
     }
 
-    /// Adds metrics of others to the registry.
+    /// Registers additional metrics.
     pub fn register(&self, add: impl FnOnce(&mut Registry)) {
         add(&mut self.0.registry.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Adds metrics that are read when they are asked for: `write` appends the text of a registry.
+    /// Adds metrics that are collected on scrape. `write` appends their text.
     pub fn hook(&self, write: impl Fn(&mut String) + Send + Sync + 'static) {
         self.0
             .hooks
@@ -157,16 +155,16 @@ impl Metrics {
             .push(Box::new(write));
     }
 
-    /// A request begins; dropping the answer ends it.
+    /// Counts a request as in flight until the guard is dropped.
     #[must_use]
     pub fn begin(&self) -> InFlight {
         self.0.in_flight.inc();
         InFlight(self.0.in_flight.clone())
     }
 
-    /// A request's answer begins after `elapsed`.
-    pub fn answered(&self, info: &RequestInfo, known: Known, code: u16, elapsed: Duration) {
-        let request = labels(info, known);
+    /// Records a request whose response began after `elapsed`.
+    pub fn observe(&self, info: &RequestInfo, labeling: ResourceLabeling, code: u16, elapsed: Duration) {
+        let request = labels(info, labeling);
         if !info.is_long_running() {
             self.0
                 .durations
@@ -177,7 +175,7 @@ impl Metrics {
         self.0.requests.get_or_create(&labels).inc();
     }
 
-    /// A watch (or another long-running request) of a served resource opens; dropping the answer closes it.
+    /// Counts a watch or other long-running request of a served resource until the guard is dropped.
     #[must_use]
     pub fn long_running(&self, group: &str, resource: &str) -> InFlight {
         let labels = ResourceLabels {
@@ -189,7 +187,7 @@ impl Metrics {
         InFlight(gauge)
     }
 
-    /// The counter of events sent to watchers of a served resource: get it once for each watch.
+    /// Returns the watch event counter of a served resource. Call it once per watch.
     pub fn watch_events(&self, group: &str, resource: &str) -> Counter<u64, AtomicU64> {
         let labels = ResourceLabels {
             group: group.to_owned(),
@@ -198,7 +196,7 @@ impl Metrics {
         self.0.watch_events.get_or_create(&labels).clone()
     }
 
-    /// Everything in the text format.
+    /// Returns all metrics in the OpenMetrics text format.
     pub fn to_text(&self) -> String {
         let mut text = to_text(&self.0.registry.lock().unwrap_or_else(PoisonError::into_inner));
         for hook in self.0.hooks.lock().unwrap_or_else(PoisonError::into_inner).iter() {
@@ -208,8 +206,8 @@ impl Metrics {
         text
     }
 
-    /// The answer to `/metrics`: OpenMetrics for a client that asks for it, else Prometheus' text format.
-    pub fn answer(&self, request: &HeaderMap) -> Response<Body> {
+    /// Serves `/metrics` as OpenMetrics if the client accepts it, and otherwise in the Prometheus text format.
+    pub fn respond(&self, request: &HeaderMap) -> Response<Body> {
         let accept = request.get(ACCEPT).and_then(|value| value.to_str().ok());
         let (content_type, text) =
             if accept.is_some_and(|accept| accept.contains("application/openmetrics-text")) {
@@ -227,7 +225,7 @@ impl Metrics {
     }
 }
 
-/// In the older format a counter's family has the `_total` of its samples, and there is no end mark.
+/// In the Prometheus format, counter families have the `_total` suffix and there is no `# EOF`.
 fn to_prometheus_text(open_metrics: &str) -> String {
     let counters: BTreeSet<&str> = open_metrics
         .lines()
@@ -244,14 +242,14 @@ fn to_prometheus_text(open_metrics: &str) -> String {
         .collect()
 }
 
-/// A registry in the OpenMetrics text format, without the end mark.
+/// Encodes a registry in the OpenMetrics text format, without `# EOF`.
 pub fn to_text(registry: &Registry) -> String {
     let mut text = String::new();
     encode_registry(&mut text, registry).expect("a String takes all text");
     text
 }
 
-/// Counts one while it lives.
+/// Decrements a gauge when dropped.
 #[derive(Debug)]
 pub struct InFlight(Gauge<i64, AtomicI64>);
 
@@ -261,10 +259,10 @@ impl Drop for InFlight {
     }
 }
 
-fn labels(info: &RequestInfo, known: Known) -> RequestLabels {
-    let text = |value: &SmolStr| match known {
-        Known::Served => Name(value.clone()),
-        Known::Unknown => Name::default(),
+fn labels(info: &RequestInfo, labeling: ResourceLabeling) -> RequestLabels {
+    let text = |value: &SmolStr| match labeling {
+        ResourceLabeling::Served => LabelValue(value.clone()),
+        ResourceLabeling::Unknown => LabelValue::default(),
     };
     let verb = match info.verb.as_str() {
         "get" => "GET",
@@ -314,7 +312,7 @@ mod tests {
                 "application/openmetrics-text",
             ),
         ] {
-            let response = Metrics::new().answer(&headers);
+            let response = Metrics::new().respond(&headers);
             assert!(
                 response.headers()["content-type"]
                     .to_str()
@@ -328,14 +326,19 @@ mod tests {
     }
 
     #[test]
-    fn counts_under_bounded_names() {
+    fn label_cardinality_is_bounded() {
         let metrics = Metrics::new();
         let info = |path: &str| RequestInfo::parse(&Method::GET, path, &Query::default());
         let second = Duration::from_secs(1);
-        metrics.answered(&info("/api/v1/namespaces/a/pods"), Known::Served, 200, second);
-        metrics.answered(
+        metrics.observe(
+            &info("/api/v1/namespaces/a/pods"),
+            ResourceLabeling::Served,
+            200,
+            second,
+        );
+        metrics.observe(
             &info("/apis/evil/v666/attack-by-name"),
-            Known::Unknown,
+            ResourceLabeling::Unknown,
             404,
             second,
         );

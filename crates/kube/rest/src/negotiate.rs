@@ -1,23 +1,18 @@
-//! Which form an answer takes: the `Accept` header against what can be spoken.
+//! Content negotiation by the `Accept` header.
 
 use std::borrow::Cow;
 
 use machinery::{ApiError, Reason};
 use serde_json::{Value, json};
 
-/// How bytes are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
-    /// JSON.
     Json,
-    /// YAML.
     Yaml,
-    /// Kubernetes' protobuf.
     Protobuf,
 }
 
 impl Encoding {
-    /// The `Content-Type` of a whole answer.
     pub fn content_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -26,7 +21,7 @@ impl Encoding {
         }
     }
 
-    /// The `Content-Type` of a stream of watch events.
+    /// Returns the `Content-Type` of a watch stream.
     pub fn stream_content_type(self) -> &'static str {
         match self {
             Self::Json | Self::Yaml => "application/json",
@@ -35,10 +30,9 @@ impl Encoding {
     }
 }
 
-/// What of an object is wanted.
+/// The representation of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// All of it.
     Object,
     /// `meta.k8s.io/v1 Table`.
     Table,
@@ -46,26 +40,24 @@ pub enum Form {
     Metadata,
 }
 
-/// What an answer is to look like.
+/// The result of content negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Accepted {
-    /// How its bytes are written.
     pub encoding: Encoding,
-    /// What of it is wanted.
     pub form: Form,
-    /// Whether tables and metadata are wanted in `meta.k8s.io/v1beta1`, which is `v1` under another name.
+    /// Whether Tables and metadata use `meta.k8s.io/v1beta1`, an alias of `v1`.
     pub beta: bool,
-    /// Whether metadata are wanted as those of a list.
-    pub of_list: bool,
+    /// Whether the client requested `PartialObjectMetadataList`.
+    pub as_list: bool,
 }
 
 impl Accepted {
-    /// Whether what is wanted can be had of a list, or of one object.
+    /// Checks that the requested form suits a list or a single object.
     ///
     /// # Errors
-    /// 406 for a list's metadata of one object, and for one object's of a list.
-    pub fn fits(self, is_list: bool) -> Result<(), ApiError> {
-        if self.form != Form::Metadata || self.of_list == is_list {
+    /// 406 for list metadata of a single object, and vice versa.
+    pub fn check_shape(self, is_list: bool) -> Result<(), ApiError> {
+        if self.form != Form::Metadata || self.as_list == is_list {
             return Ok(());
         }
         let text = if is_list {
@@ -76,23 +68,23 @@ impl Accepted {
         Err(ApiError::new(Reason::NotAcceptable, text.to_owned()))
     }
 
-    /// What is about to be written, in the version that is wanted of tables and metadata.
+    /// Converts Tables and metadata to the requested version.
     pub fn in_version(self, value: &Value) -> Cow<'_, Value> {
         if !self.beta {
             return Cow::Borrowed(value);
         }
         let mut value = value.clone();
-        rename(&mut value);
+        to_v1beta1(&mut value);
         for row in value["rows"].as_array_mut().into_iter().flatten() {
-            row.get_mut("object").map(rename);
+            row.get_mut("object").map(to_v1beta1);
         }
         let items = value.get_mut("items").and_then(Value::as_array_mut);
-        items.into_iter().flatten().for_each(rename);
+        items.into_iter().flatten().for_each(to_v1beta1);
         Cow::Owned(value)
     }
 }
 
-fn rename(value: &mut Value) {
+fn to_v1beta1(value: &mut Value) {
     if value["apiVersion"] == "meta.k8s.io/v1" {
         value["apiVersion"] = json!("meta.k8s.io/v1beta1");
     }
@@ -104,24 +96,23 @@ impl Default for Accepted {
             encoding: Encoding::Json,
             form: Form::Object,
             beta: false,
-            of_list: false,
+            as_list: false,
         }
     }
 }
 
-/// What can be spoken at one place.
+/// What an endpoint supports besides JSON and YAML objects.
 #[derive(Debug, Clone, Copy)]
 pub struct Offer {
-    /// Kubernetes' protobuf.
     pub protobuf: bool,
-    /// Tables and metadata alone.
+    /// Tables and `PartialObjectMetadata`.
     pub forms: bool,
 }
 
-/// Chooses by an `Accept` header; an empty one takes JSON.
+/// Picks the best offer for an `Accept` header. An empty header means JSON.
 ///
 /// # Errors
-/// 406 if nothing that is offered is accepted.
+/// 406 if no offer is acceptable.
 pub fn negotiate(accept: &str, offer: Offer) -> Result<Accepted, ApiError> {
     if accept.trim().is_empty() {
         return Ok(Accepted::default());
@@ -132,29 +123,29 @@ pub fn negotiate(accept: &str, offer: Offer) -> Result<Accepted, ApiError> {
         .ok_or_else(|| not_acceptable(offer))
 }
 
-/// Chooses one of some media types, whose first is for those who want none in particular.
+/// Picks one of the `offered` media types. The first is the default.
 ///
 /// # Errors
-/// 406 if none of them is accepted.
+/// 406 if none is acceptable.
 pub fn media_type(accept: &str, offered: &[&'static str]) -> Result<&'static str, ApiError> {
     let first = offered.first().copied();
     if accept.trim().is_empty() {
-        return first.ok_or_else(|| only(offered));
+        return first.ok_or_else(|| only_accepted(offered));
     }
     let find = |clause: &str| match clause.split(';').next().unwrap_or_default().trim() {
         "*/*" | "application/*" => first,
         media => offered
             .iter()
-            .find(|one| one.eq_ignore_ascii_case(media))
+            .find(|offer| offer.eq_ignore_ascii_case(media))
             .copied(),
     };
     clauses(accept)
         .into_iter()
         .find_map(find)
-        .ok_or_else(|| only(offered))
+        .ok_or_else(|| only_accepted(offered))
 }
 
-/// What a client takes, best first.
+/// Returns the accepted media ranges, best first.
 fn clauses(accept: &str) -> Vec<&str> {
     let mut clauses: Vec<(f32, &str)> = accept
         .split(',')
@@ -188,9 +179,9 @@ fn accept_clause(clause: &str, offer: Offer) -> Option<Accepted> {
         "application/vnd.kubernetes.protobuf" if offer.protobuf => Encoding::Protobuf,
         _ => return None,
     };
-    let parameter = |wanted: &str| {
+    let parameter = |name: &str| {
         parameters(clause)
-            .find(|(key, _)| *key == wanted)
+            .find(|(key, _)| *key == name)
             .map(|(_, value)| value)
     };
     let form = match parameter("as") {
@@ -212,7 +203,7 @@ fn accept_clause(clause: &str, offer: Offer) -> Option<Accepted> {
         encoding,
         form,
         beta,
-        of_list: parameter("as") == Some("PartialObjectMetadataList"),
+        as_list: parameter("as") == Some("PartialObjectMetadataList"),
     })
 }
 
@@ -221,10 +212,10 @@ fn not_acceptable(offer: Offer) -> ApiError {
     if offer.protobuf {
         accepted.push("application/vnd.kubernetes.protobuf");
     }
-    only(&accepted)
+    only_accepted(&accepted)
 }
 
-fn only(accepted: &[&str]) -> ApiError {
+fn only_accepted(accepted: &[&str]) -> ApiError {
     ApiError::new(
         Reason::NotAcceptable,
         format!(
@@ -234,7 +225,6 @@ fn only(accepted: &[&str]) -> ApiError {
     )
 }
 
-/// Whether an `Accept-Encoding` header takes gzip.
 pub(crate) fn accepts_gzip(header: &str) -> bool {
     header.split(',').any(|clause| {
         let name = clause.split(';').next().unwrap_or_default().trim();
@@ -247,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chooses_what_clients_ask_for() {
+    fn follows_the_accept_header() {
         let all = Offer {
             protobuf: true,
             forms: true,

@@ -1,4 +1,4 @@
-//! `/openapi/v3` of computed groups.
+//! `/openapi/v3` for [`GroupHandler`]s.
 
 use std::sync::Arc;
 
@@ -8,41 +8,44 @@ use machinery::openapi::{CustomKind, path_of, v3_index};
 use serde_json::Value;
 
 use crate::body::Body;
-use crate::document::{GIT_VERSION, etag, is_known, unless_known};
+use crate::document::{GIT_VERSION, conditional, etag, is_cached};
 use crate::group::GroupHandler;
 use crate::resource::Descriptor;
 
-/// The tag of the document of a group that is computed.
-fn shown_tag(handler: &dyn GroupHandler) -> String {
-    let program = env!("CARGO_PKG_VERSION");
-    etag(&format!("{GIT_VERSION} {program} {}", handler.openapi_state()))
+fn group_etag(handler: &dyn GroupHandler) -> String {
+    let crate_version = env!("CARGO_PKG_VERSION");
+    etag(&format!(
+        "{GIT_VERSION} {crate_version} {}",
+        handler.openapi_state()
+    ))
 }
 
-/// The document of a group that is computed.
-pub async fn shown(handler: &dyn GroupHandler, headers: &HeaderMap) -> Response<Body> {
-    let tag = shown_tag(handler);
-    let document = if is_known(headers, &tag) {
+pub async fn group_document(handler: &dyn GroupHandler, headers: &HeaderMap) -> Response<Body> {
+    let tag = group_etag(handler);
+    let document = if is_cached(headers, &tag) {
         String::new()
     } else {
         handler.openapi().await.to_string()
     };
-    unless_known(headers, "application/json", &tag, || Bytes::from(document))
+    conditional(headers, "application/json", &tag, || Bytes::from(document))
 }
 
-/// The index of groups that are computed.
-pub fn shown_index(groups: &[Arc<dyn GroupHandler>]) -> Value {
-    let documents: Vec<(String, String)> = groups.iter().map(|handler| place(handler.as_ref())).collect();
-    listed(&documents)
+pub fn group_index(groups: &[Arc<dyn GroupHandler>]) -> Value {
+    let documents: Vec<(String, String)> = groups
+        .iter()
+        .map(|handler| index_entry(handler.as_ref()))
+        .collect();
+    document_index(&documents)
 }
 
-/// The path and the hash of a computed group's document.
-pub fn place(handler: &dyn GroupHandler) -> (String, String) {
-    let hash = shown_tag(handler).trim_matches('"').to_owned();
+/// Returns the path and hash of a group's document.
+pub fn index_entry(handler: &dyn GroupHandler) -> (String, String) {
+    let hash = group_etag(handler).trim_matches('"').to_owned();
     (path_of(handler.group(), handler.version()), hash)
 }
 
-/// The index of documents, each given as path and hash.
-pub fn listed(documents: &[(String, String)]) -> Value {
+/// Returns the index of `(path, hash)` pairs.
+pub fn document_index(documents: &[(String, String)]) -> Value {
     v3_index(
         documents
             .iter()
@@ -50,18 +53,18 @@ pub fn listed(documents: &[(String, String)]) -> Value {
     )
 }
 
-/// What OpenAPI documents say about a custom resource; `None` for a built-in one.
-pub fn custom_kind(served: &Descriptor) -> Option<CustomKind<'_>> {
-    let custom = served.custom.as_ref()?;
+/// Returns the OpenAPI description of a custom resource, or `None` for a built-in one.
+pub fn custom_kind(descriptor: &Descriptor) -> Option<CustomKind<'_>> {
+    let custom = descriptor.custom.as_ref()?;
     Some(CustomKind {
-        group: &served.group,
-        version: &served.version,
-        plural: &served.plural,
-        kind: &served.kind,
-        list_kind: &served.list_kind,
-        namespaced: served.namespaced,
+        group: &descriptor.group,
+        version: &descriptor.version,
+        plural: &descriptor.plural,
+        kind: &descriptor.kind,
+        list_kind: &descriptor.list_kind,
+        namespaced: descriptor.namespaced,
         schema: custom.openapi.as_deref(),
-        status: served.has_status,
-        scale: served.scale.is_some(),
+        status: descriptor.has_status,
+        scale: descriptor.scale.is_some(),
     })
 }

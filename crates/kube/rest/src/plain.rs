@@ -1,4 +1,4 @@
-//! A plain HTTP/1.1 server, for probes, metrics and what listens on loopback.
+//! A plain HTTP/1.1 server for probes, metrics and loopback listeners.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use tokio::task::JoinSet;
 
 use crate::Body;
 
-/// Open connections. One more closes them all, so idle ones cannot starve the probes.
-const CONNECTIONS: usize = 512;
+/// One more closes them all, so idle connections cannot starve the probes.
+const MAX_CONNECTIONS: usize = 512;
 
-/// Answers a request whose body has been read.
+/// Handles a request whose body has been read.
 pub type Handler = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// Serves requests whose bodies have at most `body_limit` bytes. Never returns.
@@ -34,9 +34,9 @@ pub async fn serve<B: Into<Body>>(
     serve_async(listener, body_limit, handler).await;
 }
 
-/// [`serve`], for a handler that waits.
+/// Like [`serve`], with an async handler.
 pub async fn serve_async(listener: TcpListener, body_limit: usize, handle: Handler) {
-    let answer = move |request: Request<Incoming>| {
+    let service = move |request: Request<Incoming>| {
         let handle = handle.clone();
         async move {
             let (parts, body) = request.into_parts();
@@ -56,17 +56,16 @@ pub async fn serve_async(listener: TcpListener, body_limit: usize, handle: Handl
             continue;
         };
         while connections.try_join_next().is_some() {}
-        if connections.len() >= CONNECTIONS {
+        if connections.len() >= MAX_CONNECTIONS {
             connections.shutdown().await;
         }
         let mut builder = http1::Builder::new();
         // With a timer, an idle connection is closed after 30 s.
         builder.timer(TokioTimer::new());
-        connections.spawn(builder.serve_connection(TokioIo::new(stream), service_fn(answer.clone())));
+        connections.spawn(builder.serve_connection(TokioIo::new(stream), service_fn(service.clone())));
     }
 }
 
-/// A whole response.
 pub fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;

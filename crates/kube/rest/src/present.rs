@@ -1,4 +1,4 @@
-//! Objects, lists and watch events in the form that a client accepts: whole, as metadata, or as a Table.
+//! Encodes objects, lists and watch events in the negotiated form: complete, metadata only, or as a Table.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ use crate::{respond, validation};
 /// Computes a cell from an object.
 pub type Cell = fn(&Value) -> Value;
 
-/// Writes the objects of one resource for one request.
+/// Presents the objects of one resource for one request.
 #[derive(Debug)]
 pub struct Presenter {
     resource: Arc<Descriptor>,
@@ -26,15 +26,13 @@ pub struct Presenter {
     include: IncludeObject,
     env: Env,
     first_column: Option<(&'static str, Cell)>,
-    /// Only the first Table of a watch names its columns.
+    /// Only the first Table of a watch has column definitions.
     sent_columns: AtomicBool,
 }
 
 impl Presenter {
-    /// For a request with this query.
-    ///
     /// # Errors
-    /// 400 if a Table is wanted with an unknown `includeObject`.
+    /// 400 if a Table is requested with an unknown `includeObject`.
     pub fn new(
         resource: Arc<Descriptor>,
         subject: Subject,
@@ -57,7 +55,7 @@ impl Presenter {
         })
     }
 
-    /// With a column of text before those of the kind.
+    /// Adds a string column before the kind's columns.
     pub fn with_first_column(self, name: &'static str, cell: Cell) -> Self {
         Self {
             first_column: Some((name, cell)),
@@ -65,28 +63,26 @@ impl Presenter {
         }
     }
 
-    /// One object.
     pub fn object(&self, object: Value) -> Value {
         match self.accepted.form {
             Form::Object => object,
             Form::Metadata => partial(&object),
             Form::Table => {
-                let metadata = version_of(&object);
+                let metadata = list_metadata(&object);
                 self.table(vec![object], metadata)
             }
         }
     }
 
-    /// A `Scale`.
     pub fn scale(&self, scale: Value) -> Value {
         if self.accepted.form != Form::Table {
             return self.object(scale);
         }
-        let metadata = version_of(&scale);
+        let metadata = list_metadata(&scale);
         table::scale(scale, metadata, self.include, self.env.now())
     }
 
-    /// A list, with its `ListMeta`.
+    /// `metadata` is the `ListMeta`.
     pub fn list(&self, items: Vec<Value>, metadata: Value) -> Value {
         let (api_version, kind, items) = match self.accepted.form {
             Form::Table => return self.table(items, metadata),
@@ -104,10 +100,10 @@ impl Presenter {
 
     fn table(&self, items: Vec<Value>, metadata: Value) -> Value {
         let Some((name, cell)) = self.first_column else {
-            return self.table_of_kind(items, metadata);
+            return self.kind_table(items, metadata);
         };
         let cells: Vec<Value> = items.iter().map(cell).collect();
-        let mut table = self.table_of_kind(items, metadata);
+        let mut table = self.kind_table(items, metadata);
         let prepend = |list: &mut Value, value| list.as_array_mut().map(|list| list.insert(0, value));
         let column = json!({"name": name, "type": "string", "format": "", "description": "", "priority": 0});
         prepend(&mut table["columnDefinitions"], column);
@@ -117,12 +113,12 @@ impl Presenter {
         table
     }
 
-    fn table_of_kind(&self, items: Vec<Value>, metadata: Value) -> Value {
+    fn kind_table(&self, items: Vec<Value>, metadata: Value) -> Value {
         let (resource, include, now) = (&*self.resource, self.include, self.env.now());
         let with_columns = !self.sent_columns.swap(true, Ordering::Relaxed);
         match self.subject {
             Subject::Objects => table::table(resource, items, metadata, include, now, with_columns),
-            // The cells show defaults, as a cluster's would; the objects in the rows are as written.
+            // Cells show defaults, as in a cluster; the row objects stay as written.
             Subject::Templates => {
                 let defaulted = items.iter().map(|item| validation::defaulted(resource, item));
                 let mut table = table::templates(resource, defaulted, metadata, include, now, with_columns);
@@ -138,12 +134,12 @@ impl Presenter {
         }
     }
 
-    /// The frame of a watch event: `ADDED`, `MODIFIED` or `DELETED`.
+    /// Encodes an `ADDED`, `MODIFIED` or `DELETED` event.
     pub fn event(&self, event_type: &str, object: Value) -> Bytes {
         self.frame(event_type, &self.object(object))
     }
 
-    /// The frame of a bookmark. `initial_end` marks the end of the initial events of a streaming list.
+    /// Encodes a bookmark. `initial_end` marks the end of a streaming list's initial events.
     pub fn bookmark(&self, resource_version: &str, initial_end: bool) -> Bytes {
         let mut metadata = json!({"resourceVersion": resource_version, "creationTimestamp": null});
         if initial_end {
@@ -159,8 +155,8 @@ impl Presenter {
         self.frame("BOOKMARK", &bookmark)
     }
 
-    /// The last frame of a watch that cannot go on.
-    pub fn failure(&self, error: &ApiError) -> Bytes {
+    /// Encodes the `ERROR` event that ends a watch.
+    pub fn error_event(&self, error: &ApiError) -> Bytes {
         self.frame("ERROR", &error.to_value())
     }
 
@@ -177,16 +173,16 @@ impl Presenter {
     }
 }
 
-fn version_of(object: &Value) -> Value {
+fn list_metadata(object: &Value) -> Value {
     json!({"resourceVersion": object["metadata"]["resourceVersion"]})
 }
 
-/// An object's metadata as `PartialObjectMetadata`.
+/// Returns an object's `PartialObjectMetadata`.
 pub fn partial(object: &Value) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object["metadata"]})
 }
 
-/// The frame of a watch event about an object that is JSON already.
+/// Encodes a watch event for an object that is already serialized.
 pub fn json_frame(event_type: &str, json: &[u8]) -> Bytes {
     [
         b"{\"type\":\"",

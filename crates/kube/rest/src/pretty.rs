@@ -1,4 +1,4 @@
-//! Indented JSON for people, made of a finished answer as fast as its client reads.
+//! Indents JSON responses for humans, as fast as the client reads them.
 
 use std::task::{Poll, ready};
 
@@ -12,19 +12,19 @@ use crate::body::Body;
 use crate::query::Query;
 use crate::request_info::RequestInfo;
 
-/// About so much is made at once, however deep the values lie.
-const PIECE: usize = 32 * 1_024;
+/// The approximate size of an output chunk, however deep the nesting.
+const CHUNK_BYTES: usize = 32 * 1_024;
 
-/// Whether a request's answer is to be indented; never one that goes on, or that another server makes. Who asks for it
-/// in so many words gets no compression, which would come first.
+/// Returns whether to indent the response; long-running and proxied ones never are. An explicit `pretty` disables
+/// compression, which would run first.
 pub fn prepare(request: &mut Request<Body>, is_proxied: impl FnOnce(&RequestInfo) -> bool) -> bool {
-    let is_person = request.headers().get(USER_AGENT).is_some_and(|agent| {
+    let is_interactive = request.headers().get(USER_AGENT).is_some_and(|agent| {
         ["curl", "Wget", "Mozilla/5.0"]
             .iter()
             .any(|name| agent.as_bytes().starts_with(name.as_bytes()))
     });
     let query = request.uri().query().unwrap_or_default();
-    if !is_person && !query.contains("pretty") {
+    if !is_interactive && !query.contains("pretty") {
         return false;
     }
     let query = Query::parse(query);
@@ -33,7 +33,7 @@ pub fn prepare(request: &mut Request<Body>, is_proxied: impl FnOnce(&RequestInfo
         return false;
     }
     match query.get("pretty").unwrap_or_default() {
-        "" => is_person,
+        "" => is_interactive,
         "1" | "t" | "T" | "true" | "True" | "TRUE" => {
             request.headers_mut().remove(ACCEPT_ENCODING);
             true
@@ -42,7 +42,7 @@ pub fn prepare(request: &mut Request<Body>, is_proxied: impl FnOnce(&RequestInfo
     }
 }
 
-/// Indents an answer if it is plain JSON.
+/// Indents a response if it is uncompressed JSON.
 pub fn indent(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     let is_json = headers
@@ -63,7 +63,7 @@ pub fn indent(mut response: Response<Body>) -> Response<Body> {
                 }
             }
             let mut piece = Vec::new();
-            while piece.len() < PIECE && !chunk.is_empty() {
+            while piece.len() < CHUNK_BYTES && !chunk.is_empty() {
                 indenter.put(chunk.get_u8(), &mut piece);
             }
             Poll::Ready(Some(Ok(Bytes::from(piece))))
@@ -71,13 +71,13 @@ pub fn indent(mut response: Response<Body>) -> Response<Body> {
     })
 }
 
-/// What the last byte was.
+/// The class of the previous byte.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Last {
     #[default]
     Other,
     Opening,
-    InText,
+    InString,
     Backslash,
 }
 
@@ -89,11 +89,11 @@ struct Indenter {
 
 impl Indenter {
     fn put(&mut self, byte: u8, out: &mut Vec<u8>) {
-        if matches!(self.last, Last::InText | Last::Backslash) {
+        if matches!(self.last, Last::InString | Last::Backslash) {
             self.last = match byte {
-                b'\\' if self.last == Last::InText => Last::Backslash,
-                b'"' if self.last == Last::InText => Last::Other,
-                _ => Last::InText,
+                b'\\' if self.last == Last::InString => Last::Backslash,
+                b'"' if self.last == Last::InString => Last::Other,
+                _ => Last::InString,
             };
             return out.push(byte);
         }
@@ -113,7 +113,7 @@ impl Indenter {
                 self.depth += 1;
                 self.last = Last::Opening;
             }
-            b'"' => self.last = Last::InText,
+            b'"' => self.last = Last::InString,
             b',' => self.new_line(out),
             b':' => out.push(b' '),
             _ => {}
@@ -144,8 +144,8 @@ mod tests {
                 .map(|byte| Ok(Bytes::from(vec![byte])));
             let mut response = respond::json(StatusCode::OK, &value);
             *response.body_mut() = Body::from_stream(futures::stream::iter(bytes));
-            let got = indent(response).into_body().read(PIECE).await.unwrap();
-            assert_eq!(got, format!("{value:#}"));
+            let actual = indent(response).into_body().read(CHUNK_BYTES).await.unwrap();
+            assert_eq!(actual, format!("{value:#}"));
         }
     }
 
@@ -154,7 +154,7 @@ mod tests {
         let value = (0..100).fold(json!(vec![0; 5_000]), |inner, _| json!([inner]));
         let mut body = indent(respond::json(StatusCode::OK, &value)).into_body();
         while let Some(frame) = body.frame().await {
-            assert!(frame.unwrap().into_data().unwrap().len() < 2 * PIECE);
+            assert!(frame.unwrap().into_data().unwrap().len() < 2 * CHUNK_BYTES);
         }
     }
 }

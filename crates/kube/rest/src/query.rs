@@ -5,12 +5,12 @@ use std::num::{IntErrorKind, ParseIntError};
 use machinery::ApiError;
 use serde_json::Value;
 
-/// The parameters of a query string, in order, decoded.
+/// The decoded parameters of a query string, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Parses `a=b&c=d`; what cannot be decoded is kept as it is.
+    /// Parses `a=b&c=d`. Invalid escapes are kept.
     pub fn parse(text: &str) -> Self {
         Self(
             text.split('&')
@@ -23,12 +23,11 @@ impl Query {
         )
     }
 
-    /// All parameters.
     pub fn pairs(&self) -> &[(String, String)] {
         &self.0
     }
 
-    /// The first value of a parameter.
+    /// Returns the first value of a parameter.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.0
             .iter()
@@ -36,7 +35,7 @@ impl Query {
             .map(|(_, value)| value.as_str())
     }
 
-    /// Every value of a parameter.
+    /// Returns all values of a parameter.
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0
             .iter()
@@ -44,21 +43,20 @@ impl Query {
             .map(|(_, value)| value.as_str())
     }
 
-    /// A boolean parameter, as Go's API machinery reads it: anything but `0` and `false` is on.
+    /// Parses a boolean as apimachinery does: anything but `0` and `false` is true.
     pub fn flag(&self, key: &str) -> Option<bool> {
         self.get(key)
             .map(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
 
-    /// Whether a boolean parameter is on.
     pub fn is_on(&self, key: &str) -> bool {
         self.flag(key) == Some(true)
     }
 
-    /// A whole number.
+    /// Parses an integer parameter.
     ///
     /// # Errors
-    /// 400, in the words of Go's `strconv`, for a value that is none, as an empty one.
+    /// 400 with Go's `strconv` message if the value is empty or not an integer.
     pub fn number(&self, key: &str) -> Result<Option<i64>, ApiError> {
         let number = |text: &str| {
             text.parse().map_err(|error: ParseIntError| {
@@ -79,7 +77,7 @@ impl Query {
     }
 }
 
-/// Decodes `%XX` (and `+` as a space where `form` says so). Bad escapes stay; invalid UTF-8 is replaced.
+/// Decodes `%XX`, and `+` as a space if `form` is set. Invalid escapes are kept and invalid UTF-8 is replaced.
 pub fn decode(text: &str, form: bool) -> String {
     if !text.bytes().any(|byte| byte == b'%' || (form && byte == b'+')) {
         return text.to_owned();
@@ -111,8 +109,7 @@ pub fn decode(text: &str, form: bool) -> String {
     String::from_utf8_lossy(&decoded).into_owned()
 }
 
-/// The key that the end of a header's name stands for: in lower case, decoded; if one of its escapes is none, all of
-/// them stay.
+/// Returns the user-extra key for a header name's suffix: lower-cased, and percent-decoded if all escapes are valid.
 pub fn extra_key(suffix: &str) -> String {
     let lower = suffix.to_ascii_lowercase();
     let is_escape = |rest: &str| {

@@ -1,4 +1,4 @@
-//! Reading the body of a write within the limits that Kubernetes has.
+//! Reads request bodies within kube-apiserver's limits.
 
 use std::sync::LazyLock;
 
@@ -7,9 +7,9 @@ use futures::future::BoxFuture;
 use machinery::{ApiError, Reason};
 
 use crate::body::{Body, ReadError};
-use crate::bulk::Room;
+use crate::bulk::FairBudget;
 
-/// Is shown each body that is read, with the name of its sender.
+/// Receives the user name and the bytes of each body that is read.
 pub type Observer = for<'a> fn(&'a str, &'a [u8]) -> BoxFuture<'a, ()>;
 
 tokio::task_local! {
@@ -17,21 +17,19 @@ tokio::task_local! {
     pub static OBSERVER: Observer;
 }
 
-/// Larger bodies are refused.
 pub const BODY_LIMIT: usize = 3 * 1_024 * 1_024;
 
-/// Room for large bodies. The memory is the process's, and so is this.
-static ROOM: LazyLock<Room> = LazyLock::new(Room::default);
+/// The process-wide memory budget for large bodies.
+static BUDGET: LazyLock<FairBudget> = LazyLock::new(FairBudget::default);
 
-/// Slower bodies are refused.
 const BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// Reads the whole body that a user (by name) sends, in a time in which any honest client sends one.
+/// Reads a complete body and charges its memory to `user`.
 ///
 /// # Errors
-/// 413 for one of more than 3 MiB, 504 for one that takes longer than a minute, 400 for one that breaks off.
+/// 413 above 3 MiB, 504 after a minute, 400 if it is truncated.
 pub async fn read_body(body: Body, user: &str) -> Result<Bytes, ApiError> {
-    let read = tokio::time::timeout(BODY_TIMEOUT, body.read_within(BODY_LIMIT, &ROOM, user)).await;
+    let read = tokio::time::timeout(BODY_TIMEOUT, body.read_within(BODY_LIMIT, &BUDGET, user)).await;
     let read = read.map_err(|_| {
         ApiError::new(
             Reason::Timeout,
@@ -46,7 +44,7 @@ pub async fn read_body(body: Body, user: &str) -> Result<Bytes, ApiError> {
             Reason::RequestEntityTooLarge,
             format!("Request entity too large: limit is {limit}"),
         ),
-        ReadError::Broken(error) => ApiError::bad_request(format!("the body ended early: {error}")),
+        ReadError::Transport(error) => ApiError::bad_request(format!("the body ended early: {error}")),
     })?;
     if let Ok(observer) = OBSERVER.try_with(|observer| *observer) {
         observer(user, &body).await;

@@ -1,4 +1,4 @@
-//! What every proxy here does: which headers pass, and carrying a connection that was upgraded.
+//! Header filtering and upgrade forwarding, shared by all proxies.
 
 use http::header::{
     CONNECTION, CONTENT_LENGTH, EXPECT, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER,
@@ -8,8 +8,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
-/// Whether a header is about the connection it came on (RFC 9110, 7.6.1), or frames the message.
-pub fn belongs_to_connection(name: &HeaderName) -> bool {
+/// Returns whether a header is hop-by-hop (RFC 9110, 7.6.1) or frames the message.
+pub fn is_hop_by_hop(name: &HeaderName) -> bool {
     [
         CONNECTION,
         PROXY_AUTHENTICATE,
@@ -29,18 +29,17 @@ pub fn belongs_to_connection(name: &HeaderName) -> bool {
         )
 }
 
-/// Takes out the caller's credentials, what is about its connection, and what begins with one of `private`. An upgrade
-/// stays.
-pub fn for_backend(headers: &mut HeaderMap, private: &[&str]) {
-    let upgrade = upgrade(headers);
+/// Removes credentials, hop-by-hop headers and headers with a `private` prefix. Keeps an upgrade.
+pub fn filter_request(headers: &mut HeaderMap, private: &[&str]) {
+    let upgrade = requested_upgrade(headers);
     let length = headers.get(CONTENT_LENGTH).cloned();
     let named = named_by_connection(headers);
-    let gone: Vec<HeaderName> = headers
+    let removed: Vec<HeaderName> = headers
         .keys()
-        .filter(|name| belongs_to_connection(name) || is_credential(name, private) || named.contains(name))
+        .filter(|name| is_hop_by_hop(name) || is_credential(name, private) || named.contains(name))
         .cloned()
         .collect();
-    for name in gone {
+    for name in removed {
         headers.remove(name);
     }
     if let Some(protocol) = upgrade {
@@ -52,19 +51,19 @@ pub fn for_backend(headers: &mut HeaderMap, private: &[&str]) {
     }
 }
 
-/// Takes out of an answer what is about the backend's connection. A switch of protocols stays.
-pub fn for_caller<B>(response: &mut Response<B>) {
+/// Removes hop-by-hop headers from a response. Keeps a protocol switch.
+pub fn filter_response<B>(response: &mut Response<B>) {
     let switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
     let length = headers.get(CONTENT_LENGTH).cloned();
     let upgrade = headers.get(UPGRADE).cloned().filter(|_| switching);
     let named = named_by_connection(headers);
-    let gone: Vec<HeaderName> = headers
+    let removed: Vec<HeaderName> = headers
         .keys()
-        .filter(|name| belongs_to_connection(name) || named.contains(name))
+        .filter(|name| is_hop_by_hop(name) || named.contains(name))
         .cloned()
         .collect();
-    for name in gone {
+    for name in removed {
         headers.remove(name);
     }
     if let Some(protocol) = upgrade {
@@ -76,16 +75,15 @@ pub fn for_caller<B>(response: &mut Response<B>) {
     }
 }
 
-/// The protocol that a request asks to switch to.
-pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+pub fn requested_upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     named_by_connection(headers)
         .contains(&UPGRADE)
         .then(|| headers.get(UPGRADE).cloned())
         .flatten()
 }
 
-/// Carries an upgraded connection's bytes until either end closes.
-pub async fn carry(caller: OnUpgrade, backend: OnUpgrade) {
+/// Copies bytes between two upgraded connections until they close.
+pub async fn splice(caller: OnUpgrade, backend: OnUpgrade) {
     let (caller, backend) = match futures::future::try_join(caller, backend).await {
         Ok(both) => both,
         Err(error) => return tracing::debug!(%error, "proxied upgrade failed"),
@@ -139,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_the_parents_credential_goes_along() {
+    fn strips_the_hub_credentials() {
         let mut sent = headers(&[
             ("authorization", "Bearer parent"),
             ("impersonate-user", "clusternet"),
@@ -154,32 +152,32 @@ mod tests {
             ("content-length", "5"),
             ("accept", "application/json"),
         ]);
-        for_backend(&mut sent, &["clusternet-"]);
+        filter_request(&mut sent, &["clusternet-"]);
         assert_eq!(names(&sent), ["accept=application/json", "content-length=5"]);
     }
 
     #[test]
-    fn an_upgrade_stays() {
+    fn keeps_upgrade_headers() {
         let mut sent = headers(&[
             ("connection", "Upgrade"),
             ("upgrade", "SPDY/3.1"),
             ("x-stream-protocol-version", "v4.channel.k8s.io"),
         ]);
-        for_backend(&mut sent, &["clusternet-"]);
+        filter_request(&mut sent, &["clusternet-"]);
         let expected = [
             "connection=Upgrade",
             "upgrade=SPDY/3.1",
             "x-stream-protocol-version=v4.channel.k8s.io",
         ];
         assert_eq!(names(&sent), expected);
-        let mut answer = Response::builder().status(101).body(()).unwrap();
-        *answer.headers_mut() = sent;
-        for_caller(&mut answer);
-        assert_eq!(names(answer.headers()), expected);
-        *answer.status_mut() = StatusCode::OK;
-        for_caller(&mut answer);
+        let mut response = Response::builder().status(101).body(()).unwrap();
+        *response.headers_mut() = sent;
+        filter_response(&mut response);
+        assert_eq!(names(response.headers()), expected);
+        *response.status_mut() = StatusCode::OK;
+        filter_response(&mut response);
         assert_eq!(
-            names(answer.headers()),
+            names(response.headers()),
             ["x-stream-protocol-version=v4.channel.k8s.io"]
         );
     }

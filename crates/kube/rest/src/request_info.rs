@@ -1,4 +1,4 @@
-//! What a request asks for, read from its method and path alone.
+//! Parses a request's method and path into its verb and resource.
 
 use http::Method;
 use machinery::names::path_segment_problems;
@@ -7,44 +7,40 @@ use smol_str::SmolStr;
 
 use crate::query::{Query, decode};
 
-/// The field by which objects are selected for one node.
 pub const NODE_FIELD: &str = "spec.nodeName";
 
-/// A request's meaning, as authorization and routing see it.
+/// A request as authorization and routing see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestInfo {
-    /// Whether it is about objects: `/api/VERSION/…` or `/apis/GROUP/VERSION/…`.
+    /// Whether the path is below `/api/VERSION/` or `/apis/GROUP/VERSION/`.
     pub is_resource_request: bool,
     /// The path as sent.
     pub path: String,
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`; the lower-case method for
-    /// paths that are no resources.
+    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` or `deletecollection`; the lower-case method for
+    /// non-resource requests.
     pub verb: SmolStr,
-    /// The API group, empty for core.
+    /// Empty for the core group.
     pub group: SmolStr,
-    /// The API version.
     pub version: SmolStr,
-    /// The namespace, empty for none (and for all).
+    /// Empty for cluster scope and for all namespaces.
     pub namespace: SmolStr,
     /// The plural resource name.
     pub resource: SmolStr,
-    /// The subresource, empty for none.
     pub subresource: SmolStr,
-    /// The object's name, empty for collections.
+    /// Empty for collections.
     pub name: SmolStr,
-    /// The only name that a list's or watch's field selector lets through, empty for any: rights to one object are
-    /// rights to list and watch it so.
-    pub selected: SmolStr,
-    /// The only node whose objects the field selector of a collection lets through, empty for any.
+    /// The name that a list's or watch's field selector requires, or empty. RBAC permission for one object allows
+    /// listing and watching it this way.
+    pub selected_name: SmolStr,
+    /// The node that a collection's field selector requires, or empty.
     pub selected_node: SmolStr,
-    /// What follows the subresource, for proxies: decoded path segments joined by `/`, without a leading one.
+    /// The decoded path after the subresource, without a leading `/`. Used by proxies.
     pub rest: String,
-    /// Whether its group handler keeps it open. Set by the server, which knows the handlers.
+    /// Whether the group handler treats it as long-running. Set by the server.
     pub stays_open: bool,
 }
 
 impl RequestInfo {
-    /// Reads a request's method, path and query.
     pub fn parse(method: &Method, path: &str, query: &Query) -> Self {
         let mut info = Self {
             path: path.to_owned(),
@@ -78,8 +74,8 @@ impl RequestInfo {
             Method::DELETE => "delete",
             _ => "",
         });
-        let old_watch = parts.len() > 1 && parts[0] == "watch";
-        if old_watch {
+        let legacy_watch = parts.len() > 1 && parts[0] == "watch";
+        if legacy_watch {
             parts = &parts[1..];
         }
         if parts[0] == "namespaces" && parts.len() > 1 {
@@ -103,16 +99,16 @@ impl RequestInfo {
         {
             let is_name =
                 |name: &&str| info.verb != "deletecollection" && path_segment_problems(name).is_empty();
-            info.selected = selector.exact_name().filter(is_name).unwrap_or_default().into();
+            info.selected_name = selector.exact_name().filter(is_name).unwrap_or_default().into();
             info.selected_node = selector.exact(NODE_FIELD).unwrap_or_default().into();
         }
-        if old_watch && matches!(info.verb.as_str(), "get" | "list") {
+        if legacy_watch && matches!(info.verb.as_str(), "get" | "list") {
             info.verb = SmolStr::new_static("watch");
         }
         info
     }
 
-    /// Whether it is meant to stay open: a watch, or a connection to something else.
+    /// Returns whether the request is a watch, a stream or a proxy connection.
     pub fn is_long_running(&self) -> bool {
         (self.is_resource_request && self.verb == "watch")
             || self.stays_open
@@ -122,7 +118,7 @@ impl RequestInfo {
             )
     }
 
-    /// The resource with its subresource, as RBAC rules write it: `pods/log`.
+    /// Returns the resource as RBAC rules write it, such as `pods/log`.
     pub fn qualified_resource(&self) -> String {
         if self.subresource.is_empty() {
             self.resource.to_string()
@@ -136,14 +132,14 @@ impl RequestInfo {
 mod tests {
     use super::*;
 
-    fn check(method: &str, uri: &str, want: &str) {
+    fn check(method: &str, uri: &str, expected: &str) {
         let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
         let info = RequestInfo::parse(
             &Method::from_bytes(method.as_bytes()).unwrap(),
             path,
             &Query::parse(query),
         );
-        let got = if info.is_resource_request {
+        let actual = if info.is_resource_request {
             format!(
                 "{} {}/{} {} ns={} name={} rest={}",
                 info.verb,
@@ -157,12 +153,12 @@ mod tests {
         } else {
             format!("{} path", info.verb)
         };
-        assert_eq!(got, want, "{method} {uri}");
+        assert_eq!(actual, expected, "{method} {uri}");
     }
 
     #[test]
-    fn a_selector_may_leave_one_name() {
-        for (method, uri, selected) in [
+    fn a_field_selector_may_select_one_name() {
+        for (method, uri, expected) in [
             ("GET", "/api/v1/pods?fieldSelector=metadata.name%3Da", "a"),
             ("GET", "/api/v1/pods?fieldSelector=metadata.name==a&watch=1", "a"),
             (
@@ -186,7 +182,7 @@ mod tests {
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
             let method = Method::from_bytes(method.as_bytes()).unwrap();
             let info = RequestInfo::parse(&method, path, &Query::parse(query));
-            assert_eq!(info.selected, selected, "{method} {uri}");
+            assert_eq!(info.selected_name, expected, "{method} {uri}");
         }
     }
 

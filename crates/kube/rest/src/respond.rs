@@ -1,4 +1,4 @@
-//! Answers: bytes with their type, compressed where it pays.
+//! Builds responses, and compresses large ones.
 
 use std::io::Write as _;
 
@@ -16,12 +16,10 @@ use serde_json::Value;
 use crate::body::{Body, BoxError};
 use crate::negotiate::{Encoding, accepts_gzip};
 
-/// Smaller answers are not compressed.
-const GZIP_FROM: usize = 128 * 1_024;
-/// So much of a long answer is made at once.
+const GZIP_MIN_BYTES: usize = 128 * 1_024;
+/// The chunk size of a streamed response.
 const CHUNK: usize = 256 * 1_024;
 
-/// An answer of some bytes.
 pub fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
@@ -31,22 +29,21 @@ pub fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Res
     response
 }
 
-/// Marks an answer as made by [`watch`].
+/// Marks a response from [`watch`].
 #[derive(Clone, Copy)]
-pub(crate) struct Events(pub(crate) Encoding);
+pub(crate) struct WatchMarker(pub(crate) Encoding);
 
-/// The answer to a watch. Each chunk of its body must hold whole events: for a client that asks for a WebSocket the
-/// listener makes messages of them.
+/// Returns a watch response. Each body chunk must hold complete events, which become messages over WebSocket.
 pub fn watch(encoding: Encoding, body: Body) -> Response<Body> {
     let mut response = bytes(StatusCode::OK, encoding.stream_content_type(), Bytes::new());
     *response.body_mut() = body;
-    response.extensions_mut().insert(Events(encoding));
+    response.extensions_mut().insert(WatchMarker(encoding));
     response
 }
 
-/// An answer of some bytes, compressed if they are many and the client takes that.
+/// Returns a 200, compressed if it is large and the client accepts gzip.
 pub fn large_bytes(content_type: &'static str, body: Bytes, request: &HeaderMap) -> Response<Body> {
-    if body.len() < GZIP_FROM || !takes_gzip(request) {
+    if body.len() < GZIP_MIN_BYTES || !request_accepts_gzip(request) {
         return bytes(StatusCode::OK, content_type, body);
     }
     let starts = (0..body.len()).step_by(CHUNK);
@@ -57,13 +54,13 @@ pub fn large_bytes(content_type: &'static str, body: Bytes, request: &HeaderMap)
     )
 }
 
-/// An answer of parts. If they are many bytes, they are made, and compressed, only as fast as the client reads.
+/// Returns a 200 from parts. A large one is produced and compressed only as fast as the client reads.
 pub fn parts(
     content_type: &'static str,
     parts: impl Iterator<Item = Bytes> + Send + 'static,
     request: &HeaderMap,
 ) -> Response<Body> {
-    let mut chunks = gather(parts, CHUNK);
+    let mut chunks = coalesce(parts, CHUNK);
     let first = chunks.next().unwrap_or_default();
     if first.len() < CHUNK {
         return large_bytes(content_type, first, request);
@@ -71,8 +68,8 @@ pub fn parts(
     streamed(content_type, std::iter::once(first).chain(chunks), request)
 }
 
-/// Joins parts to chunks, all but the last of at least `size` bytes.
-pub fn gather(parts: impl Iterator<Item = Bytes>, size: usize) -> impl Iterator<Item = Bytes> {
+/// Joins parts into chunks of at least `size` bytes, except the last.
+pub fn coalesce(parts: impl Iterator<Item = Bytes>, size: usize) -> impl Iterator<Item = Bytes> {
     let (mut parts, mut taken) = (parts.fuse(), Vec::new());
     std::iter::from_fn(move || {
         let mut length = 0;
@@ -88,7 +85,7 @@ pub fn gather(parts: impl Iterator<Item = Bytes>, size: usize) -> impl Iterator<
     })
 }
 
-fn takes_gzip(request: &HeaderMap) -> bool {
+fn request_accepts_gzip(request: &HeaderMap) -> bool {
     request
         .get(ACCEPT_ENCODING)
         .and_then(|value| value.to_str().ok())
@@ -101,7 +98,7 @@ fn streamed(
     request: &HeaderMap,
 ) -> Response<Body> {
     let mut response = bytes(StatusCode::OK, content_type, Bytes::new());
-    *response.body_mut() = if takes_gzip(request) {
+    *response.body_mut() = if request_accepts_gzip(request) {
         let headers = response.headers_mut();
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
@@ -115,22 +112,22 @@ fn streamed(
 fn gzip(mut chunks: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Result<Bytes, BoxError>> {
     let mut encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
     std::iter::from_fn(move || {
-        let open = encoder.as_mut()?;
+        let writer = encoder.as_mut()?;
         let compressed = match chunks.next() {
-            Some(chunk) => open
+            Some(chunk) => writer
                 .write_all(&chunk)
-                .and_then(|()| open.flush())
-                .map(|()| std::mem::take(open.get_mut())),
+                .and_then(|()| writer.flush())
+                .map(|()| std::mem::take(writer.get_mut())),
             None => encoder.take()?.finish(),
         };
         Some(compressed.map(Bytes::from).map_err(BoxError::from))
     })
 }
 
-/// A tree in some encoding.
+/// Serializes a value.
 ///
 /// # Errors
-/// 500 for what has no such form.
+/// 500 if it has no protobuf form.
 pub fn encode(encoding: Encoding, value: &Value) -> Result<Bytes, ApiError> {
     match encoding {
         Encoding::Json => Ok(Bytes::from(value.to_string())),
@@ -139,22 +136,20 @@ pub fn encode(encoding: Encoding, value: &Value) -> Result<Bytes, ApiError> {
     }
 }
 
-/// 500 for what has no protobuf form.
+/// Returns the 500 for a value without a protobuf form.
 pub fn unencodable(error: codec::protobuf::Error) -> ApiError {
     ApiError::internal(format!("the object cannot be encoded: {error}"))
 }
 
-/// A tree as JSON.
 pub fn json(status: StatusCode, value: &Value) -> Response<Body> {
     bytes(status, "application/json", Bytes::from(value.to_string()))
 }
 
-/// An error as an answer.
 pub fn error(error: &ApiError, encoding: Encoding) -> Response<Body> {
     status_object(error, error.to_value(), encoding)
 }
 
-/// An error whose `Status` has more in it than the error says.
+/// Like [`error`], with a custom `Status` body.
 pub fn status_object(error: &ApiError, status: Value, encoding: Encoding) -> Response<Body> {
     let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = match encode(encoding, &status) {
@@ -169,17 +164,17 @@ pub fn status_object(error: &ApiError, status: Value, encoding: Encoding) -> Res
     response
 }
 
-/// All warnings of an answer together have at most so many bytes: clients bound what they read of headers.
+/// The maximum total bytes of a response's warnings, because clients limit header sizes.
 const WARNINGS_LIMIT: usize = 4_096;
 
-/// Adds `Warning` headers (RFC 7234, 5.5), as many as there is room for.
+/// Adds `Warning` headers (RFC 7234, 5.5) up to the size limit.
 pub fn add_warnings(response: &mut Response<Body>, warnings: &[String]) {
-    let mut room = WARNINGS_LIMIT;
+    let mut remaining = WARNINGS_LIMIT;
     for warning in warnings {
-        let Some(left) = room.checked_sub(warning.len()) else {
+        let Some(left) = remaining.checked_sub(warning.len()) else {
             return;
         };
-        room = left;
+        remaining = left;
         let text: String = warning
             .chars()
             .map(|c| if c.is_control() { ' ' } else { c })

@@ -5,7 +5,6 @@ use serde_json::{Map, Value, json};
 
 use crate::resource::ScalePaths;
 
-/// An object's scale.
 pub fn scale_of(paths: &ScalePaths, object: &Value) -> Value {
     let mut metadata = Map::new();
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
@@ -43,12 +42,10 @@ pub fn scale_of(paths: &ScalePaths, object: &Value) -> Value {
     })
 }
 
-/// A field, by its names from the root.
 pub fn find<'a>(object: &'a Value, path: &[String]) -> &'a Value {
     path.iter().fold(object, |value, field| &value[field.as_str()])
 }
 
-/// Sets a field, by its names from the root.
 pub fn set(object: &mut Value, path: &[String], value: Value) {
     let Some((last, parents)) = path.split_last() else {
         return;

@@ -35,7 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         source: store.clone(),
         env: env.clone(),
         tokens,
-        client_authorities_pem: Some(pki.authority.certificate_pem().to_owned()),
+        client_authorities_pem: Some(pki.ca.certificate_pem().to_owned()),
         front_proxy: None,
         anonymous: Anonymous::Allowed,
     })?;
@@ -53,7 +53,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(&file, pki.admin_kubeconfig("example", &url).to_text())?;
     let tls = server_config(
         ServingCertificate::new(&pki.serving)?,
-        &[pki.authority.certificate_pem()],
+        &[pki.ca.certificate_pem()],
     )?;
     let stop = shutdown.clone();
     tokio::spawn(async move {

@@ -78,7 +78,7 @@ pub(crate) async fn allocate(
         Err(Refusal::Invalid(causes)) => {
             let mut problems = strategy::Problems::default();
             problems.extend(causes);
-            handlers::verdict(served, object, problems).map(|()| None)
+            handlers::into_result(served, object, problems).map(|()| None)
         }
     }
 }

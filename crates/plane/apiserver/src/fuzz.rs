@@ -1,7 +1,7 @@
 //! Bodies of fuzz targets: each takes any bytes and must not panic.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use rest::options::{DeleteOptions, ForwardOptions, ListOptions, LogOptions, WriteOptions, Writes};
+use rest::options::{DeleteOptions, ForwardOptions, ListOptions, LogOptions, WriteOptions, WriteVerb};
 use rest::query::Query;
 use rest::request_info::RequestInfo;
 
@@ -25,16 +25,16 @@ pub fn fuzz_request(bytes: &[u8]) {
         .find(&info.group, &info.version, &info.resource)
         .or_else(|| snapshot.find("", "v1", "pods"));
     for watch in [false, true] {
-        if let (Some(served), Ok(options)) = (served, ListOptions::of_query(watch, &query)) {
+        if let (Some(served), Ok(options)) = (served, ListOptions::from_query(watch, &query)) {
             drop(Selection::new(served, &options));
         }
     }
-    for writes in [Writes::Create, Writes::Apply] {
-        drop(WriteOptions::of_query(writes, &query));
+    for writes in [WriteVerb::Create, WriteVerb::Apply] {
+        drop(WriteOptions::from_query(writes, &query));
     }
-    drop(DeleteOptions::of_query(&query));
-    drop(LogOptions::of_query("", &query));
-    drop(ForwardOptions::of_query(&query));
+    drop(DeleteOptions::from_query(&query));
+    drop(LogOptions::from_query("", &query));
+    drop(ForwardOptions::from_query(&query));
     list_token(query.get("continue").unwrap_or_default());
 }
 

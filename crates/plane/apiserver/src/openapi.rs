@@ -12,10 +12,10 @@ use http::{HeaderMap, Response, StatusCode};
 use machinery::ApiError;
 use machinery::openapi::{CustomKind, path_of, v2, v3};
 use rest::body::Body;
-use rest::bulk::aside;
-use rest::document::{GIT_VERSION, etag, unless_known};
+use rest::bulk::run_blocking;
+use rest::document::{GIT_VERSION, conditional, etag};
 use rest::negotiate::media_type;
-use rest::openapi::{custom_kind, listed, place, shown};
+use rest::openapi::{custom_kind, document_index, group_document, index_entry};
 use rest::query::Query;
 use rest::respond;
 use serde_json::Value;
@@ -47,7 +47,7 @@ pub(crate) async fn answer(
                 _ => return Err(error::no_such_path()),
             };
             let mut response = match server.group(group, version) {
-                Some(handler) => shown(handler.as_ref(), headers).await,
+                Some(handler) => group_document(handler.as_ref(), headers).await,
                 None => version_three(server, &snapshot, group, version, headers)?,
             };
             let query = Query::parse(request.uri.query().unwrap_or_default());
@@ -89,7 +89,7 @@ impl Documents {
         drop(documents);
         document
             .get()
-            .unwrap_or_else(|| aside(|| document.get_or_init(make)))
+            .unwrap_or_else(|| run_blocking(|| document.get_or_init(make)))
             .clone()
     }
 }
@@ -117,14 +117,19 @@ fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
             documents.push((path_of(&group, &version), hash.trim_matches('"').to_owned()));
         }
     }
-    documents.extend(server.groups().iter().map(|handler| place(handler.as_ref())));
+    documents.extend(
+        server
+            .groups()
+            .iter()
+            .map(|handler| index_entry(handler.as_ref())),
+    );
     documents.extend(server.aggregator.all().iter().filter_map(|one| {
         Some((
             path_of(&one.group, &one.version),
             one.offer()?.openapi_hash.clone()?,
         ))
     }));
-    listed(&documents)
+    document_index(&documents)
 }
 
 fn version_three(
@@ -136,7 +141,7 @@ fn version_three(
 ) -> Result<Response<Body>, ApiError> {
     let about = || snapshot.of(group, version);
     about().next().ok_or_else(error::no_such_path)?;
-    Ok(unless_known(headers, JSON, &tag(JSON, about()), || {
+    Ok(conditional(headers, JSON, &tag(JSON, about()), || {
         snapshot.documents.get(&path_of(group, version), || {
             let custom: Vec<CustomKind<'_>> = about().filter_map(|served| custom_kind(served)).collect();
             let mut document = v3(group, version, &custom);
@@ -167,7 +172,7 @@ fn version_two(
     let fragments = || registered.iter().filter_map(|one| one.offer()?.swagger.as_ref());
     let edition: String = fragments().map(|fragment| fragment.tag.as_str()).collect();
     let tag = tag(&format!("{content_type}{edition}"), snapshot.all().iter());
-    Ok(unless_known(headers, content_type, &tag, || {
+    Ok(conditional(headers, content_type, &tag, || {
         snapshot.documents.edition(content_type, &edition, || {
             let custom: Vec<CustomKind<'_>> = snapshot
                 .all()

@@ -312,12 +312,12 @@ pub(crate) fn trusting(
     let mut roots = RootCertStore::empty();
     let Some(pem) = authorities_pem else {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return Ok(pki::client_config_of(roots, identity)?);
+        return Ok(pki::client_config_with_roots(roots, identity)?);
     };
-    let mut config = pki::client_config_of(roots, identity)?;
+    let mut config = pki::client_config_with_roots(roots, identity)?;
     config
         .dangerous()
-        .set_certificate_verifier(Arc::new(pki::Bundle::new(pem)?));
+        .set_certificate_verifier(Arc::new(pki::CaBundle::new(pem)?));
     Ok(config)
 }
 

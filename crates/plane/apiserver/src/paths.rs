@@ -7,8 +7,8 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode};
 use machinery::ApiError;
 use rest::body::Body;
-use rest::discovery::{self, Discovery, Listed, wants_aggregated};
-use rest::document::{tagged, version};
+use rest::discovery::{self, Discovery, RemoteVersion, wants_aggregated};
+use rest::document::{version, with_etag};
 use rest::negotiate::{Encoding, Offer, negotiate};
 use rest::query::Query;
 use rest::request_info::RequestInfo;
@@ -31,14 +31,14 @@ pub(crate) async fn answer(
     if !matches!(request.method, Method::GET | Method::HEAD) {
         return Err(error::no_such_verb());
     }
-    if let Some(response) = server.health().answer(&info.path, query).await {
+    if let Some(response) = server.health().handle(&info.path, query).await {
         return Ok(response);
     }
     if info.path == "/metrics" {
-        return Ok(server.metrics().answer(&request.headers));
+        return Ok(server.metrics().respond(&request.headers));
     }
     if info.path == "/metrics/slis" {
-        return Ok(server.health().indicators().await);
+        return Ok(server.health().slis().await);
     }
     if let Some(handler) = server.path(&info.path) {
         return Ok(handler());
@@ -50,7 +50,7 @@ pub(crate) async fn answer(
     let document = match segments[..] {
         ["api" | "apis"] if wants_aggregated(headers) => {
             let document = discovery().aggregated(path == "api");
-            return Ok(tagged(headers, discovery::AGGREGATED, &document));
+            return Ok(with_etag(headers, discovery::AGGREGATED, &document));
         }
         ["api"] => discovery().core_versions(
             headers
@@ -118,13 +118,13 @@ fn discover(server: &ApiServer) -> Discovery {
         .iter()
         .filter(|one| one.backend.is_some())
         .cloned()
-        .map(|one| Listed {
+        .map(|one| RemoteVersion {
             group: one.group.clone(),
             version: one.version.clone(),
             resources: Box::new(move || Some(json!({"resources": one.offer()?.resources}))),
         });
     Discovery::new(stored, server.groups())
-        .with_listed(proxied.collect())
+        .with_remote(proxied.collect())
         .with_priority(move |group, version| {
             let registration = registered.iter().find(|one| one.is(group, version));
             registration.map_or_else(|| local::priority(group, version), |one| one.priority)

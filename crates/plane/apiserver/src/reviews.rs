@@ -121,7 +121,7 @@ async fn access(authorizer: &dyn Authorizer, user: &UserInfo, spec: &Value) -> R
         status["denied"] = true.into();
     }
     let problems = [
-        Some(decision.problem).filter(|problem| !problem.is_empty()),
+        Some(decision.evaluation_error).filter(|problem| !problem.is_empty()),
         passed_over(
             spec,
             "fieldSelector",

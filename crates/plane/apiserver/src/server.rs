@@ -13,17 +13,17 @@ use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use machinery::ApiError;
 use rest::body::{Body, BoxError};
-use rest::bulk::Bulk;
-use rest::complaint::Complaint;
+use rest::bulk::BulkLimiter;
 use rest::group::GroupHandler;
 use rest::health::Health;
 use rest::listen;
-use rest::metrics::{Known, Metrics};
+use rest::metrics::{Metrics, ResourceLabeling};
 use rest::negotiate::{Encoding, Offer, negotiate};
 use rest::pretty;
 use rest::query::Query;
 use rest::request_info::RequestInfo;
 use rest::respond;
+use rest::throttled_log::ThrottledLog;
 use rest::user::{Caller, Peer, UserInfo};
 use serde_json::{Value, json};
 use source::{Change, Object, ObjectSource, Write};
@@ -112,9 +112,9 @@ pub struct ApiServer {
     health: Health,
     auditor: OnceLock<Arc<Auditor>>,
     pub(crate) addresses: Addresses,
-    pub(crate) bulk: Bulk,
+    pub(crate) bulk: BulkLimiter,
     pub(crate) flow: Arc<FlowControl>,
-    refused: Complaint,
+    refused: ThrottledLog,
     groups: RwLock<Vec<Arc<dyn GroupHandler>>>,
     paths: RwLock<BTreeMap<&'static str, PathHandler>>,
 }
@@ -156,9 +156,9 @@ impl ApiServer {
             health: Health::default(),
             auditor: OnceLock::new(),
             addresses: Addresses::default(),
-            bulk: Bulk::default(),
+            bulk: BulkLimiter::default(),
             flow,
-            refused: Complaint::default(),
+            refused: ThrottledLog::default(),
             groups: RwLock::default(),
             paths: RwLock::default(),
         });
@@ -292,18 +292,18 @@ impl ApiServer {
         if is_bad_input(status) && info.subresource != "proxy" {
             // No word of the body: it may be a secret.
             let path = info.path.chars().take(200).collect::<String>();
-            self.refused.about(
+            self.refused.warn(
                 "bad input was refused",
                 &format_args!("{status}: {} {path:?}", info.verb),
             );
         }
         let known = if self.knows(&info) {
-            Known::Served
+            ResourceLabeling::Served
         } else {
-            Known::Unknown
+            ResourceLabeling::Unknown
         };
         self.metrics
-            .answered(&info, known, status.as_u16(), start.elapsed());
+            .observe(&info, known, status.as_u16(), start.elapsed());
         drop(running);
         response
     }

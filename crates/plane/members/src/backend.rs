@@ -30,9 +30,8 @@ impl PodBackend for SimulatedPods {
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         let answer = match info.subresource.as_str() {
-            "log" => {
-                LogOptions::of_query(&info.name, &query(&request)).and_then(|options| log(subject, &options))
-            }
+            "log" => LogOptions::from_query(&info.name, &query(&request))
+                .and_then(|options| log(subject, &options)),
             "exec" | "attach" => exec::answer(&info, subject, request),
             "portforward" => exec::forward(&info, subject.object, request),
             other => Err(ApiError::new(
@@ -201,7 +200,7 @@ mod tests {
             "container=a&sinceSeconds=1&sinceTime=",
             "container=a&stream=All",
         ] {
-            let options = LogOptions::of_query("p", &Query::parse(query));
+            let options = LogOptions::from_query("p", &Query::parse(query));
             said.push(match options.and_then(|options| log(subject(&pod), &options)) {
                 Ok(answer) => {
                     let body = http_body_util::BodyExt::collect(answer.into_body()).await;

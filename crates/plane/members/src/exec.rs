@@ -99,7 +99,7 @@ pub(crate) fn forward(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     runs(info, &pod)?;
-    ForwardOptions::of_query(&query(&request))?;
+    ForwardOptions::from_query(&query(&request))?;
     let agreed = upgrade::agree(request.headers(), &TUNNELLED, &FORWARDED)?;
     upgrade::switch(&mut request, agreed, move |pipe| {
         upgrade::serve(pipe, Forward::new(pod), stream::pending())

@@ -181,7 +181,7 @@ impl Admin {
                 StatusCode::PAYLOAD_TOO_LARGE,
                 format!("the body is too large: {error}"),
             ),
-            ReadError::Broken(_) => (StatusCode::BAD_REQUEST, error.to_string()),
+            ReadError::Transport(_) => (StatusCode::BAD_REQUEST, error.to_string()),
         })?;
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let Some(token) = body["jointoken"]

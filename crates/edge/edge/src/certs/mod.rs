@@ -104,7 +104,7 @@ impl Credentials {
 
     /// Returns when the files hold another credential than `given`, and `cloud` uses it.
     async fn reload(&self, given: &Access, cloud: &Cloud) {
-        let complaint = rest::complaint::Complaint::default();
+        let complaint = rest::throttled_log::ThrottledLog::default();
         loop {
             tokio::time::sleep(RELOAD_PERIOD).await;
             let reloaded = read(&self.config.bootstrap)
@@ -112,7 +112,7 @@ impl Credentials {
             match reloaded {
                 Ok(Some(())) => return,
                 Ok(None) => {}
-                Err(error) => complaint.about(
+                Err(error) => complaint.warn(
                     "cannot reload the node's credential; the last one stays in use",
                     &Chain(&*error),
                 ),

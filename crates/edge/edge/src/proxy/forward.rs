@@ -80,7 +80,7 @@ impl Call {
             .unwrap_or_default();
         let headers = request.headers_mut();
         headers.clone_from(&self.headers);
-        relay::for_backend(headers, &[]);
+        relay::filter_request(headers, &[]);
         headers.remove(CONTENT_LENGTH);
         // The cloud decides whether the caller may impersonate.
         for (name, value) in &self.headers {
@@ -177,10 +177,10 @@ impl Proxy {
         let body = rest::read_body(body, &call.collection.class).await?;
         let mut response = self.send(&call.credential, call.outgoing(body)).await?;
         if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), upgrade) {
-            let carry = relay::carry(client, hyper::upgrade::on(&mut response));
+            let carry = relay::splice(client, hyper::upgrade::on(&mut response));
             tokio::spawn(self.stop.clone().run_until_cancelled_owned(carry));
         }
-        relay::for_caller(&mut response);
+        relay::filter_response(&mut response);
         Ok(response)
     }
 
@@ -211,7 +211,7 @@ impl Proxy {
             401 => self.discard(&call.collection.class, &call.credential),
             _ => {}
         }
-        relay::for_caller(&mut response);
+        relay::filter_response(&mut response);
         Ok(response)
     }
 

@@ -182,7 +182,7 @@ impl Proxy {
         let user = self.verifier()?.user(&peer.certificates, self.env.now());
         let user = user.map_err(|refusal| ApiError::new(Reason::Unauthorized, refusal.to_string()))?;
         if user.name.strip_prefix("system:node:") == Some(&self.config.node_name)
-            && user.is_in("system:nodes")
+            && user.is_in_group("system:nodes")
         {
             return Ok(node);
         }

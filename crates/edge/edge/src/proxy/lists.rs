@@ -48,7 +48,10 @@ impl Call {
 
 impl Proxy {
     pub(super) async fn list(self: &Arc<Self>, call: &Call) -> Answer {
-        let (options, view) = (ListOptions::of_query(false, &call.query)?, self.view(call, true)?);
+        let (options, view) = (
+            ListOptions::from_query(false, &call.query)?,
+            self.view(call, true)?,
+        );
         let scope = call.scope(&options);
         let shared = self.shared_stream(call, &scope, None).await?;
         let stream = shared
@@ -61,7 +64,7 @@ impl Proxy {
         }
         let at_least = options.revision.parse::<u64>().ok();
         if at_least.is_some()
-            && options.rule != Some(Match::Exact)
+            && options.version_match != Some(Match::Exact)
             && options.token.is_empty()
             && view.is_exact()
         {
@@ -211,7 +214,7 @@ fn page(
         }
     };
     let (wanted, version) = (options.revision.parse().unwrap_or(0), contents.version);
-    if wanted > version || (options.rule == Some(Match::Exact) && wanted != version) {
+    if wanted > version || (options.version_match == Some(Match::Exact) && wanted != version) {
         return Some(Err(expired(&format!(
             "resourceVersion {wanted} is not stored on this node ({version})"
         ))));

@@ -131,7 +131,7 @@ impl Call {
             .headers
             .keys()
             .any(|name| name.as_str().starts_with("impersonate-"));
-        let upgrades = rest::relay::upgrade(&self.headers).is_some();
+        let upgrades = rest::relay::requested_upgrade(&self.headers).is_some();
         if impersonates || upgrades || self.method == Method::HEAD || !info.rest.is_empty() {
             return Route::Relay;
         }

@@ -307,7 +307,7 @@ impl Proxy {
     pub(super) async fn receive_report(&self, call: &Call, body: Body) -> Answer {
         let forbidden = |why: &str| ApiError::new(Reason::Forbidden, format!("edge proxy: {why}"));
         let node = match &call.credential {
-            Credential::Certificate(user) if user.is_in("system:nodes") => {
+            Credential::Certificate(user) if user.is_in_group("system:nodes") => {
                 user.name.strip_prefix("system:node:")
             }
             Credential::Certificate(_)

@@ -101,7 +101,7 @@ impl Proxy {
             return Ok(true);
         }
         let name = if info.name.is_empty() {
-            &info.selected
+            &info.selected_name
         } else {
             &info.name
         };

@@ -82,7 +82,7 @@ impl Proxy {
                     .unwrap_or(accepted);
             }
         }
-        accepted.fits(is_list)?;
+        accepted.check_shape(is_list)?;
         let is_table = accepted.form == Form::Table;
         let table = is_table.then(|| self.descriptor(&call.collection)).flatten();
         let table =
@@ -309,7 +309,7 @@ impl View {
         }
         let encode = || self.encode_list(list, &objects);
         let body = if objects.len() > FEW {
-            rest::bulk::aside(encode)
+            rest::bulk::run_blocking(encode)
         } else {
             encode()
         }?;

@@ -86,7 +86,10 @@ fn too_old(version: u64) -> ApiError {
 
 impl Proxy {
     pub(super) async fn watch(self: &Arc<Self>, call: &Call) -> Answer {
-        let (options, view) = (ListOptions::of_query(true, &call.query)?, self.view(call, false)?);
+        let (options, view) = (
+            ListOptions::from_query(true, &call.query)?,
+            self.view(call, false)?,
+        );
         let from = match options.revision.as_str() {
             "" | "0" => None,
             text => Some(
@@ -97,7 +100,7 @@ impl Proxy {
         if !view.is_exact() && self.cloud.is_online() && !call.is_follower {
             return self.relay(call, Body::empty(), None).await;
         }
-        let with_objects = options.initial == Some(true);
+        let with_objects = options.initial_events == Some(true);
         let is_streaming_list = call.query.is_on("sendInitialEvents");
         let (scope, start) = (call.scope(&options), from.filter(|_| !with_objects));
         let stream = match self.shared_stream(call, &scope, start).await? {

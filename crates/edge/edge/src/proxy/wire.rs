@@ -107,7 +107,7 @@ pub(super) async fn buffer_within(
     }
     Ok(Response::from_parts(
         parts,
-        rest::bulk::hold(bytes.into(), permits),
+        rest::bulk::with_guard(bytes.into(), permits),
     ))
 }
 

@@ -20,7 +20,7 @@ pub async fn serve_status(
                 "the webhooks are not registered yet",
             ),
             ("/healthz" | "/readyz", _) => text(StatusCode::OK, "ok"),
-            ("/metrics", Some(metrics)) => metrics.answer(request.headers()),
+            ("/metrics", Some(metrics)) => metrics.respond(request.headers()),
             _ => text(StatusCode::NOT_FOUND, "not found"),
         }
     })

@@ -61,7 +61,7 @@ impl Access {
             };
             names.value.general_names.iter().find_map(dns)
         };
-        let node = name().filter(|_| user.name == AGENT_USER && user.is_in(USER_GROUP));
+        let node = name().filter(|_| user.name == AGENT_USER && user.is_in_group(USER_GROUP));
         node.ok_or_else(|| {
             ApiError::new(
                 Reason::Forbidden,
@@ -109,7 +109,7 @@ impl Access {
 /// Whatever is not plainly a read of metrics, stats or logs needs `nodes/proxy`, and an upgrade is never a read.
 pub(super) fn attributes<B>(request: &Request<B>, node: &str) -> Attributes {
     let verb = match *request.method() {
-        _ if rest::relay::upgrade(request.headers()).is_some() => "create",
+        _ if rest::relay::requested_upgrade(request.headers()).is_some() => "create",
         Method::GET | Method::HEAD => "get",
         Method::PUT => "update",
         Method::PATCH => "patch",

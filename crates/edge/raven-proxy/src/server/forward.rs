@@ -147,14 +147,14 @@ impl Server {
 
         let upgrade = hyper::upgrade::on(&mut request);
         *request.uri_mut() = without_node_parameter(request.uri())?;
-        relay::for_backend(request.headers_mut(), &["x-tunnel-proxy-"]);
+        relay::filter_request(request.headers_mut(), &["x-tunnel-proxy-"]);
         request
             .headers_mut()
             .insert(header::HOST, HeaderValue::try_from(route.address.to_string())?);
         let mut response = sender.send_request(request).await?;
-        relay::for_caller(&mut response);
+        relay::filter_response(&mut response);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let carry = relay::carry(upgrade, hyper::upgrade::on(&mut response));
+            let carry = relay::splice(upgrade, hyper::upgrade::on(&mut response));
             tokio::spawn(self.stop.clone().run_until_cancelled_owned(carry));
         }
         Ok(response.map(Body::new))

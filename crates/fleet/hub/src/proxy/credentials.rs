@@ -65,7 +65,7 @@ impl Credentials {
                     let header = HeaderName::try_from(rest).map_err(|_| {
                         ApiError::bad_request(format!("extra {name:?} is not a valid header name"))
                     })?;
-                    if rest::relay::belongs_to_connection(&header) {
+                    if rest::relay::is_hop_by_hop(&header) {
                         return Err(ApiError::bad_request(format!(
                             "extra {name:?} cannot be forwarded"
                         )));

@@ -81,7 +81,7 @@ pub(crate) async fn forward(
     proxied: &ProxyRequest<'_>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    let upgrading = relay::upgrade(request.headers()).is_some();
+    let upgrading = relay::requested_upgrade(request.headers()).is_some();
     let caller = upgrading.then(|| hyper::upgrade::on(&mut request));
     let request = prepare(proxied, request)?;
     let key = Key {
@@ -118,7 +118,7 @@ fn prepare(proxied: &ProxyRequest<'_>, request: Request<Body>) -> Result<Request
     let path = PathAndQuery::try_from(proxied.destination.path_and_query.as_str())
         .map_err(|error| ApiError::bad_request(format!("cannot forward the path: {error}")))?;
     parts.uri = Uri::from(path);
-    relay::for_backend(&mut parts.headers, &["clusternet-"]);
+    relay::filter_request(&mut parts.headers, &["clusternet-"]);
     let host = HeaderValue::try_from(proxied.destination.authority.as_str())
         .map_err(|_| ApiError::bad_request("cannot forward the host"))?;
     parts.headers.insert(HOST, host);
@@ -236,9 +236,9 @@ fn into_response(
     let switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let (true, Some(caller)) = (switching, caller) {
         let cluster = hyper::upgrade::on(&mut response);
-        tokio::spawn(relay::carry(caller, cluster));
+        tokio::spawn(relay::splice(caller, cluster));
     }
-    relay::for_caller(&mut response);
+    relay::filter_response(&mut response);
     let (mut parts, body) = response.into_parts();
     parts.version = Version::HTTP_11;
     parts.extensions.clear();

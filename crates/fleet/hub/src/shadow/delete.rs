@@ -29,7 +29,7 @@ impl DeleteRequest {
         let mut body = body::read_optional(&ctx.user.name, &ctx.headers, body).await?;
         let options;
         if body.is_null() {
-            options = DeleteOptions::of_query(&ctx.query)?;
+            options = DeleteOptions::from_query(&ctx.query)?;
             for key in [
                 "dryRun",
                 "gracePeriodSeconds",
@@ -41,7 +41,7 @@ impl DeleteRequest {
                 parameters = parameters.add(key, ctx.query.get(key).unwrap_or_default());
             }
         } else {
-            options = DeleteOptions::of_body(&body)?;
+            options = DeleteOptions::from_body(&body)?;
             // The options may use the version of the object's group, but the API server expects `v1`.
             body["apiVersion"] = json!("v1");
             body["kind"] = json!("DeleteOptions");

@@ -33,7 +33,7 @@ use kubeio::Client;
 use machinery::{ApiError, ApiResource, Reason};
 use rest::kinds::{self, Kind};
 use rest::negotiate::Accepted;
-use rest::options::{FieldValidation, ListOptions, WriteOptions, Writes};
+use rest::options::{FieldValidation, ListOptions, WriteOptions, WriteVerb};
 use rest::query::Query;
 use rest::respond::add_warnings;
 use rest::{Body, GroupHandler, RequestInfo, UserInfo};
@@ -269,8 +269,8 @@ impl Shadow {
         let kind = self.mirrors.kind_or_plain(&mirror, version).await;
         let (parts, body) = request.into_parts();
         let query = Query::parse(parts.uri.query().unwrap_or_default());
-        let options = match Writes::of(&info.verb, body::media_type(&parts.headers)) {
-            Some(writes) => WriteOptions::of_query(writes, &query)?,
+        let options = match WriteVerb::from_request(&info.verb, body::media_type(&parts.headers)) {
+            Some(writes) => WriteOptions::from_query(writes, &query)?,
             None => WriteOptions::default(),
         };
         let mut ctx = RequestContext {
@@ -289,8 +289,8 @@ impl Shadow {
             now: self.env.now(),
         };
         match info.verb.as_str() {
-            "list" => ctx.accepted.fits(true)?,
-            "get" | "create" | "update" | "patch" => ctx.accepted.fits(false)?,
+            "list" => ctx.accepted.check_shape(true)?,
+            "get" | "create" | "update" | "patch" => ctx.accepted.check_shape(false)?,
             _ => {}
         }
         let mut response = self.dispatch(&mut ctx, body).await?;
@@ -302,7 +302,7 @@ impl Shadow {
         let sees_templates = !CONTROL_PLANE.contains(&ctx.user.name.as_str());
         match (ctx.info.verb.as_str(), ctx.info.subresource.as_str()) {
             ("list", "") => {
-                let options = ListOptions::of_query(false, &ctx.query)?;
+                let options = ListOptions::from_query(false, &ctx.query)?;
                 if sees_templates {
                     self.list(ctx, &options).await
                 } else {
@@ -310,7 +310,7 @@ impl Shadow {
                 }
             }
             ("watch", "") => {
-                let options = ListOptions::of_query(true, &ctx.query)?;
+                let options = ListOptions::from_query(true, &ctx.query)?;
                 if sees_templates {
                     self.watch(ctx, &options).await
                 } else {
@@ -339,7 +339,7 @@ impl Shadow {
                 self.delete(ctx, &options).await
             }
             ("deletecollection", "") => {
-                let list_options = ListOptions::of_query(false, &ctx.query)?;
+                let list_options = ListOptions::from_query(false, &ctx.query)?;
                 let options = DeleteRequest::read(ctx, body).await?;
                 if sees_templates {
                     self.delete_collection(ctx, &list_options, &options).await

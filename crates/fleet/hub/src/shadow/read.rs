@@ -149,7 +149,7 @@ mod tests {
     fn selector_includes_kind_and_group() {
         let deployments = ApiResource::namespaced("apps", "v1", "deployments", "Deployment");
         let select = |namespace: &str, query: &str| {
-            let options = ListOptions::of_query(false, &Query::parse(query)).unwrap();
+            let options = ListOptions::from_query(false, &Query::parse(query)).unwrap();
             build_selector(&deployments, namespace, "", &options)
         };
         let check = |namespace: &str, query: &str, rest: &str| {

@@ -39,7 +39,7 @@ impl Shadow {
         let (presenter, view) = (ctx.presenter()?, ctx.view());
         let mut pending = VecDeque::new();
         let mut resource_version = request.revision.clone();
-        if request.initial == Some(true) {
+        if request.initial_events == Some(true) {
             // The client requested initial events, so list first and watch from the list's resource version.
             let list = self.read_all(ctx, request).await?;
             pending.extend(
@@ -90,7 +90,7 @@ impl Shadow {
         request: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
         let presenter = ctx.presenter()?;
-        let is_streaming_list = request.initial == Some(true) && request.bookmarks;
+        let is_streaming_list = request.initial_events == Some(true) && request.bookmarks;
         let bookmark = stream::iter(is_streaming_list.then(|| Ok(presenter.bookmark("1", true))));
         let (shutdown, timeout) = (self.shutdown.clone(), timeout(request));
         let idle = stream::once(async move {
@@ -154,7 +154,7 @@ impl WatchState {
                 Ok(WatchEvent::Added(_) | WatchEvent::Deleted(_) | WatchEvent::Bookmark(_)) => {}
                 Err(error) => {
                     self.events = None;
-                    return Some(self.presenter.failure(&extension::from_parent(error)));
+                    return Some(self.presenter.error_event(&extension::from_parent(error)));
                 }
             }
         }

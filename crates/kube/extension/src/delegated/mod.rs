@@ -24,7 +24,7 @@ use rest::error;
 use rest::group::GroupHandler;
 use rest::health::Health;
 use rest::listen::Handle;
-use rest::metrics::{Known, Metrics};
+use rest::metrics::{Metrics, ResourceLabeling};
 use rest::negotiate::Encoding;
 use rest::openapi;
 use rest::pki::PkiError;
@@ -147,8 +147,8 @@ impl Delegated {
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
         let known = match self.group_of(&info) {
-            Some(_) => Known::Served,
-            None => Known::Unknown,
+            Some(_) => ResourceLabeling::Served,
+            None => ResourceLabeling::Unknown,
         };
         let answer = AssertUnwindSafe(self.try_answer(&info, &query, request, peer))
             .catch_unwind()
@@ -163,7 +163,7 @@ impl Delegated {
             }
         };
         self.metrics
-            .answered(&info, known, response.status().as_u16(), start.elapsed());
+            .observe(&info, known, response.status().as_u16(), start.elapsed());
         drop(running);
         if is_pretty {
             pretty::indent(response)
@@ -180,7 +180,7 @@ impl Delegated {
         peer: &Peer,
     ) -> Result<Response<Body>, ApiError> {
         // Health is for everybody, as the parent's availability check comes without credentials.
-        if let Some(response) = self.health.answer(&info.path, query).await {
+        if let Some(response) = self.health.handle(&info.path, query).await {
             return Ok(response);
         }
         let user = self.authenticate(peer, request.headers_mut()).await?;
@@ -236,10 +236,10 @@ impl Delegated {
     }
 
     async fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), ApiError> {
-        if user.is_in(MASTERS) {
+        if user.is_in_group(MASTERS) {
             return Ok(());
         }
-        let attributes = Attributes::of_request(info);
+        let attributes = Attributes::from_request(info);
         let key = cache::key(&[
             format!("{attributes:?}").as_bytes(),
             format!("{user:?}").as_bytes(),
@@ -264,7 +264,7 @@ impl Delegated {
         let segments: Vec<&str> = path.split('/').collect();
         let document = match segments[..] {
             ["apis"] if discovery::wants_aggregated(headers) => {
-                return Ok(document::tagged(
+                return Ok(document::with_etag(
                     headers,
                     AGGREGATED,
                     &discovery.aggregated(false),
@@ -276,16 +276,16 @@ impl Delegated {
                 .resources(group, version)
                 .ok_or_else(error::no_such_path)?,
             ["version"] => document::version(),
-            ["metrics"] => return Ok(self.metrics.answer(headers)),
+            ["metrics"] => return Ok(self.metrics.respond(headers)),
             ["openapi", "v2"] => json!({
                 "swagger": "2.0", "info": {"title": "Tombolo", "version": document::GIT_VERSION}, "paths": {},
             }),
-            ["openapi", "v3"] => openapi::shown_index(&self.groups),
+            ["openapi", "v3"] => openapi::group_index(&self.groups),
             ["openapi", "v3", "apis", group, version] => {
                 let mut groups = self.groups.iter();
                 let found = groups.find(|it| it.group() == group && it.version() == version);
                 let handler = found.ok_or_else(error::no_such_path)?;
-                return Ok(openapi::shown(handler.as_ref(), headers).await);
+                return Ok(openapi::group_document(handler.as_ref(), headers).await);
             }
             _ => return Err(error::no_such_path()),
         };

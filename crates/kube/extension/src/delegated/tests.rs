@@ -69,8 +69,8 @@ fn world() -> (Arc<Delegated>, Arc<Parent>, Pki) {
         env,
     });
     let data = json!({
-        "client-ca-file": pki.authority.certificate_pem(),
-        "requestheader-client-ca-file": pki.front_proxy_authority.certificate_pem(),
+        "client-ca-file": pki.ca.certificate_pem(),
+        "requestheader-client-ca-file": pki.front_proxy_ca.certificate_pem(),
         "requestheader-allowed-names": "[\"front-proxy-client\"]",
         "requestheader-username-headers": "[\"X-Remote-User\"]",
         "requestheader-group-headers": "[\"X-Remote-Group\"]",
@@ -189,7 +189,7 @@ async fn serves_discovery_and_health() {
 #[test]
 fn refuses_a_configuration_that_is_not_usable() {
     let (server, _, pki) = world();
-    let authorities = pki.front_proxy_authority.certificate_pem();
+    let authorities = pki.front_proxy_ca.certificate_pem();
     for data in [
         json!({"client-ca-file": "no pem"}),
         json!({"requestheader-client-ca-file": authorities}),

@@ -2,7 +2,7 @@
 
 use http::HeaderMap;
 use jiff::Timestamp;
-use rest::authn::{CertificateVerifier, FrontProxy, FrontProxyHeaders, Refusal};
+use rest::authn::{AuthnError, CertificateVerifier, FrontProxy, FrontProxyHeaders};
 use rest::pki::PkiError;
 use rest::user::{Peer, UserInfo};
 use serde_json::Value;
@@ -49,10 +49,10 @@ impl Trust {
         peer: &Peer,
         headers: &mut HeaderMap,
         now: Timestamp,
-    ) -> Result<Option<UserInfo>, Refusal> {
+    ) -> Result<Option<UserInfo>, AuthnError> {
         if let Some(front_proxy) = &self.front_proxy {
             let said = front_proxy.headers().take(headers);
-            if front_proxy.vouches(peer, now) {
+            if front_proxy.is_trusted(peer, now) {
                 return said;
             }
         }

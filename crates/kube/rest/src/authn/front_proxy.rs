@@ -1,12 +1,12 @@
-//! The word of a front proxy: it authenticated the user and says so in headers. Believed only over a connection
-//! whose certificate the proxies' own authority signed.
+//! Front proxy (request header) authentication. The headers are trusted only if the front proxy CA signed the
+//! connection's client certificate.
 
 use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
 
-use super::{CertificateVerifier, Refusal};
+use super::{AuthnError, CertificateVerifier};
 use crate::pki::PkiError;
 use crate::query::extra_key;
 use crate::user::{Peer, UserInfo};
@@ -14,18 +14,14 @@ use crate::user::{Peer, UserInfo};
 /// The names of the headers that carry a user, in order of preference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FrontProxyHeaders {
-    /// Carries the name.
     pub user: Vec<String>,
-    /// Carries the uid.
     pub uid: Vec<String>,
-    /// Carry a group each.
     pub group: Vec<String>,
-    /// Prefixes of headers that carry extra values.
     pub extra_prefix: Vec<String>,
 }
 
 impl Default for FrontProxyHeaders {
-    /// The names that Kubernetes uses.
+    /// Returns the names that Kubernetes uses.
     fn default() -> Self {
         let one = |name: &str| vec![name.to_owned()];
         Self {
@@ -38,37 +34,36 @@ impl Default for FrontProxyHeaders {
 }
 
 impl FrontProxyHeaders {
-    /// Takes the user out of a request's headers. All of them go, believed or not.
+    /// Removes the identity headers from a request, trusted or not, and returns the user that they name.
     ///
     /// # Errors
-    /// One of them is not UTF-8: without it the user would be another one.
-    pub fn take(&self, headers: &mut HeaderMap) -> Result<Option<UserInfo>, Refusal> {
-        let is_one = |name: &&HeaderName| {
+    /// A header is not UTF-8. Skipping it would yield a different user.
+    pub fn take(&self, headers: &mut HeaderMap) -> Result<Option<UserInfo>, AuthnError> {
+        let is_identity = |name: &&HeaderName| {
             let mut named = self.user.iter().chain(&self.uid).chain(&self.group);
             named.any(|known| known.eq_ignore_ascii_case(name.as_str()))
-                || self.extra(name.as_str()).is_some()
+                || self.strip_extra_prefix(name.as_str()).is_some()
         };
-        let gone: Vec<HeaderName> = headers.keys().filter(is_one).cloned().collect();
-        if gone.is_empty() {
+        let present: Vec<HeaderName> = headers.keys().filter(is_identity).cloned().collect();
+        if present.is_empty() {
             return Ok(None);
         }
-        let said = self.read(headers);
-        for header in gone {
+        let user = self.read(headers);
+        for header in present {
             headers.remove(header);
         }
-        said
+        user
     }
 
-    /// What stands behind the prefix of a header with an extra value.
-    fn extra<'a>(&self, header: &'a str) -> Option<&'a str> {
+    fn strip_extra_prefix<'a>(&self, header: &'a str) -> Option<&'a str> {
         self.extra_prefix.iter().find_map(|prefix| {
             let (start, rest) = header.split_at_checked(prefix.len())?;
             (!prefix.is_empty() && start.eq_ignore_ascii_case(prefix)).then_some(rest)
         })
     }
 
-    fn read(&self, headers: &HeaderMap) -> Result<Option<UserInfo>, Refusal> {
-        let all = |names: &[String]| -> Result<Vec<String>, Refusal> {
+    fn read(&self, headers: &HeaderMap) -> Result<Option<UserInfo>, AuthnError> {
+        let all = |names: &[String]| -> Result<Vec<String>, AuthnError> {
             let values = names.iter().flat_map(|name| headers.get_all(name));
             values.map(text).collect()
         };
@@ -78,7 +73,7 @@ impl FrontProxyHeaders {
         let groups = all(&self.group)?;
         let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (header, value) in headers {
-            if let Some(key) = self.extra(header.as_str()) {
+            if let Some(key) = self.strip_extra_prefix(header.as_str()) {
                 extra.entry(extra_key(key)).or_default().push(text(value)?);
             }
         }
@@ -94,11 +89,11 @@ impl FrontProxyHeaders {
     }
 }
 
-fn text(value: &HeaderValue) -> Result<String, Refusal> {
-    String::from_utf8(value.as_bytes().to_vec()).map_err(|_| Refusal::FrontProxy)
+fn text(value: &HeaderValue) -> Result<String, AuthnError> {
+    String::from_utf8(value.as_bytes().to_vec()).map_err(|_| AuthnError::FrontProxy)
 }
 
-/// Which proxies are believed.
+/// Decides which front proxies are trusted.
 #[derive(Debug)]
 pub struct FrontProxy {
     headers: FrontProxyHeaders,
@@ -107,29 +102,27 @@ pub struct FrontProxy {
 }
 
 impl FrontProxy {
-    /// Believes holders of certificates of an authority whose common name is allowed (all if none is named).
+    /// Trusts certificates that these CAs signed and whose common name is in `allowed_names` (any name if empty).
     ///
     /// # Errors
-    /// [`PkiError`] if the authorities are no certificates.
+    /// [`PkiError`] if the CA bundle is invalid.
     pub fn new(
-        authorities_pem: &str,
+        ca_pem: &str,
         allowed_names: Vec<String>,
         headers: FrontProxyHeaders,
     ) -> Result<Self, PkiError> {
         Ok(Self {
             headers,
-            verifier: CertificateVerifier::new(authorities_pem)?,
+            verifier: CertificateVerifier::new(ca_pem)?,
             allowed_names,
         })
     }
 
-    /// The headers that it uses.
     pub fn headers(&self) -> &FrontProxyHeaders {
         &self.headers
     }
 
-    /// Whether a connection's other end is such a proxy.
-    pub fn vouches(&self, peer: &Peer, now: Timestamp) -> bool {
+    pub fn is_trusted(&self, peer: &Peer, now: Timestamp) -> bool {
         !peer.certificates.is_empty()
             && self
                 .verifier
@@ -166,12 +159,12 @@ mod tests {
             ("%zz%20", &["raw"]),
             ("scopes", &["a", "b", "c"]),
         ];
-        let got: Vec<(&str, Vec<&str>)> = user
+        let actual: Vec<(&str, Vec<&str>)> = user
             .extra
             .iter()
             .map(|(key, values)| (key.as_str(), values.iter().map(String::as_str).collect()))
             .collect();
-        assert_eq!(got, expected.map(|(key, values)| (key, values.to_vec())));
+        assert_eq!(actual, expected.map(|(key, values)| (key, values.to_vec())));
         assert_eq!(headers.len(), 1);
     }
 }

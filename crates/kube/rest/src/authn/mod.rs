@@ -1,5 +1,5 @@
-//! Credentials as they arrive in a request: client certificates, a front proxy's headers, bearer tokens. Whose a token
-//! is, is the server's to find out.
+//! Extracts credentials from a request: client certificates, front proxy headers and bearer tokens. The server
+//! validates the tokens.
 
 mod certificate;
 mod front_proxy;
@@ -11,38 +11,36 @@ use machinery::{ApiError, Reason};
 pub use certificate::CertificateVerifier;
 pub use front_proxy::{FrontProxy, FrontProxyHeaders};
 
-/// A longer token is no service account's, and enters no cache. Real ones have about 1 KiB.
+/// Longer tokens are not service account tokens (about 1 KiB) and are never cached.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
-/// A longer token fits into no request's headers, and is refused unread. ID tokens grow with their groups.
+/// Longer tokens exceed the header limit and are rejected unparsed. ID tokens grow with their groups.
 pub const MAX_BEARER_BYTES: usize = 64 * 1024;
 
-/// Why a connection's credential was not accepted.
+/// The reason why a connection's credential was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// What is wrong with the certificate.
+pub enum AuthnError {
     #[error("the client certificate {0}")]
     Certificate(String),
-    /// A front proxy's header cannot be read.
     #[error("a header with the user of a front proxy is not UTF-8")]
     FrontProxy,
 }
 
-/// 401 as Kubernetes words it.
+/// Returns kube-apiserver's 401.
 pub fn unauthorized() -> ApiError {
     ApiError::new(Reason::Unauthorized, "Unauthorized")
 }
 
-/// The sub-protocol by which browsers, which cannot set headers on WebSockets, send a token.
+/// The subprotocol prefix that carries a token for browsers, which cannot set WebSocket headers.
 pub const WEBSOCKET_TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Takes the bearer token out of a request. Any other scheme is no credential: `Basic` is what kubeconfigs with
-/// `username: system:anonymous` send, and Kubernetes takes them for anonymous too.
+/// Removes and returns a request's bearer token. Other schemes count as anonymous, as in kube-apiserver: kubeconfigs
+/// with `username: system:anonymous` send `Basic`.
 pub fn take_token(headers: &mut HeaderMap) -> Option<String> {
     let authorization = headers.remove(AUTHORIZATION);
     let from_protocols = take_websocket_token(headers);
     if let Some(value) = authorization {
-        // A value that is not text cannot be a valid token: it stays as one that will be refused.
+        // A token that is not UTF-8 is kept so that authentication rejects it.
         let text = String::from_utf8_lossy(value.as_bytes()).into_owned();
         let (scheme, token) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
         let token = token.trim();
@@ -64,7 +62,7 @@ fn take_websocket_token(headers: &mut HeaderMap) -> Option<String> {
         {
             match protocol.strip_prefix(WEBSOCKET_TOKEN) {
                 Some(encoded) => {
-                    // One that is badly encoded is a secret all the same: it stays as one that will be refused.
+                    // A badly encoded token is still a secret: strip it, and let authentication reject it.
                     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded);
                     let token = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
                     let token = token.filter(|token| !token.is_empty());

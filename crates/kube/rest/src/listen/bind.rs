@@ -8,10 +8,10 @@ use tokio::net::{TcpListener, TcpSocket};
 /// Linux caps this at `net.core.somaxconn`.
 const BACKLOG: u32 = 4_096;
 
-/// Listens on an address. `0.0.0.0` and `::` both mean every address of both families, or of IPv4 on a host without IPv6.
+/// Listens on an address. `0.0.0.0` and `::` both mean dual-stack, or IPv4 on a host without IPv6.
 ///
 /// # Errors
-/// The system's, if the address cannot be bound.
+/// The address cannot be bound.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     if !address.ip().is_unspecified() {
         return TcpListener::bind(address).await;

@@ -1,5 +1,5 @@
-//! Watches over WebSocket. Handlers answer as ever; here the finished answer becomes one message for each event. Its
-//! body lives on in the connection's own task, so all that counts watches or connections goes on counting it.
+//! Watches over WebSocket. Handlers respond as usual, and this module sends one message per event. The body stays in
+//! the connection's task, so watch and connection counters still include it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -23,28 +23,28 @@ use tokio_util::sync::CancellationToken;
 use crate::authn::WEBSOCKET_TOKEN;
 use crate::body::{Body, BoxError};
 use crate::negotiate::Encoding;
-use crate::respond::Events;
+use crate::respond::WatchMarker;
 
-/// The most bytes of a client's message: it has nothing to say.
-const INCOMING: usize = 4_096;
+/// Clients have no reason to send messages.
+const MAX_INCOMING_BYTES: usize = 4_096;
 /// How long a client may take to read one message.
-const STALL: Duration = Duration::from_secs(60);
-/// How long its answer to a close is waited for.
-const FAREWELL: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait for the client's reply to a close frame.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A request's wish for a WebSocket.
-pub(super) struct Offer {
+/// A client's request to upgrade to WebSocket.
+pub(super) struct Handshake {
     upgrade: OnUpgrade,
-    consent: Response<Body>,
+    accept_response: Response<Body>,
 }
 
-impl Offer {
-    /// That of a request with a sound handshake. Whoever answers the request can still take the upgrade himself.
-    pub(super) fn of<B>(request: &Request<B>) -> Option<Box<Self>> {
+impl Handshake {
+    /// Returns `None` without a valid handshake. The handler can still take the upgrade itself.
+    pub(super) fn from_request<B>(request: &Request<B>) -> Option<Box<Self>> {
         request.headers().get(UPGRADE)?;
         let upgrade = request.extensions().get::<OnUpgrade>()?.clone();
-        let mut consent = create_response_with_body(request, Body::empty).ok()?;
-        // No protocol changes the messages, but browsers hang up unless one of theirs is named.
+        let mut accept_response = create_response_with_body(request, Body::empty).ok()?;
+        // Subprotocols do not affect the messages, but browsers disconnect unless one of theirs is selected.
         let protocol = request
             .headers()
             .get_all(SEC_WEBSOCKET_PROTOCOL)
@@ -54,9 +54,14 @@ impl Offer {
             .find(|name| !name.is_empty() && !name.contains(WEBSOCKET_TOKEN));
         if let Some(protocol) = protocol {
             let protocol = HeaderValue::from_str(protocol).ok()?;
-            consent.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, protocol);
+            accept_response
+                .headers_mut()
+                .insert(SEC_WEBSOCKET_PROTOCOL, protocol);
         }
-        Some(Box::new(Self { upgrade, consent }))
+        Some(Box::new(Self {
+            upgrade,
+            accept_response,
+        }))
     }
 }
 
@@ -66,29 +71,38 @@ struct Watch {
     body: Body,
 }
 
-/// Where a watch waits until HTTP is done with its connection.
+/// Holds a watch until HTTP releases its connection.
 #[derive(Clone, Default)]
-pub(super) struct Switch(Arc<Mutex<Option<Watch>>>);
+pub(super) struct PendingWatch(Arc<Mutex<Option<Watch>>>);
 
-impl Switch {
-    /// Takes an offer if the answer is a watch; any other answer stays as it is.
-    pub(super) fn answer(&self, offer: Option<Box<Offer>>, response: Response<Body>) -> Response<Body> {
-        let Some(offer) = offer else { return response };
-        let Some(&Events(encoding)) = response.extensions().get::<Events>() else {
+impl PendingWatch {
+    /// Accepts the handshake if the response is a watch. Other responses pass through.
+    pub(super) fn upgrade_if_watch(
+        &self,
+        handshake: Option<Box<Handshake>>,
+        response: Response<Body>,
+    ) -> Response<Body> {
+        let Some(handshake) = handshake else {
             return response;
         };
-        let Offer { upgrade, consent } = *offer;
+        let Some(&WatchMarker(encoding)) = response.extensions().get::<WatchMarker>() else {
+            return response;
+        };
+        let Handshake {
+            upgrade,
+            accept_response,
+        } = *handshake;
         let body = response.into_body();
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Watch {
             upgrade,
             encoding,
             body,
         });
-        consent
+        accept_response
     }
 
-    /// Sends the watch that waits, if one does, to its end.
-    pub(super) async fn carry(self, shutdown: CancellationToken) -> Result<(), hyper::Error> {
+    /// Streams the pending watch, if any, to its end.
+    pub(super) async fn run(self, shutdown: CancellationToken) -> Result<(), hyper::Error> {
         let watch = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(Watch {
             upgrade,
@@ -112,9 +126,9 @@ async fn send<S: AsyncRead + AsyncWrite + Unpin>(
     shutdown: CancellationToken,
 ) -> Result<(), BoxError> {
     let limits = WebSocketConfig::default()
-        .read_buffer_size(INCOMING)
-        .max_message_size(Some(INCOMING))
-        .max_frame_size(Some(INCOMING));
+        .read_buffer_size(MAX_INCOMING_BYTES)
+        .max_message_size(Some(MAX_INCOMING_BYTES))
+        .max_frame_size(Some(MAX_INCOMING_BYTES));
     let mut socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(limits)).await;
     let mut chunks = body.into_data_stream();
     let code = loop {
@@ -131,7 +145,8 @@ async fn send<S: AsyncRead + AsyncWrite + Unpin>(
             },
         };
         while let Some((data, event)) = take_event(encoding, &mut chunk) {
-            // Past the library, which would copy what all watchers share, and keep room for the largest event.
+            // Bypass tungstenite, which would copy the bytes that all watchers share and keep a buffer for the largest
+            // event.
             let header = FrameHeader {
                 opcode: OpCode::Data(data),
                 ..FrameHeader::default()
@@ -139,24 +154,24 @@ async fn send<S: AsyncRead + AsyncWrite + Unpin>(
             let mut head = Vec::<u8>::new();
             header.format(event.len() as u64, &mut head)?;
             let mut frame = Bytes::from(head).chain(event);
-            timeout(STALL, socket.get_mut().write_all_buf(&mut frame)).await??;
+            timeout(WRITE_TIMEOUT, socket.get_mut().write_all_buf(&mut frame)).await??;
         }
-        // Also sends the pong that is owed: none piles up, and none gets into the middle of an event.
-        timeout(STALL, socket.flush()).await??;
+        // Also sends pending pongs, so that none accumulates or lands inside an event.
+        timeout(WRITE_TIMEOUT, socket.flush()).await??;
     };
     if let Some(code) = code {
         let reason = "".into();
-        timeout(STALL, socket.close(Some(CloseFrame { code, reason }))).await??;
+        timeout(WRITE_TIMEOUT, socket.close(Some(CloseFrame { code, reason }))).await??;
     }
-    let farewell = async {
+    let close = async {
         while socket.next().await.is_some() {}
         socket.get_mut().shutdown().await
     };
-    timeout(FAREWELL, farewell).await??;
+    timeout(CLOSE_TIMEOUT, close).await??;
     Ok(())
 }
 
-/// Takes the first of some whole events: a line of JSON as text, or protobuf without its length.
+/// Takes the first event from a chunk of complete events: a JSON line as text, or protobuf without its length prefix.
 fn take_event(encoding: Encoding, chunk: &mut Bytes) -> Option<(Data, Bytes)> {
     let (data, length) = match encoding {
         Encoding::Json | Encoding::Yaml => (Data::Text, memchr::memchr(b'\n', chunk)? + 1),
@@ -173,20 +188,26 @@ mod tests {
     use tokio::time::Instant;
     use tokio_tungstenite::tungstenite::Message;
 
-    use super::{Body, Bytes, CancellationToken, Encoding, INCOMING, Role, STALL, WebSocketStream, send};
+    use super::{
+        Body, Bytes, CancellationToken, Encoding, MAX_INCOMING_BYTES, Role, WRITE_TIMEOUT, WebSocketStream,
+        send,
+    };
 
-    /// A client, and whether the server's side ended in order.
+    /// Returns a client, and a task that reports whether the server side closed cleanly.
     async fn open(encoding: Encoding, body: Body) -> (WebSocketStream<DuplexStream>, JoinHandle<bool>) {
-        let (near, far) = tokio::io::duplex(2 * INCOMING);
-        let sent =
-            tokio::spawn(async move { send(far, encoding, body, CancellationToken::new()).await.is_ok() });
+        let (client, server) = tokio::io::duplex(2 * MAX_INCOMING_BYTES);
+        let task = tokio::spawn(async move {
+            send(server, encoding, body, CancellationToken::new())
+                .await
+                .is_ok()
+        });
         (
-            WebSocketStream::from_raw_socket(near, Role::Client, None).await,
-            sent,
+            WebSocketStream::from_raw_socket(client, Role::Client, None).await,
+            task,
         )
     }
 
-    fn quiet() -> Body {
+    fn idle_body() -> Body {
         Body::from_stream(stream::pending())
     }
 
@@ -206,46 +227,46 @@ mod tests {
                 [binary(b"\na"), binary(b"b")],
             ),
         ] {
-            let (mut client, sent) = open(encoding, body).await;
+            let (mut client, task) = open(encoding, body).await;
             for message in messages {
                 assert_eq!(client.next().await.unwrap().unwrap(), message);
             }
             assert!(client.next().await.unwrap().unwrap().is_close());
             assert!(client.next().await.is_none());
-            assert!(sent.await.unwrap());
+            assert!(task.await.unwrap());
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pings_and_a_close_are_answered_and_small_talk_is_not() {
-        let (mut client, sent) = open(Encoding::Json, quiet()).await;
+    async fn replies_to_ping_and_close_but_ignores_text() {
+        let (mut client, task) = open(Encoding::Json, idle_body()).await;
         client.send(Message::text("hello")).await.unwrap();
         client.send(Message::Ping(Bytes::new())).await.unwrap();
         assert!(client.next().await.unwrap().unwrap().is_pong());
         client.close(None).await.unwrap();
         assert!(client.next().await.unwrap().unwrap().is_close());
-        assert!(sent.await.unwrap());
+        assert!(task.await.unwrap());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_says_too_much_is_cut_off() {
-        let (mut client, sent) = open(Encoding::Json, quiet()).await;
+    async fn disconnects_on_an_oversized_message() {
+        let (mut client, task) = open(Encoding::Json, idle_body()).await;
         client
-            .send(Message::text("x".repeat(INCOMING + 1)))
+            .send(Message::text("x".repeat(MAX_INCOMING_BYTES + 1)))
             .await
             .unwrap();
-        assert!(!sent.await.unwrap());
+        assert!(!task.await.unwrap());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_does_not_read_events_or_pongs_is_cut_off() {
+    async fn disconnects_a_client_that_does_not_read() {
         let endless = Body::from_stream(stream::repeat_with(|| Ok(Bytes::from_static(b"{}\n"))));
         let start = Instant::now();
-        let (_client, sent) = open(Encoding::Json, endless).await;
-        assert!(!sent.await.unwrap());
-        let (mut client, sent) = open(Encoding::Json, quiet()).await;
+        let (_client, task) = open(Encoding::Json, endless).await;
+        assert!(!task.await.unwrap());
+        let (mut client, task) = open(Encoding::Json, idle_body()).await;
         while client.send(Message::Ping(Bytes::new())).await.is_ok() {}
-        assert!(!sent.await.unwrap());
-        assert_eq!(start.elapsed().as_secs(), 2 * STALL.as_secs());
+        assert!(!task.await.unwrap());
+        assert_eq!(start.elapsed().as_secs(), 2 * WRITE_TIMEOUT.as_secs());
     }
 }

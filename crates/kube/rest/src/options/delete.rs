@@ -1,43 +1,36 @@
-//! The options of deletes.
+//! The options of delete requests.
 
 use machinery::ApiError;
 use serde_json::{Value, json};
 use strategy::{Problems, set_field};
 
-use super::{dry_run, verdict};
+use super::{dry_run, into_result};
 use crate::query::Query;
 
-/// What becomes of an object's dependents.
+/// The `propagationPolicy` for an object's dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
-    /// They go after it.
     Background,
-    /// They go before it.
     Foreground,
-    /// They stay.
     Orphan,
 }
 
-/// `DeleteOptions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
-    /// The identity that the object must have.
+    /// The UID precondition.
     pub uid: Option<String>,
-    /// The revision that the object must have.
+    /// The resource version precondition.
     pub revision: Option<String>,
-    /// What becomes of its dependents.
     pub propagation: Option<Propagation>,
-    /// The older way to say so, which is answered with 202 while the object stays.
+    /// The deprecated form of `propagation`. With it, the response is 202 while the object still exists.
     pub orphan_dependents: Option<bool>,
-    /// How long a pod has to end.
     pub grace_period_seconds: Option<i64>,
-    /// Whether it is only tried.
     pub dry_run: bool,
 }
 
-/// The options as they were given.
+/// The options before validation.
 #[derive(Default)]
-struct Given<'a> {
+struct RawOptions<'a> {
     uid: Option<&'a str>,
     revision: Option<&'a str>,
     propagation: Option<&'a str>,
@@ -47,12 +40,12 @@ struct Given<'a> {
 }
 
 impl DeleteOptions {
-    /// From the query of a request without a body: a body's options are all that count.
+    /// Parses the query of a request without a body. If there is a body, only its options count.
     ///
     /// # Errors
-    /// 400 for a number that cannot be read, 422 for values that are not known or do not go together.
-    pub fn of_query(query: &Query) -> Result<Self, ApiError> {
-        Self::judge(&Given {
+    /// 400 for a malformed number, 422 for unknown or conflicting values.
+    pub fn from_query(query: &Query) -> Result<Self, ApiError> {
+        Self::validate(&RawOptions {
             grace_period_seconds: query.number("gracePeriodSeconds")?,
             uid: query.get("uid").filter(|uid| !uid.is_empty()),
             revision: query
@@ -64,11 +57,11 @@ impl DeleteOptions {
         })
     }
 
-    /// From a body.
+    /// Parses a request body.
     ///
     /// # Errors
-    /// 400 for what is no `DeleteOptions` or has a field of another type, 422 as [`Self::of_query`].
-    pub fn of_body(body: &Value) -> Result<Self, ApiError> {
+    /// 400 for another kind or a field of the wrong type, 422 as [`Self::from_query`].
+    pub fn from_body(body: &Value) -> Result<Self, ApiError> {
         if !body.is_null() && !body.is_object() {
             return Err(ApiError::bad_request("the body is not a DeleteOptions object"));
         }
@@ -77,7 +70,7 @@ impl DeleteOptions {
                 "the body is a {kind}, not DeleteOptions"
             )));
         }
-        let typed = |field, is, fits| typed(body, field, is, fits);
+        let typed = |field, expected, has_type| typed(body, field, expected, has_type);
         typed(
             "ignoreStoreReadErrorWithClusterBreakingPotential",
             "a boolean",
@@ -88,22 +81,22 @@ impl DeleteOptions {
             let is_text = |item: &Value| item.is_string() || item.is_null();
             value.as_array().is_some_and(|list| list.iter().all(is_text))
         })?;
-        let tries = body["dryRun"].as_array().map(Vec::as_slice).unwrap_or_default();
-        Self::judge(&Given {
+        let dry_runs = body["dryRun"].as_array().map(Vec::as_slice).unwrap_or_default();
+        Self::validate(&RawOptions {
             uid: text(&body["preconditions"], "uid")?,
             revision: text(&body["preconditions"], "resourceVersion")?,
             propagation: text(body, "propagationPolicy")?,
             orphan: typed("orphanDependents", "a boolean", Value::is_boolean)?.and_then(Value::as_bool),
             grace_period_seconds: typed("gracePeriodSeconds", "an integer", Value::is_i64)?
                 .and_then(Value::as_i64),
-            dry_run: tries
+            dry_run: dry_runs
                 .iter()
                 .map(|item| item.as_str().unwrap_or_default())
                 .collect(),
         })
     }
 
-    /// As the object that admission shows.
+    /// Returns the options as admission sees them.
     pub fn to_value(&self) -> Value {
         let mut preconditions = json!({});
         set_field(&mut preconditions, "uid", self.uid.clone());
@@ -127,14 +120,14 @@ impl DeleteOptions {
         options
     }
 
-    fn judge(given: &Given<'_>) -> Result<Self, ApiError> {
+    fn validate(raw: &RawOptions<'_>) -> Result<Self, ApiError> {
         const POLICY: &str = "propagationPolicy";
         let mut problems = Problems::default();
-        if let (Some(policy), Some(_)) = (given.propagation, given.orphan) {
+        if let (Some(policy), Some(_)) = (raw.propagation, raw.orphan) {
             let why = "orphanDependents and deletionPropagation cannot be both set";
             problems.invalid(POLICY, &Value::from(policy), why);
         }
-        let propagation = match (given.propagation, given.orphan) {
+        let propagation = match (raw.propagation, raw.orphan) {
             (Some("Foreground"), _) => Some(Propagation::Foreground),
             (Some("Background"), _) | (None, Some(false)) => Some(Propagation::Background),
             (Some("Orphan"), _) | (None, Some(true)) => Some(Propagation::Orphan),
@@ -145,29 +138,29 @@ impl DeleteOptions {
             }
             (None, None) => None,
         };
-        let dry_run = dry_run(given.dry_run.iter().copied(), &mut problems);
-        verdict("DeleteOptions", problems)?;
+        let dry_run = dry_run(raw.dry_run.iter().copied(), &mut problems);
+        into_result("DeleteOptions", problems)?;
         Ok(Self {
-            uid: given.uid.map(str::to_owned),
-            revision: given.revision.map(str::to_owned),
+            uid: raw.uid.map(str::to_owned),
+            revision: raw.revision.map(str::to_owned),
             propagation,
-            orphan_dependents: given.orphan,
-            grace_period_seconds: given.grace_period_seconds,
+            orphan_dependents: raw.orphan,
+            grace_period_seconds: raw.grace_period_seconds,
             dry_run,
         })
     }
 }
 
-/// A field of a type, unless it is not set.
+/// Returns a field after checking its type, or `None` if it is unset.
 fn typed<'a>(
     parent: &'a Value,
     field: &str,
-    is: &str,
-    fits: fn(&Value) -> bool,
+    expected: &str,
+    has_type: fn(&Value) -> bool,
 ) -> Result<Option<&'a Value>, ApiError> {
     match parent.get(field).filter(|value| !value.is_null()) {
-        Some(value) if !fits(value) => Err(ApiError::bad_request(format!(
-            "DeleteOptions.{field} must be {is}, not {value}"
+        Some(value) if !has_type(value) => Err(ApiError::bad_request(format!(
+            "DeleteOptions.{field} must be {expected}, not {value}"
         ))),
         found => Ok(found),
     }

@@ -1,51 +1,44 @@
-//! The options of lists, watches and collective deletes.
+//! The options of list, watch and deletecollection requests.
 
 use machinery::ApiError;
 use machinery::selector::{FieldSelector, LabelSelector};
 use serde_json::Value;
 use strategy::Problems;
 
-use super::verdict;
+use super::into_result;
 use crate::query::Query;
 
-/// How a revision is meant (`resourceVersionMatch`).
+/// The value of `resourceVersionMatch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Match {
-    /// The state at that revision.
     Exact,
-    /// The state at that revision or any later one.
     NotOlderThan,
 }
 
-/// `ListOptions`.
 #[derive(Debug, Clone)]
 pub struct ListOptions {
-    /// Which labels objects must have.
     pub labels: LabelSelector,
-    /// Which fields objects must have.
     pub fields: FieldSelector,
-    /// Whether bookmarks are wanted.
     pub bookmarks: bool,
-    /// The revision asked for, empty for none.
+    /// The requested resource version; empty if unset.
     pub revision: String,
-    /// How it is meant.
-    pub rule: Option<Match>,
-    /// Seconds after which a watch ends.
+    pub version_match: Option<Match>,
+    /// `timeoutSeconds`.
     pub timeout: Option<i64>,
-    /// How many objects a page may have; 0 and less for all.
+    /// The page size; zero or less means unlimited.
     pub limit: i64,
-    /// Where the list goes on, empty for its beginning.
+    /// The continue token; empty for the first page.
     pub token: String,
-    /// Whether a watch begins with what is there.
-    pub initial: Option<bool>,
+    /// `sendInitialEvents`.
+    pub initial_events: Option<bool>,
 }
 
 impl ListOptions {
-    /// From a query; `watch` says whether it is a watch's.
+    /// Parses the query of a list or a watch.
     ///
     /// # Errors
-    /// 400 for a number or a selector that cannot be read, 422 for options that do not go together.
-    pub fn of_query(watch: bool, query: &Query) -> Result<Self, ApiError> {
+    /// 400 for a malformed number or selector, 422 for conflicting options.
+    pub fn from_query(watch: bool, query: &Query) -> Result<Self, ApiError> {
         let text = |field| query.get(field).unwrap_or_default();
         let timeout = query.number("timeoutSeconds")?;
         let limit = query.number("limit")?.unwrap_or(0);
@@ -62,78 +55,78 @@ impl ListOptions {
             fields,
             bookmarks: query.is_on("allowWatchBookmarks"),
             revision: text("resourceVersion").to_owned(),
-            rule: None,
+            version_match: None,
             timeout,
             limit,
             token: text("continue").to_owned(),
-            initial: query.flag("sendInitialEvents"),
+            initial_events: query.flag("sendInitialEvents"),
         };
         let mut problems = Problems::default();
-        options.rule = if watch {
+        options.version_match = if watch {
             options.check_watch(text("resourceVersionMatch"), &mut problems)
         } else {
             options.check_list(text("resourceVersionMatch"), &mut problems)
         };
-        verdict("ListOptions", problems)?;
-        let undecided = options.initial.is_none() && options.rule.is_none();
-        if watch && undecided && matches!(options.revision.as_str(), "" | "0") {
+        into_result("ListOptions", problems)?;
+        let is_unset = options.initial_events.is_none() && options.version_match.is_none();
+        if watch && is_unset && matches!(options.revision.as_str(), "" | "0") {
             // Kubernetes' default since 1.34 (feature WatchList).
-            options.initial = Some(true);
-            options.rule = Some(Match::NotOlderThan);
+            options.initial_events = Some(true);
+            options.version_match = Some(Match::NotOlderThan);
         }
         Ok(options)
     }
 
-    fn check_list(&self, rule: &str, problems: &mut Problems) -> Option<Match> {
-        const RULE: &str = "resourceVersionMatch";
-        if !rule.is_empty() && self.revision.is_empty() {
+    fn check_list(&self, version_match: &str, problems: &mut Problems) -> Option<Match> {
+        const FIELD: &str = "resourceVersionMatch";
+        if !version_match.is_empty() && self.revision.is_empty() {
             let why = "resourceVersionMatch is forbidden unless resourceVersion is provided";
-            problems.forbidden(RULE, why);
+            problems.forbidden(FIELD, why);
         }
-        self.check_token(rule, problems);
-        let found = match rule {
+        self.check_token(version_match, problems);
+        let found = match version_match {
             "" => None,
             "Exact" => Some(Match::Exact),
             "NotOlderThan" => Some(Match::NotOlderThan),
             other => {
-                problems.unsupported(RULE, &Value::from(other), &["Exact", "NotOlderThan", ""]);
+                problems.unsupported(FIELD, &Value::from(other), &["Exact", "NotOlderThan", ""]);
                 None
             }
         };
         if found == Some(Match::Exact) && self.revision == "0" {
             let why = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
-            problems.forbidden(RULE, why);
+            problems.forbidden(FIELD, why);
         }
-        if self.initial.is_some() {
+        if self.initial_events.is_some() {
             problems.forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list");
         }
         found
     }
 
-    fn check_watch(&self, rule: &str, problems: &mut Problems) -> Option<Match> {
-        const RULE: &str = "resourceVersionMatch";
-        if self.initial.is_some() && rule != "NotOlderThan" {
+    fn check_watch(&self, version_match: &str, problems: &mut Problems) -> Option<Match> {
+        const FIELD: &str = "resourceVersionMatch";
+        if self.initial_events.is_some() && version_match != "NotOlderThan" {
             let why = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
-            problems.forbidden(RULE, why);
+            problems.forbidden(FIELD, why);
         }
-        if !rule.is_empty() && self.initial.is_none() {
+        if !version_match.is_empty() && self.initial_events.is_none() {
             let why = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
-            problems.forbidden(RULE, why);
+            problems.forbidden(FIELD, why);
         }
-        let found = match rule {
+        let found = match version_match {
             "" => None,
             "NotOlderThan" => Some(Match::NotOlderThan),
             other => {
-                problems.unsupported(RULE, &Value::from(other), &["NotOlderThan"]);
+                problems.unsupported(FIELD, &Value::from(other), &["NotOlderThan"]);
                 None
             }
         };
-        self.check_token(rule, problems);
+        self.check_token(version_match, problems);
         found
     }
 
-    fn check_token(&self, rule: &str, problems: &mut Problems) {
-        if !rule.is_empty() && !self.token.is_empty() {
+    fn check_token(&self, version_match: &str, problems: &mut Problems) {
+        if !version_match.is_empty() && !self.token.is_empty() {
             let why = "resourceVersionMatch is forbidden when continue is provided";
             problems.forbidden("resourceVersionMatch", why);
         }

@@ -1,8 +1,8 @@
-//! What a request's query (or a delete's body) asks for besides the object, typed and judged in one place.
+//! Parses and validates request options.
 //!
-//! Values are read as Go's API machinery reads them (`k8s.io/apimachinery` 1.34, `pkg/runtime/conversion.go`): the first
-//! value of a parameter counts, a boolean is on unless it is `0` or `false`, and a number is a number. What cannot be
-//! read is a 400; what can, but breaks a rule of `metav1`, a 422 that names each option.
+//! Values are parsed as in `k8s.io/apimachinery` 1.34 (`pkg/runtime/conversion.go`): the first value of a parameter
+//! wins, and a boolean is true unless it is `0` or `false`. A malformed value is a 400. One that breaks a `metav1` rule
+//! is a 422 that names each option.
 
 mod delete;
 mod list;
@@ -12,7 +12,7 @@ mod write;
 pub use delete::{DeleteOptions, Propagation};
 pub use list::{ListOptions, Match};
 pub use pods::{ForwardOptions, LogOptions};
-pub use write::{FieldValidation, WriteOptions, Writes};
+pub use write::{FieldValidation, WriteOptions, WriteVerb};
 
 use machinery::ApiError;
 use serde_json::Value;
@@ -20,10 +20,10 @@ use strategy::Problems;
 
 use crate::query::Query;
 
-/// The revision that a get asks for at least.
+/// Returns the minimum resource version of a get request.
 ///
 /// # Errors
-/// 400 for the option `export`, which Kubernetes no longer has.
+/// 400 for the `export` option, which Kubernetes removed.
 pub fn get_revision(query: &Query) -> Result<&str, ApiError> {
     if query.is_on("export") {
         return Err(ApiError::bad_request(
@@ -33,7 +33,6 @@ pub fn get_revision(query: &Query) -> Result<&str, ApiError> {
     Ok(query.get("resourceVersion").unwrap_or_default())
 }
 
-/// Whether a write is only tried.
 fn dry_run<'a>(values: impl Iterator<Item = &'a str>, problems: &mut Problems) -> bool {
     let values: Vec<&str> = values.collect();
     if values.iter().any(|value| *value != "All") {
@@ -42,8 +41,8 @@ fn dry_run<'a>(values: impl Iterator<Item = &'a str>, problems: &mut Problems) -
     !values.is_empty()
 }
 
-/// 422 about options of a kind, if there are problems.
-fn verdict(kind: &str, problems: Problems) -> Result<(), ApiError> {
+/// Returns a 422 for the options `kind` if there are problems.
+fn into_result(kind: &str, problems: Problems) -> Result<(), ApiError> {
     let causes = problems.into_causes();
     if causes.is_empty() {
         return Ok(());

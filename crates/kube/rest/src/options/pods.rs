@@ -1,4 +1,4 @@
-//! The options of what stands behind a pod: its logs and ports.
+//! The options of the pod `log` and `portforward` subresources.
 
 use jiff::Timestamp;
 use machinery::ApiError;
@@ -10,30 +10,24 @@ use crate::query::Query;
 /// `PodLogOptions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogOptions {
-    /// The container, empty for the only one.
+    /// Empty selects the only container.
     pub container: String,
-    /// Whether the log goes on as it is written.
     pub follow: bool,
-    /// Whether it is the log of the container before this one.
     pub previous: bool,
-    /// Only lines that are not older than so many seconds.
     pub since_seconds: Option<i64>,
-    /// Only lines since then; the zero time is none.
+    /// `sinceTime`; the zero time is `None`.
     pub since: Option<Timestamp>,
-    /// Whether lines begin with their time.
     pub timestamps: bool,
-    /// Only so many of the last lines there are.
     pub tail_lines: Option<i64>,
-    /// Only so many bytes.
     pub limit_bytes: Option<i64>,
 }
 
 impl LogOptions {
-    /// From the query of a request for a pod's log.
+    /// Parses the query of a log request.
     ///
     /// # Errors
-    /// 400 for a number or time that cannot be read, 422 for values out of bounds or that do not go together.
-    pub fn of_query(pod: &str, query: &Query) -> Result<Self, ApiError> {
+    /// 400 for a malformed number or time, 422 for out-of-range or conflicting values.
+    pub fn from_query(pod: &str, query: &Query) -> Result<Self, ApiError> {
         let since = query.get("sinceTime");
         let options = Self {
             container: query.get("container").unwrap_or_default().to_owned(),
@@ -46,8 +40,8 @@ impl LogOptions {
             limit_bytes: query.number("limitBytes")?,
         };
         let mut problems = Problems::default();
-        let mut at_least = |field: &str, value: Option<i64>, least: i64, why: &str| {
-            if let Some(value) = value.filter(|value| *value < least) {
+        let mut at_least = |field: &str, value: Option<i64>, min: i64, why: &str| {
+            if let Some(value) = value.filter(|value| *value < min) {
                 problems.invalid(field, &Value::from(value), why);
             }
         };
@@ -61,7 +55,7 @@ impl LogOptions {
         if since.is_none() {
             at_least("sinceSeconds", options.since_seconds, 1, "must be greater than 0");
         } else if options.since_seconds.is_some() {
-            // It is about no field alone: Kubernetes calls that place so.
+            // kube-apiserver uses this path for errors that concern no single field.
             let why = "at most one of `sinceTime` or `sinceSeconds` may be specified";
             problems.forbidden("[]", why);
         }
@@ -92,16 +86,15 @@ fn time(text: &str) -> Result<Option<Timestamp>, ApiError> {
 /// `PodPortForwardOptions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ForwardOptions {
-    /// The ports that the client says it will use.
     pub ports: Vec<u16>,
 }
 
 impl ForwardOptions {
-    /// From the query of a request to forward ports: lists of them, parted by commas.
+    /// Parses the comma-separated `ports` parameters.
     ///
     /// # Errors
-    /// 400 for what is no port.
-    pub fn of_query(query: &Query) -> Result<Self, ApiError> {
+    /// 400 for an invalid port.
+    pub fn from_query(query: &Query) -> Result<Self, ApiError> {
         let all = query.all("ports").flat_map(|list| list.split(','));
         let port = |text: &str| {
             let digits = text.bytes().all(|byte| byte.is_ascii_digit());

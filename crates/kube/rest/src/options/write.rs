@@ -1,43 +1,36 @@
-//! The options of creates, updates and patches.
+//! The options of create, update and patch requests.
 
 use machinery::ApiError;
 use serde_json::Value;
 use strategy::Problems;
 
-use super::{dry_run, verdict};
+use super::{dry_run, into_result};
 use crate::query::Query;
 
-/// A field manager's name may have so many bytes.
+/// The maximum length of a field manager's name in bytes.
 const MANAGER_LIMIT: usize = 128;
 
-/// What becomes of fields that the schema does not know and of those given twice.
+/// How unknown and duplicate fields are treated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// Nothing.
     Ignore,
-    /// The client is warned.
     #[default]
     Warn,
-    /// The request is refused.
     Strict,
 }
 
-/// How a request writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Writes {
-    /// It creates (`CreateOptions`).
+pub enum WriteVerb {
     Create,
-    /// It replaces (`UpdateOptions`).
     Update,
-    /// It changes parts (`PatchOptions`).
     Patch,
-    /// It applies one manager's fields (`PatchOptions`, too).
+    /// Server-side apply, which also uses `PatchOptions`.
     Apply,
 }
 
-impl Writes {
-    /// How a verb with a body of a content type writes, if it does.
-    pub fn of(verb: &str, content_type: &str) -> Option<Self> {
+impl WriteVerb {
+    /// Returns `None` for other verbs.
+    pub fn from_request(verb: &str, content_type: &str) -> Option<Self> {
         let essence = content_type.split(';').next().unwrap_or_default().trim();
         match verb {
             "create" => Some(Self::Create),
@@ -60,33 +53,31 @@ impl Writes {
 /// `CreateOptions`, `UpdateOptions` and `PatchOptions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// Who manages what is written; empty to go by the user agent.
+    /// The field manager; if empty, the user agent determines it.
     pub manager: String,
-    /// Whether it is only tried.
     pub dry_run: bool,
-    /// What becomes of unknown and repeated fields.
     pub validation: FieldValidation,
-    /// Whether an apply takes fields from their managers.
+    /// Whether an apply takes over conflicting fields.
     pub force: bool,
 }
 
 impl WriteOptions {
-    /// From a query.
+    /// Parses a query.
     ///
     /// # Errors
-    /// 422 for values that are not known, and for what does not go with such a write.
-    pub fn of_query(writes: Writes, query: &Query) -> Result<Self, ApiError> {
+    /// 422 for unknown values and for options that the verb does not allow.
+    pub fn from_query(verb: WriteVerb, query: &Query) -> Result<Self, ApiError> {
         let mut problems = Problems::default();
         let manager = query.get("fieldManager").unwrap_or_default();
         let force = query.flag("force");
-        match writes {
-            Writes::Apply if manager.is_empty() => {
+        match verb {
+            WriteVerb::Apply if manager.is_empty() => {
                 problems.required("fieldManager", "is required for apply patch");
             }
-            Writes::Patch if force.is_some() => {
+            WriteVerb::Patch if force.is_some() => {
                 problems.forbidden("force", "may not be specified for non-apply patch");
             }
-            Writes::Create | Writes::Update | Writes::Patch | Writes::Apply => {}
+            WriteVerb::Create | WriteVerb::Update | WriteVerb::Patch | WriteVerb::Apply => {}
         }
         check_manager(manager, &mut problems);
         let dry_run = dry_run(query.all("dryRun"), &mut problems);
@@ -100,7 +91,7 @@ impl WriteOptions {
                 FieldValidation::default()
             }
         };
-        verdict(writes.kind(), problems)?;
+        into_result(verb.kind(), problems)?;
         Ok(Self {
             manager: manager.to_owned(),
             dry_run,
@@ -121,9 +112,9 @@ fn check_manager(manager: &str, problems: &mut Problems) {
     }
 }
 
-/// Whether a character can be seen (Go's `unicode.IsPrint`): a letter, mark, number, sign, or the ASCII space.
+/// Mirrors Go's `unicode.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
 fn is_printable(c: char) -> bool {
-    // Rust's debug form escapes the others, besides quotes and the backslash; a mark only where nothing is before it.
+    // `escape_debug` escapes unprintable characters, quotes, the backslash and a leading combining mark.
     c == ' ' || c.is_ascii_graphic() || !c.is_ascii() && !format!("a{c}").escape_debug().any(|c| c == '\\')
 }
 
@@ -132,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_seen_is_printable() {
+    fn visible_characters_are_printable() {
         for c in [' ', 'a', '\\', '"', '\'', '~', 'é', '你', '\u{301}', '€', '🦀'] {
             assert!(is_printable(c), "{c:?}");
         }

@@ -1,5 +1,5 @@
-//! Verifying a server by a `caBundle`. Beside what its authorities signed, a bundle vouches for its own certificates:
-//! `openssl req -x509` makes serving certificates that are marked as authorities, which the Web PKI's rules refuse.
+//! Verifies a server against a `caBundle`. The bundle's own certificates are trusted too: `openssl req -x509` creates
+//! serving certificates that are marked as CAs, which Web PKI rules reject.
 
 use std::sync::Arc;
 
@@ -12,19 +12,17 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::PkiError;
 use super::tls::{certificates, provider, roots};
 
-/// See the module.
 #[derive(Debug)]
-pub struct Bundle {
-    members: Vec<CertificateDer<'static>>,
+pub struct CaBundle {
+    certificates: Vec<CertificateDer<'static>>,
     chains: Arc<WebPkiServerVerifier>,
 }
 
-impl Bundle {
-    /// Of the certificates in a PEM text.
+impl CaBundle {
     pub fn new(pem: &str) -> Result<Self, PkiError> {
         let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(pem)?), provider()).build();
         Ok(Self {
-            members: certificates(pem)?,
+            certificates: certificates(pem)?,
             chains: chains.map_err(|error| PkiError::Pem {
                 what: "authorities",
                 why: error.to_string(),
@@ -33,23 +31,23 @@ impl Bundle {
     }
 }
 
-impl ServerCertVerifier for Bundle {
+impl ServerCertVerifier for CaBundle {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.members.iter().any(|member| member == shown) {
+        if !self.certificates.iter().any(|trusted| trusted == presented) {
             return self
                 .chains
-                .verify_server_cert(shown, intermediates, name, ocsp, now);
+                .verify_server_cert(presented, intermediates, name, ocsp, now);
         }
-        verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
+        verify_server_name(&ParsedCertificate::try_from(presented)?, name)?;
         let (_, parsed) =
-            x509_parser::parse_x509_certificate(shown).map_err(|_| CertificateError::BadEncoding)?;
+            x509_parser::parse_x509_certificate(presented).map_err(|_| CertificateError::BadEncoding)?;
         let usage = parsed
             .extended_key_usage()
             .map_err(|_| CertificateError::BadEncoding)?;

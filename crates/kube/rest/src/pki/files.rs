@@ -1,5 +1,5 @@
-//! Where the pieces lie: `NAME.key` beside `NAME.crt`. A key is written before its certificate, each whole or
-//! not at all, so that a crash in between is mended by certifying the same key.
+//! The PKI files, `NAME.key` and `NAME.crt`. Each is written atomically and the key comes first, so after a crash in
+//! between the same key is certified again.
 
 use std::io;
 
@@ -9,11 +9,11 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::KeyPair;
 
 use super::issue::{
-    Authority, Identity, Leaf, belongs, made, new_key, not_after, parse_key, with_certificate,
+    Authority, Identity, Leaf, issued_at, matches_key, new_key, not_after, parse_key, with_certificate,
 };
 use super::{LEAF_LIFETIME, LEAF_RENEWAL, Phase, PkiError, Secret};
 
-/// The authority that will follow, and the certificate of the one that went before.
+/// The next CA, and the previous CA's certificate.
 pub(super) const NEXT: &str = "ca-next";
 const PREVIOUS: &str = "ca-previous.crt";
 
@@ -31,7 +31,7 @@ fn read(disk: &dyn Disk, file: &str) -> Result<Option<String>, PkiError> {
     match disk.read(file) {
         Ok(bytes) => String::from_utf8(bytes)
             .map(Some)
-            .map_err(|error| PkiError::Damaged {
+            .map_err(|error| PkiError::Corrupt {
                 file: file.to_owned(),
                 why: error.to_string(),
             }),
@@ -40,27 +40,27 @@ fn read(disk: &dyn Disk, file: &str) -> Result<Option<String>, PkiError> {
     }
 }
 
-/// Writes a file whole: under another name, synced, then renamed.
+/// Writes a file atomically: to a temporary name, synced, then renamed.
 fn write(disk: &dyn Disk, file: &str, text: &str) -> Result<(), PkiError> {
-    let fresh = format!("{file}.new");
+    let temporary = format!("{file}.new");
     let save = || {
-        let mut handle = disk.create(&fresh)?;
+        let mut handle = disk.create(&temporary)?;
         handle.write_at(0, text.as_bytes())?;
         handle.sync()?;
         drop(handle);
-        disk.rename(&fresh, file)?;
+        disk.rename(&temporary, file)?;
         disk.sync_directory()
     };
     let saved = save();
     if saved.as_ref().is_err_and(is_full) {
-        // The first error is the one to tell.
-        disk.remove(&fresh).ok();
+        // Report the original error.
+        disk.remove(&temporary).ok();
     }
     saved.map_err(file_error(file))
 }
 
-/// Writes a certificate. One that follows another and finds no room is used all the same: its key is on the disk, and the
-/// next load certifies that again.
+/// Writes a certificate. On a full disk a renewed one is used anyway: its key is stored, and the next load certifies
+/// that again.
 fn write_certificate(disk: &dyn Disk, file: &str, pem: &str) -> Result<(), PkiError> {
     match write(disk, file, pem) {
         Err(PkiError::File { source, .. }) if is_full(&source) && disk.read(file).is_ok() => {
@@ -78,16 +78,15 @@ fn load_key(disk: &dyn Disk, file: &str) -> Result<Option<KeyPair>, PkiError> {
     let Some(pem) = read(disk, file)? else {
         return Ok(None);
     };
-    parse_key(&pem).map(Some).map_err(|error| PkiError::Damaged {
+    parse_key(&pem).map(Some).map_err(|error| PkiError::Corrupt {
         file: file.to_owned(),
         why: error.to_string(),
     })
 }
 
-/// The key under `file`, made if absent.
-pub(super) fn key(disk: &dyn Disk, file: &str) -> Result<Secret, PkiError> {
+pub(super) fn load_or_create_key(disk: &dyn Disk, file: &str) -> Result<Secret, PkiError> {
     if let Some(pem) = read(disk, file)? {
-        // The format is checked by who uses it: a key put here by a person may be RSA in PKCS #8.
+        // The user of the key checks its format: an operator may have supplied an RSA key in PKCS #8.
         return Ok(Secret::new(pem));
     }
     let pem = new_key()?.serialize_pem();
@@ -95,7 +94,7 @@ pub(super) fn key(disk: &dyn Disk, file: &str) -> Result<Secret, PkiError> {
     Ok(Secret::new(pem))
 }
 
-/// The numbers and names of the files `sa-retired-N.key`.
+/// Returns the numbers and names of the `sa-retired-N.key` files.
 fn retired(disk: &dyn Disk) -> Result<impl Iterator<Item = (u32, String)>, PkiError> {
     let number = |file: &str| {
         file.strip_prefix("sa-retired-")?
@@ -109,12 +108,14 @@ fn retired(disk: &dyn Disk) -> Result<impl Iterator<Item = (u32, String)>, PkiEr
         .filter_map(move |file| Some((number(&file)?, file))))
 }
 
-/// The keys that once signed service-account tokens.
+/// Returns the keys that previously signed service account tokens.
 pub(super) fn retired_keys(disk: &dyn Disk) -> Result<Vec<Secret>, PkiError> {
-    retired(disk)?.map(|(_, file)| key(disk, &file)).collect()
+    retired(disk)?
+        .map(|(_, file)| load_or_create_key(disk, &file))
+        .collect()
 }
 
-/// Makes the key that signs them the last of those, in one step.
+/// Atomically renames the signing key to the next retired key file.
 pub(super) fn retire_key(disk: &dyn Disk) -> Result<String, PkiError> {
     let last = retired(disk)?.max().map_or(0, |(number, _)| u64::from(number));
     let file = format!("sa-retired-{}.key", last + 1);
@@ -124,11 +125,11 @@ pub(super) fn retire_key(disk: &dyn Disk) -> Result<String, PkiError> {
     Ok(file)
 }
 
-/// Whom to trust beside an authority, and where the succession is.
-pub(super) fn trusted(disk: &dyn Disk, authority: &Authority) -> Result<(String, Phase), PkiError> {
-    let own = authority.certificate_pem();
+/// Returns the PEM bundle of trusted CAs and the rotation phase.
+pub(super) fn trust_bundle(disk: &dyn Disk, ca: &Authority) -> Result<(String, Phase), PkiError> {
+    let current = ca.certificate_pem();
     let since = |file: &str, pem: &str| {
-        with_certificate(pem, made).map_err(|error| PkiError::Damaged {
+        with_certificate(pem, issued_at).map_err(|error| PkiError::Corrupt {
             file: file.to_owned(),
             why: error.to_string(),
         })
@@ -136,35 +137,35 @@ pub(super) fn trusted(disk: &dyn Disk, authority: &Authority) -> Result<(String,
     let next = format!("{NEXT}.crt");
     if let Some(pem) = read(disk, &next)? {
         let since = since(&next, &pem)?;
-        return Ok((format!("{own}{pem}"), Phase::Announced { since }));
+        return Ok((format!("{current}{pem}"), Phase::Announced { since }));
     }
     if let Some(pem) = read(disk, PREVIOUS)? {
         since(PREVIOUS, &pem)?;
-        let since = since("ca.crt", own)?;
-        return Ok((format!("{own}{pem}"), Phase::Succeeded { since }));
+        let since = since("ca.crt", current)?;
+        return Ok((format!("{current}{pem}"), Phase::Promoted { since }));
     }
-    let ends = authority.not_after();
-    Ok((own.to_owned(), Phase::Alone { ends }))
+    let expires = ca.not_after();
+    Ok((current.to_owned(), Phase::Single { expires }))
 }
 
-/// Puts the announced authority in the place of the one that signs, whose key goes. Three steps, each durable before the
-/// next: after a crash [`finish_succession`] does the last.
-pub(super) fn succeed(disk: &dyn Disk, authority: &Authority) -> Result<(), PkiError> {
-    write(disk, PREVIOUS, authority.certificate_pem())?;
+/// Replaces the signing CA and its key with the announced one. Each of the three steps is durable before the next;
+/// after a crash [`finish_promotion`] performs the last.
+pub(super) fn promote_next(disk: &dyn Disk, ca: &Authority) -> Result<(), PkiError> {
+    write(disk, PREVIOUS, ca.certificate_pem())?;
     let key = format!("{NEXT}.key");
     disk.rename(&key, "ca.key")
         .and_then(|()| disk.sync_directory())
         .map_err(file_error(&key))?;
-    finish_succession(disk)
+    finish_promotion(disk)
 }
 
-/// Gives the certificate of the authority that follows its name, if its key has it.
-pub(super) fn finish_succession(disk: &dyn Disk) -> Result<(), PkiError> {
+/// Renames the next CA's certificate to `ca.crt` if its key is already `ca.key`.
+pub(super) fn finish_promotion(disk: &dyn Disk) -> Result<(), PkiError> {
     let next = format!("{NEXT}.crt");
     let (Some(pem), Some(key)) = (read(disk, &next)?, load_key(disk, "ca.key")?) else {
         return Ok(());
     };
-    if !belongs(&pem, &key) {
+    if !matches_key(&pem, &key) {
         return Ok(());
     }
     disk.rename(&next, "ca.crt")
@@ -172,15 +173,15 @@ pub(super) fn finish_succession(disk: &dyn Disk) -> Result<(), PkiError> {
         .map_err(file_error(&next))
 }
 
-/// The authority that went before is trusted no longer.
-pub(super) fn forget(disk: &dyn Disk) -> Result<(), PkiError> {
+/// Stops trusting the previous CA.
+pub(super) fn remove_previous(disk: &dyn Disk) -> Result<(), PkiError> {
     disk.remove(PREVIOUS)
         .and_then(|()| disk.sync_directory())
         .map_err(file_error(PREVIOUS))
 }
 
-/// The authority under `NAME.crt` and `NAME.key`, made if need be, and anew for the same key with less than `renewal` left.
-pub(super) fn authority(
+/// Loads or creates the CA in `NAME.crt` and `NAME.key`. Reissues it for the same key if less than `renewal` remains.
+pub(super) fn load_ca(
     disk: &dyn Disk,
     name: &str,
     common_name: &str,
@@ -193,7 +194,7 @@ pub(super) fn authority(
     let key = match load_key(disk, &key_file)? {
         Some(key) => key,
         None if certificate.is_some() => {
-            return Err(PkiError::Damaged {
+            return Err(PkiError::Corrupt {
                 file: key_file,
                 why: format!("it is missing, although \"{certificate_file}\" exists"),
             });
@@ -205,30 +206,30 @@ pub(super) fn authority(
         }
     };
     if let Some(pem) = certificate {
-        let damaged = |why: String| PkiError::Damaged {
+        let corrupt = |why: String| PkiError::Corrupt {
             file: certificate_file.clone(),
             why,
         };
-        let end = with_certificate(&pem, not_after).map_err(|error| damaged(error.to_string()))?;
-        if !belongs(&pem, &key) {
-            return Err(damaged(format!("it does not match the key in \"{key_file}\"")));
+        let expires = with_certificate(&pem, not_after).map_err(|error| corrupt(error.to_string()))?;
+        if !matches_key(&pem, &key) {
+            return Err(corrupt(format!("it does not match the key in \"{key_file}\"")));
         }
-        if end.duration_since(now) > renewal {
+        if expires.duration_since(now) > renewal {
             return Authority::from_pem(&pem, &key.serialize_pem());
         }
     }
-    let authority = Authority::create_with(common_name, key, now, env)?;
-    write_certificate(disk, &certificate_file, authority.certificate_pem())?;
-    Ok(authority)
+    let load_ca = Authority::create_with(common_name, key, now, env)?;
+    write_certificate(disk, &certificate_file, load_ca.certificate_pem())?;
+    Ok(load_ca)
 }
 
-/// The leaf under `NAME.crt` and `NAME.key`; made anew if it is absent, ends soon, is of another authority or
-/// says something else.
-pub(super) fn leaf(
+/// Loads the leaf in `NAME.crt` and `NAME.key`. Reissues it if it is missing, expires soon, or has another issuer or
+/// subject.
+pub(super) fn load_leaf(
     disk: &dyn Disk,
     name: &str,
-    authority: &Authority,
-    leaf: &Leaf,
+    ca: &Authority,
+    load_leaf: &Leaf,
     now: Timestamp,
     env: &Env,
 ) -> Result<Identity, PkiError> {
@@ -243,20 +244,20 @@ pub(super) fn leaf(
     };
     let key_pem = Secret::new(key.serialize_pem());
     if let Some(pem) = read(disk, &certificate_file)? {
-        let fits = with_certificate(&pem, |certificate| {
+        let is_valid = with_certificate(&pem, |certificate| {
             not_after(certificate).duration_since(now) > LEAF_RENEWAL
-                && authority.signed(certificate)
-                && leaf.is_said_by(certificate)
+                && ca.has_signed(certificate)
+                && load_leaf.matches(certificate)
         })
         .unwrap_or(false);
-        if fits && belongs(&pem, &key) {
+        if is_valid && matches_key(&pem, &key) {
             return Ok(Identity {
                 certificate_pem: pem,
                 key_pem,
             });
         }
     }
-    let certificate_pem = authority.certify(leaf, &key, LEAF_LIFETIME, now, env)?;
+    let certificate_pem = ca.certify(load_leaf, &key, LEAF_LIFETIME, now, env)?;
     write_certificate(disk, &certificate_file, &certificate_pem)?;
     Ok(Identity {
         certificate_pem,

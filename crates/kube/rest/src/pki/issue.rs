@@ -1,4 +1,4 @@
-//! Making certificates: subjects, lifetimes, signatures. Pure but for the key generator's randomness.
+//! Issues certificates. Pure except for the key generator's randomness.
 
 use std::net::IpAddr;
 
@@ -12,17 +12,17 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use super::{AUTHORITY_LIFETIME, PkiError, Secret};
+use super::{CA_LIFETIME, PkiError, Secret};
 
-/// How far back a certificate's validity starts: clocks of clients may be behind ours.
+/// How far `notBefore` is backdated, because clients' clocks may lag.
 const BACKDATE: SignedDuration = SignedDuration::from_hours(24);
 
-/// A new P-256 key.
+/// Generates a P-256 key.
 pub(super) fn new_key() -> Result<KeyPair, PkiError> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
-/// What a leaf certificate says.
+/// The subject and names of a leaf certificate.
 #[derive(Debug, Clone)]
 pub(crate) struct Leaf {
     common_name: String,
@@ -61,8 +61,8 @@ impl Leaf {
         Ok(params)
     }
 
-    /// Whether a certificate already says all of this.
-    pub(super) fn is_said_by(&self, certificate: &X509Certificate<'_>) -> bool {
+    /// Returns whether a certificate has this subject and all these names.
+    pub(super) fn matches(&self, certificate: &X509Certificate<'_>) -> bool {
         let subject = certificate.subject();
         let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
             value.as_str().map(str::to_owned).unwrap_or_default()
@@ -103,8 +103,7 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
 
 fn distinguished_name(common_name: &str, organizations: &[String]) -> DistinguishedName {
     let mut name = DistinguishedName::new();
-    // rcgen keeps one value for each type, so several groups are several custom entries of the same OID would
-    // be lost: `Authority::issue_client` refuses more than one.
+    // rcgen keeps one value per attribute type, so [`Authority::issue_client`] rejects more than one group.
     if let Some(organization) = organizations.first() {
         name.push(DnType::OrganizationName, organization.as_str());
     }
@@ -124,22 +123,21 @@ fn set_lifetime(params: &mut CertificateParams, now: Timestamp, lifetime: Signed
 fn serial(env: &Env) -> SerialNumber {
     let mut bytes = [0; 16];
     env.random.fill(&mut bytes);
-    // Positive and without a leading zero, as DER wants its integers.
+    // DER integers must be positive here, without a leading zero.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     SerialNumber::from_slice(&bytes)
 }
 
-/// A certificate with its key, both PEM.
+/// A certificate and its key.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// The certificate (chain), PEM.
+    /// May be a chain.
     pub certificate_pem: String,
-    /// The private key, PKCS #8 PEM.
+    /// PKCS #8.
     pub key_pem: Secret,
 }
 
 impl Identity {
-    /// The last moment at which the certificate is valid.
     pub fn not_after(&self) -> Timestamp {
         with_certificate(&self.certificate_pem, not_after).unwrap_or(Timestamp::UNIX_EPOCH)
     }
@@ -160,15 +158,15 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// A new authority with a new key.
+    /// Creates a CA with a new key.
     ///
     /// # Errors
-    /// [`PkiError::Issue`] if the cryptography library refuses.
+    /// [`PkiError::Issue`] if key generation or signing fails.
     pub fn create(common_name: &str, now: Timestamp, env: &Env) -> Result<Self, PkiError> {
         Self::create_with(common_name, new_key()?, now, env)
     }
 
-    /// A new certificate for an existing key.
+    /// Creates a CA for an existing key.
     pub(super) fn create_with(
         common_name: &str,
         key: KeyPair,
@@ -184,7 +182,7 @@ impl Authority {
             KeyUsagePurpose::DigitalSignature,
         ];
         params.serial_number = Some(serial(env));
-        set_lifetime(&mut params, now, AUTHORITY_LIFETIME);
+        set_lifetime(&mut params, now, CA_LIFETIME);
         let certificate = params.self_signed(&key)?;
         Ok(Self {
             certificate_pem: certificate.pem(),
@@ -192,13 +190,13 @@ impl Authority {
         })
     }
 
-    /// From its parts; they must belong together.
+    /// Parses a CA.
     ///
     /// # Errors
-    /// [`PkiError::Pem`] if a part does not parse or the key is not the certificate's.
+    /// [`PkiError::Pem`] if a part is malformed or the key does not match the certificate.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, PkiError> {
         let key = parse_key(key_pem)?;
-        if !belongs(certificate_pem, &key) {
+        if !matches_key(certificate_pem, &key) {
             return Err(PkiError::Pem {
                 what: "a certificate authority",
                 why: "the key does not match the certificate".to_owned(),
@@ -210,25 +208,22 @@ impl Authority {
         })
     }
 
-    /// Its certificate, PEM.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// The last moment at which it is valid.
     pub(super) fn not_after(&self) -> Timestamp {
         with_certificate(&self.certificate_pem, not_after).unwrap_or(Timestamp::UNIX_EPOCH)
     }
 
-    /// Its private key, PEM.
     pub fn key_pem(&self) -> Secret {
         Secret::new(self.key.serialize_pem())
     }
 
-    /// A client certificate for a user (common name) and its group (organization).
+    /// Issues a client certificate for a user (common name) and group (organization).
     ///
     /// # Errors
-    /// [`PkiError::Pem`] for more than one group, [`PkiError::Issue`] if the cryptography library refuses.
+    /// [`PkiError::Pem`] for more than one group, [`PkiError::Issue`] if signing fails.
     pub fn issue_client(
         &self,
         user: &str,
@@ -245,10 +240,10 @@ impl Authority {
         self.issue(&Leaf::client(user, groups), lifetime, env.now(), env)
     }
 
-    /// A serving certificate for host names and addresses.
+    /// Issues a serving certificate for host names and addresses.
     ///
     /// # Errors
-    /// [`PkiError::Issue`] for a name that is none, or if the cryptography library refuses.
+    /// [`PkiError::Issue`] for an invalid name, or if signing fails.
     pub fn issue_server(
         &self,
         common_name: &str,
@@ -294,29 +289,25 @@ impl Authority {
         Ok(params.signed_by(key, &issuer)?.pem())
     }
 
-    /// Whether a leaf was signed by this authority.
-    pub(super) fn signed(&self, certificate: &X509Certificate<'_>) -> bool {
-        with_certificate(&self.certificate_pem, |own| {
-            certificate.verify_signature(Some(own.public_key())).is_ok()
+    pub(super) fn has_signed(&self, certificate: &X509Certificate<'_>) -> bool {
+        with_certificate(&self.certificate_pem, |ca| {
+            certificate.verify_signature(Some(ca.public_key())).is_ok()
         })
         .unwrap_or(false)
     }
 }
 
-/// The end of a certificate's validity.
 pub(super) fn not_after(certificate: &X509Certificate<'_>) -> Timestamp {
     Timestamp::from_second(certificate.validity().not_after.timestamp()).unwrap_or(Timestamp::MAX)
 }
 
-/// When a certificate was made.
-pub(super) fn made(certificate: &X509Certificate<'_>) -> Timestamp {
+pub(super) fn issued_at(certificate: &X509Certificate<'_>) -> Timestamp {
     Timestamp::from_second(certificate.validity().not_before.timestamp())
         .and_then(|begin| begin.checked_add(BACKDATE))
         .unwrap_or(Timestamp::MAX)
 }
 
-/// Whether a key is the one that a certificate certifies.
-pub(super) fn belongs(certificate_pem: &str, key: &KeyPair) -> bool {
+pub(super) fn matches_key(certificate_pem: &str, key: &KeyPair) -> bool {
     with_certificate(certificate_pem, |certificate| {
         certificate.public_key().raw == key.subject_public_key_info().as_slice()
     })
@@ -331,16 +322,16 @@ pub(super) fn parse_key(pem: &str) -> Result<KeyPair, PkiError> {
     })
 }
 
-/// Looks at the first certificate of a PEM text.
+/// Calls `inspect` with the first certificate of a PEM text.
 pub(super) fn with_certificate<T>(
     pem: &str,
-    look: impl FnOnce(&X509Certificate<'_>) -> T,
+    inspect: impl FnOnce(&X509Certificate<'_>) -> T,
 ) -> Result<T, PkiError> {
-    let problem = |why: String| PkiError::Pem {
+    let invalid = |why: String| PkiError::Pem {
         what: "a certificate",
         why,
     };
-    let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| problem(error.to_string()))?;
-    let (_, certificate) = X509Certificate::from_der(&der).map_err(|error| problem(error.to_string()))?;
-    Ok(look(&certificate))
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+    let (_, certificate) = X509Certificate::from_der(&der).map_err(|error| invalid(error.to_string()))?;
+    Ok(inspect(&certificate))
 }

@@ -1,5 +1,4 @@
-//! The kubeconfig text: JSON is YAML, but people read this file, so it is written as block YAML. Every value is
-//! a double-quoted scalar, whose escapes are JSON's.
+//! Writes kubeconfigs as block YAML, because people read them. Every value is a double-quoted scalar with JSON escapes.
 
 use std::fmt::Write as _;
 
@@ -8,36 +7,28 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::{Identity, Secret};
 
-/// How a kubeconfig's user proves who it is.
 #[derive(Debug, Clone)]
 pub enum Credential {
-    /// A client certificate.
     Certificate(Identity),
-    /// A bearer token.
     Token(Secret),
-    /// Nothing: the server sees `system:anonymous`.
     Anonymous,
 }
 
-/// One cluster, one user, one context.
+/// A kubeconfig with one cluster, user and context.
 #[derive(Debug, Clone)]
 pub struct Kubeconfig {
     /// The name of cluster and context.
     pub cluster: String,
-    /// The server's URL.
     pub server: String,
-    /// Its authority, PEM; `None` leaves it to the system's.
+    /// `None` uses the system's trust store.
     pub certificate_authority_pem: Option<String>,
-    /// The user's name in the file.
     pub user: String,
-    /// The user's credential.
     pub credential: Credential,
-    /// The context's namespace.
     pub namespace: Option<String>,
 }
 
 impl Kubeconfig {
-    /// The file's text. It holds secrets: write it 0600.
+    /// Returns the file's content. It holds secrets, so write it with mode 0600.
     pub fn to_text(&self) -> String {
         let mut text = String::from("apiVersion: v1\nkind: Config\n");
         push(&mut text, 0, "current-context", &self.cluster);

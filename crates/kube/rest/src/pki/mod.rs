@@ -1,12 +1,11 @@
-//! The certificates and keys of an embedded control plane: made on the first start, loaded and renewed on later
-//! ones. Knows files only through [`clock::disk::Disk`] (which makes them 0600) and knows nothing of requests.
-//! The entry type is [`Pki`].
+//! The certificates and keys of an embedded control plane: created on the first start, loaded and renewed on later
+//! ones. Files go through [`clock::disk::Disk`], which gives them mode 0600. The entry type is [`Pki`].
 
 mod bundle;
 mod files;
 mod issue;
 mod kubeconfig;
-pub mod succession;
+pub mod rotation;
 mod tls;
 
 use std::fmt;
@@ -15,27 +14,25 @@ use clock::Env;
 use clock::disk::Disk;
 use jiff::{SignedDuration, Timestamp};
 
-pub use bundle::Bundle;
+pub use bundle::CaBundle;
 pub use issue::{Authority, Identity};
 pub use kubeconfig::{Credential, Kubeconfig};
-pub use succession::{Phase, Step};
+pub use rotation::{Phase, Step};
 pub use tls::{ServingCertificate, client_config, install_default, provider, server_config};
-pub use tls::{client_config_of, roots};
+pub use tls::{client_config_with_roots, roots};
 
-/// How long leaf certificates are valid.
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
-/// How long authorities are valid.
-pub const AUTHORITY_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
-/// A leaf with less than this left is made anew.
+pub const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
+/// A leaf is reissued when less than this remains.
 pub const LEAF_RENEWAL: SignedDuration = SignedDuration::from_hours(60 * 24);
-/// An authority with less than this left gets a successor ([`succession`]).
-pub const AUTHORITY_RENEWAL: SignedDuration = SignedDuration::from_hours(2 * 365 * 24);
+/// A CA is rotated when less than this remains ([`rotation`]).
+pub const CA_RENEWAL: SignedDuration = SignedDuration::from_hours(2 * 365 * 24);
 
-/// One for which it is too late for that, and one that only this process trusts, is made anew with its old key and name:
-/// what it signed stays valid.
-pub const LAST_RENEWAL: SignedDuration = SignedDuration::from_hours(90 * 24);
+/// With less than this remaining it is too late to rotate, so the CA is reissued with its old key and name and what it
+/// signed stays valid. The front proxy CA is always renewed that way.
+pub const CA_REISSUE: SignedDuration = SignedDuration::from_hours(90 * 24);
 
-/// The common name of our own front proxy's certificate.
+/// The common name of the front proxy's client certificate.
 pub const FRONT_PROXY: &str = "front-proxy-client";
 
 /// The names and addresses that a serving certificate always carries.
@@ -49,53 +46,34 @@ const SERVING_NAMES: [&str; 7] = [
     "kubernetes.default.svc.cluster.local",
 ];
 
-/// Why certificates could not be made or loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// A file could not be read or written.
     #[error("file \"{file}\" of the key directory")]
     File {
-        /// Its name.
         file: String,
-        /// What the disk said.
         #[source]
         source: std::io::Error,
     },
-    /// A file does not hold what its name says.
     #[error("file \"{file}\" of the key directory is corrupt: {why}")]
-    Damaged {
-        /// Its name.
-        file: String,
-        /// What is wrong.
-        why: String,
-    },
-    /// A certificate could not be made.
+    Corrupt { file: String, why: String },
     #[error("cannot issue a certificate")]
     Issue(#[from] rcgen::Error),
-    /// The TLS library refused a certificate, key or configuration.
     #[error("cannot set up TLS")]
     Tls(#[from] rustls::Error),
-    /// A PEM text is not what it should be.
     #[error("not usable as {what}: {why}")]
-    Pem {
-        /// What it was meant to be.
-        what: &'static str,
-        /// What is wrong.
-        why: String,
-    },
+    Pem { what: &'static str, why: String },
 }
 
-/// A text that must not be logged.
+/// A string that must not be logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Takes a text in.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// The text itself.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -107,137 +85,131 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Everything that a control plane signs and authenticates with.
+/// The CAs, certificates and keys of a control plane.
 #[derive(Debug)]
 pub struct Pki {
     /// Signs serving and client certificates.
-    pub authority: Authority,
-    /// What the listener shows.
+    pub ca: Authority,
     pub serving: Identity,
     /// The administrator's client certificate (`system:masters`).
     pub admin: Identity,
     /// Signs front proxies' client certificates.
-    pub front_proxy_authority: Authority,
-    /// What the aggregator shows to aggregated API servers.
+    pub front_proxy_ca: Authority,
+    /// The client certificate that the aggregator presents to aggregated API servers.
     pub front_proxy: Identity,
     /// PKCS #8 PEM of the key that signs service-account tokens.
     pub service_account_key: Secret,
-    /// Those that did, whose tokens are still accepted.
+    /// Former signing keys, whose tokens are still accepted.
     pub retired_keys: Vec<Secret>,
-    /// The authorities that clients and servers are to trust, PEM: the one that signs, and the one that will or did.
+    /// The CA bundle to trust: the signing CA, plus the next or previous one during a rotation.
     pub trusted_pem: String,
-    /// What happens next to them, and when it is time for that.
+    /// The next rotation step and when it is due.
     pub next_step: (Step, Timestamp),
 }
 
 impl Pki {
-    /// Loads what is there, makes what is missing, renews what nears its end. `names` are further host names and
-    /// addresses of the serving certificate. A directory that was never used ends complete; a crash at any point
-    /// leaves one that a second call completes.
+    /// Loads existing files, creates missing ones and renews those that expire soon. `names` are additional host names
+    /// and addresses of the serving certificate. After a crash at any point, another call completes the directory.
     ///
     /// # Errors
-    /// [`PkiError::File`] for the disk's errors; [`PkiError::Damaged`] for a file that does not parse: keys are
-    /// never replaced silently.
+    /// [`PkiError::File`] for I/O errors. [`PkiError::Corrupt`] for a malformed file: keys are never replaced silently.
     pub fn load_or_create(disk: &dyn Disk, names: &[String], env: &Env) -> Result<Self, PkiError> {
         let now = env.now();
-        files::finish_succession(disk)?;
-        let authority = files::authority(disk, "ca", "tombolo-ca", LAST_RENEWAL, now, env)?;
-        let (trusted_pem, phase) = files::trusted(disk, &authority)?;
-        let front_proxy_authority = files::authority(
+        files::finish_promotion(disk)?;
+        let ca = files::load_ca(disk, "ca", "tombolo-ca", CA_REISSUE, now, env)?;
+        let (trusted_pem, phase) = files::trust_bundle(disk, &ca)?;
+        let front_proxy_ca = files::load_ca(
             disk,
             "front-proxy-ca",
             "tombolo-front-proxy-ca",
-            AUTHORITY_RENEWAL,
+            CA_RENEWAL,
             now,
             env,
         )?;
-        let serving = files::leaf(disk, "apiserver", &authority, &serving_names(names), now, env)?;
+        let serving = files::load_leaf(disk, "apiserver", &ca, &serving_names(names), now, env)?;
         let admin_subject = issue::Leaf::client("kubernetes-admin", &["system:masters".to_owned()]);
-        let admin = files::leaf(disk, "admin", &authority, &admin_subject, now, env)?;
+        let admin = files::load_leaf(disk, "admin", &ca, &admin_subject, now, env)?;
         let proxy_subject = issue::Leaf::client(FRONT_PROXY, &[]);
-        let front_proxy = files::leaf(
+        let front_proxy = files::load_leaf(
             disk,
             "front-proxy-client",
-            &front_proxy_authority,
+            &front_proxy_ca,
             &proxy_subject,
             now,
             env,
         )?;
-        let service_account_key = files::key(disk, files::TOKEN_KEY)?;
+        let service_account_key = files::load_or_create_key(disk, files::TOKEN_KEY)?;
         Ok(Self {
-            authority,
+            ca,
             serving,
             admin,
-            front_proxy_authority,
+            front_proxy_ca,
             front_proxy,
             service_account_key,
             retired_keys: files::retired_keys(disk)?,
             trusted_pem,
-            next_step: succession::next(phase),
+            next_step: rotation::next(phase),
         })
     }
 
-    /// Takes the next step of one authority following another, whether or not it is time for it; answers which one that
-    /// was. Load again then.
+    /// Performs and returns the next CA rotation step, even if it is not due. Reload afterwards.
     ///
     /// # Errors
     /// As [`Pki::load_or_create`].
-    pub fn succeed(disk: &dyn Disk, env: &Env) -> Result<Step, PkiError> {
+    pub fn rotate_ca(disk: &dyn Disk, env: &Env) -> Result<Step, PkiError> {
         let now = env.now();
-        files::finish_succession(disk)?;
-        let authority = files::authority(disk, "ca", "tombolo-ca", LAST_RENEWAL, now, env)?;
-        let (_, phase) = files::trusted(disk, &authority)?;
-        let (step, _) = succession::next(phase);
+        files::finish_promotion(disk)?;
+        let ca = files::load_ca(disk, "ca", "tombolo-ca", CA_REISSUE, now, env)?;
+        let (_, phase) = files::trust_bundle(disk, &ca)?;
+        let (step, _) = rotation::next(phase);
         match step {
             Step::Announce => {
-                files::authority(disk, files::NEXT, "tombolo-ca", LAST_RENEWAL, now, env)?;
+                files::load_ca(disk, files::NEXT, "tombolo-ca", CA_REISSUE, now, env)?;
             }
-            Step::Succeed => files::succeed(disk, &authority)?,
-            Step::Forget => files::forget(disk)?,
+            Step::Promote => files::promote_next(disk, &ca)?,
+            Step::Retire => files::remove_previous(disk)?,
         }
         Ok(step)
     }
 
-    /// Retires the key that signs service-account tokens, and answers in which file it lies now. The next load makes
-    /// another.
+    /// Retires the service account signing key and returns its new file name. The next load creates a new key.
     ///
     /// # Errors
-    /// [`PkiError::File`] for the disk's errors.
+    /// [`PkiError::File`] for I/O errors.
     pub fn retire_service_account_key(disk: &dyn Disk) -> Result<String, PkiError> {
         files::retire_key(disk)
     }
 
-    /// Keys and certificates without files, for tests and processes that keep nothing.
+    /// Creates an in-memory PKI, for tests and stateless processes.
     ///
     /// # Errors
-    /// [`PkiError::Issue`] if the cryptography library refuses.
+    /// [`PkiError::Issue`] if key generation or signing fails.
     pub fn ephemeral(names: &[String], env: &Env) -> Result<Self, PkiError> {
         let now = env.now();
-        let authority = Authority::create("tombolo-ca", now, env)?;
-        let front_proxy_authority = Authority::create("tombolo-front-proxy-ca", now, env)?;
-        let serving = authority.issue(&serving_names(names), LEAF_LIFETIME, now, env)?;
-        let admin = authority.issue_client(
+        let ca = Authority::create("tombolo-ca", now, env)?;
+        let front_proxy_ca = Authority::create("tombolo-front-proxy-ca", now, env)?;
+        let serving = ca.issue(&serving_names(names), LEAF_LIFETIME, now, env)?;
+        let admin = ca.issue_client(
             "kubernetes-admin",
             &["system:masters".to_owned()],
             LEAF_LIFETIME,
             env,
         )?;
-        let front_proxy = front_proxy_authority.issue_client(FRONT_PROXY, &[], LEAF_LIFETIME, env)?;
-        let ends = authority.not_after();
+        let front_proxy = front_proxy_ca.issue_client(FRONT_PROXY, &[], LEAF_LIFETIME, env)?;
+        let expires = ca.not_after();
         Ok(Self {
-            trusted_pem: authority.certificate_pem().to_owned(),
-            next_step: succession::next(Phase::Alone { ends }),
-            authority,
+            trusted_pem: ca.certificate_pem().to_owned(),
+            next_step: rotation::next(Phase::Single { expires }),
+            ca,
             serving,
             admin,
-            front_proxy_authority,
+            front_proxy_ca,
             front_proxy,
             retired_keys: Vec::new(),
             service_account_key: Secret::new(issue::new_key()?.serialize_pem()),
         })
     }
 
-    /// The administrator's kubeconfig for a server URL.
     pub fn admin_kubeconfig(&self, cluster: &str, server: &str) -> Kubeconfig {
         Kubeconfig {
             cluster: cluster.to_owned(),
@@ -249,13 +221,13 @@ impl Pki {
         }
     }
 
-    /// When the first leaf needs renewal: a process that runs that long loads again then.
+    /// Returns when the first leaf needs renewal. A process that is still running must reload then.
     pub fn renewal_at(&self) -> Timestamp {
         [&self.serving, &self.admin, &self.front_proxy]
             .into_iter()
             .map(|identity| identity.not_after())
             .min()
-            .and_then(|end| end.checked_sub(LEAF_RENEWAL).ok())
+            .and_then(|expires| expires.checked_sub(LEAF_RENEWAL).ok())
             .unwrap_or(Timestamp::UNIX_EPOCH)
     }
 }

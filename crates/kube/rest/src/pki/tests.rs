@@ -6,7 +6,7 @@ use clock::disk::{DiskFile, SimDisk};
 
 use super::*;
 
-/// A directory in memory that can refuse the n-th write.
+/// An in-memory directory that can fail from the n-th write on.
 #[derive(Debug, Default, Clone)]
 struct MemoryDisk {
     files: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
@@ -14,7 +14,7 @@ struct MemoryDisk {
 }
 
 impl MemoryDisk {
-    fn spend(&self) -> io::Result<()> {
+    fn count_write(&self) -> io::Result<()> {
         let mut left = self.writes_left.lock().unwrap();
         match left.as_mut() {
             Some(0) => Err(io::Error::other("the power is gone")),
@@ -32,7 +32,7 @@ struct MemoryFile(MemoryDisk, String);
 
 impl DiskFile for MemoryFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.spend()?;
+        self.0.count_write()?;
         let mut files = self.0.files.lock().unwrap();
         let file = files.entry(self.1.clone()).or_default();
         file.truncate(usize::try_from(offset).unwrap());
@@ -62,7 +62,7 @@ impl Disk for MemoryDisk {
             .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.spend()?;
+        self.count_write()?;
         self.files.lock().unwrap().insert(name.to_owned(), Vec::new());
         Ok(Box::new(MemoryFile(self.clone(), name.to_owned())))
     }
@@ -70,7 +70,7 @@ impl Disk for MemoryDisk {
         Ok(Box::new(MemoryFile(self.clone(), name.to_owned())))
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.spend()?;
+        self.count_write()?;
         let mut files = self.files.lock().unwrap();
         let bytes = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         files.insert(to.to_owned(), bytes);
@@ -88,7 +88,7 @@ impl Disk for MemoryDisk {
 const NOW: i64 = 1_800_000_000;
 
 #[test]
-fn makes_everything_once_and_loads_it_again() {
+fn creates_once_and_then_loads() {
     let disk = MemoryDisk::default();
     let (env, _) = Env::standing_at(NOW);
     let names = vec!["hub.example.com".to_owned(), "10.1.2.3".to_owned()];
@@ -106,7 +106,7 @@ fn makes_everything_once_and_loads_it_again() {
 }
 
 #[test]
-fn renews_leaves_near_their_end_and_for_new_names_but_keeps_keys() {
+fn renews_leaves_on_expiry_or_new_names_and_keeps_keys() {
     let disk = MemoryDisk::default();
     let (env, clock) = Env::standing_at(NOW);
     let first = Pki::load_or_create(&disk, &[], &env).unwrap();
@@ -118,8 +118,8 @@ fn renews_leaves_near_their_end_and_for_new_names_but_keeps_keys() {
     let renewed = Pki::load_or_create(&disk, &[], &env).unwrap();
     assert_ne!(first.admin.certificate_pem, renewed.admin.certificate_pem);
     assert_eq!(
-        first.authority.certificate_pem(),
-        renewed.authority.certificate_pem(),
+        first.ca.certificate_pem(),
+        renewed.ca.certificate_pem(),
         "the authority lives on"
     );
 }
@@ -141,16 +141,15 @@ fn completes_a_directory_after_a_crash_at_any_write() {
     panic!("forty writes should be enough");
 }
 
-/// The authorities of a PEM text, in any order.
-fn authorities(pem: &str) -> std::collections::BTreeSet<Vec<u8>> {
+fn ca_set(pem: &str) -> std::collections::BTreeSet<Vec<u8>> {
     let all = tls::certificates(pem).unwrap();
     all.iter().map(|der| der.to_vec()).collect()
 }
 
 #[test]
-fn an_authority_is_followed_by_another_and_a_crash_at_any_write_costs_nothing() {
+fn ca_rotation_survives_a_crash_at_any_write() {
     let (env, _) = Env::standing_at(NOW);
-    let steps = [Step::Announce, Step::Succeed, Step::Forget];
+    let steps = [Step::Announce, Step::Promote, Step::Retire];
     let mut crashes = 0;
     for step in steps {
         for crash in 0.. {
@@ -158,42 +157,42 @@ fn an_authority_is_followed_by_another_and_a_crash_at_any_write_costs_nothing() 
             let load = || Pki::load_or_create(&disk, &[], &env).unwrap();
             let mut before = load();
             for earlier in steps.into_iter().take_while(|it| *it != step) {
-                assert_eq!(Pki::succeed(&disk, &env).unwrap(), earlier);
+                assert_eq!(Pki::rotate_ca(&disk, &env).unwrap(), earlier);
                 before = load();
             }
             assert_eq!(before.next_step.0, step);
             *disk.writes_left.lock().unwrap() = Some(crash);
-            let crashed = Pki::succeed(&disk, &env).is_err();
+            let crashed = Pki::rotate_ca(&disk, &env).is_err();
             *disk.writes_left.lock().unwrap() = None;
             let mut after = load();
             if after.next_step.0 == step {
-                // Nothing came of it: it is done again.
+                // The step had no effect, so repeat it.
                 assert!(crashed);
-                assert_eq!(authorities(&after.trusted_pem), authorities(&before.trusted_pem));
-                assert_eq!(Pki::succeed(&disk, &env).unwrap(), step);
+                assert_eq!(ca_set(&after.trusted_pem), ca_set(&before.trusted_pem));
+                assert_eq!(Pki::rotate_ca(&disk, &env).unwrap(), step);
                 after = load();
             }
             assert_eq!(
                 after.next_step,
-                succession::next(match step {
+                rotation::next(match step {
                     Step::Announce => Phase::Announced { since: env.now() },
-                    Step::Succeed => Phase::Succeeded { since: env.now() },
-                    Step::Forget => Phase::Alone {
-                        ends: after.authority.not_after()
+                    Step::Promote => Phase::Promoted { since: env.now() },
+                    Step::Retire => Phase::Single {
+                        expires: after.ca.not_after()
                     },
                 })
             );
-            let (old, new) = (authorities(&before.trusted_pem), authorities(&after.trusted_pem));
+            let (old, new) = (ca_set(&before.trusted_pem), ca_set(&after.trusted_pem));
             let expected = match step {
                 Step::Announce => old.is_subset(&new) && new.len() == 2,
-                Step::Succeed => old == new && new.len() == 2,
-                Step::Forget => new.is_subset(&old) && new.len() == 1,
+                Step::Promote => old == new && new.len() == 2,
+                Step::Retire => new.is_subset(&old) && new.len() == 1,
             };
             assert!(expected, "{step:?}, crash {crash}");
-            let same = before.authority.certificate_pem() == after.authority.certificate_pem();
-            assert_eq!(same, step != Step::Succeed);
+            let same = before.ca.certificate_pem() == after.ca.certificate_pem();
+            assert_eq!(same, step != Step::Promote);
             let same = before.serving.certificate_pem == after.serving.certificate_pem;
-            assert_eq!(same, step != Step::Succeed);
+            assert_eq!(same, step != Step::Promote);
             assert!(!disk.list().unwrap().iter().any(|name| name == "ca-next.key") || step == Step::Announce);
             if !crashed {
                 break;
@@ -205,21 +204,18 @@ fn an_authority_is_followed_by_another_and_a_crash_at_any_write_costs_nothing() 
 }
 
 #[test]
-fn an_authority_that_was_left_alone_for_too_long_keeps_its_key() {
+fn an_overdue_ca_is_reissued_with_its_key() {
     let disk = MemoryDisk::default();
     let (env, clock) = Env::standing_at(NOW);
     let first = Pki::load_or_create(&disk, &[], &env).unwrap();
-    *clock.0.lock().unwrap() += AUTHORITY_LIFETIME - SignedDuration::from_hours(24);
+    *clock.0.lock().unwrap() += CA_LIFETIME - SignedDuration::from_hours(24);
     let late = Pki::load_or_create(&disk, &[], &env).unwrap();
-    assert_ne!(
-        first.authority.certificate_pem(),
-        late.authority.certificate_pem()
-    );
-    assert_eq!(first.authority.key_pem(), late.authority.key_pem());
+    assert_ne!(first.ca.certificate_pem(), late.ca.certificate_pem());
+    assert_eq!(first.ca.key_pem(), late.ca.key_pem());
 }
 
 #[test]
-fn never_replaces_a_damaged_key() {
+fn never_replaces_a_corrupt_key() {
     let disk = MemoryDisk::default();
     let (env, _) = Env::standing_at(NOW);
     Pki::load_or_create(&disk, &[], &env).unwrap();
@@ -229,7 +225,7 @@ fn never_replaces_a_damaged_key() {
         .insert("ca.key".to_owned(), b"rubbish".to_vec());
     let error = Pki::load_or_create(&disk, &[], &env).unwrap_err();
     assert!(
-        matches!(&error, PkiError::Damaged { file, .. } if file == "ca.key"),
+        matches!(&error, PkiError::Corrupt { file, .. } if file == "ca.key"),
         "{error}"
     );
     disk.remove("ca.key").unwrap();
@@ -260,10 +256,10 @@ fn renews_every_certificate_on_a_full_disk_and_leaves_nothing_behind() {
     Pki::load_or_create(&disk, &[], &Env::standing_at(NOW).0).unwrap();
     let files = disk.list().unwrap();
     disk.set_capacity(Some(disk.used()));
-    for age in [LEAF_LIFETIME, AUTHORITY_LIFETIME] {
+    for age in [LEAF_LIFETIME, CA_LIFETIME] {
         let (env, _) = Env::standing_at(NOW + age.as_secs());
         let pki = Pki::load_or_create(&disk, &[], &env).unwrap();
-        assert!(pki.renewal_at() > env.now() && pki.authority.not_after() > env.now());
+        assert!(pki.renewal_at() > env.now() && pki.ca.not_after() > env.now());
         assert_eq!(disk.list().unwrap(), files);
     }
 }

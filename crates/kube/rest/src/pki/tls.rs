@@ -16,39 +16,39 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use super::{Identity, PkiError};
 
-/// The one cryptography provider of the process.
+/// Returns the process's cryptography provider.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 /// Makes [`provider`] the process's default. Calling it again does nothing.
 pub fn install_default() {
-    // An error means that a default is there already, which is all we want.
-    let _already_there = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    // An error means that a default is already installed.
+    let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
 }
 
-/// The certificates of a PEM text.
+/// Parses PEM certificates.
 ///
 /// # Errors
-/// [`PkiError::Pem`] if there is none or one does not parse.
+/// [`PkiError::Pem`] if there is none or one is malformed.
 pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
-    let problem = |why: String| PkiError::Pem {
+    let invalid = |why: String| PkiError::Pem {
         what: "certificates",
         why,
     };
     let all: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|error| problem(error.to_string()))?;
+        .map_err(|error| invalid(error.to_string()))?;
     if all.is_empty() {
-        return Err(problem("none was found".to_owned()));
+        return Err(invalid("none was found".to_owned()));
     }
     Ok(all)
 }
 
-/// A store of trusted authorities from PEM.
+/// Builds a trust store from a PEM bundle.
 ///
 /// # Errors
-/// [`PkiError::Pem`] if the text holds no certificate, [`PkiError::Tls`] if one is no trust anchor.
+/// [`PkiError::Pem`] if it has no certificate, [`PkiError::Tls`] if one is not a valid trust anchor.
 pub fn roots(pem: &str) -> Result<RootCertStore, PkiError> {
     let mut store = RootCertStore::empty();
     for certificate in certificates(pem)? {
@@ -70,30 +70,27 @@ fn private_key(identity: &Identity) -> Result<PrivateKeyDer<'static>, PkiError> 
     })
 }
 
-/// The certificate that a listener or the front proxy shows; it can be replaced while it runs.
+/// The certificate that a listener or the front proxy presents. It can be replaced at run time.
 #[derive(Debug)]
 pub struct ServingCertificate(RwLock<Arc<CertifiedKey>>);
 
 impl ServingCertificate {
-    /// Shows an identity.
-    ///
     /// # Errors
-    /// [`PkiError::Pem`] or [`PkiError::Tls`] if it is not usable.
+    /// [`PkiError::Pem`] or [`PkiError::Tls`] if the identity is unusable.
     pub fn new(identity: &Identity) -> Result<Arc<Self>, PkiError> {
         Ok(Arc::new(Self(RwLock::new(Arc::new(certified_key(identity)?)))))
     }
 
-    /// Shows another identity from the next handshake on.
+    /// Presents another identity from the next handshake on.
     ///
     /// # Errors
-    /// As [`ServingCertificate::new`]; the old one stays then.
+    /// As [`ServingCertificate::new`]; the old identity stays in use.
     pub fn replace(&self, identity: &Identity) -> Result<(), PkiError> {
         let fresh = Arc::new(certified_key(identity)?);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
         Ok(())
     }
 
-    /// What it shows now.
     pub fn current(&self) -> Arc<CertifiedKey> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -115,21 +112,21 @@ impl ResolvesClientCert for ServingCertificate {
     }
 }
 
-/// A server's configuration: HTTP/2 and 1.1; client certificates are asked for, with `client_authorities_pem` as
-/// the hint. The handshake only proves that the client holds its certificate's key. Whether the chain is to be
-/// trusted is `authn`'s question, so that an expired certificate is answered with 401 and not with a TLS alert.
+/// Returns a server configuration for HTTP/2 and 1.1 that requests client certificates, with `client_cas_pem` as the
+/// hint. The handshake only proves possession of the key. `authn` verifies the chain, so that an expired certificate
+/// gets a 401 instead of a TLS alert.
 ///
 /// # Errors
-/// [`PkiError::Pem`] or [`PkiError::Tls`] for unusable authorities.
+/// [`PkiError::Pem`] or [`PkiError::Tls`] for unusable CAs.
 pub fn server_config(
     certificate: Arc<ServingCertificate>,
-    client_authorities_pem: &[&str],
+    client_cas_pem: &[&str],
 ) -> Result<Arc<ServerConfig>, PkiError> {
     let mut hints = Vec::new();
-    for pem in client_authorities_pem {
+    for pem in client_cas_pem {
         hints.extend(roots(pem)?.subjects());
     }
-    let verifier = Arc::new(AskForCertificate {
+    let verifier = Arc::new(DeferredVerifier {
         hints,
         provider: provider(),
     });
@@ -141,16 +138,18 @@ pub fn server_config(
     Ok(Arc::new(config))
 }
 
-/// A client's configuration: trusts exactly the given authorities, shows `identity` if there is one.
+/// Returns a client configuration that trusts only the given CAs and presents `identity`, if any.
 ///
 /// # Errors
-/// [`PkiError::Pem`] or [`PkiError::Tls`] for unusable authorities or identity.
-pub fn client_config(authority_pem: &str, identity: Option<&Identity>) -> Result<ClientConfig, PkiError> {
-    client_config_of(roots(authority_pem)?, identity)
+/// [`PkiError::Pem`] or [`PkiError::Tls`] for an unusable CA or identity.
+pub fn client_config(ca_pem: &str, identity: Option<&Identity>) -> Result<ClientConfig, PkiError> {
+    client_config_with_roots(roots(ca_pem)?, identity)
 }
 
-/// The same for authorities that are read already.
-pub fn client_config_of(roots: RootCertStore, identity: Option<&Identity>) -> Result<ClientConfig, PkiError> {
+pub fn client_config_with_roots(
+    roots: RootCertStore,
+    identity: Option<&Identity>,
+) -> Result<ClientConfig, PkiError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
@@ -164,12 +163,12 @@ pub fn client_config_of(roots: RootCertStore, identity: Option<&Identity>) -> Re
 }
 
 #[derive(Debug)]
-struct AskForCertificate {
+struct DeferredVerifier {
     hints: Vec<DistinguishedName>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ClientCertVerifier for AskForCertificate {
+impl ClientCertVerifier for DeferredVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

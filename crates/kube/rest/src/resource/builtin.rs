@@ -1,4 +1,4 @@
-//! The built-in resources: what is known of them, and what only a server needs to know.
+//! The descriptors of built-in resources.
 
 use std::sync::{Arc, LazyLock};
 
@@ -6,7 +6,7 @@ use smol_str::SmolStr;
 
 use super::{Descriptor, ScalePaths, SchemaRef, Subresource, api_version};
 
-/// The fields that field selectors know, by group and plural, besides name and namespace.
+/// The fields that field selectors support besides name and namespace, by group and plural.
 const SELECTABLE: &[(&str, &str, &[&str])] = &[
     (
         "",
@@ -57,34 +57,33 @@ const SELECTABLE: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
-/// Every built-in resource.
 pub fn all() -> &'static [Arc<Descriptor>] {
     static ALL: LazyLock<Vec<Arc<Descriptor>>> = LazyLock::new(|| {
         machinery::builtin::resources()
             .iter()
-            .map(served)
+            .map(descriptor)
             .map(Arc::new)
             .collect()
     });
     &ALL
 }
 
-/// One built-in resource.
 pub fn find(group: &str, version: &str, plural: &str) -> Option<&'static Arc<Descriptor>> {
     all()
         .iter()
         .find(|it| it.plural == plural && it.group == group && it.version == version)
 }
 
-fn served(resource: &'static machinery::builtin::Resource) -> Descriptor {
+fn descriptor(resource: &'static machinery::builtin::Resource) -> Descriptor {
     let (group, version, plural, kind) = (resource.group, resource.version, resource.plural, resource.kind);
-    // Events of both groups, and autoscalers of both versions, are the same objects, spoken in two ways.
+    // Both Event groups share their storage, as do both HorizontalPodAutoscaler versions.
     let (storage_group, storage_version) = match (group, plural) {
         ("events.k8s.io", _) => ("", "v1"),
         ("autoscaling", "horizontalpodautoscalers") => (group, "v2"),
         _ => (group, version),
     };
-    let words = |words: &[&'static str]| words.iter().map(|word| SmolStr::new_static(word)).collect();
+    let to_names =
+        |to_names: &[&'static str]| to_names.iter().map(|word| SmolStr::new_static(word)).collect();
     Descriptor {
         group: SmolStr::new_static(group),
         version: SmolStr::new_static(version),
@@ -92,13 +91,13 @@ fn served(resource: &'static machinery::builtin::Resource) -> Descriptor {
         singular: SmolStr::new_static(resource.singular),
         kind: SmolStr::new_static(kind),
         list_kind: smol_str::format_smolstr!("{kind}List"),
-        // One short name for both kinds of events would make kubectl warn each time.
+        // kubectl would warn about a short name that both Event kinds have.
         short_names: if group == "events.k8s.io" {
             Vec::new()
         } else {
-            words(&resource.short_names)
+            to_names(&resource.short_names)
         },
-        categories: words(&resource.categories),
+        categories: to_names(&resource.categories),
         namespaced: resource.namespaced,
         verbs: &resource.verbs,
         subresources: resource.subresources.iter().map(subresource).collect(),
@@ -115,7 +114,7 @@ fn served(resource: &'static machinery::builtin::Resource) -> Descriptor {
         .map(SchemaRef::Static),
         selectable: SELECTABLE
             .iter()
-            .find(|(of, name, _)| *of == storage_group && *name == plural)
+            .find(|(owner, name, _)| *owner == storage_group && *name == plural)
             .map(|(_, _, fields)| fields.iter().map(|field| SmolStr::new_static(field)).collect())
             .unwrap_or_default(),
         strategy: strategy::of(storage_group, plural),
@@ -149,17 +148,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_can_be_read_and_its_selectable_fields_are_sorted() {
+    fn descriptors_load_with_sorted_selectable_fields() {
         let all = all();
         assert!(all.len() > 50);
-        for served in all {
-            assert!(served.selectable.is_sorted(), "{}", served.plural);
-            assert!(served.kind.starts_with(|c: char| c.is_ascii_uppercase()));
+        for descriptor in all {
+            assert!(descriptor.selectable.is_sorted(), "{}", descriptor.plural);
+            assert!(descriptor.kind.starts_with(|c: char| c.is_ascii_uppercase()));
         }
         for (group, plural, _) in SELECTABLE {
             assert!(
                 all.iter()
-                    .any(|served| served.group == *group && served.plural == *plural),
+                    .any(|descriptor| descriptor.group == *group && descriptor.plural == *plural),
                 "{plural}"
             );
         }

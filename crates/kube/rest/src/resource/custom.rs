@@ -1,4 +1,4 @@
-//! Custom resource definitions: what they serve.
+//! Builds descriptors from CRDs.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use strategy::{CUSTOM, definition};
 
 use super::{Custom, Descriptor, ScalePaths, SchemaRef, Subresource, api_version, version_rank};
 
-/// An extra column of a custom resource's tables.
+/// An entry of `additionalPrinterColumns`.
 #[derive(Debug, Clone)]
 pub(crate) struct CustomColumn {
     pub(crate) name: String,
@@ -20,7 +20,7 @@ pub(crate) struct CustomColumn {
     pub(crate) format: String,
     pub(crate) description: String,
     pub(crate) priority: i64,
-    /// Where its cells come from; `None` if that cannot be read.
+    /// `None` if the JSONPath is invalid.
     pub(crate) path: Option<JsonPath>,
 }
 
@@ -28,33 +28,33 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn words(value: &Value) -> Vec<SmolStr> {
+fn strings(value: &Value) -> Vec<SmolStr> {
     list(value)
         .iter()
         .filter_map(|word| word.as_str().map(SmolStr::new))
         .collect()
 }
 
-/// The versions of a definition, served or not, once it is established.
-pub fn versions(definition: &Value) -> Vec<Descriptor> {
-    if !definition::is(definition, "Established") {
+/// Returns a descriptor for each version of an established CRD, served or not.
+pub fn versions(crd: &Value) -> Vec<Descriptor> {
+    if !definition::is(crd, "Established") {
         return Vec::new();
     }
-    let versions = list(&definition["spec"]["versions"]).iter();
-    versions.map(|version| of_version(definition, version)).collect()
+    let versions = list(&crd["spec"]["versions"]).iter();
+    versions.map(|version| descriptor(crd, version)).collect()
 }
 
-/// The warning for clients of a deprecated version: its own, or one that names the best version if that is better.
+/// Returns a version's `deprecationWarning`, or a default that recommends a newer served version if there is one.
 fn deprecation(spec: &Value, version: &Value) -> String {
     if let Some(warning) = version["deprecationWarning"].as_str() {
         return warning.to_owned();
     }
     let (group, kind) = (text(&spec["group"]), text(&spec["names"]["kind"]));
     let name = text(&version["name"]);
-    let good = list(&spec["versions"])
+    let current = list(&spec["versions"])
         .iter()
         .filter(|other| other["served"] == true && other["deprecated"] != true);
-    let best = good
+    let best = current
         .map(|other| text(&other["name"]))
         .max_by_key(|other| version_rank(other));
     let better = best.filter(|best| version_rank(best) > version_rank(name));
@@ -65,13 +65,11 @@ fn deprecation(spec: &Value, version: &Value) -> String {
     )
 }
 
-fn of_version(definition: &Value, version: &Value) -> Descriptor {
-    let spec = &definition["spec"];
+fn descriptor(crd: &Value, version: &Value) -> Descriptor {
+    let spec = &crd["spec"];
     let group = text(&spec["group"]);
-    let names = definition["status"]
-        .get("acceptedNames")
-        .unwrap_or(&spec["names"]);
-    let stored = definition::storage_version(definition).unwrap_or_default();
+    let names = crd["status"].get("acceptedNames").unwrap_or(&spec["names"]);
+    let stored = definition::storage_version(crd).unwrap_or_default();
     let (name, plural, kind) = (
         text(&version["name"]),
         text(&spec["names"]["plural"]),
@@ -82,12 +80,12 @@ fn of_version(definition: &Value, version: &Value) -> Descriptor {
     let scale = Some(&subresources["scale"])
         .filter(|scale| !scale.is_null())
         .map(scale_paths);
-    let mut listed = Vec::new();
+    let mut served_subresources = Vec::new();
     if has_status {
-        listed.push(subresource("status", kind, None));
+        served_subresources.push(subresource("status", kind, None));
     }
     if scale.is_some() {
-        listed.push(subresource("scale", "Scale", Some(("autoscaling", "v1"))));
+        served_subresources.push(subresource("scale", "Scale", Some(("autoscaling", "v1"))));
     }
     let mut selectable: Vec<SmolStr> = list(&version["selectableFields"])
         .iter()
@@ -102,11 +100,11 @@ fn of_version(definition: &Value, version: &Value) -> Descriptor {
         singular: SmolStr::new(text(&names["singular"])),
         kind: SmolStr::new(kind),
         list_kind: SmolStr::new(text(&names["listKind"])),
-        short_names: words(&names["shortNames"]),
-        categories: words(&names["categories"]),
+        short_names: strings(&names["shortNames"]),
+        categories: strings(&names["categories"]),
         namespaced: spec["scope"] == "Namespaced",
         verbs: &ALL_VERBS,
-        subresources: listed,
+        subresources: served_subresources,
         api_version: api_version(group, name),
         storage_version: api_version(group, stored),
         storage: source::Resource::new(group, plural),
@@ -128,18 +126,18 @@ fn of_version(definition: &Value, version: &Value) -> Descriptor {
                 .map(column)
                 .collect(),
             deprecation: (version["deprecated"] == true).then(|| deprecation(spec, version)),
-            openapi: published(version).map(Arc::new),
+            openapi: published_schema(version).map(Arc::new),
             served: version["served"] == true,
-            uid: SmolStr::new(machinery::meta::uid(definition)),
-            generation: Some(machinery::meta::generation(definition))
+            uid: SmolStr::new(machinery::meta::uid(crd)),
+            generation: Some(machinery::meta::generation(crd))
                 .filter(|generation| *generation > 1 || list(&spec["versions"]).len() > 1),
-            terminating: machinery::meta::is_deleting(definition),
+            terminating: machinery::meta::is_deleting(crd),
         }),
     }
 }
 
-/// A version's schema, with the fields that selectors know.
-fn published(version: &Value) -> Option<Value> {
+/// Returns a version's schema with its selectable fields.
+fn published_schema(version: &Value) -> Option<Value> {
     let mut schema = version["schema"]["openAPIV3Schema"].as_object()?.clone();
     if let fields @ [_, ..] = list(&version["selectableFields"]) {
         let path = |field: &Value| serde_json::json!({"fieldPath": text(&field["jsonPath"]).trim_start_matches('.')});
@@ -151,11 +149,16 @@ fn published(version: &Value) -> Option<Value> {
     Some(schema.into())
 }
 
-fn subresource(name: &'static str, kind: &str, of: Option<(&'static str, &'static str)>) -> Subresource {
+fn subresource(
+    name: &'static str,
+    kind: &str,
+    group_version: Option<(&'static str, &'static str)>,
+) -> Subresource {
     Subresource {
         name: SmolStr::new_static(name),
         kind: SmolStr::new(kind),
-        group_version: of.map(|(group, version)| (SmolStr::new_static(group), SmolStr::new_static(version))),
+        group_version: group_version
+            .map(|(group, version)| (SmolStr::new_static(group), SmolStr::new_static(version))),
         verbs: &["get", "patch", "update"],
     }
 }

@@ -1,4 +1,4 @@
-//! What is known about a resource in one version, whoever stores its objects. The entry type is [`Descriptor`].
+//! Describes a resource in one version, independent of its storage. The entry type is [`Descriptor`].
 
 pub mod builtin;
 pub mod custom;
@@ -16,38 +16,30 @@ use custom::CustomColumn;
 /// A subresource as discovery lists it.
 #[derive(Debug, Clone)]
 pub struct Subresource {
-    /// Its name: `status`.
     pub name: SmolStr,
-    /// The kind its bodies have.
     pub kind: SmolStr,
-    /// That kind's group and version, where it differs from the resource's.
+    /// The kind's group and version, if they differ from the resource's.
     pub group_version: Option<(SmolStr, SmolStr)>,
-    /// What can be done with it.
     pub verbs: &'static [&'static str],
 }
 
-/// Where the scale subresource finds its numbers, as field names from the root.
+/// The fields behind the scale subresource, as paths from the root.
 #[derive(Debug, Clone)]
 pub struct ScalePaths {
-    /// The desired replicas.
     pub replicas: Vec<String>,
-    /// The observed replicas.
     pub status_replicas: Vec<String>,
-    /// A string or a label selector in the object, if there is one.
+    /// Points to a string or a label selector.
     pub selector: Option<Vec<String>>,
 }
 
-/// A schema: built in, or a definition's own.
+/// A built-in schema or a CRD's.
 #[derive(Debug, Clone)]
 pub enum SchemaRef {
-    /// For the whole life of the process.
     Static(&'static Schema),
-    /// For the life of a definition.
     Shared(Arc<Schema>),
 }
 
 impl SchemaRef {
-    /// The schema.
     pub fn get(&self) -> &Schema {
         match self {
             Self::Static(schema) => schema,
@@ -56,84 +48,66 @@ impl SchemaRef {
     }
 }
 
-/// What only custom resources have.
+/// The properties that only custom resources have.
 #[derive(Debug, Clone, Default)]
 pub struct Custom {
-    /// The extra columns of tables.
     pub(crate) columns: Vec<CustomColumn>,
-    /// Why clients should leave this version, if they should.
+    /// The deprecation warning.
     pub deprecation: Option<String>,
-    /// The schema as its definition states it.
+    /// The schema as the CRD states it.
     pub openapi: Option<Arc<Value>>,
-    /// Whether clients may ask for this version.
     pub served: bool,
-    /// The UID of its definition.
+    /// The CRD's UID.
     pub uid: SmolStr,
-    /// The generation of its definition; `None` while that has never had another schema than this.
+    /// The CRD's generation; `None` if it has never had another schema.
     pub generation: Option<i64>,
-    /// Whether its definition is being deleted: nothing new may come.
+    /// Whether the CRD is being deleted, which forbids creates.
     pub terminating: bool,
 }
 
 /// One resource in one version.
 #[derive(Debug, Clone)]
 pub struct Descriptor {
-    /// The API group, empty for core.
+    /// Empty for the core group.
     pub group: SmolStr,
-    /// The version.
     pub version: SmolStr,
-    /// The name in paths.
     pub plural: SmolStr,
-    /// The singular name.
     pub singular: SmolStr,
-    /// The kind of its objects.
     pub kind: SmolStr,
-    /// The kind of its lists.
     pub list_kind: SmolStr,
-    /// Its short names.
     pub short_names: Vec<SmolStr>,
-    /// Its categories, such as `all`.
     pub categories: Vec<SmolStr>,
-    /// Whether its objects are in namespaces.
     pub namespaced: bool,
-    /// The verbs that it supports.
     pub verbs: &'static [&'static str],
-    /// Its subresources.
     pub subresources: Vec<Subresource>,
-    /// `apiVersion` of this version.
     pub api_version: SmolStr,
-    /// `apiVersion` in which new versions of objects are stored.
+    /// The `apiVersion` in which objects are written to storage.
     pub storage_version: SmolStr,
-    /// The name under which its objects are stored, the same in all versions.
+    /// The storage name, the same for all versions.
     pub storage: source::Resource,
-    /// Whether status has its own subresource and the main one leaves it alone.
+    /// Whether there is a status subresource, so that other writes ignore the status.
     pub has_status: bool,
-    /// Its scale subresource, if it has one.
     pub scale: Option<ScalePaths>,
-    /// The schema of its objects.
     pub schema: Option<SchemaRef>,
-    /// Fields that field selectors know, besides name and namespace; sorted.
+    /// The fields that field selectors support besides name and namespace; sorted.
     pub selectable: Vec<SmolStr>,
-    /// Its defaults and validation.
     pub strategy: &'static Strategy,
     /// `None` for built-in resources.
     pub custom: Option<Custom>,
 }
 
 impl Descriptor {
-    /// Whether a verb is among those of the resource.
     pub fn allows(&self, verb: &str) -> bool {
         self.verbs.contains(&verb)
     }
 
-    /// A subresource by name.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources
             .iter()
             .find(|subresource| subresource.name == name)
     }
 
-    /// What every client of it is warned of.
+    /// Returns the deprecation warning for this resource.
     pub fn deprecation(&self) -> Option<&str> {
         match self.storage.as_str() {
             "componentstatuses" => Some("v1 ComponentStatus is deprecated in v1.19+"),
@@ -144,12 +118,11 @@ impl Descriptor {
         }
     }
 
-    /// Whether objects can be spoken in protobuf.
     pub fn has_protobuf(&self) -> bool {
         self.custom.is_none()
     }
 
-    /// `deployments.apps`, as messages name it.
+    /// Returns the name for messages, such as `deployments.apps`.
     pub fn qualified(&self) -> String {
         if self.group.is_empty() {
             self.plural.to_string()
@@ -159,7 +132,7 @@ impl Descriptor {
     }
 }
 
-/// Kubernetes' order of versions: stable before beta before alpha, then by number, then by name.
+/// Returns a sort key for Kubernetes' version priority: stable over beta over alpha, then by number, then by name.
 pub fn version_rank(version: &str) -> (u8, u64, u64, std::cmp::Reverse<String>) {
     let parse = || {
         let rest = version.strip_prefix('v')?;
@@ -182,7 +155,6 @@ pub fn version_rank(version: &str) -> (u8, u64, u64, std::cmp::Reverse<String>) 
     (stage, major, minor, std::cmp::Reverse(version.to_owned()))
 }
 
-/// The `apiVersion` of a group and version.
 pub fn api_version(group: &str, version: &str) -> SmolStr {
     SmolStr::new(join_api_version(group, version))
 }

@@ -2,44 +2,44 @@
 
 use jiff::Timestamp;
 
-/// The time since a point in time, `<unknown>` if that cannot be read.
+/// Returns the age of a timestamp, or `<unknown>` if it is malformed.
 pub(super) fn since(time: &str, now: Timestamp) -> String {
     match time.parse::<Timestamp>() {
-        Ok(time) => human(now.as_second() - time.as_second()),
+        Ok(time) => human_duration(now.as_second() - time.as_second()),
         Err(_) => "<unknown>".to_owned(),
     }
 }
 
-/// A duration in its two largest units, the finer one only while it matters.
-pub(super) fn human(seconds: i64) -> String {
+/// Formats a duration in at most two units, like Kubernetes' `HumanDuration`.
+pub(super) fn human_duration(seconds: i64) -> String {
     if seconds < -1 {
         return "<invalid>".to_owned();
     }
     let seconds = seconds.max(0);
     let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
-    let two = |large: i64, unit: char, small: i64, fine: char| {
+    let two_units = |large: i64, unit: char, small: i64, small_unit: char| {
         if small == 0 {
             format!("{large}{unit}")
         } else {
-            format!("{large}{unit}{small}{fine}")
+            format!("{large}{unit}{small}{small_unit}")
         }
     };
     if seconds < 120 {
         format!("{seconds}s")
     } else if minutes < 10 {
-        two(minutes, 'm', seconds % 60, 's')
+        two_units(minutes, 'm', seconds % 60, 's')
     } else if minutes < 180 {
         format!("{minutes}m")
     } else if hours < 8 {
-        two(hours, 'h', minutes % 60, 'm')
+        two_units(hours, 'h', minutes % 60, 'm')
     } else if hours < 48 {
         format!("{hours}h")
     } else if hours < 192 {
-        two(days, 'd', hours % 24, 'h')
+        two_units(days, 'd', hours % 24, 'h')
     } else if days < 365 * 2 {
         format!("{days}d")
     } else if days < 365 * 8 {
-        two(days / 365, 'y', days % 365, 'd')
+        two_units(days / 365, 'y', days % 365, 'd')
     } else {
         format!("{}y", days / 365)
     }
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn prints_durations() {
-        let check = |seconds: i64, want: &str| assert_eq!(human(seconds), want);
+        let check = |seconds: i64, expected: &str| assert_eq!(human_duration(seconds), expected);
         check(-5, "<invalid>");
         check(0, "0s");
         check(119, "119s");

@@ -1,8 +1,8 @@
-//! The targets of a HorizontalPodAutoscaler, each beside what was measured.
+//! The TARGETS column of a HorizontalPodAutoscaler.
 
 use serde_json::Value;
 
-const SHOWN: usize = 2;
+const MAX_SHOWN: usize = 2;
 
 /// `cpu: 70%/60%, 900/1k + 1 more...`
 pub(super) fn targets(autoscaler: &Value) -> String {
@@ -16,14 +16,14 @@ pub(super) fn targets(autoscaler: &Value) -> String {
     let readings = &autoscaler["status"]["currentMetrics"];
     let shown: Vec<String> = metrics
         .iter()
-        .take(SHOWN)
+        .take(MAX_SHOWN)
         .enumerate()
         .map(|(index, metric)| target(metric, &readings[index]))
         .collect();
     match metrics.len() {
         0 => "<none>".to_owned(),
-        1..=SHOWN => shown.join(", "),
-        all => format!("{} + {} more...", shown.join(", "), all - SHOWN),
+        1..=MAX_SHOWN => shown.join(", "),
+        all => format!("{} + {} more...", shown.join(", "), all - MAX_SHOWN),
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_targets_are_shown_beside_what_was_measured() {
+    fn shows_two_targets_with_current_values() {
         let cpu = json!({"resource": {"name": "cpu", "target": {"averageUtilization": 60}}});
         let queue = json!({"external": {"target": {"averageValue": "3"}}});
         let status = json!({"currentMetrics": [{"resource": {"current": {"averageUtilization": 70}}}]});

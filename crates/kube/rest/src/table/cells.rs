@@ -1,4 +1,4 @@
-//! The cells that are more than a field of the object.
+//! Computed Table cells.
 
 use jiff::Timestamp;
 use machinery::json::list;
@@ -6,14 +6,14 @@ use machinery::printed::{condition, job_status, node_status, pod_status};
 use machinery::selector::LabelSelector;
 use serde_json::{Map, Value};
 
-use super::age::{human, since};
+use super::age::{human_duration, since};
 use super::pods;
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn or(text: String, absent: &str) -> String {
+fn or_placeholder(text: String, absent: &str) -> String {
     if text.is_empty() { absent.to_owned() } else { text }
 }
 
@@ -21,7 +21,7 @@ fn joined<'a>(items: impl IntoIterator<Item = &'a Value>, separator: &str) -> St
     items.into_iter().map(text).collect::<Vec<_>>().join(separator)
 }
 
-/// The cell of a named function.
+/// Computes the cell of a named function.
 pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
     let spec = &object["spec"];
     let status = &object["status"];
@@ -58,8 +58,8 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
             return Value::from(count("data") + count("binaryData"));
         }
         "slice-ports" => slice_ports(object),
-        "slice-endpoints" => or(
-            some(
+        "slice-endpoints" => or_placeholder(
+            truncated_list(
                 list(&object["endpoints"])
                     .iter()
                     .flat_map(|endpoint| list(&endpoint["addresses"]))
@@ -80,20 +80,20 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
             Some(time) => since(time, now),
             None => "<none>".to_owned(),
         },
-        _ => return Value::from(rarer_cell(name, object)),
+        _ => return Value::from(uncommon_cell(name, object)),
     })
 }
 
-/// What a template shows where an object shows its status.
+/// The placeholder for status cells of templates.
 pub(super) const NO_STATUS: &str = "<none>";
 
-/// The cell of a named function for a template, which has no status: of two numbers the one that is asked for.
-pub(super) fn of_template(name: &str, object: &Value, now: Timestamp) -> Value {
+/// Like [`cell`] for a template, which has no status: `0/3` becomes `-/3`.
+pub(super) fn template_cell(name: &str, object: &Value, now: Timestamp) -> Value {
     let shown = cell(name, object, now);
     match name {
         "replicas-ready" | "pod-ready" | "pod-gates" | "job-completions" => {
-            let asked = shown.as_str().and_then(|text| text.strip_prefix("0/"));
-            asked.map_or(shown.clone(), |asked| Value::from(format!("-/{asked}")))
+            let desired = shown.as_str().and_then(|text| text.strip_prefix("0/"));
+            desired.map_or(shown.clone(), |desired| Value::from(format!("-/{desired}")))
         }
         "pod-status" | "pod-restarts" | "phase" | "node-status" | "node-internal" | "node-external"
         | "job-status" | "job-duration" | "last-schedule" | "csr-condition" | "api-available"
@@ -104,13 +104,12 @@ pub(super) fn of_template(name: &str, object: &Value, now: Timestamp) -> Value {
     }
 }
 
-/// The cells of kinds that are seen less often.
-fn rarer_cell(name: &str, object: &Value) -> String {
+fn uncommon_cell(name: &str, object: &Value) -> String {
     let spec = &object["spec"];
     let status = &object["status"];
     match name {
         "csr-duration" => match spec["expirationSeconds"].as_i64() {
-            Some(seconds) => human(seconds),
+            Some(seconds) => human_duration(seconds),
             None => "<none>".to_owned(),
         },
         "csr-condition" => csr_condition(object),
@@ -158,8 +157,8 @@ fn rarer_cell(name: &str, object: &Value) -> String {
         "class-name" => class_name(&object["metadata"]),
         "quota-requests" => quota(object, false),
         "quota-limits" => quota(object, true),
-        "ingress-hosts" => or(
-            some(
+        "ingress-hosts" => or_placeholder(
+            truncated_list(
                 list(&spec["rules"])
                     .iter()
                     .map(|rule| text(&rule["host"]))
@@ -184,8 +183,8 @@ fn rarer_cell(name: &str, object: &Value) -> String {
         },
         "parent" => parent(&spec["parentRef"]),
         "cidrs" => joined(list(&spec["cidrs"]), ","),
-        "modes" => or(joined(list(&spec["volumeLifecycleModes"]), ","), "<none>"),
-        "token-requests" => or(
+        "modes" => or_placeholder(joined(list(&spec["volumeLifecycleModes"]), ","), "<none>"),
+        "token-requests" => or_placeholder(
             joined(
                 list(&spec["tokenRequests"])
                     .iter()
@@ -209,7 +208,7 @@ fn containers(object: &Value) -> &[Value] {
     list(&template["spec"]["containers"])
 }
 
-/// A map as `a=b,c=d`.
+/// Formats a map as `a=b,c=d`.
 fn labels(value: &Value) -> String {
     let empty = Map::new();
     let map = value.as_object().unwrap_or(&empty);
@@ -217,7 +216,7 @@ fn labels(value: &Value) -> String {
         .iter()
         .map(|(key, value)| format!("{key}={}", text(value)))
         .collect();
-    or(pairs.join(","), "<none>")
+    or_placeholder(pairs.join(","), "<none>")
 }
 
 fn selector(value: &Value) -> String {
@@ -226,7 +225,7 @@ fn selector(value: &Value) -> String {
         return labels(value);
     }
     let selector = LabelSelector::from_value(value).map(|selector| selector.to_string());
-    or(selector.unwrap_or_else(|_| "<error>".to_owned()), "<none>")
+    or_placeholder(selector.unwrap_or_else(|_| "<error>".to_owned()), "<none>")
 }
 
 fn param_kind(kind: &Value) -> String {
@@ -245,8 +244,8 @@ fn param_ref(reference: &Value) -> String {
     }
 }
 
-/// The first three of some words, and how many there are besides.
-fn some<'a>(words: impl Iterator<Item = &'a str>) -> String {
+/// Joins the first three items and counts the rest.
+fn truncated_list<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let words: Vec<&str> = words.collect();
     let shown = words.iter().take(3).copied().collect::<Vec<_>>().join(",");
     match words.len().checked_sub(3) {
@@ -262,7 +261,7 @@ fn slice_ports(slice: &Value) -> String {
             .map_or_else(|| text(&port["name"]).to_owned(), |number| number.to_string())
     };
     let ports: Vec<String> = list(&slice["ports"]).iter().map(shown).collect();
-    or(some(ports.iter().map(String::as_str)), "<unset>")
+    or_placeholder(truncated_list(ports.iter().map(String::as_str)), "<unset>")
 }
 
 fn access_modes(holder: &Value) -> String {
@@ -272,13 +271,13 @@ fn access_modes(holder: &Value) -> String {
         ("ReadWriteMany", "RWX"),
         ("ReadWriteOncePod", "RWOP"),
     ];
-    let held = SHORT
+    let present = SHORT
         .iter()
         .filter(|(long, _)| list(&holder["accessModes"]).iter().any(|mode| mode == long));
-    held.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
+    present.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 
-/// Every address with every port: there can be millions, of which three are spelled out.
+/// Shows three address and port pairs. There can be millions, so the rest are only counted.
 fn endpoints(object: &Value) -> String {
     let (mut shown, mut count) = (Vec::new(), 0);
     for subset in list(&object["subsets"]) {
@@ -330,7 +329,7 @@ fn node(name: &str, object: &Value) -> String {
             }
             roles.retain(|role| !role.is_empty());
             roles.sort_unstable();
-            or(roles.join(","), "<none>")
+            or_placeholder(roles.join(","), "<none>")
         }
         _ => node_status(object),
     }
@@ -359,9 +358,9 @@ fn service_external(object: &Value) -> String {
                 .filter(|part| !part.is_empty())
                 .collect::<Vec<_>>()
                 .join(",");
-            or(all, "<pending>")
+            or_placeholder(all, "<pending>")
         }
-        _ => or(external, "<none>"),
+        _ => or_placeholder(external, "<none>"),
     }
 }
 
@@ -379,7 +378,7 @@ fn service_ports(object: &Value) -> String {
             }
         })
         .collect();
-    or(ports.join(","), "<none>")
+    or_placeholder(ports.join(","), "<none>")
 }
 
 fn event(name: &str, object: &Value, now: Timestamp) -> String {
@@ -425,7 +424,7 @@ fn job(name: &str, object: &Value, now: Timestamp) -> String {
         "job-completions" => {
             let done = status["succeeded"].as_i64().unwrap_or(0);
             match (spec["completions"].as_i64(), spec["parallelism"].as_i64()) {
-                (Some(wanted), _) => format!("{done}/{wanted}"),
+                (Some(desired), _) => format!("{done}/{desired}"),
                 (None, Some(parallel)) if parallel > 1 => format!("{done}/1 of {parallel}"),
                 (None, _) => format!("{done}/1"),
             }
@@ -510,11 +509,13 @@ fn claim_state(claim: &Value) -> String {
 }
 
 fn class_name(metadata: &Value) -> String {
-    let marks = [
+    let annotations = [
         "storageclass.kubernetes.io/is-default-class",
         "storageclass.beta.kubernetes.io/is-default-class",
     ];
-    let is_default = marks.iter().any(|mark| metadata["annotations"][mark] == "true");
+    let is_default = annotations
+        .iter()
+        .any(|key| metadata["annotations"][key] == "true");
     format!(
         "{}{}",
         text(&metadata["name"]),

@@ -1,10 +1,10 @@
-//! The columns of built-in kinds, as data.
+//! The Table columns of built-in kinds.
 //!
-//! A column reads `Name=CELL`, `Name*=CELL` where only wide output shows it, `Name:integer=CELL` for a type other
-//! than text. A cell is a path (`.spec.holderIdentity`, `.x|<none>` with a text for absent values), a count of a
-//! list's or map's entries (`#.data`), an age (`@.metadata.creationTimestamp`), or the name of a function (`!pod`).
+//! A column is `Name=CELL`, `Name*=CELL` for wide output only, or `Name:integer=CELL` for a type other than string. A
+//! cell is a path (`.spec.holderIdentity`, or `.x|<none>` with a default), the size of a list or map (`#.data`), an age
+//! (`@.metadata.creationTimestamp`) or a function (`!pod`).
 
-/// The columns of a kind, behind its name.
+/// A resource's storage name and its columns.
 type Columns = (&'static str, &'static [&'static str]);
 
 const AGE: &str = "Age=@.metadata.creationTimestamp";
@@ -13,17 +13,15 @@ const CONTAINERS: &str = "Containers*=!containers";
 const IMAGES: &str = "Images*=!images";
 const SELECTOR: &str = "Selector*=!selector";
 
-/// What kinds without columns of their own have.
-pub(super) const PLAIN: &[&str] = &[AGE];
+pub(super) const DEFAULT: &[&str] = &[AGE];
 
-/// Of the `scale` subresource.
 pub(super) const SCALE: &[&str] = &[
     "Desired:integer=.spec.replicas|0",
     "Available:integer=.status.replicas|0",
     AGE,
 ];
 
-/// By storage name of the resource; the name itself is always the first column unless a line says `Name`.
+/// `Name` is implicitly the first column, unless an entry lists it.
 pub(super) const COLUMNS: &[Columns] = &[
     (
         "componentstatuses",

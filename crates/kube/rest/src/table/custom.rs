@@ -1,4 +1,4 @@
-//! The rows of custom resources, as their definition says.
+//! Table columns from a CRD's `additionalPrinterColumns`.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -7,26 +7,25 @@ use super::{Cell, Column, age, built_in_column, columns, name_column};
 use crate::resource::Custom;
 use crate::resource::custom::CustomColumn;
 
-/// The columns of a custom resource.
 pub(super) fn columns(custom: &Custom) -> Vec<(Column, Cell)> {
     let mut all = vec![name_column()];
     if custom.columns.is_empty() {
-        all.extend(columns::PLAIN.iter().map(|text| built_in_column(text)));
+        all.extend(columns::DEFAULT.iter().map(|text| built_in_column(text)));
     }
     all.extend(custom.columns.iter().map(|column| {
-        let shown = Column {
+        let definition = Column {
             name: column.name.clone(),
             kind: column.kind.clone(),
             format: column.format.clone(),
             description: column.description.clone(),
             priority: column.priority,
         };
-        (shown, Cell::Custom(column.clone()))
+        (definition, Cell::Custom(column.clone()))
     }));
     all
 }
 
-/// A column's cell: nothing where the path leads nowhere or to something of another type.
+/// Returns null if the path matches nothing or a value of the wrong type.
 pub(super) fn cell(column: &CustomColumn, item: &Value, now: Timestamp) -> Value {
     let value = column.path.as_ref().and_then(|path| path.first(item)).cloned();
     let Some(value) = value else {

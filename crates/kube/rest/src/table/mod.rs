@@ -16,22 +16,19 @@ use crate::query::Query;
 use crate::resource::Descriptor;
 use crate::resource::custom::CustomColumn;
 
-/// What of each object comes along with its row.
+/// How much of each object its row includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IncludeObject {
-    /// Nothing.
     None,
-    /// Its metadata.
     Metadata,
-    /// All of it.
     Object,
 }
 
 impl IncludeObject {
-    /// From the `includeObject` parameter.
+    /// Parses the `includeObject` parameter.
     ///
     /// # Errors
-    /// 400 for a value that is not known.
+    /// 400 for an unknown value.
     pub fn from_query(query: &Query) -> Result<Self, ApiError> {
         match query.get("includeObject") {
             None | Some("" | "Metadata") => Ok(Self::Metadata),
@@ -46,7 +43,6 @@ impl IncludeObject {
     }
 }
 
-/// A column of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Column {
     pub(crate) name: String,
@@ -66,42 +62,40 @@ impl Column {
     }
 }
 
-/// What the objects of a table are.
+/// What a Table's rows represent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
-    /// Objects that live in this server: who looks after them writes their status.
+    /// Live objects with a status.
     Objects,
-    /// Templates: they have no status, and a cell that would be made of one says so.
+    /// Templates, whose status cells show a placeholder.
     Templates,
 }
 
-/// Objects as a table.
 pub fn table(
-    served: &Descriptor,
+    descriptor: &Descriptor,
     items: impl IntoIterator<Item = Value>,
     metadata: Value,
     include: IncludeObject,
     now: Timestamp,
     with_columns: bool,
 ) -> Value {
-    let layout = layout(served, Subject::Objects);
+    let layout = layout(descriptor, Subject::Objects);
     rows(&layout, items, metadata, include, now, with_columns)
 }
 
-/// Templates as a table.
 pub fn templates(
-    served: &Descriptor,
+    descriptor: &Descriptor,
     items: impl IntoIterator<Item = Value>,
     metadata: Value,
     include: IncludeObject,
     now: Timestamp,
     with_columns: bool,
 ) -> Value {
-    let layout = layout(served, Subject::Templates);
+    let layout = layout(descriptor, Subject::Templates);
     rows(&layout, items, metadata, include, now, with_columns)
 }
 
-/// A `Scale` as a table: its columns are its own, whatever it scales.
+/// Returns the Table of a `Scale`, whose columns are the same for every kind.
 pub(crate) fn scale(item: Value, metadata: Value, include: IncludeObject, now: Timestamp) -> Value {
     let layout = Layout {
         convert: None,
@@ -146,7 +140,7 @@ fn rows(
     })
 }
 
-/// A table that only says up to where a watch has seen everything.
+/// Returns the Table of a watch bookmark.
 pub(crate) fn bookmark(metadata: &Value) -> Value {
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {"resourceVersion": metadata["resourceVersion"]},
@@ -159,22 +153,20 @@ pub(crate) fn bookmark(metadata: &Value) -> Value {
 
 type Convert = fn(&mut Value, &str);
 
-/// How a kind's rows are made.
 struct Layout {
-    /// How objects get into the version that the columns are about, if they come in another.
+    /// Converts objects to the version that the columns refer to.
     convert: Option<(Convert, SmolStr)>,
     subject: Subject,
     columns: Vec<(Column, Cell)>,
 }
 
-/// Where a cell comes from.
+/// The source of a cell's value.
 enum Cell {
-    /// A field, with what is shown where it is absent.
+    /// A field and its default.
     Path(Vec<String>, Option<Value>),
     Count(Vec<String>),
     Age(Vec<String>),
     Function(&'static str),
-    /// A custom resource's column.
     Custom(CustomColumn),
 }
 
@@ -190,7 +182,7 @@ impl Layout {
             .iter()
             .map(|(_, cell)| match self.subject {
                 Subject::Objects => cell.value(item, now),
-                Subject::Templates => cell.of_template(item, now),
+                Subject::Templates => cell.template_value(item, now),
             })
             .collect()
     }
@@ -206,20 +198,20 @@ impl Cell {
         };
         if let Some(name) = text.strip_prefix('!') {
             Self::Function(name)
-        } else if let Some(place) = text.strip_prefix('#') {
-            Self::Count(path(place))
-        } else if let Some(place) = text.strip_prefix('@') {
-            Self::Age(path(place))
+        } else if let Some(field) = text.strip_prefix('#') {
+            Self::Count(path(field))
+        } else if let Some(field) = text.strip_prefix('@') {
+            Self::Age(path(field))
         } else {
-            let (place, absent) = match text.split_once('|') {
-                Some((place, absent)) => (place, Some(absent)),
+            let (field, absent) = match text.split_once('|') {
+                Some((field, absent)) => (field, Some(absent)),
                 None => (text, None),
             };
             let absent = absent.map(|absent| match (integer, absent) {
                 (true, number) => number.parse::<i64>().map_or(Value::Null, Value::from),
                 (false, word) => Value::from(word),
             });
-            Self::Path(path(place), absent)
+            Self::Path(path(field), absent)
         }
     }
 
@@ -247,13 +239,12 @@ impl Cell {
         }
     }
 
-    /// The same for a template.
-    fn of_template(&self, item: &Value, now: Timestamp) -> Value {
+    fn template_value(&self, item: &Value, now: Timestamp) -> Value {
         match self {
             Self::Path(path, _) | Self::Count(path) | Self::Age(path) if path[0] == "status" => {
                 Value::from(cells::NO_STATUS)
             }
-            Self::Function(name) => cells::of_template(name, item, now),
+            Self::Function(name) => cells::template_cell(name, item, now),
             Self::Path(..) | Self::Count(_) | Self::Age(_) | Self::Custom(_) => self.value(item, now),
         }
     }
@@ -294,8 +285,8 @@ fn built_in_column(text: &'static str) -> (Column, Cell) {
     (column, Cell::parse(cell, kind == "integer"))
 }
 
-fn layout(served: &Descriptor, subject: Subject) -> Layout {
-    if let Some(custom) = &served.custom {
+fn layout(descriptor: &Descriptor, subject: Subject) -> Layout {
+    if let Some(custom) = &descriptor.custom {
         return Layout {
             convert: None,
             subject,
@@ -304,19 +295,19 @@ fn layout(served: &Descriptor, subject: Subject) -> Layout {
     }
     let columns = columns::COLUMNS
         .iter()
-        .find(|(name, _)| *name == served.storage.as_str())
-        .map_or(columns::PLAIN, |(_, columns)| columns);
-    let name = match served.storage.as_str() {
+        .find(|(name, _)| *name == descriptor.storage.as_str())
+        .map_or(columns::DEFAULT, |(_, columns)| columns);
+    let name = match descriptor.storage.as_str() {
         "events" => None,
         "storage.k8s.io/storageclasses" => Some((name_column().0, Cell::Function("class-name"))),
         _ => Some(name_column()),
     };
-    let convert = served
+    let convert = descriptor
         .strategy
         .convert
-        .filter(|_| served.api_version != served.storage_version);
+        .filter(|_| descriptor.api_version != descriptor.storage_version);
     Layout {
-        convert: convert.map(|convert| (convert, served.storage_version.clone())),
+        convert: convert.map(|convert| (convert, descriptor.storage_version.clone())),
         subject,
         columns: name
             .into_iter()
@@ -329,17 +320,17 @@ fn layout(served: &Descriptor, subject: Subject) -> Layout {
 mod tests {
     use super::*;
 
-    fn check(group: &str, plural: &str, object: Value, want: &str) {
-        check_as(Subject::Objects, group, plural, object, want);
+    fn check(group: &str, plural: &str, object: Value, expected: &str) {
+        check_as(Subject::Objects, group, plural, object, expected);
     }
 
-    fn check_as(subject: Subject, group: &str, plural: &str, object: Value, want: &str) {
-        let served = crate::resource::builtin::find(group, "v1", plural).unwrap();
+    fn check_as(subject: Subject, group: &str, plural: &str, object: Value, expected: &str) {
+        let descriptor = crate::resource::builtin::find(group, "v1", plural).unwrap();
         let now = "2026-01-01T00:05:00Z".parse().unwrap();
         let include = IncludeObject::None;
         let table = match subject {
-            Subject::Objects => table(served, [object], json!({}), include, now, true),
-            Subject::Templates => templates(served, [object], json!({}), include, now, true),
+            Subject::Objects => table(descriptor, [object], json!({}), include, now, true),
+            Subject::Templates => templates(descriptor, [object], json!({}), include, now, true),
         };
         let cells: Vec<String> = table["rows"][0]["cells"]
             .as_array()
@@ -349,14 +340,14 @@ mod tests {
             .filter(|(_, column)| column["priority"] == 0)
             .map(|(cell, _)| cell.as_str().map_or_else(|| cell.to_string(), str::to_owned))
             .collect();
-        assert_eq!(cells.join(" | "), want);
+        assert_eq!(cells.join(" | "), expected);
     }
 
     #[test]
     fn policies_and_bindings_name_their_parameters() {
         let meta = json!({"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z"});
         let group = "admissionregistration.k8s.io";
-        for (kind, want) in [
+        for (kind, expected) in [
             (Value::Null, "<unset>"),
             (json!({"apiVersion": "a/v1", "kind": "K"}), "a/v1/K"),
         ] {
@@ -365,10 +356,10 @@ mod tests {
                 group,
                 "validatingadmissionpolicies",
                 object,
-                &format!("x | 0 | {want} | 5m"),
+                &format!("x | 0 | {expected} | 5m"),
             );
         }
-        for (reference, want) in [
+        for (reference, expected) in [
             (Value::Null, "<unset>"),
             (json!({"name": "a"}), "*/a"),
             (json!({"name": "a", "namespace": "n"}), "n/a"),
@@ -379,13 +370,13 @@ mod tests {
                 group,
                 "validatingadmissionpolicybindings",
                 object,
-                &format!("x | p | {want} | 5m"),
+                &format!("x | p | {expected} | 5m"),
             );
         }
     }
 
     #[test]
-    fn prints_what_kubectl_users_know() {
+    fn prints_the_standard_columns() {
         let meta = json!({"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z"});
         check(
             "",
@@ -436,10 +427,10 @@ mod tests {
         );
     }
     #[test]
-    fn templates_say_what_is_asked_for_and_claim_no_status() {
+    fn templates_show_the_spec_and_no_status() {
         let meta = json!({"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z"});
         let replicas = json!({"replicas": 3});
-        for (group, plural, spec, want) in [
+        for (group, plural, spec, expected) in [
             (
                 "apps",
                 "deployments",
@@ -504,7 +495,7 @@ mod tests {
             ),
         ] {
             let object = json!({"metadata": meta, "spec": spec});
-            check_as(Subject::Templates, group, plural, object, want);
+            check_as(Subject::Templates, group, plural, object, expected);
         }
         let data = json!({"metadata": meta, "data": {"a": "b"}});
         check_as(Subject::Templates, "", "configmaps", data, "x | 1 | 5m");

@@ -1,4 +1,4 @@
-//! A pod's row: what its containers' states amount to.
+//! The Table cells of a pod.
 
 use jiff::Timestamp;
 use machinery::json::list;
@@ -11,7 +11,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// `READY`: ready containers of all.
+/// `READY`: ready and total containers.
 pub(super) fn ready(pod: &Value) -> String {
     let sidecars = list(&pod["spec"]["initContainers"])
         .iter()
@@ -50,7 +50,7 @@ pub(super) fn restarts(pod: &Value, now: Timestamp) -> String {
     }
 }
 
-/// `READINESS GATES`: those passed, of all.
+/// `READINESS GATES`: passed and total gates.
 pub(super) fn gates(pod: &Value) -> String {
     let gates = list(&pod["spec"]["readinessGates"]);
     if gates.is_empty() {
@@ -72,16 +72,16 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn says_what_a_pod_is_up_to() {
+    fn prints_ready_status_and_restarts() {
         let pod = |status: Value| json!({"spec": {"containers": [{"name": "a"}], "initContainers": [{"name": "i"}]}, "status": status});
-        let check = |pod: Value, want: &str| {
-            let got = format!(
+        let check = |pod: Value, expected: &str| {
+            let actual = format!(
                 "{} {} {}",
                 ready(&pod),
                 machinery::printed::pod_status(&pod),
                 restarts(&pod, Timestamp::UNIX_EPOCH)
             );
-            assert_eq!(got, want);
+            assert_eq!(actual, expected);
         };
         check(pod(json!({"phase": "Pending"})), "0/1 Pending 0");
         check(
@@ -117,8 +117,8 @@ mod tests {
             });
             check(pod(status), expected);
         }
-        let mut going = pod(json!({"phase": "Running"}));
-        going["metadata"] = json!({"deletionTimestamp": "t"});
-        check(going, "0/1 Terminating 0");
+        let mut terminating = pod(json!({"phase": "Running"}));
+        terminating["metadata"] = json!({"deletionTimestamp": "t"});
+        check(terminating, "0/1 Terminating 0");
     }
 }

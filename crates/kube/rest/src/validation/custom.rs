@@ -1,4 +1,4 @@
-//! What a custom resource must fulfil: its schema, what its `scale` needs, and then its rules in CEL.
+//! Validates custom resources: the schema, the scale fields, then CEL rules.
 
 use machinery::Cause;
 use machinery::schema::Schema;
@@ -8,15 +8,15 @@ use strategy::Problems;
 use super::Part;
 use crate::resource::Descriptor;
 
-/// Adds to what is wrong with an object's metadata. A rule that an unchanged value breaks is only warned of.
+/// Appends to the metadata problems. A rule that an unchanged value breaks is only a warning.
 pub fn validate(
-    served: &Descriptor,
+    descriptor: &Descriptor,
     part: Part,
     object: &Value,
     old: Option<&Value>,
     problems: &mut Problems,
 ) {
-    let (Some(schema), Some(_)) = (&served.schema, &served.custom) else {
+    let (Some(schema), Some(_)) = (&descriptor.schema, &descriptor.custom) else {
         return;
     };
     let mut causes = std::mem::take(problems).into_causes();
@@ -30,26 +30,26 @@ pub fn validate(
             .into_iter()
             .filter(is_written),
     );
-    if let Some(scale) = &served.scale {
+    if let Some(scale) = &descriptor.scale {
         if part != Part::Status {
-            causes.extend(unfit(object, &scale.replicas, count));
+            causes.extend(check_path(object, &scale.replicas, check_replicas));
         }
-        causes.extend(unfit(object, &scale.status_replicas, count));
+        causes.extend(check_path(object, &scale.status_replicas, check_replicas));
         causes.extend(
             scale
                 .selector
                 .as_ref()
-                .and_then(|path| unfit(object, path, selector)),
+                .and_then(|path| check_path(object, path, check_selector)),
         );
     }
-    for tolerated in schema.get().validate_rules(object, old, &mut causes) {
-        problems.warn(format!("{}: {}", tolerated.field, tolerated.message));
+    for ratcheted in schema.get().validate_rules(object, old, &mut causes) {
+        problems.warn(format!("{}: {}", ratcheted.field, ratcheted.message));
     }
     problems.extend(causes);
 }
 
-/// Reads type and metadata of the resources inside of an object as those of the object itself are read.
-pub fn settle_embedded(schema: &Schema, object: &mut Value) -> Result<(), String> {
+/// Checks the type and normalizes the metadata of embedded resources, as for the object itself.
+pub fn normalize_embedded(schema: &Schema, object: &mut Value) -> Result<(), String> {
     schema.edit_embedded(object, &mut |resource, path| {
         for field in ["apiVersion", "kind"] {
             if let Some(value) = resource.get(field).filter(|value| !value.is_string()) {
@@ -59,27 +59,33 @@ pub fn settle_embedded(schema: &Schema, object: &mut Value) -> Result<(), String
             }
         }
         if let Some(metadata) = resource.get_mut("metadata") {
-            let mut alone = Value::from_iter([("metadata", metadata.take())]);
-            crate::canonical::settle(&mut alone).map_err(|error| format!("{path}.{error}"))?;
-            *metadata = alone["metadata"].take();
+            let mut wrapper = Value::from_iter([("metadata", metadata.take())]);
+            crate::canonical::normalize(&mut wrapper).map_err(|error| format!("{path}.{error}"))?;
+            *metadata = wrapper["metadata"].take();
         }
         Ok(())
     })
 }
 
-fn count(value: &Value) -> Option<&'static str> {
+fn check_replicas(value: &Value) -> Option<&'static str> {
     match value.as_i64() {
         None | Some(..0) => Some("should be a non-negative integer"),
-        Some(count) => (count > i32::MAX.into()).then_some("should be less than or equal to 2147483647"),
+        Some(check_replicas) => {
+            (check_replicas > i32::MAX.into()).then_some("should be less than or equal to 2147483647")
+        }
     }
 }
 
-fn selector(value: &Value) -> Option<&'static str> {
+fn check_selector(value: &Value) -> Option<&'static str> {
     (!value.is_string()).then_some("should be a string")
 }
 
-/// What is wrong with the value at a path, if there is one, or with the way there.
-fn unfit(mut value: &Value, path: &[String], problem: fn(&Value) -> Option<&'static str>) -> Option<Cause> {
+/// Applies `check` to the value at `path`, if present. Its parents must be objects.
+fn check_path(
+    mut value: &Value,
+    path: &[String],
+    check: fn(&Value) -> Option<&'static str>,
+) -> Option<Cause> {
     let invalid = |value, why| Cause::invalid(&format!(".{}", path.join(".")), value, why);
     for name in path {
         if !value.is_object() && !value.is_null() {
@@ -87,5 +93,5 @@ fn unfit(mut value: &Value, path: &[String], problem: fn(&Value) -> Option<&'sta
         }
         value = value.get(name)?;
     }
-    problem(value).map(|why| invalid(value, why))
+    check(value).map(|why| invalid(value, why))
 }

@@ -9,10 +9,9 @@ use strategy::Field;
 use super::Part;
 use crate::resource::Descriptor;
 
-/// Objects may not nest deeper: what is stored must be readable again.
+/// The maximum nesting depth. Deeper objects could not be read back from storage.
 const DEPTH_LIMIT: usize = 120;
 
-/// Whether a value nests deeper than so many levels.
 fn is_deeper(value: &Value, levels: usize) -> bool {
     let Some(levels) = levels.checked_sub(1) else {
         return value.is_object() || value.is_array();
@@ -24,7 +23,7 @@ fn is_deeper(value: &Value, levels: usize) -> bool {
     }
 }
 
-/// Refuses what could not be read again.
+/// Rejects an object that is nested too deeply to be read back.
 ///
 /// # Errors
 /// 400.
@@ -37,18 +36,17 @@ pub fn check_depth(object: &Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Checks a new or changed object's metadata.
-pub fn validate(served: &Descriptor, part: Part, metadata: Field<'_>) {
+pub fn validate(descriptor: &Descriptor, part: Part, metadata: Field<'_>) {
     let (name, prefix) = (metadata.at("name"), metadata.at("generateName"));
-    let checks = Checks::of(served, part, metadata);
+    let checks = Checks::new(descriptor, part, metadata);
     if !metadata.is_update() {
         name.required_as("name or generateName is required")
-            .is(served.strategy.name);
+            .is(descriptor.strategy.name);
     }
     if checks.prefix && prefix.is_set() {
-        // A name goes on behind its prefix.
+        // The prefix may end in `-`, because a suffix follows.
         let longer = prefix.text().strip_suffix('-').map(|rest| format!("{rest}a"));
-        for problem in (served.strategy.name)(longer.as_deref().unwrap_or(prefix.text())) {
+        for problem in (descriptor.strategy.name)(longer.as_deref().unwrap_or(prefix.text())) {
             prefix.invalid(problem);
         }
     }
@@ -68,31 +66,36 @@ pub fn validate(served: &Descriptor, part: Part, metadata: Field<'_>) {
     }
 }
 
-/// Whether a kind has no rules of its own about metadata: faults in that of a new object are told once the rest is valid.
-pub fn is_checked_last(served: &Descriptor) -> bool {
-    matches!((&*served.group, &*served.plural), ("", "events") | ("policy", _))
+/// Returns whether a kind has no metadata rules of its own, so that on create its metadata is checked only once the
+/// rest is valid.
+pub fn is_checked_last(descriptor: &Descriptor) -> bool {
+    matches!(
+        (&*descriptor.group, &*descriptor.plural),
+        ("", "events") | ("policy", _)
+    )
 }
 
-/// What Kubernetes asks of some writes of some kinds only.
+/// The checks that kube-apiserver applies only to some writes of some kinds.
 struct Checks {
-    /// `generateName` begins a name of the kind.
+    /// `generateName` must be a valid name prefix.
     prefix: bool,
-    /// Finalizers have a domain.
+    /// Finalizers must have a domain.
     domains: bool,
 }
 
 impl Checks {
-    fn of(served: &Descriptor, part: Part, metadata: Field<'_>) -> Self {
-        let (group, plural) = (&*served.group, &*served.plural);
+    fn new(descriptor: &Descriptor, part: Part, metadata: Field<'_>) -> Self {
+        let (group, plural) = (&*descriptor.group, &*descriptor.plural);
         let is_among =
-            |names: &[&str]| served.custom.is_some() || names.contains(&group) || names.contains(&plural);
+            |names: &[&str]| descriptor.custom.is_some() || names.contains(&group) || names.contains(&plural);
         let checks_updates = match part {
-            Part::Main => !is_among(&PREFIX_OF_NEW_ALONE),
+            Part::Main => !is_among(&PREFIX_CHECKED_ON_CREATE_ONLY),
             Part::Status => plural == "volumeattachments",
             Part::EphemeralContainers | Part::Resize => true,
             Part::Finalize | Part::Approval => false,
         };
-        let is_lax = is_checked_last(served) || (group, plural, part) == ("batch", "cronjobs", Part::Status);
+        let is_lax =
+            is_checked_last(descriptor) || (group, plural, part) == ("batch", "cronjobs", Part::Status);
         Self {
             prefix: !is_lax && (checks_updates || !metadata.is_update()),
             domains: !is_lax && !is_among(&FINALIZERS_WITHOUT_DOMAIN),
@@ -100,8 +103,8 @@ impl Checks {
     }
 }
 
-/// Resources, besides custom ones, whose `generateName` is not looked at again once they exist.
-const PREFIX_OF_NEW_ALONE: [&str; 16] = [
+/// Resources, besides custom ones, whose `generateName` is not validated on update.
+const PREFIX_CHECKED_ON_CREATE_ONLY: [&str; 16] = [
     "cronjobs",
     "csidrivers",
     "customresourcedefinitions",
@@ -129,7 +132,7 @@ const FINALIZERS_WITHOUT_DOMAIN: [&str; 5] = [
     "node.k8s.io",
 ];
 
-/// What only Kubernetes itself means, and may leave without a domain.
+/// Kubernetes' own finalizers, which need no domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
 
 fn finalizers(list: Field<'_>) {

@@ -1,4 +1,4 @@
-//! Defaulting and validation of an object on its own: no request, no admission, no other objects.
+//! Defaulting and validation of a single object, without requests, admission or other objects.
 
 pub mod custom;
 pub mod metadata;
@@ -10,60 +10,59 @@ use strategy::Problems;
 use crate::canonical;
 use crate::resource::Descriptor;
 
-/// Which part of an object a write is about.
+/// The part of an object that a write changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
-    /// Everything but the status, where that has its own subresource.
+    /// Everything except a status that has its own subresource.
     Main,
-    /// The status alone.
     Status,
     /// A namespace's finalizers.
     Finalize,
-    /// A signing request's verdict.
+    /// A CertificateSigningRequest's approval.
     Approval,
-    /// A pod's ephemeral containers.
     EphemeralContainers,
-    /// What a pod's containers may use.
+    /// A pod's container resources.
     Resize,
 }
 
-/// The same without judging what was not known; says what that was.
-pub fn fill(served: &Descriptor, object: &mut Value) -> Result<Vec<String>, ApiError> {
+/// Prunes, normalizes and defaults an object. Returns the unknown fields that were pruned.
+pub fn prune_and_default(descriptor: &Descriptor, object: &mut Value) -> Result<Vec<String>, ApiError> {
     let mut unknown = Vec::new();
-    if let Some(schema) = &served.schema {
+    if let Some(schema) = &descriptor.schema {
         unknown = schema.get().prune(object);
-        if served.custom.is_some() {
-            custom::settle_embedded(schema.get(), object)
-                .map_err(|why| ApiError::bad_request(format!("{}: {why}", unfit(served))))?;
+        if descriptor.custom.is_some() {
+            custom::normalize_embedded(schema.get(), object).map_err(|why| {
+                ApiError::bad_request(format!("{}: {why}", decode_error_prefix(descriptor)))
+            })?;
             if !schema.get().fill_defaults(object) {
                 let message = "Request entity too large: the defaults of its schema add more than 3 MiB";
                 return Err(ApiError::new(machinery::Reason::RequestEntityTooLarge, message));
             }
         }
     }
-    let mut empty = served.strategy.empty_lists.to_vec();
+    let mut empty = descriptor.strategy.empty_lists.to_vec();
     empty.retain(|(parent, name)| {
         object
             .pointer(parent)
             .is_some_and(|parent| parent[name] == json!([]))
     });
-    canonical::settle(object)
-        .map_err(|error| ApiError::bad_request(format!("{}: {error}", unfit(served))))?;
+    canonical::normalize(object)
+        .map_err(|error| ApiError::bad_request(format!("{}: {error}", decode_error_prefix(descriptor))))?;
     for (parent, name) in empty {
         if let Some(parent) = object.pointer_mut(parent) {
             strategy::set_field(parent, name, json!([]));
         }
     }
-    if let Some(default) = served.strategy.default {
+    if let Some(default) = descriptor.strategy.default {
         default(object);
     }
     Ok(unknown)
 }
 
-/// Sets what the server decides about a new object.
-pub fn prepare_create(served: &Descriptor, now: String, uid: String, object: &mut Value) {
-    if served.has_status
-        && !served.strategy.create_keeps_status
+/// Sets the server-owned fields of a new object.
+pub fn prepare_create(descriptor: &Descriptor, now: String, uid: String, object: &mut Value) {
+    if descriptor.has_status
+        && !descriptor.strategy.create_keeps_status
         && let Some(map) = object.as_object_mut()
     {
         map.remove("status");
@@ -71,42 +70,41 @@ pub fn prepare_create(served: &Descriptor, now: String, uid: String, object: &mu
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.insert("uid".to_owned(), Value::from(uid));
         metadata.insert("creationTimestamp".to_owned(), Value::from(now));
-        if served.strategy.generation.begins_at_one() {
+        if descriptor.strategy.generation.begins_at_one() {
             metadata.insert("generation".to_owned(), json!(1));
         }
     }
-    if let Some(create) = served.strategy.create {
+    if let Some(create) = descriptor.strategy.create {
         create(object);
     }
-    if served.custom.is_none() {
-        canonical::restore(object);
+    if descriptor.custom.is_none() {
+        canonical::normalize_stored(object);
     }
 }
 
-/// Refuses a new object that breaks its kind's rules.
-pub fn validate_create(served: &Descriptor, object: &Value) -> Result<(), ApiError> {
-    let (mut problems, mut rule) = (Problems::default(), served.strategy.validate);
-    if let Some(rule) = rule.take_if(|_| metadata::is_checked_last(served)) {
+pub fn validate_create(descriptor: &Descriptor, object: &Value) -> Result<(), ApiError> {
+    let (mut problems, mut rule) = (Problems::default(), descriptor.strategy.validate);
+    if let Some(rule) = rule.take_if(|_| metadata::is_checked_last(descriptor)) {
         problems.check(object, None, rule);
-        verdict(served, object, std::mem::take(&mut problems))?;
+        into_result(descriptor, object, std::mem::take(&mut problems))?;
     }
     problems.check(object, None, |object| {
-        metadata::validate(served, Part::Main, object.at("metadata"))
+        metadata::validate(descriptor, Part::Main, object.at("metadata"))
     });
-    custom::validate(served, Part::Main, object, None, &mut problems);
+    custom::validate(descriptor, Part::Main, object, None, &mut problems);
     if let Some(rule) = rule {
         problems.check(object, None, rule);
     }
-    verdict(served, object, problems)
+    into_result(descriptor, object, problems)
 }
 
-/// 422 if there are problems.
-pub fn verdict(served: &Descriptor, object: &Value, problems: Problems) -> Result<(), ApiError> {
+/// Returns a 422 if there are problems.
+pub fn into_result(descriptor: &Descriptor, object: &Value, problems: Problems) -> Result<(), ApiError> {
     let mut causes = problems.into_causes();
     if causes.is_empty() {
         return Ok(());
     }
-    // A hostile body is not answered with a multiple of itself.
+    // Keep the response from being many times larger than a hostile body.
     if let Some(more) = causes.len().checked_sub(CAUSES_LIMIT).filter(|more| *more > 0) {
         causes.truncate(CAUSES_LIMIT);
         causes.push(machinery::Cause {
@@ -116,44 +114,49 @@ pub fn verdict(served: &Descriptor, object: &Value, problems: Problems) -> Resul
         });
     }
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
-    Err(ApiError::invalid(&served.group, &served.kind, name, causes))
+    Err(ApiError::invalid(
+        &descriptor.group,
+        &descriptor.kind,
+        name,
+        causes,
+    ))
 }
 
-/// So many problems of one object are told.
+/// The maximum number of causes reported for one object.
 const CAUSES_LIMIT: usize = 100;
 
-/// How messages about bodies begin that are no objects of their kind.
-pub fn unfit(served: &Descriptor) -> String {
+/// Returns the message prefix for a body that cannot be decoded as its kind.
+pub fn decode_error_prefix(descriptor: &Descriptor) -> String {
     format!(
         "{kind} in version \"{}\" cannot be handled as a {kind}",
-        served.version,
-        kind = served.kind
+        descriptor.version,
+        kind = descriptor.kind
     )
 }
 
-/// Validates an object as a new one; returns the warnings.
-pub(crate) fn validate(served: &Descriptor, mut object: Value) -> Result<Vec<String>, ApiError> {
+/// Validates an object as on create and returns the warnings.
+pub(crate) fn validate(descriptor: &Descriptor, mut object: Value) -> Result<Vec<String>, ApiError> {
     metadata::check_depth(&object)?;
-    fill(served, &mut object)?;
+    prune_and_default(descriptor, &mut object)?;
     let (now, uid) = ("1970-01-01T00:00:00Z", "00000000-0000-4000-8000-000000000000");
-    prepare_create(served, now.to_owned(), uid.to_owned(), &mut object);
+    prepare_create(descriptor, now.to_owned(), uid.to_owned(), &mut object);
     let mut problems = Problems::default();
-    if served.storage.as_str() == "services" {
+    if descriptor.storage.as_str() == "services" {
         strategy::service::assume_allocated(&mut object, &mut problems);
-        verdict(served, &object, std::mem::take(&mut problems))?;
+        into_result(descriptor, &object, std::mem::take(&mut problems))?;
     }
-    validate_create(served, &object)?;
-    if let Some(rule) = served.strategy.warn {
+    validate_create(descriptor, &object)?;
+    if let Some(rule) = descriptor.strategy.warn {
         problems.check(&object, None, rule);
     }
-    let deprecation = served.deprecation().map(str::to_owned);
+    let deprecation = descriptor.deprecation().map(str::to_owned);
     Ok(deprecation.into_iter().chain(problems.take_warnings()).collect())
 }
 
-/// An object with its defaults; as it is if it cannot be decoded.
-pub(crate) fn defaulted(served: &Descriptor, object: &Value) -> Value {
+/// Returns the object with its defaults, or unchanged if it cannot be decoded.
+pub(crate) fn defaulted(descriptor: &Descriptor, object: &Value) -> Value {
     let mut defaulted = object.clone();
-    match fill(served, &mut defaulted) {
+    match prune_and_default(descriptor, &mut defaulted) {
         Ok(_) => defaulted,
         Err(_) => object.clone(),
     }

@@ -232,7 +232,7 @@ impl<'a, 'c> Dynamic<'a, 'c> {
             convert(&mut object, &served.api_version);
         }
         strategy::set_field(&mut object, "apiVersion", served.api_version.as_str());
-        canonical::restore(&mut object);
+        canonical::normalize_stored(&mut object);
         Ok(Cow::Owned(object))
     }
 

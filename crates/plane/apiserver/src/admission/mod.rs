@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use admission::plugins::namespace_lifecycle::{self, Phase};
 use admission::{Operation, Request, plugins};
 use machinery::ApiError;
-use rest::complaint::Complaint;
+use rest::throttled_log::ThrottledLog;
 use serde_json::Value;
 use source::{Key, Resource};
 
@@ -40,7 +40,7 @@ pub fn starting<F: Future>(work: F) -> impl Future<Output = F::Output> {
 pub(crate) struct Admission {
     pub(crate) configured: Configured,
     counts: OnceLock<Counts>,
-    failures: Complaint,
+    failures: ThrottledLog,
 }
 
 fn counts(server: &ApiServer) -> &Counts {

@@ -51,7 +51,7 @@ impl Hook {
                 server
                     .admission
                     .failures
-                    .about("an admission webhook failed", &about);
+                    .warn("an admission webhook failed", &about);
                 let mut remarks = Remarks::default();
                 match webhook.failed(&why) {
                     Ok(()) => {

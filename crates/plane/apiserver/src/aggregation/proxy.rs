@@ -36,7 +36,7 @@ impl Backend {
             error.retry_after_seconds = 1;
             error
         })?;
-        let caller = relay::upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
+        let caller = relay::requested_upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
         let sent = tokio::time::timeout(HEAD_TIMEOUT, remote.send(outgoing(&user, from, request)?)).await;
         let mut response = sent
             .map_err(|_| ApiError::new(Reason::Timeout, "the API service did not answer in time"))?
@@ -50,12 +50,12 @@ impl Backend {
                 "the backend attempted to redirect this request, which is not permitted",
             ));
         }
-        relay::for_caller(&mut response);
+        relay::filter_response(&mut response);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let caller = caller.ok_or_else(|| bad_gateway("the backend switched protocols unasked"))?;
             let backend = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
-                relay::carry(caller, backend).await;
+                relay::splice(caller, backend).await;
                 drop(seat);
             });
             return Ok(response);
@@ -91,7 +91,7 @@ fn outgoing(
     request: Request<Body>,
 ) -> Result<Request<Body>, ApiError> {
     let (mut parts, body) = request.into_parts();
-    relay::for_backend(&mut parts.headers, &[]);
+    relay::filter_request(&mut parts.headers, &[]);
     if let Some(from) = from {
         add_hop(&mut parts.headers, from);
     }

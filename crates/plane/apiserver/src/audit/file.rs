@@ -13,7 +13,7 @@ use std::time::Duration;
 use clock::Env;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp, civil};
-use rest::complaint::Complaint;
+use rest::throttled_log::ThrottledLog;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
@@ -88,7 +88,7 @@ impl LogFile {
     /// # Errors
     /// If the thread that writes panics.
     pub async fn run(mut self, mut lines: Lines, stop: CancellationToken) -> Result<(), JoinError> {
-        let (mut waiting, complaint) = (VecDeque::new(), Complaint::default());
+        let (mut waiting, complaint) = (VecDeque::new(), ThrottledLog::default());
         loop {
             if waiting.is_empty() {
                 waiting.extend(stop.run_until_cancelled(lines.recv()).await.flatten());
@@ -101,7 +101,7 @@ impl LogFile {
             (written, self, waiting) =
                 tokio::task::spawn_blocking(move || (self.drain(&mut waiting), self, waiting)).await?;
             if let Err(error) = written {
-                complaint.about("the audit log is not written", &error);
+                complaint.warn("the audit log is not written", &error);
             }
             if is_last {
                 return Ok(());

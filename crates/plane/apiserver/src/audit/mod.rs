@@ -20,8 +20,8 @@ use http_body::{Frame, SizeHint};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 use rest::body::{Body, BoxError};
-use rest::bulk::Bulk;
-use rest::complaint::Complaint;
+use rest::bulk::BulkLimiter;
+use rest::throttled_log::ThrottledLog;
 use rest::user::{Caller, UserInfo};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -50,7 +50,7 @@ pub struct Auditor {
     room: Arc<Semaphore>,
     made: AtomicU64,
     lost: AtomicU64,
-    complaint: Complaint,
+    complaint: ThrottledLog,
 }
 
 /// An event on its way to the log. It takes room in the backlog until it is dropped.
@@ -76,7 +76,7 @@ impl Auditor {
             room: Arc::new(Semaphore::new(BACKLOG)),
             made: AtomicU64::new(0),
             lost: AtomicU64::new(0),
-            complaint: Complaint::default(),
+            complaint: ThrottledLog::default(),
         };
         (Arc::new(auditor), receiver)
     }
@@ -134,7 +134,7 @@ impl Auditor {
         if !room.is_ok_and(|_room| self.lines.send(Line { text, _room }).is_ok()) {
             self.lost.fetch_add(1, Ordering::Relaxed);
             self.complaint
-                .about("audit events are lost", &"the log does not take them");
+                .warn("audit events are lost", &"the log does not take them");
         }
     }
 }
@@ -164,7 +164,7 @@ pub(crate) fn impersonated(user: &UserInfo) {
 
 /// Shows its body, which is decoded for that.
 async fn received(user: &str, body: &[u8]) {
-    static BULK: LazyLock<Bulk> = LazyLock::new(Bulk::default);
+    static BULK: LazyLock<BulkLimiter> = LazyLock::new(BulkLimiter::default);
     if let Ok(record) = RECORD.try_with(Shared::clone) {
         BULK.run(user, body.len(), async { record.lock().received(body) })
             .await;

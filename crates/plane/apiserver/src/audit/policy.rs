@@ -187,7 +187,7 @@ impl Rule {
 
     fn matches(&self, user: &UserInfo, action: &Attributes) -> bool {
         admits(&self.users, |name| *name == user.name)
-            && admits(&self.user_groups, |group| user.is_in(group))
+            && admits(&self.user_groups, |group| user.is_in_group(group))
             && admits(&self.verbs, |verb| *verb == action.verb)
             && self.covers(&action.target)
     }

@@ -113,7 +113,7 @@ impl Record {
         let (uri, headers) = (request.uri(), request.headers());
         let query = Query::parse(uri.query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), uri.path(), &query);
-        let action = Attributes::of_request(&info);
+        let action = Attributes::from_request(&info);
         let mut event = Event {
             kind: "Event",
             api_version: "audit.k8s.io/v1",

@@ -162,7 +162,7 @@ impl Authenticator {
                 extra("node-uid", &node.uid);
             }
         }
-        user.note_token_id(&claims.id);
+        user.set_token_id(&claims.id);
         Ok(user)
     }
 

@@ -46,7 +46,7 @@ fn verifier() -> &'static CertificateVerifier {
     static VERIFIER: OnceLock<CertificateVerifier> = OnceLock::new();
     VERIFIER.get_or_init(|| {
         let pki = Pki::ephemeral(&[], &env()).expect("keys can be made");
-        CertificateVerifier::new(pki.authority.certificate_pem()).expect("an authority is one")
+        CertificateVerifier::new(pki.ca.certificate_pem()).expect("an authority is one")
     })
 }
 

@@ -48,7 +48,7 @@ impl Gate {
         };
         audit::authenticated(&user);
         let user = impersonate::apply(self.authorizer.as_ref(), user, headers).await?;
-        let action = Attributes::of_request(info);
+        let action = Attributes::from_request(info);
         let decision = if !info.is_resource_request && ALWAYS_ALLOWED.contains(&info.path.as_str()) {
             Decision::allowed("")
         } else {

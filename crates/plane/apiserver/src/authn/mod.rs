@@ -64,7 +64,7 @@ pub(crate) enum Refusal {
     #[error("the bootstrap token {0}")]
     Bootstrap(&'static str),
     #[error(transparent)]
-    Peer(#[from] rest::authn::Refusal),
+    Peer(#[from] rest::authn::AuthnError),
     #[error("the object store does not answer: {0}")]
     Source(String),
 }
@@ -197,7 +197,7 @@ impl Authenticator {
             // Only the proxy's word counts: without its certificate these headers are just a client's claim.
             let said = front_proxy.headers().take(headers);
             if let Some(said) = said.transpose()
-                && front_proxy.vouches(peer, now)
+                && front_proxy.is_trusted(peer, now)
             {
                 return said.map_err(|refusal| vec![refusal.into()]);
             }

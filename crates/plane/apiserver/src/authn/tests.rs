@@ -37,10 +37,10 @@ fn world() -> World {
         source: Arc::new(source.clone()),
         env: env.clone(),
         tokens: Arc::new(tokens),
-        client_authorities_pem: Some(pki.authority.certificate_pem().to_owned()),
+        client_authorities_pem: Some(pki.ca.certificate_pem().to_owned()),
         front_proxy: Some(
             FrontProxy::new(
-                pki.front_proxy_authority.certificate_pem(),
+                pki.front_proxy_ca.certificate_pem(),
                 vec!["front-proxy-client".to_owned()],
                 FrontProxyHeaders::default(),
             )
@@ -162,7 +162,7 @@ async fn believes_certificates_of_its_own_authority_while_they_are_valid() {
     );
     let nameless = world
         .pki
-        .authority
+        .ca
         .issue_client("", &[], SignedDuration::from_hours(1), &world.env)
         .unwrap();
     assert_eq!(world.who(&peer(&nameless), &[]).await, "401");
@@ -301,7 +301,7 @@ async fn believes_the_headers_of_front_proxies_alone() {
     );
     let other = world
         .pki
-        .front_proxy_authority
+        .front_proxy_ca
         .issue_client("somebody-else", &[], SignedDuration::from_hours(1), &world.env)
         .unwrap();
     assert_eq!(

@@ -91,7 +91,7 @@ fn is_exempt(user: &UserInfo, old: Option<&Value>, new: &Value) -> bool {
         "/metadata/labels",
         "/metadata/annotations",
     ];
-    user.is_in(MASTERS)
+    user.is_in_group(MASTERS)
         || old.is_some_and(|old| granting.iter().all(|path| old.pointer(path) == new.pointer(path)))
 }
 

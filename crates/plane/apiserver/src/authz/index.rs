@@ -113,7 +113,7 @@ impl Index {
     }
 
     pub(super) fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
-        if user.is_in(MASTERS) {
+        if user.is_in_group(MASTERS) {
             return Decision::allowed("");
         }
         let mut problems = Vec::new();
@@ -143,7 +143,7 @@ impl Index {
 
     pub(super) fn rules(&self, user: &UserInfo, namespace: &str) -> Vec<Rule> {
         let mut all = Vec::new();
-        if user.is_in(MASTERS) {
+        if user.is_in_group(MASTERS) {
             all = Rule::everything();
         }
         self.visit(user, namespace, &mut |_, _, rules| {

@@ -120,7 +120,7 @@ impl Authorizer for Rbac {
         attributes: &'a Attributes,
     ) -> BoxFuture<'a, Result<Decision, ApiError>> {
         Box::pin(async move {
-            if user.is_in(MASTERS) {
+            if user.is_in_group(MASTERS) {
                 return Ok(Decision::allowed(""));
             }
             self.catch_up().await?;

@@ -60,7 +60,7 @@ impl Facts {
         Self {
             authority_pem: Some(pki.trusted_pem.clone()),
             client_authorities_pem: Some(pki.trusted_pem.clone()),
-            front_proxy_authorities_pem: Some(pki.front_proxy_authority.certificate_pem().to_owned()),
+            front_proxy_authorities_pem: Some(pki.front_proxy_ca.certificate_pem().to_owned()),
             front_proxy_names: vec![FRONT_PROXY.to_owned()],
             front_proxy: None,
             address: Some(address),

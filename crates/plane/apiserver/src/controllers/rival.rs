@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use machinery::meta;
-use rest::complaint::Complaint;
+use rest::throttled_log::ThrottledLog;
 use serde_json::Value;
 
 use super::work::Next;
@@ -16,14 +16,14 @@ const TRUCE: Duration = Duration::from_mins(1);
 /// See the module.
 pub(super) struct Rival {
     env: clock::Env,
-    complaint: Complaint,
+    complaint: ThrottledLog,
 }
 
 impl Rival {
     pub(super) fn new(env: &clock::Env) -> Self {
         Self {
             env: env.clone(),
-            complaint: Complaint::default(),
+            complaint: ThrottledLog::default(),
         }
     }
 
@@ -37,7 +37,7 @@ impl Rival {
         let written: Timestamp = entry["time"].as_str()?.parse().ok()?;
         let left = TRUCE.checked_sub(self.env.now().duration_since(written).unsigned_abs());
         let left = left.filter(|left| !left.is_zero())?;
-        self.complaint.about(
+        self.complaint.warn(
             "kube-controller-manager publishes outdated certificate authorities: start it again, without --root-ca-file",
             &format_args!("{}/{}", meta::namespace(object), meta::name(object)),
         );

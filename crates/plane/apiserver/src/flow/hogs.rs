@@ -9,7 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use rest::bulk::{aside, has_threads};
+use rest::bulk::{is_multi_threaded, run_blocking};
 use rustix::time::{ClockId, clock_gettime};
 use smol_str::SmolStr;
 use tokio::runtime::Handle;
@@ -37,7 +37,7 @@ struct Hog {
 impl Hogs {
     /// Does a user's work. It must not call this again: it would wait for its own turn.
     pub(crate) async fn run<T>(&self, user: &str, mut work: impl Future<Output = T> + Unpin) -> T {
-        if !has_threads() {
+        if !is_multi_threaded() {
             return work.await;
         }
         loop {
@@ -48,7 +48,11 @@ impl Hogs {
             let before = processor_time();
             let step = poll_fn(|context| {
                 let mut step = || work.poll_unpin(context);
-                Poll::Ready(if turn.is_some() { aside(step) } else { step() })
+                Poll::Ready(if turn.is_some() {
+                    run_blocking(step)
+                } else {
+                    step()
+                })
             });
             let step = step.await;
             self.count(user, processor_time().saturating_sub(before));

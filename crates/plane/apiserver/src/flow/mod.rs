@@ -195,7 +195,7 @@ impl FlowControl {
         let Some(level) = level.filter(|_| terms.is_stream || terms.weight.is_some()) else {
             return Ok(None);
         };
-        let reader = match from.filter(|_| user.is_in(UNAUTHENTICATED)) {
+        let reader = match from.filter(|_| user.is_in_group(UNAUTHENTICATED)) {
             Some(address) => self.unread.reader(&format!("{} at {address}", user.name)),
             None => self.unread.reader(&user.name),
         };

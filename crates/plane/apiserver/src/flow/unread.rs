@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use machinery::ApiError;
 use rest::body::{Body, BoxError};
-use rest::bulk::hold;
+use rest::bulk::with_guard;
 use smol_str::SmolStr;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
@@ -70,7 +70,7 @@ impl Reader {
     fn owe(&self, chunk: Bytes) -> Bytes {
         let (reader, bytes) = (self.clone(), OVERHEAD + chunk.len());
         *lock(&self.all.bytes).entry(self.user.clone()).or_default() += bytes;
-        hold(chunk, Debt { reader, bytes })
+        with_guard(chunk, Debt { reader, bytes })
     }
 }
 

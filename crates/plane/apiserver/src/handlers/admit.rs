@@ -131,7 +131,7 @@ pub(super) async fn connect(call: &mut Call<'_>) -> Result<(), ApiError> {
             let slash = |is_there: bool| if is_there { "/" } else { "" };
             json!({"path": format!("{}{rest}{}", slash(!rest.is_empty()), slash(call.info.path.ends_with('/')))})
         }
-        "portforward" => json!({"ports": ForwardOptions::of_query(query)?.ports}),
+        "portforward" => json!({"ports": ForwardOptions::from_query(query)?.ports}),
         _ => json!({
             "stdin": query.is_on("stdin"), "stdout": query.is_on("stdout"), "stderr": query.is_on("stderr"),
             "tty": query.is_on("tty"), "container": query.get("container").unwrap_or_default(),
@@ -165,7 +165,7 @@ pub(crate) fn reread(
 ) -> Result<(), ApiError> {
     if meta::kind(patched) != served.kind {
         metadata::admit_other(call, patched, meta::api_version(before), meta::kind(before))?;
-        return canonical::settle(patched).map_err(unfit);
+        return canonical::normalize(patched).map_err(unfit);
     }
     let name = Some(call.info.name.as_str()).filter(|name| !name.is_empty());
     metadata::admit(served, call.namespace(), patched, name)?;
@@ -178,7 +178,9 @@ pub(crate) fn reread(
         let warning = ".metadata.managedFields was in an invalid state after admission, and was put back";
         call.warnings.push(warning.to_owned());
     }
-    rest::validation::fill(served, patched).map(drop).map_err(unfit)
+    rest::validation::prune_and_default(served, patched)
+        .map(drop)
+        .map_err(unfit)
 }
 
 /// What is no object of its kind any more is not the client's fault.

@@ -22,7 +22,7 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
             .map(|schema| schema.prune(&mut binding))
             .unwrap_or_default(),
     ))?;
-    canonical::settle(&mut binding)
+    canonical::normalize(&mut binding)
         .map_err(|error| ApiError::bad_request(format!("the body is no Binding: {error}")))?;
     admit::body(call, &mut binding).await?;
     let name = meta::name(&binding);

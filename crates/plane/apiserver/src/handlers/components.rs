@@ -33,7 +33,7 @@ pub(super) async fn answer(call: &Call<'_>) -> Result<Response<Body>, ApiError> 
         &object::draft(&call.served, &component),
     ));
     if call.info.verb == "list" {
-        let selection = Selection::new(&call.served, &ListOptions::of_query(false, call.query)?)?;
+        let selection = Selection::new(&call.served, &ListOptions::from_query(false, call.query)?)?;
         let meta = ListMeta {
             revision: String::new(),
             token: None,

@@ -27,10 +27,10 @@ const ORPHAN: &str = "orphan";
 /// What a request to delete asks for: its body, or without one its query.
 fn options(call: &Call<'_>, body: &Bytes) -> Result<DeleteOptions, ApiError> {
     if body.is_empty() {
-        return DeleteOptions::of_query(call.query);
+        return DeleteOptions::from_query(call.query);
     }
     let format = BodyFormat::from_content_type(call.header(header::CONTENT_TYPE))?;
-    DeleteOptions::of_body(&decode::decode(format, body)?.0)
+    DeleteOptions::from_body(&decode::decode(format, body)?.0)
 }
 
 /// What became of an object.
@@ -64,7 +64,7 @@ pub(super) async fn delete(call: &mut Call<'_>, body: Bytes) -> Result<Response<
 
 /// Answers a collective delete: with the list of what was there.
 pub(super) async fn collection(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
-    let wanted = ListOptions::of_query(false, call.query)?;
+    let wanted = ListOptions::from_query(false, call.query)?;
     let selection = Selection::new(&call.served, &wanted)?;
     let options = options(call, &body)?;
     let (page, meta) = match list::page(call, &wanted, &selection).await? {

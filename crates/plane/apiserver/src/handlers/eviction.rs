@@ -41,7 +41,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
     if let Some(options) = eviction.get_mut("deleteOptions") {
         strategy::set_field(options, "kind", Value::Null);
     }
-    let mut options = DeleteOptions::of_body(&eviction["deleteOptions"])?;
+    let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
     options.dry_run |= call.options.dry_run;
     if meta::name(&eviction) != name {
         return Err(ApiError::bad_request(

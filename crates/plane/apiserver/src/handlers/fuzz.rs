@@ -92,7 +92,7 @@ fn same_again(served: &Served, stored: &Value) {
 
 fn created(served: &Served, mut object: Value) -> Result<Value, ApiError> {
     admit(served, &mut object, None)?;
-    rest::validation::fill(served, &mut object)?;
+    rest::validation::prune_and_default(served, &mut object)?;
     let now = "2026-01-01T00:00:00Z".to_owned();
     metadata::wipe_system_fields(&mut object);
     rest::validation::prepare_create(served, now, "0-1-2-3".to_owned(), &mut object);
@@ -103,7 +103,7 @@ fn created(served: &Served, mut object: Value) -> Result<Value, ApiError> {
 fn updated(served: &Served, part: Part, mut new: Value, old: &Value) -> Result<Value, ApiError> {
     let name = old["metadata"]["name"].as_str().unwrap_or_default();
     admit(served, &mut new, Some(name))?;
-    rest::validation::fill(served, &mut new)?;
+    rest::validation::prune_and_default(served, &mut new)?;
 
     let problems = update::prepare(served, part, &mut new, old, jiff::Timestamp::UNIX_EPOCH);
     update::validate(served, part, &new, old, problems)?;

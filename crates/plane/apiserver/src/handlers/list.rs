@@ -58,7 +58,7 @@ fn at(call: &Call<'_>, options: &ListOptions) -> Result<Option<Revision>, ApiErr
         return Ok(None);
     }
     let revision = parse_revision(&options.revision)?;
-    let exact = match options.rule {
+    let exact = match options.version_match {
         Some(Match::Exact) => true,
         Some(Match::NotOlderThan) => false,
         None => options.limit > 0,
@@ -102,7 +102,7 @@ pub(super) enum Read {
 
 /// Answers a list.
 pub(super) async fn list(call: &mut Call<'_>) -> Result<Response<Body>, ApiError> {
-    let mut options = ListOptions::of_query(false, call.query)?;
+    let mut options = ListOptions::from_query(false, call.query)?;
     if options.revision == "0" {
         // Kubernetes never pages these, so clients may not look for a next page.
         options.limit = 0;

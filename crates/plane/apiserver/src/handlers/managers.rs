@@ -43,7 +43,8 @@ pub(super) fn apply(
             && served.custom.is_none()
             && !writer.others.is_empty()
         {
-            canonical::settle(&mut config.clone()).map_err(|error| ApplyError::Typed(error.to_string()))?;
+            canonical::normalize(&mut config.clone())
+                .map_err(|error| ApplyError::Typed(error.to_string()))?;
         }
         applied
     })
@@ -53,7 +54,7 @@ pub(super) fn apply(
 /// An object in which nothing is set. What it has all the same, nobody comes to manage by creating one.
 pub(super) fn empty(api_version: &str, kind: &str) -> Value {
     let mut empty = json!({"apiVersion": api_version, "kind": kind});
-    canonical::restore(&mut empty);
+    canonical::normalize_stored(&mut empty);
     empty
 }
 
@@ -79,7 +80,7 @@ fn as_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Wr
     let others = other_versions(call, live);
     let others = others.iter().map(|other| Version {
         api_version: &other.api_version,
-        settle: canonical::restore,
+        settle: canonical::normalize_stored,
         schema: other.schema.as_ref().map(SchemaRef::get),
         // For a custom resource Kubernetes knows such fields in the request's version alone.
         reset: if served.custom.is_some() { &nothing } else { &reset },

@@ -20,7 +20,7 @@ mod watch;
 
 pub(crate) use list::token_is_valid as list_token;
 pub(crate) use machinery::conditions::time as timestamp;
-pub(crate) use rest::validation::verdict;
+pub(crate) use rest::validation::into_result;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use machinery::ApiError;
 use rest::body::Body;
 use rest::decode::{self, BodyFormat};
 use rest::negotiate::{Accepted, Offer, negotiate};
-use rest::options::{self, FieldValidation, WriteOptions, Writes};
+use rest::options::{self, FieldValidation, WriteOptions, WriteVerb};
 use rest::query::Query;
 use rest::read::read_body;
 use rest::request_info::RequestInfo;
@@ -288,16 +288,16 @@ pub(crate) async fn dispatch(
         negotiate(accept, offer)?
     };
     match info.verb.as_str() {
-        "list" => accepted.fits(true)?,
-        "get" | "create" | "update" | "patch" => accepted.fits(false)?,
+        "list" => accepted.check_shape(true)?,
+        "get" | "create" | "update" | "patch" => accepted.check_shape(false)?,
         _ => {}
     }
     let content_type = parts.headers.get(header::CONTENT_TYPE);
     let content_type = content_type
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    let options = match Writes::of(&info.verb, content_type) {
-        Some(writes) if !connects => WriteOptions::of_query(writes, query)?,
+    let options = match WriteVerb::from_request(&info.verb, content_type) {
+        Some(writes) if !connects => WriteOptions::from_query(writes, query)?,
         Some(_) | None => WriteOptions::default(),
     };
     let mut call = Call {

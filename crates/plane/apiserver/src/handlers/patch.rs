@@ -166,17 +166,17 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
     if let Err(error) = metadata::admit(&call.served, call.namespace(), new, Some(&name)) {
         // A value of the wrong type is told before another name or namespace.
         if !meta::name(new).is_empty() && kind != Kind::Apply {
-            canonical::settle(new).map_err(|why| unfit(&call.served.kind, &name, &why))?;
+            canonical::normalize(new).map_err(|why| unfit(&call.served.kind, &name, &why))?;
         }
         return Err(error);
     }
     // What apply makes of a custom resource is not read as a body is: a null stays in it, to be refused.
     if let (Kind::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
         schema.get().prune(new);
-        rest::validation::custom::settle_embedded(schema.get(), new)
+        rest::validation::custom::normalize_embedded(schema.get(), new)
             .map_err(|why| ApiError::new(Reason::Unknown, why))?;
         schema.get().add_defaults(new);
-        return canonical::settle(new).map_err(|error| ApiError::new(Reason::Unknown, error.to_string()));
+        return canonical::normalize(new).map_err(|error| ApiError::new(Reason::Unknown, error.to_string()));
     }
     let warnings = call.warnings.len();
     let checked = update::check_schema(call, new);

@@ -94,7 +94,7 @@ fn wanted(
     }
     metadata::admit_other(call, &mut scale, VERSION, KIND)?;
     let unknown = schema.map(|schema| schema.prune(&mut scale)).unwrap_or_default();
-    canonical::settle(&mut scale)
+    canonical::normalize(&mut scale)
         .map_err(|error| ApiError::bad_request(error.to_string()))
         .and_then(|()| call.report_fields(unknowns(unknown)))
         .map_err(|error| match kind {
@@ -167,7 +167,7 @@ async fn write(
         let mut new = old.clone();
         set(&mut new, &paths.replicas, replicas.into());
         if call.served.custom.is_some() {
-            rest::validation::fill(&call.served, &mut new)?;
+            rest::validation::prune_and_default(&call.served, &mut new)?;
         }
         managed::scale::take_back(&mut new, &path_in, &scale);
         for field in ["resourceVersion", "uid"] {
@@ -189,6 +189,6 @@ async fn write(
 /// An object's scale as clients see it.
 pub(super) fn shown(paths: &ScalePaths, object: &Value) -> Value {
     let mut scale = scale_of(paths, object);
-    canonical::restore(&mut scale);
+    canonical::normalize_stored(&mut scale);
     scale
 }

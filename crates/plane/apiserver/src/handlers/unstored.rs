@@ -92,7 +92,7 @@ fn token_request(call: &mut Call<'_>, strategy: &Strategy, body: &Bytes) -> Resu
     metadata::admit_other(call, &mut request, API_VERSION, KIND)?;
     let schema = machinery::builtin::schema(&meta::gvk(&request)).ok_or_else(error::no_such_path)?;
     call.report_fields(unknowns(schema.prune(&mut request)))?;
-    canonical::settle(&mut request).map_err(|error| {
+    canonical::normalize(&mut request).map_err(|error| {
         ApiError::bad_request(format!(
             "{KIND} in version \"v1\" cannot be handled as a {KIND}: {error}"
         ))

@@ -8,7 +8,7 @@ use http::{Response, StatusCode};
 use machinery::ApiError;
 use rest::body::Body;
 use rest::canonical;
-use rest::validation::{fill, unfit, verdict};
+use rest::validation::{decode_error_prefix, into_result, prune_and_default};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
 use strategy::{Generation, pod_parts};
@@ -84,7 +84,7 @@ pub(super) async fn change(
         let stored = call.existing().await?;
         let mut old = object::parse(&served, &stored.json)?;
         // What an earlier release stored is read as it would be stored now.
-        canonical::restore(&mut old);
+        canonical::normalize_stored(&mut old);
         let mut new = loop {
             let mut made = make(call, &old);
             if let (Ok(new), Tracked::ByDifference) = (&mut made, tracked) {
@@ -268,14 +268,14 @@ pub(super) fn check_whole(call: &mut Call<'_>, object: &mut Value) -> Result<(),
 /// A refusal of fields, with what the body cannot be for their sake; other errors as they are.
 pub(super) fn unfit_fields(served: &Served, mut error: ApiError) -> ApiError {
     if error.message.starts_with(STRICT) {
-        error.message = format!("{}: {}", unfit(served), error.message);
+        error.message = format!("{}: {}", decode_error_prefix(served), error.message);
     }
     error
 }
 
 /// Prunes what the schema does not know, and fills in its defaults and those of the kind.
 pub(super) fn check_schema(call: &mut Call<'_>, object: &mut Value) -> Result<(), ApiError> {
-    let unknown = fill(&call.served, object)?;
+    let unknown = prune_and_default(&call.served, object)?;
     call.report_fields(unknowns(unknown))
 }
 
@@ -335,7 +335,7 @@ pub(super) fn prepare(
         update(new, old, now);
     }
     if served.custom.is_none() {
-        canonical::restore(new);
+        canonical::normalize_stored(new);
     }
     if matches!(part, Part::Main | Part::EphemeralContainers | Part::Resize) {
         let changed = match served.strategy.generation {
@@ -437,7 +437,7 @@ pub(super) fn validate(
         problems.check(new, Some(old), rule);
     }
     let warnings = problems.take_warnings();
-    verdict(served, new, problems).map(|()| warnings)
+    into_result(served, new, problems).map(|()| warnings)
 }
 
 /// Tells the client what is unwise in a valid object, once however often the write is tried.

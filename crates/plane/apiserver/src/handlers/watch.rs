@@ -40,7 +40,7 @@ const LONGEST: u64 = u32::MAX as u64;
 
 /// Answers a watch.
 pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiError> {
-    let options = ListOptions::of_query(true, call.query)?;
+    let options = ListOptions::from_query(true, call.query)?;
     let selection = if call.info.name.is_empty() {
         Selection::new(&call.served, &options)?
     } else {
@@ -62,7 +62,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         accepted: call.accepted,
         presenter: present::presenter(call)?,
     };
-    let send_state = options.initial.unwrap_or(after.is_none());
+    let send_state = options.initial_events.unwrap_or(after.is_none());
     let (mut state, mut last) = (Vec::new(), None);
     let from = if send_state {
         if let Some(after) = after
@@ -86,7 +86,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             .await
             .map_err(error::of_source)?;
         state = page.objects;
-        if options.initial == Some(true) && options.bookmarks {
+        if options.initial_events == Some(true) && options.bookmarks {
             last = Some(framer.bookmark(page.revision, true));
         }
         page.revision
@@ -105,7 +105,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         // Clients expect this one inside the stream.
         Err(expired @ Error::Expired { .. }) => {
             state.clear();
-            last = Some(framer.presenter.failure(&error::of_source(expired)));
+            last = Some(framer.presenter.error_event(&error::of_source(expired)));
             None
         }
         Err(other) => return Err(error::of_source(other)),
@@ -141,7 +141,7 @@ fn stream_of(call: &Call<'_>, state: Vec<Arc<Object>>, last: Option<Bytes>, feed
         .into_iter()
         .map(move |object| framer.object("ADDED", &object))
         .chain(last);
-    let head = stream::iter(respond::gather(first, CHUNK).map(Ok::<Bytes, BoxError>));
+    let head = stream::iter(respond::coalesce(first, CHUNK).map(Ok::<Bytes, BoxError>));
     let tail = stream::unfold(feed, |mut feed| async move {
         let frames = feed.next().await?;
         Some((Ok::<Bytes, BoxError>(frames), feed))
@@ -202,7 +202,7 @@ impl Feed {
                     }
                     Err(failure) => {
                         self.watch = None;
-                        return Some(self.framer.presenter.failure(&error::of_source(failure)));
+                        return Some(self.framer.presenter.error_event(&error::of_source(failure)));
                     }
                 },
                 () = &mut self.deadline => {
@@ -312,7 +312,7 @@ impl Framer {
             (Form::Metadata, Encoding::Json | Encoding::Yaml) => json_frame(word, &present::metadata(object)),
             (Form::Object, Encoding::Protobuf) => match present::protobuf(&self.served, object) {
                 Ok(bytes) => codec::protobuf::watch_frame(word, &bytes),
-                Err(error) => self.presenter.failure(&error),
+                Err(error) => self.presenter.error_event(&error),
             },
             (Form::Metadata, Encoding::Protobuf) | (Form::Table, _) => self.bytes(word, &object.json),
         }
@@ -322,7 +322,7 @@ impl Framer {
     fn bytes(&self, word: &str, json: &[u8]) -> Bytes {
         match object::shown(&self.served, json) {
             Ok(value) => self.presenter.event(word, value),
-            Err(error) => self.presenter.failure(&error),
+            Err(error) => self.presenter.error_event(&error),
         }
     }
 

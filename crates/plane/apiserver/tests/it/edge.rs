@@ -45,7 +45,7 @@ impl Plane {
         let audiences = [DEFAULT_ISSUER.to_owned()];
         let tokens =
             TokenKeys::from_pem(pki.service_account_key.expose(), DEFAULT_ISSUER, &audiences).unwrap();
-        let proxies = pki.front_proxy_authority.certificate_pem();
+        let proxies = pki.front_proxy_ca.certificate_pem();
         let front_proxy = FrontProxy::new(
             proxies,
             vec![FRONT_PROXY.to_owned()],
@@ -55,7 +55,7 @@ impl Plane {
             source: store.clone(),
             env: env.clone(),
             tokens: Arc::new(tokens),
-            client_authorities_pem: Some(pki.authority.certificate_pem().to_owned()),
+            client_authorities_pem: Some(pki.ca.certificate_pem().to_owned()),
             front_proxy: Some(front_proxy.unwrap()),
             anonymous: Anonymous::Allowed,
         })
@@ -72,7 +72,7 @@ impl Plane {
             .await
             .unwrap();
         let certificate = ServingCertificate::new(&pki.serving).unwrap();
-        let tls = server_config(certificate, &[pki.authority.certificate_pem(), proxies]).unwrap();
+        let tls = server_config(certificate, &[pki.ca.certificate_pem(), proxies]).unwrap();
         let served = tokio::spawn(serve(
             listener,
             tls,
@@ -98,7 +98,7 @@ impl Plane {
         headers: &[(&str, &str)],
         body: &Value,
     ) -> (u16, Value) {
-        let config = client_config(self.pki.authority.certificate_pem(), identity).unwrap();
+        let config = client_config(self.pki.ca.certificate_pem(), identity).unwrap();
         let stream = TcpStream::connect(self.address).await.unwrap();
         let name = ServerName::try_from("localhost").unwrap();
         let stream = TlsConnector::from(Arc::new(config))

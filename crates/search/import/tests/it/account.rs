@@ -43,7 +43,7 @@ async fn member(env: &Env) -> (Plane, Value) {
         .await
         .unwrap();
     let pki = Pki::ephemeral(&["127.0.0.1".to_owned()], &Env::system()).unwrap();
-    let ca = pki.authority.certificate_pem();
+    let ca = pki.ca.certificate_pem();
     let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[ca]).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = format!("https://{}", listener.local_addr().unwrap());

@@ -49,7 +49,7 @@ impl Access {
     }
 
     pub(super) async fn allows(&self, user: &UserInfo, attributes: Attributes) -> Result<bool, ApiError> {
-        if user.is_in(rest::user::MASTERS) {
+        if user.is_in_group(rest::user::MASTERS) {
             return Ok(true);
         }
         let key = rest::document::etag(&format!(

@@ -27,7 +27,7 @@ pub(super) async fn answer(
 ) -> Result<Response<Body>, ApiError> {
     if let Some(rest) = path.strip_prefix("/openapi/v3") {
         let found = schemas(api, directory, rest.trim_matches('/')).await;
-        return Ok(document::tagged(
+        return Ok(document::with_etag(
             headers,
             "application/json",
             &found.ok_or_else(no_such_path)?,
@@ -51,7 +51,7 @@ pub(super) async fn answer(
     let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
     let found = match segments[..] {
         [root @ ("api" | "apis")] if wants_aggregated(headers) => {
-            return Ok(document::tagged(
+            return Ok(document::with_etag(
                 headers,
                 AGGREGATED,
                 &discovery.aggregated(root == "api"),
@@ -78,7 +78,9 @@ async fn schemas(api: &Server, directory: &Directory, path: &str) -> Option<Valu
         let paths = resources
             .keys()
             .map(|gvr| (path_of(&gvr.group, &gvr.version), "0".to_owned()));
-        return Some(openapi::listed(&Vec::from_iter(paths.collect::<BTreeSet<_>>())));
+        return Some(openapi::document_index(&Vec::from_iter(
+            paths.collect::<BTreeSet<_>>(),
+        )));
     }
     resources.retain(|gvr, _| path_of(&gvr.group, &gvr.version) == path);
     let first = resources.keys().next()?;

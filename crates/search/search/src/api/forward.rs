@@ -112,8 +112,8 @@ impl Server {
         let caller = request
             .extensions
             .remove::<OnUpgrade>()
-            .filter(|_| relay::upgrade(&request.headers).is_some());
-        relay::for_backend(&mut request.headers, &[HEADER_PREFIX]);
+            .filter(|_| relay::requested_upgrade(&request.headers).is_some());
+        relay::filter_request(&mut request.headers, &[HEADER_PREFIX]);
         let mut forwarded = Request::new(body);
         *forwarded.uri_mut() = target.parse().map_err(|_| no_such_path())?;
         (*forwarded.method_mut(), *forwarded.headers_mut()) = (request.method, request.headers);
@@ -137,9 +137,9 @@ impl Server {
             .zip(backend)
             .filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         {
-            tokio::spawn(relay::carry(caller, backend));
+            tokio::spawn(relay::splice(caller, backend));
         }
-        relay::for_caller(&mut response);
+        relay::filter_response(&mut response);
         Ok(response.map(Body::new))
     }
 

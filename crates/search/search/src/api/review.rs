@@ -157,7 +157,7 @@ impl Reviewer<'_> {
         );
         let mut outer = RequestInfo::parse(&Method::GET, &path, &rest::query::Query::default());
         outer.verb = verb.into();
-        let attributes = Attributes::of_request(&outer);
+        let attributes = Attributes::from_request(&outer);
         if !self.api.access.allows(self.user, attributes.clone()).await? {
             return Ok(Some(attributes.forbidden(self.user, "").message));
         }

@@ -109,7 +109,7 @@ pub(super) async fn watch(
         }
         let frames = feed.next().await.unwrap_or_else(|error| {
             feed.is_over = true;
-            feed.watch.presenter.failure(&error)
+            feed.watch.presenter.error_event(&error)
         });
         Some((Ok(frames), feed))
     });
@@ -196,7 +196,7 @@ impl Watch {
             return json_frame(event_type, &json);
         }
         item::parse(&json).map_or_else(
-            |error| self.presenter.failure(&error),
+            |error| self.presenter.error_event(&error),
             |object| self.presenter.event(event_type, object),
         )
     }

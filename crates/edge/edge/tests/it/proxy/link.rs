@@ -222,7 +222,7 @@ async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>
         let answer = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"audiences": ["api"]}, "status": {"token": token}});
         return respond::json(StatusCode::CREATED, &answer);
     }
-    if request.uri().path().ends_with("/tokenreviews") && user.is_in("system:nodes") {
+    if request.uri().path().ends_with("/tokenreviews") && user.is_in_group("system:nodes") {
         let mut review: serde_json::Value = serde_json::from_slice(request.body()).unwrap();
         let owner = world
             .tokens

@@ -11,7 +11,7 @@ use machinery::openapi::{path_of, v3};
 use machinery::resource::ALL_VERBS;
 use machinery::{ApiError, ApiResource};
 use rest::discovery::{AGGREGATED, Discovery, Priority, wants_aggregated};
-use rest::document::{etag, tagged};
+use rest::document::{etag, with_etag};
 use rest::error::{no_such_path, no_such_verb};
 use rest::kinds::Kind;
 use rest::resource::{Descriptor, Subresource, builtin};
@@ -37,7 +37,7 @@ impl Shadow {
         let document = match path.split('/').collect::<Vec<_>>()[..] {
             ["api" | "apis"] if wants_aggregated(headers) => {
                 let document = discovery(catalog).aggregated(path == "api");
-                return Ok(tagged(headers, AGGREGATED, &document));
+                return Ok(with_etag(headers, AGGREGATED, &document));
             }
             ["api"] => {
                 let host = headers.get(HOST).and_then(|host| host.to_str().ok());
@@ -85,7 +85,7 @@ impl Shadow {
                 hashes.entry(path).or_insert_with(|| hash.to_owned());
             }
         }
-        Ok(rest::openapi::listed(&Vec::from_iter(hashes)))
+        Ok(rest::openapi::document_index(&Vec::from_iter(hashes)))
     }
 
     async fn openapi_document(
@@ -111,7 +111,7 @@ impl Shadow {
         }
         let custom = kinds.iter().map(Kind::descriptor);
         let custom: Vec<_> = custom.filter_map(|it| rest::openapi::custom_kind(it)).collect();
-        Ok(tagged(
+        Ok(with_etag(
             &request.headers,
             "application/json",
             &v3(group, version, &custom),

@@ -84,7 +84,9 @@ impl Shadow {
         }
         let version = info.version.to_string();
         let info = as_shadow(info, mirror);
-        self.client.require(user, &Attributes::of_request(&info)).await?;
+        self.client
+            .require(user, &Attributes::from_request(&info))
+            .await?;
         let scope = match subscription {
             Some((namespace, name)) => Some(Scope::load(&self.client, namespace, name).await?),
             None => None,
@@ -106,7 +108,7 @@ impl Shadow {
             return Err(rest::error::no_such_path());
         }
         // Impersonation may drop extras that restrict the user; the review has all of them.
-        self.client.require(user, &Attributes::of_request(info)).await?;
+        self.client.require(user, &Attributes::from_request(info)).await?;
         let (parts, body) = request.into_parts();
         if info.resource == "selfsubjectaccessreviews" && info.verb == "create" {
             return self.can_i(catalog, user, &parts, body).await;
@@ -167,7 +169,7 @@ impl Shadow {
         }
         let allowed = self
             .client
-            .allows(user, &Attributes::of_request(&attributes))
+            .allows(user, &Attributes::from_request(&attributes))
             .await?;
         let mut response = json!({
             "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec,

@@ -161,7 +161,7 @@ impl OidcConfig {
                 .map(|group| format!("{}{group}", self.groups_prefix))
                 .collect();
         }
-        user.note_token_id(claims["jti"].as_str().unwrap_or_default());
+        user.set_token_id(claims["jti"].as_str().unwrap_or_default());
         Ok(user.authenticated())
     }
 }

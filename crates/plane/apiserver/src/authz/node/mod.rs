@@ -24,7 +24,7 @@ use rights::Right;
 pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
     user.name
         .strip_prefix("system:node:")
-        .filter(|_| user.is_in("system:nodes"))
+        .filter(|_| user.is_in_group("system:nodes"))
 }
 
 /// Refuses the writes by which a node would widen its own rights: a pod of its making could name any Secret and account.

@@ -172,7 +172,7 @@ async fn a_selector_is_bounded_and_lets_others_run_while_it_passes_over_much() {
 /// One HTTP/2 connection to a new listener of the plane.
 async fn connect(plane: &Plane) -> http2::SendRequest<Body> {
     let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
-    let authority = pki.authority.certificate_pem();
+    let authority = pki.ca.certificate_pem();
     let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[authority]).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

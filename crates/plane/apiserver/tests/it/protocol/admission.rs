@@ -61,7 +61,7 @@ struct Setup {
 impl Setup {
     async fn new(respond: fn(&str) -> Value) -> Self {
         let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
-        let authority = pki.authority.certificate_pem();
+        let authority = pki.ca.certificate_pem();
         let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[authority]).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -366,7 +366,7 @@ async fn a_failed_call_follows_the_failure_policy_and_a_bad_patch_is_always_refu
     })
     .await;
     let other = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
-    let other = STANDARD.encode(other.authority.certificate_pem());
+    let other = STANDARD.encode(other.ca.certificate_pem());
     for (name, mut change, words, codes) in [
         (
             "untrusted",

@@ -94,7 +94,7 @@ async fn start() -> (Harness, Arc<Webhook>) {
         "conversionReviewVersions": ["v9", "v1"],
         "clientConfig": {
             "url": format!("https://{}/", listener.local_addr().unwrap()),
-            "caBundle": BASE64_STANDARD.encode(pki.authority.certificate_pem()),
+            "caBundle": BASE64_STANDARD.encode(pki.ca.certificate_pem()),
         },
     }});
     let webhook = Arc::new(Webhook(Mutex::new(Mood::Converts), AtomicUsize::new(0)));

@@ -126,7 +126,7 @@ async fn a_watch_from_a_revision_that_never_was_is_refused() {
 async fn a_watch_over_websocket_is_a_connection_until_the_server_ends() {
     let it = Harness::new().await;
     let pki = Pki::ephemeral(&[], it.server.env()).unwrap();
-    let authority = pki.authority.certificate_pem();
+    let authority = pki.ca.certificate_pem();
     let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[authority]).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());

@@ -1,5 +1,5 @@
-//! What is left of a body when its request is answered. HTTP/1.1 puts the next request behind it: it has to be taken in,
-//! or the connection has to end, and the client be told so.
+//! Drains the unread remainder of a request body. In HTTP/1.1 the next request follows it, so it must be read, or the
+//! connection closed with `Connection: close`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,65 +10,64 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use tokio::sync::oneshot;
 
-/// More than this is not taken in for the sake of a connection (as in Go's server).
+/// The maximum number of bytes drained to keep a connection, as in Go's server.
 const LIMIT: u64 = 256 * 1_024;
 
-/// A body that is lent to who answers its request, and comes back if it is dropped before its end.
-pub(super) struct Lent<B: HttpBody> {
+/// A body that is lent to the handler, and returned if the handler drops it before its end.
+pub(super) struct LentBody<B: HttpBody> {
     body: Option<B>,
-    back: Option<oneshot::Sender<B>>,
+    return_to: Option<oneshot::Sender<B>>,
 }
 
-/// Where a lent body comes back to.
-pub(super) struct Rest<B>(oneshot::Receiver<B>);
+/// Receives a returned body.
+pub(super) struct Remainder<B>(oneshot::Receiver<B>);
 
-/// Lends a body.
-pub(super) fn lend<B: HttpBody>(body: B) -> (Lent<B>, Rest<B>) {
+pub(super) fn lend<B: HttpBody>(body: B) -> (LentBody<B>, Remainder<B>) {
     let (sender, receiver) = oneshot::channel();
-    let lent = Lent {
+    let lent = LentBody {
         body: Some(body),
-        back: Some(sender),
+        return_to: Some(sender),
     };
-    (lent, Rest(receiver))
+    (lent, Remainder(receiver))
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin> Rest<B> {
-    /// Takes in what is left of a body that nobody reads any longer; `false` if the connection cannot be used again:
-    /// it is too much, does not come within `time`, or the client `waits` to be told that it is wanted.
-    pub(super) async fn take_in(mut self, waits: bool, time: Duration) -> bool {
+impl<B: HttpBody<Data = Bytes> + Unpin> Remainder<B> {
+    /// Returns `false` if the connection cannot be reused: the remainder is too large or too slow, or the client waits
+    /// for `100 Continue`.
+    pub(super) async fn drain(mut self, expects_continue: bool, timeout: Duration) -> bool {
         let Ok(mut body) = self.0.try_recv() else {
             return true;
         };
-        if waits || body.size_hint().lower() > LIMIT {
+        if expects_continue || body.size_hint().lower() > LIMIT {
             return false;
         }
-        let all = async {
-            let mut room = LIMIT;
+        let read_all = async {
+            let mut remaining = LIMIT;
             while let Some(frame) = body.frame().await {
                 let Ok(frame) = frame else { return false };
                 let size = frame.data_ref().map_or(0, |data| data.len() as u64);
-                match room.checked_sub(size) {
-                    Some(left) => room = left,
+                match remaining.checked_sub(size) {
+                    Some(left) => remaining = left,
                     None => return false,
                 }
             }
             true
         };
-        tokio::time::timeout(time, all).await.unwrap_or(false)
+        tokio::time::timeout(timeout, read_all).await.unwrap_or(false)
     }
 }
 
-impl<B: HttpBody> Drop for Lent<B> {
+impl<B: HttpBody> Drop for LentBody<B> {
     fn drop(&mut self) {
         let left = self.body.take().filter(|body| !body.is_end_stream());
-        if let (Some(body), Some(back)) = (left, self.back.take()) {
-            // If nobody waits for it, the connection is gone.
-            drop(back.send(body));
+        if let (Some(body), Some(return_to)) = (left, self.return_to.take()) {
+            // Without a receiver the connection is already closed.
+            drop(return_to.send(body));
         }
     }
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Lent<B> {
+impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for LentBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 

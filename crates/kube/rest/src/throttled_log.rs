@@ -1,4 +1,4 @@
-//! Log lines that a stranger can cause: few, however often he tries.
+//! Rate limiting for log lines that an unauthenticated client can trigger.
 
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Between two lines.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Says at most every ten seconds that something is wrong, and how often it was in between.
+/// Logs a warning at most every ten seconds, with the number of occurrences in between.
 #[derive(Debug, Default)]
-pub struct Complaint(Mutex<State>);
+pub struct ThrottledLog(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -19,15 +18,14 @@ struct State {
     times: u64,
 }
 
-impl Complaint {
-    /// Logs `what`, once, with a detail that is written only if it is time for a line.
-    pub fn about(&self, what: &'static str, detail: &dyn Display) {
+impl ThrottledLog {
+    pub fn warn(&self, what: &'static str, detail: &dyn Display) {
         if let Some(times) = self.count(Instant::now()) {
             tracing::warn!(%detail, times, "{what}");
         }
     }
 
-    /// How often it was since the last line, if it is time for one.
+    /// Counts an occurrence. Returns the count since the last line if another line is due.
     fn count(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.times += 1;
@@ -45,13 +43,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_one_line_for_many() {
-        let complaint = Complaint::default();
+    fn logs_once_per_period() {
+        let log = ThrottledLog::default();
         let start = Instant::now();
-        assert_eq!(complaint.count(start), Some(1));
+        assert_eq!(log.count(start), Some(1));
         for millis in 1..1_000 {
-            assert_eq!(complaint.count(start + Duration::from_millis(millis)), None);
+            assert_eq!(log.count(start + Duration::from_millis(millis)), None);
         }
-        assert_eq!(complaint.count(start + PERIOD), Some(1_000));
+        assert_eq!(log.count(start + PERIOD), Some(1_000));
     }
 }
