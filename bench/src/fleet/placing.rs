@@ -9,7 +9,7 @@ use placement::{
     Cluster, ClusterKey, Config, Decision, FailOver, Fleet, Inventory, Prediction, Snapshot, Subscription,
     decide,
 };
-use scheduler::requeue::{Interests, Seen};
+use scheduler::requeue::{CachedCluster, SelectorIndex};
 use serde_json::{Value, json};
 
 use super::data::{self, SUBSCRIPTIONS};
@@ -139,7 +139,7 @@ fn change(fleet: &mut Fleet, add: &mut impl FnMut(Figure, f64)) -> anyhow::Resul
     let subscriptions: BTreeMap<usize, Subscription> = (0..SUBSCRIPTIONS)
         .map(|index| Ok((index, Subscription::from_value(&data::subscription(index))?)))
         .collect::<anyhow::Result<_>>()?;
-    let mut interests = Interests::default();
+    let mut interests = SelectorIndex::default();
     for (index, subscription) in &subscriptions {
         interests.add(index, subscription);
         for subscriber in &subscription.subscribers {
@@ -149,7 +149,7 @@ fn change(fleet: &mut Fleet, add: &mut impl FnMut(Figure, f64)) -> anyhow::Resul
     let state = |value: &str| {
         let mut object = data::cluster(42);
         object["metadata"]["labels"]["bench.example/dimension-3"] = json!(value);
-        Seen::from_value(&object).context("a cluster")
+        CachedCluster::from_value(&object).context("a cluster")
     };
     let states = [state("value-1")?, state("value-2")?];
     fleet.put(states[0].cluster.clone());
@@ -159,12 +159,12 @@ fn change(fleet: &mut Fleet, add: &mut impl FnMut(Figure, f64)) -> anyhow::Resul
         now = 1 - now;
         fleet.put(new.cluster.clone());
         let others = subscriptions.keys();
-        let all = interests.woken(Some(old), Some(new), FailOver::On, others, |_| false);
+        let all = interests.affected(Some(old), Some(new), FailOver::On, others, |_| false);
         woken = black_box(all).len();
     });
     add(Figure::ChangeMicros, took);
     add(Figure::ChangeWakes, woken as f64);
-    let labels = |seen: &Seen| seen.cluster.labels.clone();
+    let labels = |seen: &CachedCluster| seen.cluster.labels.clone();
     let (old, new) = (labels(&states[0]), labels(&states[1]));
     let concerned = subscriptions
         .values()

@@ -121,7 +121,7 @@ fn scheduler_config(args: &SchedulerArgs, env: &Env) -> anyhow::Result<::schedul
         placement: placement_config(args.config.as_deref())?,
         election: election(&args.role, names::SCHEDULER, env)?,
         settle: args.settle,
-        direct_access: ::scheduler::DirectAccess::within(args.predictor_direct_access_cidrs.clone()),
+        direct_access: ::scheduler::DirectAccess::from_networks(args.predictor_direct_access_cidrs.clone()),
         ..::scheduler::Config::default().with_gates(&args.feature_gates)?
     })
 }

@@ -7,29 +7,29 @@ use placement::outage::{FROZEN, IDLE};
 use placement::{Decision, InvalidSubscription, Report, UNDIVIDED_MESSAGE};
 use serde_json::{Value, json};
 
-/// The longest message.
+/// In bytes.
 const MESSAGE_LIMIT: usize = 2_000;
 
-/// Those of a Subscription.
-pub(crate) fn own(object: &Value) -> Vec<Value> {
+/// Returns the scheduler's conditions of a Subscription.
+pub(crate) fn owned(object: &Value) -> Vec<Value> {
     let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-    let own = [reasons::SCHEDULED_CONDITION, reasons::FAIL_OVER];
+    let owned = [reasons::SCHEDULED_CONDITION, reasons::FAIL_OVER];
     conditions
-        .filter(|it| own.iter().any(|kind| it["type"] == *kind))
+        .filter(|it| owned.iter().any(|kind| it["type"] == *kind))
         .cloned()
         .collect()
 }
 
-/// What a decision says, beside what was said before.
-pub(crate) fn wanted(
-    own: &[Value],
+/// Returns the conditions for a decision, given the current ones.
+pub(crate) fn desired(
+    current: &[Value],
     decision: &Decision<'_>,
     fail_over: Option<&Report>,
     now: Timestamp,
 ) -> Vec<Value> {
     let mut all = Vec::new();
-    let mut say = |kind: &str, holds: bool, reason: &str, message: String| {
-        all.push(condition(kind, holds, reason, message, now));
+    let mut set = |kind: &str, is_true: bool, reason: &str, message: String| {
+        all.push(condition(kind, is_true, reason, message, now));
     };
     match decision {
         Decision::Bind {
@@ -41,10 +41,10 @@ pub(crate) fn wanted(
             if *is_undivided {
                 message.push_str(&format!("; {UNDIVIDED_MESSAGE}"));
             }
-            say(reasons::SCHEDULED_CONDITION, true, reasons::SCHEDULED, message);
+            set(reasons::SCHEDULED_CONDITION, true, reasons::SCHEDULED, message);
         }
         Decision::Unschedulable { error, .. } => {
-            say(
+            set(
                 reasons::SCHEDULED_CONDITION,
                 false,
                 reasons::UNSCHEDULABLE,
@@ -52,7 +52,7 @@ pub(crate) fn wanted(
             );
         }
         Decision::Failed(failure) => {
-            say(
+            set(
                 reasons::SCHEDULED_CONDITION,
                 false,
                 reasons::UNDECIDED,
@@ -62,21 +62,25 @@ pub(crate) fn wanted(
         Decision::Predict(_) | Decision::Waiting(_) => {}
     }
     let is_bound = matches!(decision, Decision::Bind { .. });
-    if fail_over.is_none() && is_bound && find(own, reasons::FAIL_OVER).is_some() {
-        say(
+    if fail_over.is_none() && is_bound && find(current, reasons::FAIL_OVER).is_some() {
+        set(
             reasons::FAIL_OVER,
             false,
             IDLE,
             "no replicas are divided".to_owned(),
         );
     }
-    all.extend(of_fail_over(own, fail_over, now));
+    all.extend(fail_over_condition(current, fail_over, now));
     all
 }
 
-/// What a report says. Who never had to know need not know that all is well.
-pub(crate) fn of_fail_over(own: &[Value], report: Option<&Report>, now: Timestamp) -> Option<Value> {
-    let report = report.filter(|it| it.reason != IDLE || find(own, reasons::FAIL_OVER).is_some())?;
+/// Returns the `FailOver` condition for a report. An idle report only updates an existing condition.
+pub(crate) fn fail_over_condition(
+    current: &[Value],
+    report: Option<&Report>,
+    now: Timestamp,
+) -> Option<Value> {
+    let report = report.filter(|it| it.reason != IDLE || find(current, reasons::FAIL_OVER).is_some())?;
     Some(condition(
         reasons::FAIL_OVER,
         report.active,
@@ -86,9 +90,9 @@ pub(crate) fn of_fail_over(own: &[Value], report: Option<&Report>, now: Timestam
     ))
 }
 
-/// The report of a frozen Subscription: replicas that were elsewhere still are, though all clusters are ready.
-pub(crate) fn while_frozen(own: &[Value], mut report: Report) -> Report {
-    report.active |= find(own, reasons::FAIL_OVER).is_some_and(|it| it["status"] == "True");
+/// Adjusts the report of a frozen Subscription, whose moved replicas stay moved even if all clusters are ready.
+pub(crate) fn while_frozen(current: &[Value], mut report: Report) -> Report {
+    report.active |= find(current, reasons::FAIL_OVER).is_some_and(|it| it["status"] == "True");
     if report.active && report.reason == IDLE {
         report.reason = FROZEN;
         "a change set is incomplete, so no replicas move back".clone_into(&mut report.message);
@@ -96,16 +100,15 @@ pub(crate) fn while_frozen(own: &[Value], mut report: Report) -> Report {
     report
 }
 
-/// Says which generation conditions speak of: `kubectl wait` believes none that is about an earlier one.
-pub(crate) fn about(generation: i64, mut conditions: Vec<Value>) -> Vec<Value> {
+/// Sets `observedGeneration`, because `kubectl wait` ignores conditions of an earlier generation.
+pub(crate) fn with_generation(generation: i64, mut conditions: Vec<Value>) -> Vec<Value> {
     for condition in &mut conditions {
         condition["observedGeneration"] = json!(generation);
     }
     conditions
 }
 
-/// What is said of a Subscription that makes no sense.
-pub(crate) fn unread(error: &InvalidSubscription, now: Timestamp) -> Vec<Value> {
+pub(crate) fn invalid_spec(error: &InvalidSubscription, now: Timestamp) -> Vec<Value> {
     let message = format!("{error}; the current binding is kept");
     vec![condition(
         reasons::SCHEDULED_CONDITION,
@@ -116,13 +119,13 @@ pub(crate) fn unread(error: &InvalidSubscription, now: Timestamp) -> Vec<Value> 
     )]
 }
 
-fn condition(kind: &str, holds: bool, reason: &str, message: String, now: Timestamp) -> Value {
-    let status = if holds { "True" } else { "False" };
-    json!({"type": kind, "status": status, "reason": reason, "message": shortened(message),
+fn condition(kind: &str, is_true: bool, reason: &str, message: String, now: Timestamp) -> Value {
+    let status = if is_true { "True" } else { "False" };
+    json!({"type": kind, "status": status, "reason": reason, "message": truncated(message),
         "lastTransitionTime": conditions::time(now)})
 }
 
-fn shortened(mut message: String) -> String {
+fn truncated(mut message: String) -> String {
     if message.len() > MESSAGE_LIMIT {
         let end = (0..=MESSAGE_LIMIT)
             .rev()
@@ -136,51 +139,50 @@ fn find<'a>(conditions: &'a [Value], kind: &str) -> Option<&'a Value> {
     conditions.iter().find(|it| it["type"] == kind)
 }
 
-/// Conditions with others among them.
-fn merged(have: &[Value], wanted: &[Value]) -> Vec<Value> {
-    wanted
+fn merged(current: &[Value], desired: &[Value]) -> Vec<Value> {
+    desired
         .iter()
-        .fold(have.to_vec(), |all, new| conditions::merge(&all, new.clone()))
+        .fold(current.to_vec(), |all, new| conditions::merge(&all, new.clone()))
 }
 
-/// Whether any is not there yet.
-pub(crate) fn lack(have: &[Value], wanted: &[Value]) -> bool {
-    merged(have, wanted) != have
+pub(crate) fn needs_update(current: &[Value], desired: &[Value]) -> bool {
+    merged(current, desired) != current
 }
 
-/// The patch that brings conditions among those of others, for the state that they were read from; `None` if they are there.
-pub(crate) fn patch(object: &Value, wanted: &[Value]) -> Option<Value> {
-    let have = object["status"]["conditions"].as_array();
-    let have = have.map(Vec::as_slice).unwrap_or_default();
-    lack(have, wanted).then(|| {
+/// Returns a patch that merges `desired` into the object's conditions, guarded by its UID and resource version, or
+/// `None` if nothing changes.
+pub(crate) fn patch(object: &Value, desired: &[Value]) -> Option<Value> {
+    let current = object["status"]["conditions"].as_array();
+    let current = current.map(Vec::as_slice).unwrap_or_default();
+    needs_update(current, desired).then(|| {
         let metadata = json!({"uid": meta::uid(object), "resourceVersion": meta::resource_version(object)});
-        json!({"metadata": metadata, "status": {"conditions": merged(have, wanted)}})
+        json!({"metadata": metadata, "status": {"conditions": merged(current, desired)}})
     })
 }
 
-/// What is new about fail-over.
+/// A change of the fail-over state, to record as an Event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct FailOverEvent {
     reason: &'static str,
     pub(crate) message: String,
 }
 
-impl News {
-    /// Whether nobody has to look.
-    pub(crate) fn is_good(&self) -> bool {
+impl FailOverEvent {
+    /// Returns whether the change needs no operator attention.
+    pub(crate) fn is_normal(&self) -> bool {
         ![FROZEN, "NoTarget", "Stateful", "Flapping"].contains(&self.reason)
     }
 }
 
-/// What people have not been told yet.
-pub(crate) fn news(own: &[Value], fail_over: Option<&Report>) -> Option<News> {
+/// Returns the event for a report that differs from the current condition.
+pub(crate) fn fail_over_event(current: &[Value], fail_over: Option<&Report>) -> Option<FailOverEvent> {
     let report = fail_over?;
-    let before = find(own, reasons::FAIL_OVER);
-    let known = match before {
+    let before = find(current, reasons::FAIL_OVER);
+    let is_unchanged = match before {
         Some(before) => before["reason"] == report.reason && before["message"] == report.message,
         None => report.reason == IDLE,
     };
-    (!known).then(|| News {
+    (!is_unchanged).then(|| FailOverEvent {
         reason: report.reason,
         message: format!("{}: {}", report.reason, report.message),
     })
@@ -208,23 +210,23 @@ mod tests {
         }
     }
 
-    /// `Type=Status/Reason` of what is there after a decision.
-    fn after(
+    /// Applies a decision and returns `Type Status Reason` for each condition.
+    fn conditions_after(
         object: &mut Value,
         decision: &Decision<'_>,
         fail_over: Option<&Report>,
         now: i64,
     ) -> Vec<String> {
-        let wanted = wanted(
-            &own(object),
+        let desired = desired(
+            &owned(object),
             decision,
             fail_over,
             Timestamp::from_second(now).unwrap(),
         );
-        if let Some(patch) = patch(object, &wanted) {
+        if let Some(patch) = patch(object, &desired) {
             machinery::patch::merge_patch(object, &patch);
         }
-        assert_eq!(super::patch(object, &wanted), None, "once is enough");
+        assert_eq!(super::patch(object, &desired), None, "once is enough");
         let all = object["status"]["conditions"].as_array().unwrap().iter();
         let text = |it: &Value| {
             [&it["type"], &it["status"], &it["reason"]].map(|it| it.as_str().unwrap_or("").to_owned())
@@ -233,10 +235,10 @@ mod tests {
     }
 
     #[test]
-    fn says_what_became_of_a_decision_among_what_others_say() {
-        let theirs = json!({"type": "Applied", "status": "True", "reason": "x", "message": ""});
+    fn records_decisions_and_keeps_foreign_conditions() {
+        let foreign = json!({"type": "Applied", "status": "True", "reason": "x", "message": ""});
         let mut object =
-            json!({"metadata": {"uid": "u", "resourceVersion": "7"}, "status": {"conditions": [theirs]}});
+            json!({"metadata": {"uid": "u", "resourceVersion": "7"}, "status": {"conditions": [foreign]}});
         let failed = Decision::Failed(Failure::NoClusters);
         let rows: [(Decision<'_>, Option<&'static str>, &[&str]); 6] = [
             (failed, None, &["Scheduled False Undecided"]),
@@ -264,19 +266,19 @@ mod tests {
         ];
         for (now, (decision, reason, expected)) in rows.into_iter().enumerate() {
             let report = reason.map(report);
-            let got = after(
+            let actual = conditions_after(
                 &mut object,
                 &decision,
                 report.as_ref(),
                 i64::try_from(now).unwrap(),
             );
-            assert_eq!(got[0], "Applied True x");
-            assert_eq!(got[1..], *expected, "{reason:?}");
+            assert_eq!(actual[0], "Applied True x");
+            assert_eq!(actual[1..], *expected, "{reason:?}");
         }
         let patch = patch(
             &object,
-            &wanted(
-                &own(&object),
+            &desired(
+                &owned(&object),
                 &bind(),
                 Some(&report("Off")),
                 Timestamp::UNIX_EPOCH,
@@ -289,14 +291,17 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_not_scheduled_and_is_again_once_it_makes_sense() {
-        let strange = json!({"matchExpressions": [{"key": "area", "operator": "Foo"}]});
-        let spec = json!({"subscribers": [{"clusterAffinity": strange}]});
+    fn invalid_spec_is_unscheduled_until_fixed() {
+        let invalid = json!({"matchExpressions": [{"key": "area", "operator": "Foo"}]});
+        let spec = json!({"subscribers": [{"clusterAffinity": invalid}]});
         let error = placement::Subscription::from_value(&json!({"spec": spec})).unwrap_err();
         let mut object = json!({"metadata": {}});
-        assert_eq!(after(&mut object, &bind(), None, 1), ["Scheduled True Scheduled"]);
-        let said = unread(&error, Timestamp::from_second(2).unwrap());
-        let patch = patch(&object, &said).unwrap();
+        assert_eq!(
+            conditions_after(&mut object, &bind(), None, 1),
+            ["Scheduled True Scheduled"]
+        );
+        let conditions = invalid_spec(&error, Timestamp::from_second(2).unwrap());
+        let patch = patch(&object, &conditions).unwrap();
         machinery::patch::merge_patch(&mut object, &patch);
         let condition = &object["status"]["conditions"][0];
         assert_eq!(
@@ -305,49 +310,55 @@ mod tests {
         );
         let message = condition["message"].as_str().unwrap();
         assert!(message.contains("Foo") && message.ends_with("; the current binding is kept"));
-        assert!(!lack(&own(&object), &said), "once is enough");
-        assert_eq!(after(&mut object, &bind(), None, 3), ["Scheduled True Scheduled"]);
+        assert!(!needs_update(&owned(&object), &conditions), "once is enough");
+        assert_eq!(
+            conditions_after(&mut object, &bind(), None, 3),
+            ["Scheduled True Scheduled"]
+        );
     }
 
     #[test]
-    fn tells_what_is_new_once() {
+    fn reports_each_fail_over_change_once() {
         let mut object = json!({"metadata": {}});
-        assert_eq!(news(&own(&object), None), None);
+        assert_eq!(fail_over_event(&owned(&object), None), None);
         assert_eq!(
-            news(&own(&object), Some(&report(IDLE))),
+            fail_over_event(&owned(&object), Some(&report(IDLE))),
             None,
             "all is well, and was"
         );
         let waiting = report("Waiting");
-        assert!(news(&own(&object), Some(&waiting)).is_some_and(|news| news.is_good()));
-        after(&mut object, &bind(), Some(&waiting), 1);
-        assert_eq!(news(&own(&object), Some(&waiting)), None);
-        let stuck = news(&own(&object), Some(&report("NoTarget"))).unwrap();
-        assert!(!stuck.is_good());
+        assert!(fail_over_event(&owned(&object), Some(&waiting)).is_some_and(|event| event.is_normal()));
+        conditions_after(&mut object, &bind(), Some(&waiting), 1);
+        assert_eq!(fail_over_event(&owned(&object), Some(&waiting)), None);
+        let stuck = fail_over_event(&owned(&object), Some(&report("NoTarget"))).unwrap();
+        assert!(!stuck.is_normal());
         assert_eq!(stuck.message, "NoTarget: NoTarget it is");
-        assert!(news(&own(&object), Some(&report(IDLE))).is_some(), "it is over");
+        assert!(
+            fail_over_event(&owned(&object), Some(&report(IDLE))).is_some(),
+            "it is over"
+        );
     }
 
     #[test]
-    fn says_that_nothing_divides() {
+    fn reports_undivided_replicas() {
         let undivided = Decision::Bind {
             binding: Binding::default(),
             unscheduled: std::collections::BTreeMap::new(),
             is_undivided: true,
         };
-        let said = wanted(&[], &undivided, None, Timestamp::UNIX_EPOCH);
-        assert_eq!(said[0]["status"], "True");
+        let conditions = desired(&[], &undivided, None, Timestamp::UNIX_EPOCH);
+        assert_eq!(conditions[0]["status"], "True");
         let expected = format!("bound to 0 cluster(s); {UNDIVIDED_MESSAGE}");
-        assert_eq!(said[0]["message"], expected);
+        assert_eq!(conditions[0]["message"], expected);
     }
 
     #[test]
-    fn a_message_is_bounded() {
+    fn truncates_long_messages() {
         let long = Report {
             message: "ä".repeat(MESSAGE_LIMIT),
             ..report("Moved")
         };
-        let said = wanted(&[], &bind(), Some(&long), Timestamp::UNIX_EPOCH);
-        assert_eq!(said[1]["message"].as_str().unwrap().len(), MESSAGE_LIMIT);
+        let conditions = desired(&[], &bind(), Some(&long), Timestamp::UNIX_EPOCH);
+        assert_eq!(conditions[1]["message"].as_str().unwrap().len(), MESSAGE_LIMIT);
     }
 }

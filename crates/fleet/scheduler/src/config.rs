@@ -1,4 +1,4 @@
-//! How a scheduler works.
+//! The scheduler's configuration.
 
 use std::time::Duration;
 
@@ -7,26 +7,24 @@ use api::settle;
 use kubeio::ElectorConfig;
 use placement::{FailOver, Tolerance};
 
-use crate::direct::DirectAccess;
+use crate::direct_access::DirectAccess;
 use crate::metrics::Metrics;
 
-/// How a scheduler works.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Profiles and percentages; default: one profile named `default`.
     pub placement: placement::Config,
     /// The gate `FailOver`; default on.
     pub fail_over: FailOver,
-    /// The gate `FeasibleClustersToleration`: whether `percentageOfClustersToTolerate` of the clusters may fail to say
-    /// what room they have. Default on.
+    /// The gate `FeasibleClustersToleration`: whether predictions may fail for `percentageOfClustersToTolerate` of the
+    /// clusters. Default on.
     pub feasible_clusters_toleration: bool,
-    /// For how long edits of a Subscription that is placed are waited for, unless it says something else. Default 250 ms.
+    /// The debounce delay for edits of a bound Subscription that does not set its own. Default 250 ms.
     pub settle: Duration,
-    /// At which addresses clusters' own predictors may be asked without the tunnel.
+    /// The addresses at which a cluster's predictor may be queried without the tunnel.
     pub direct_access: DirectAccess,
-    /// The Lease to hold while working; none in a process that is alone. Default none.
+    /// The leader election settings. The default, `None`, is for a single process.
     pub election: Option<ElectorConfig>,
-    /// What is counted.
     pub metrics: Metrics,
 }
 
@@ -45,10 +43,10 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Takes what `--feature-gates` says.
+    /// Applies the value of `--feature-gates`.
     ///
     /// # Errors
-    /// The first pair that makes no sense.
+    /// Fails on the first invalid pair.
     pub fn with_gates(mut self, text: &str) -> Result<Self, GateError> {
         let gates = gates::parse(text, &["FailOver", "FeasibleClustersToleration"])?;
         if let Some(on) = gates.get("FailOver") {
@@ -60,7 +58,7 @@ impl Config {
         Ok(self)
     }
 
-    /// How many clusters may fail to predict.
+    /// Returns how many clusters' predictions may fail.
     pub(crate) fn tolerance(&self) -> Tolerance {
         if self.feasible_clusters_toleration {
             Tolerance::Percent(self.placement.percentage_to_tolerate)
@@ -75,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_gates() {
+    fn parses_feature_gates() {
         let read = |text: &str| {
             let config = Config::default().with_gates(text).unwrap();
             (config.fail_over, config.tolerance())

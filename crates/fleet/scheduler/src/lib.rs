@@ -1,25 +1,25 @@
-//! The scheduler: runs `placement` for every Subscription and writes what it decides.
+//! The scheduler: runs `placement` for every Subscription and writes the result.
 //!
-//! It watches Subscriptions, ManagedClusters and FeedInventories, keeps them as `placement` reads them and nothing else
-//! of them, asks for a decision whenever something that matters changed, and binds by a merge patch of the status: many
-//! at a time, one for each Subscription. Where replicas are divided by room it asks the clusters' predictors first, many at a time, and decides for
-//! others meanwhile. What matters is decided in [`requeue`]; the order of work by `placement::queue`. The entry is
-//! [`run`].
+//! It watches Subscriptions, ManagedClusters and FeedInventories, caches only the fields that `placement` reads, and
+//! reschedules on each relevant change. It binds with a merge patch of the status; writes run concurrently, at most one
+//! per Subscription. For dynamic division it first queries the clusters' predictors concurrently, and schedules other
+//! Subscriptions meanwhile. [`requeue`] decides which changes are relevant, and `placement::queue` orders the work. The
+//! entry point is [`run`].
 
-mod asking;
+mod cached;
 mod conditions;
 mod config;
-mod direct;
+mod controller;
+mod direct_access;
 pub mod metrics;
+mod predictions;
 mod predictors;
 pub mod requeue;
-mod shell;
-mod view;
-mod writing;
+mod status_writer;
 
 pub use config::Config;
-pub use direct::{DirectAccess, InvalidNetwork, Network};
-/// Profiles and percentages, as the configuration file has them.
+pub use controller::run;
+pub use direct_access::{DirectAccess, InvalidNetwork, Network};
+/// The profiles and percentages from the configuration file.
 pub use placement::Config as PlacementConfig;
 pub use predictors::predict;
-pub use shell::run;

@@ -1,4 +1,4 @@
-//! What the scheduler counts, under the peers' names. Labels are bounded: profiles come from the configuration.
+//! The scheduler's metrics, under Clusternet's names. Labels are bounded, because profiles come from the configuration.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// How a decision ended.
+/// The result of a scheduling attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Ended {
-    /// It was written, or was there already.
+pub enum Outcome {
+    /// The binding was written or was already current.
     Scheduled,
-    /// Nothing fits.
+    /// No cluster fits.
     Unschedulable,
-    /// It could not be made or not be written.
+    /// The decision or its write failed.
     Error,
 }
 
-impl EncodeLabelValue for Ended {
+impl EncodeLabelValue for Outcome {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), fmt::Error> {
         let text = match self {
             Self::Scheduled => "scheduled",
@@ -34,42 +34,40 @@ impl EncodeLabelValue for Ended {
     }
 }
 
-/// A part of a decision that asks or writes.
+/// A phase of scheduling that makes requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
-    /// Asking clusters.
     Predict,
-    /// Writing.
     Bind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Attempts {
-    result: Ended,
+struct AttemptLabels {
+    result: Outcome,
     profile: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ExtensionPoint {
+struct ExtensionPointLabels {
     extension_point: &'static str,
     status: &'static str,
     profile: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Work {
+struct WorkLabels {
     work: &'static str,
 }
 
-/// The counters of a scheduler. Clones share them.
+/// The scheduler's metrics. Clones share them.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     registry: Arc<Registry>,
-    attempts: Family<Attempts, Counter>,
-    whole: Family<Attempts, Histogram>,
+    attempts: Family<AttemptLabels, Counter>,
+    end_to_end: Family<AttemptLabels, Histogram>,
     algorithm: Histogram,
-    points: Family<ExtensionPoint, Histogram>,
-    work: Family<Work, Gauge>,
+    points: Family<ExtensionPointLabels, Histogram>,
+    work: Family<WorkLabels, Gauge>,
 }
 
 impl Default for Metrics {
@@ -77,7 +75,7 @@ impl Default for Metrics {
         let decision = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
         let point = || Histogram::new(exponential_buckets(0.0001, 2.0, 12));
         let attempts = Family::default();
-        let whole = Family::new_with_constructor(decision as fn() -> Histogram);
+        let end_to_end = Family::new_with_constructor(decision as fn() -> Histogram);
         let algorithm = decision();
         let points = Family::new_with_constructor(point as fn() -> Histogram);
         let work = Family::default();
@@ -90,7 +88,7 @@ impl Default for Metrics {
         registry.register(
             "e2e_scheduling_duration_seconds",
             "Latency from dequeuing a Subscription to its binding",
-            whole.clone(),
+            end_to_end.clone(),
         );
         registry.register(
             "scheduling_algorithm_duration_seconds",
@@ -110,7 +108,7 @@ impl Default for Metrics {
         Self {
             registry: Arc::new(registry),
             attempts,
-            whole,
+            end_to_end,
             algorithm,
             points,
             work,
@@ -119,42 +117,50 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// The lines that Prometheus scrapes, among those of others.
+    /// Renders the metrics in the Prometheus text format, to be joined with those of other components.
     pub fn render(&self) -> String {
         let mut text = String::new();
         encode_registry(&mut text, &self.registry).expect("a string takes every write");
         text
     }
 
-    pub(crate) fn ended(&self, result: Ended, profile: &str, took: Duration) {
-        let labels = Attempts {
+    pub(crate) fn observe_attempt(&self, result: Outcome, profile: &str, elapsed: Duration) {
+        let labels = AttemptLabels {
             result,
             profile: profile.to_owned(),
         };
         self.attempts.get_or_create(&labels).inc();
-        self.whole.get_or_create(&labels).observe(took.as_secs_f64());
+        self.end_to_end
+            .get_or_create(&labels)
+            .observe(elapsed.as_secs_f64());
     }
 
-    /// From the queue to the decision.
-    pub(crate) fn decided(&self, took: Duration) {
-        self.algorithm.observe(took.as_secs_f64());
+    /// Records the time from dequeuing to the decision.
+    pub(crate) fn observe_algorithm(&self, elapsed: Duration) {
+        self.algorithm.observe(elapsed.as_secs_f64());
     }
 
-    pub(crate) fn phase(&self, phase: Phase, is_well: bool, profile: &str, took: Duration) {
-        let extension_point = match phase {
+    pub(crate) fn observe_phase(
+        &self,
+        observe_phase: Phase,
+        succeeded: bool,
+        profile: &str,
+        elapsed: Duration,
+    ) {
+        let extension_point = match observe_phase {
             Phase::Predict => "Predict",
             Phase::Bind => "Bind",
         };
-        let labels = ExtensionPoint {
+        let labels = ExtensionPointLabels {
             extension_point,
-            status: if is_well { "Success" } else { "Error" },
+            status: if succeeded { "Success" } else { "Error" },
             profile: profile.to_owned(),
         };
-        self.points.get_or_create(&labels).observe(took.as_secs_f64());
+        self.points.get_or_create(&labels).observe(elapsed.as_secs_f64());
     }
 
-    pub(crate) fn predicting(&self, count: usize) {
-        let labels = Work { work: "predict" };
+    pub(crate) fn set_predicting(&self, count: usize) {
+        let labels = WorkLabels { work: "predict" };
         self.work
             .get_or_create(&labels)
             .set(i64::try_from(count).unwrap_or(i64::MAX));
@@ -166,13 +172,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renders_the_peers_names() {
+    fn uses_clusternet_metric_names() {
         let metrics = Metrics::default();
-        metrics.ended(Ended::Scheduled, "default", Duration::from_millis(3));
-        metrics.decided(Duration::from_millis(1));
-        metrics.phase(Phase::Predict, true, "default", Duration::from_millis(1));
-        metrics.phase(Phase::Bind, false, "default", Duration::from_millis(1));
-        metrics.predicting(2);
+        metrics.observe_attempt(Outcome::Scheduled, "default", Duration::from_millis(3));
+        metrics.observe_algorithm(Duration::from_millis(1));
+        metrics.observe_phase(Phase::Predict, true, "default", Duration::from_millis(1));
+        metrics.observe_phase(Phase::Bind, false, "default", Duration::from_millis(1));
+        metrics.set_predicting(2);
         let text = metrics.clone().render();
         for line in [
             "clusternet_scheduler_schedule_attempts_total{result=\"scheduled\",profile=\"default\"} 1",

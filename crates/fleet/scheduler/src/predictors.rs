@@ -1,4 +1,4 @@
-//! Asks predictors: many at a time, each with a deadline, so that one that hangs holds up nobody but its own cluster.
+//! Queries predictors concurrently, each with a timeout, so that one that hangs delays only its own cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,98 +13,93 @@ use placement::{Cluster, ClusterKey, Inventory, Prediction, Predictor, Predictor
 use runtime::Chain;
 use tokio::sync::Semaphore;
 
-use crate::direct::DirectAccess;
+use crate::direct_access::DirectAccess;
 
-/// How many clusters are asked at a time.
-const AT_ONCE: usize = 128;
-/// The longest answer that is read.
-const ANSWER_LIMIT: usize = 64 << 10;
+/// The number of clusters queried concurrently.
+const MAX_CONCURRENT: usize = 128;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-/// What room some clusters have for the feeds of an inventory, or why they do not say: asked as the scheduler asks, with the
-/// rights of whoever the client is.
+/// Returns each cluster's capacity for an inventory's feeds, or its error. It sends the scheduler's requests with the
+/// permissions of `hub`.
 pub async fn predict(
-    parent: &Client,
+    hub: &Client,
     args: &PredictorArgs,
     inventory: &Inventory,
     clusters: &[Arc<Cluster>],
 ) -> BTreeMap<ClusterKey, Prediction> {
-    let predictors = Predictors::new(parent, DirectAccess::default());
-    predictors.ask(args, inventory, clusters).await
+    let predictors = Predictors::new(hub, DirectAccess::default());
+    predictors.predict_all(args, inventory, clusters).await
 }
 
-/// Whom to ask, and how.
+/// The clients for all predictors.
 pub(crate) struct Predictors {
-    /// Carries questions through the tunnels.
-    parent: Client,
-    /// Where clusters' own predictors may be asked directly.
+    /// Sends requests through the tunnels.
+    hub: Client,
     access: DirectAccess,
-    /// Of predictors that are asked directly, by address, with what that of a cluster was found to mean.
-    direct: Mutex<BTreeMap<String, (Option<IpAddr>, Client)>>,
+    /// Clients for direct access, by address. A cluster's address also has the IP that it resolved to.
+    direct_clients: Mutex<BTreeMap<String, (Option<IpAddr>, Client)>>,
     permits: Semaphore,
 }
 
 impl Predictors {
-    /// Questions have connections of their own: clusters that are silent shall not hold up what else the scheduler asks
-    /// of the parent.
-    pub(crate) fn new(parent: &Client, access: DirectAccess) -> Self {
+    /// Predictions use separate connections, so that unresponsive clusters do not block the scheduler's other requests
+    /// to the hub.
+    pub(crate) fn new(hub: &Client, access: DirectAccess) -> Self {
         Self {
-            parent: parent.through("", HeaderMap::new()),
+            hub: hub.through("", HeaderMap::new()),
             access,
-            direct: Mutex::default(),
-            permits: Semaphore::new(AT_ONCE),
+            direct_clients: Mutex::default(),
+            permits: Semaphore::new(MAX_CONCURRENT),
         }
     }
 
-    /// What each cluster has room for.
-    pub(crate) async fn ask(
+    /// Returns each cluster's capacity.
+    pub(crate) async fn predict_all(
         &self,
         args: &PredictorArgs,
         inventory: &Inventory,
         clusters: &[Arc<Cluster>],
     ) -> BTreeMap<ClusterKey, Prediction> {
-        // What is not divided needs no room.
-        let body = |wanted: &placement::InventoryFeed| {
-            let question = || {
-                predict::request_body(&wanted.requirements)
-                    .to_string()
-                    .into_bytes()
-            };
-            wanted.desired.map(|_| question())
+        // Undivided feeds need no prediction.
+        let body = |feed: &placement::InventoryFeed| {
+            let request = || predict::request_body(&feed.requirements).to_string().into_bytes();
+            feed.desired.map(|_| request())
         };
-        let questions: Vec<Option<Vec<u8>>> = inventory.feeds.iter().map(body).collect();
-        let (mut answers, mut asked) = (BTreeMap::new(), FuturesUnordered::new());
+        let requests: Vec<Option<Vec<u8>>> = inventory.feeds.iter().map(body).collect();
+        let (mut predictions, mut pending) = (BTreeMap::new(), FuturesUnordered::new());
         for cluster in clusters {
-            // A question takes memory once it may be put: thousands of Subscriptions may ask thousands of clusters.
+            // Allocate a request only once it has a permit, because thousands of Subscriptions may query thousands of
+            // clusters.
             let permit = loop {
                 tokio::select! {
                     biased;
-                    Some(answer) = asked.next() => answers.extend([answer]),
+                    Some(prediction) = pending.next() => predictions.extend([prediction]),
                     permit = self.permits.acquire() => break permit,
                 }
             };
-            let questions = &questions;
-            asked.push(async move {
+            let requests = &requests;
+            pending.push(async move {
                 let _permit = permit;
                 (
                     cluster.key.clone(),
-                    self.ask_about(args, questions, cluster).await,
+                    self.predict_cluster(args, requests, cluster).await,
                 )
             });
         }
-        answers.extend(asked.collect::<Vec<_>>().await);
-        answers
+        predictions.extend(pending.collect::<Vec<_>>().await);
+        predictions
     }
 
-    /// What all predictors of a cluster say together.
-    async fn ask_about(
+    /// Merges the results of all predictors for a cluster.
+    async fn predict_cluster(
         &self,
         args: &PredictorArgs,
-        questions: &[Option<Vec<u8>>],
+        requests: &[Option<Vec<u8>>],
         cluster: &Cluster,
     ) -> Prediction {
-        let own = match &cluster.predictor {
-            Predictor::Tunnel(path) => Some((self.parent.clone(), format!("{path}{PATH}"))),
-            Predictor::Direct(address) => Some((self.own(args, address).await?, PATH.to_owned())),
+        let cluster_target = match &cluster.predictor {
+            Predictor::Tunnel(path) => Some((self.hub.clone(), format!("{path}{PATH}"))),
+            Predictor::Direct(address) => Some((self.cluster_client(args, address).await?, PATH.to_owned())),
             Predictor::Off => None,
             Predictor::InvalidAddress => {
                 return Err(
@@ -118,29 +113,28 @@ impl Predictors {
                 );
             }
         };
-        let mut targets: Vec<(Client, String)> = own.into_iter().collect();
+        let mut targets: Vec<(Client, String)> = cluster_target.into_iter().collect();
         for address in &args.addresses {
-            targets.push((self.direct(address, None)?, PATH.to_owned()));
+            targets.push((self.direct_client(address, None)?, PATH.to_owned()));
         }
-        let mut together: Option<predict::Capacity> = None;
+        let mut merged: Option<predict::Capacity> = None;
         for (client, path) in &targets {
-            let mut room = predict::Capacity::new();
-            for question in questions {
-                room.push(match question {
-                    Some(body) => Some(self.put(args, client, path, cluster, body).await?),
+            let mut capacity = predict::Capacity::new();
+            for request in requests {
+                capacity.push(match request {
+                    Some(body) => Some(self.send(args, client, path, cluster, body).await?),
                     None => None,
                 });
             }
-            together = Some(match together {
-                Some(others) => predict::merge(&others, &room),
-                None => room,
+            merged = Some(match merged {
+                Some(others) => predict::merge(&others, &capacity),
+                None => capacity,
             });
         }
-        together.ok_or_else(|| "it has no predictor (status.predictorEnabled)".to_owned())
+        merged.ok_or_else(|| "it has no predictor (status.predictorEnabled)".to_owned())
     }
 
-    /// One question.
-    async fn put(
+    async fn send(
         &self,
         args: &PredictorArgs,
         client: &Client,
@@ -153,8 +147,8 @@ impl Predictors {
             .header(CLUSTER_HEADER, &cluster.id)
             .body(body.to_vec())
             .map_err(|error| format!("its predictor's address is invalid: {error}"))?;
-        let asked = client.request_at_most(request, ANSWER_LIMIT);
-        match tokio::time::timeout(args.timeout, asked).await {
+        let sent = client.request_at_most(request, MAX_RESPONSE_BYTES);
+        match tokio::time::timeout(args.timeout, sent).await {
             Ok(Ok(response)) => predict::parse_response(response.status().as_u16(), response.body()),
             Ok(Err(error)) => Err(format!("the request to its predictor failed: {}", Chain(&error))),
             Err(_) => Err(format!(
@@ -164,55 +158,58 @@ impl Predictors {
         }
     }
 
-    /// Drops the clients of addresses that no cluster and no profile names any more.
-    pub(crate) fn keep_only<'a>(
+    /// Drops the clients of addresses that no cluster or profile uses.
+    pub(crate) fn retain_clients<'a>(
         &self,
         clusters: impl Iterator<Item = &'a Cluster>,
         config: &placement::Config,
     ) {
-        let of_cluster = |cluster: &'a Cluster| match &cluster.predictor {
+        let cluster_address = |cluster: &'a Cluster| match &cluster.predictor {
             Predictor::Direct(address) => Some(address),
             Predictor::Off | Predictor::InvalidAddress | Predictor::Unreachable | Predictor::Tunnel(_) => {
                 None
             }
         };
-        let of_profiles = config.profiles().flat_map(|profile| &profile.predictor.addresses);
-        let mut clients = self.direct.lock().unwrap_or_else(PoisonError::into_inner);
+        let profile_addresses = config.profiles().flat_map(|profile| &profile.predictor.addresses);
+        let mut clients = self.direct_clients.lock().unwrap_or_else(PoisonError::into_inner);
         if !clients.is_empty() {
-            let named: BTreeSet<&String> = clusters.filter_map(of_cluster).chain(of_profiles).collect();
-            clients.retain(|address, _| named.contains(address));
+            let in_use: BTreeSet<&String> = clusters
+                .filter_map(cluster_address)
+                .chain(profile_addresses)
+                .collect();
+            clients.retain(|address, _| in_use.contains(address));
         }
     }
 
-    /// The client of an address that a cluster names, if the scheduler asks there.
-    async fn own(&self, args: &PredictorArgs, address: &str) -> Result<Client, String> {
-        let bad = |why: &str| format!("its predictor's address {address} cannot be used: {why}");
-        let uri: Uri = address.parse().map_err(|_| bad("it is not a URL"))?;
+    /// Returns the client for an address that a cluster supplied, if direct access to it is allowed.
+    async fn cluster_client(&self, args: &PredictorArgs, address: &str) -> Result<Client, String> {
+        let unusable = |reason: &str| format!("its predictor's address {address} cannot be used: {reason}");
+        let uri: Uri = address.parse().map_err(|_| unusable("it is not a URL"))?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let found: Vec<IpAddr> = match host.parse() {
+        let resolved: Vec<IpAddr> = match host.parse() {
             Ok(literal) => vec![literal],
             Err(_) => tokio::time::timeout(args.timeout, tokio::net::lookup_host((host, 0)))
                 .await
-                .map_err(|_| bad("the DNS lookup timed out"))?
-                .map_err(|error| bad(&error.to_string()))?
-                .map(|found| found.ip())
+                .map_err(|_| unusable("the DNS lookup timed out"))?
+                .map_err(|error| unusable(&error.to_string()))?
+                .map(|resolved| resolved.ip())
                 .collect(),
         };
-        if let Some(refused) = found.iter().find(|it| !self.access.allows(**it)) {
-            let why = format!("{refused} is not in the allowed networks (--predictor-direct-access-cidrs)");
-            return Err(bad(&why));
+        if let Some(denied) = resolved.iter().find(|it| !self.access.allows(**it)) {
+            let reason = format!("{denied} is not in the allowed networks (--predictor-direct-access-cidrs)");
+            return Err(unusable(&reason));
         }
-        let first = found
+        let first = resolved
             .first()
-            .ok_or_else(|| bad("its host name resolves to no address"))?;
-        self.direct(address, Some(*first))
+            .ok_or_else(|| unusable("its host name resolves to no address"))?;
+        self.direct_client(address, Some(*first))
     }
 
-    /// The client of an address, and of what it means. Connections are kept; addresses come from ManagedClusters and the
+    /// Returns the cached client for an address, pinned to `ip` if given. Addresses come from ManagedClusters and the
     /// configuration.
-    fn direct(&self, address: &str, at: Option<IpAddr>) -> Result<Client, String> {
-        let mut clients = self.direct.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, client)) = clients.get(address).filter(|(known, _)| *known == at) {
+    fn direct_client(&self, address: &str, ip: Option<IpAddr>) -> Result<Client, String> {
+        let mut clients = self.direct_clients.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, client)) = clients.get(address).filter(|(cached_ip, _)| *cached_ip == ip) {
             return Ok(client.clone());
         }
         let connection = Connection {
@@ -220,18 +217,17 @@ impl Predictors {
             trust: Trust::System,
             token: String::new(),
         };
-        let client = match at {
-            Some(at) => Client::from_token_at(&connection, at),
+        let client = match ip {
+            Some(ip) => Client::from_token_at(&connection, ip),
             None => Client::from_token(&connection),
         }
         .map_err(|error| format!("its predictor's address cannot be used: {}", Chain(&error)))?;
-        clients.insert(address.to_owned(), (at, client.clone()));
+        clients.insert(address.to_owned(), (ip, client.clone()));
         Ok(client)
     }
 }
 
-/// Predictors for the tasks that ask them.
-pub(crate) type Shared = Arc<Predictors>;
+pub(crate) type SharedPredictors = Arc<Predictors>;
 
 #[cfg(test)]
 mod tests {
@@ -249,7 +245,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn forgets_the_clients_of_addresses_that_nobody_names() {
+    async fn drops_clients_of_unused_addresses() {
         let client = |address: &str| {
             Client::from_token(&Connection {
                 server: address.to_owned(),
@@ -260,7 +256,7 @@ mod tests {
         };
         let predictors = Predictors::new(&client("http://parent"), DirectAccess::default());
         for address in ["http://cluster", "http://profile", "http://former"] {
-            predictors.direct(address, None).unwrap();
+            predictors.direct_client(address, None).unwrap();
         }
         let cluster = json!({"metadata": {"namespace": "ns", "name": "c"}, "status": {
             "predictorEnabled": true, "predictorDirectAccess": true, "predictorAddress": "http://cluster"}});
@@ -268,14 +264,20 @@ mod tests {
         let config = placement::Config::parse(
             &json!({"profiles": [{"schedulerName": "default", "pluginConfig": args}]}),
         );
-        predictors.keep_only(Cluster::from_value(&cluster).iter(), &config.unwrap());
-        let kept: Vec<String> = predictors.direct.lock().unwrap().keys().cloned().collect();
-        assert_eq!(kept, ["http://cluster", "http://profile"]);
+        predictors.retain_clients(Cluster::from_value(&cluster).iter(), &config.unwrap());
+        let retained: Vec<String> = predictors
+            .direct_clients
+            .lock()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect();
+        assert_eq!(retained, ["http://cluster", "http://profile"]);
     }
-    /// A parent behind which predictors hang. It takes two requests on a connection.
-    struct Silent(watch::Sender<usize>);
+    /// A hub whose predictors hang. The test limits it to two streams per connection.
+    struct HangingHub(watch::Sender<usize>);
 
-    impl Handle for Silent {
+    impl Handle for HangingHub {
         fn handle(
             self: Arc<Self>,
             request: http::Request<Body>,
@@ -283,7 +285,7 @@ mod tests {
         ) -> BoxFuture<'static, http::Response<Body>> {
             Box::pin(async move {
                 if request.uri().path().ends_with(PATH) {
-                    self.0.send_modify(|asked| *asked += 1);
+                    self.0.send_modify(|count| *count += 1);
                     std::future::pending::<()>().await;
                 }
                 http::Response::new(Body::from("{}"))
@@ -292,18 +294,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_silent_holds_up_nothing_else_on_the_parent() {
+    async fn hanging_predictors_do_not_block_other_hub_requests() {
         let pki = Pki::ephemeral(&[], &Env::system()).unwrap();
         let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[]).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = format!("https://{}", listener.local_addr().unwrap());
-        let parent = Arc::new(Silent(watch::Sender::new(0)));
-        let mut asked = parent.0.subscribe();
+        let hub = Arc::new(HangingHub(watch::Sender::new(0)));
+        let mut received = hub.0.subscribe();
         let limits = Limits {
             streams: 2,
             ..Limits::default()
         };
-        tokio::spawn(serve(listener, tls, parent, limits, CancellationToken::new()));
+        tokio::spawn(serve(listener, tls, hub, limits, CancellationToken::new()));
         let trust = Trust::Ca(pki.ca.certificate_pem().into());
         let client = Client::from_token(&Connection {
             server,
@@ -323,15 +325,18 @@ mod tests {
         let inventory = Inventory::from_value(&json!({"spec": {"feeds": [feed]}}));
         let predictors = Predictors::new(&client, DirectAccess::default());
         let args = PredictorArgs::default();
-        let asking = predictors.ask(&args, &inventory, &clusters);
+        let predicting = predictors.predict_all(&args, &inventory, &clusters);
         let meanwhile = async {
-            asked.wait_for(|asked| *asked == clusters.len()).await.unwrap();
+            received
+                .wait_for(|received| *received == clusters.len())
+                .await
+                .unwrap();
             client.get_path("/version").await.unwrap();
         };
         tokio::select! {
             biased;
             () = meanwhile => {}
-            answers = asking => panic!("{answers:?}"),
+            predictions = predicting => panic!("{predictions:?}"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Dividing by room against a server in this process, with predictors behind its proxy.
+//! Tests dynamic division against an in-process API server, with predictors behind its proxy.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,41 +16,44 @@ use serde_json::{Value, json};
 use testplane::Plane;
 use tower::ServiceExt as _;
 
-/// What a cluster's predictor says; nothing at all if it hangs.
-type Rooms = Arc<Mutex<BTreeMap<String, Option<u32>>>>;
+/// Each cluster's predicted capacity, or `None` if its predictor hangs.
+type Capacities = Arc<Mutex<BTreeMap<String, Option<u32>>>>;
 
-type Answer = Response<UnsyncBoxBody<Bytes, BoxError>>;
+type BoxedResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
-/// A client of the plane whose proxy leads to predictors.
-fn with_predictors(plane: &Plane, rooms: &Rooms) -> Client {
-    let (server, rooms) = (plane.server.clone(), Arc::clone(rooms));
+/// Returns a client whose proxy requests reach fake predictors.
+fn with_predictors(plane: &Plane, capacities: &Capacities) -> Client {
+    let (server, capacities) = (plane.server.clone(), Arc::clone(capacities));
     let service = tower::service_fn(move |request: Request<Full<Bytes>>| {
-        let (inner, rooms) = (server.client_service(UserInfo::loopback()), Arc::clone(&rooms));
+        let (inner, capacities) = (
+            server.client_service(UserInfo::loopback()),
+            Arc::clone(&capacities),
+        );
         async move {
             let path = request.uri().path().to_owned();
             let Some(id) = path
                 .strip_prefix("/apis/proxies.clusternet.io/v1alpha1/sockets/")
                 .and_then(|rest| rest.strip_suffix("/proxy/http/localhost:8080/replicas/predict"))
             else {
-                let answer = inner.oneshot(request).await.map_err(BoxError::from)?;
-                return Ok::<Answer, BoxError>(
-                    answer.map(|body| UnsyncBoxBody::new(body.map_err(Into::into))),
+                let response = inner.oneshot(request).await.map_err(BoxError::from)?;
+                return Ok::<BoxedResponse, BoxError>(
+                    response.map(|body| UnsyncBoxBody::new(body.map_err(Into::into))),
                 );
             };
             assert_eq!(request.method(), Method::POST);
             assert_eq!(request.headers()["Cluster-ID"], id);
             let body = request.into_body().collect().await?.to_bytes();
-            let question: Value = serde_json::from_slice(&body)?;
-            assert_eq!(question["resources"]["requests"]["cpu"], "1");
-            let room = rooms.lock().unwrap()[id];
-            let Some(room) = room else {
+            let requirements: Value = serde_json::from_slice(&body)?;
+            assert_eq!(requirements["resources"]["requests"]["cpu"], "1");
+            let capacity = capacities.lock().unwrap()[id];
+            let Some(capacity) = capacity else {
                 return std::future::pending().await;
             };
-            let text = json!({"replicas": {"default": room}}).to_string();
+            let text = json!({"replicas": {"default": capacity}}).to_string();
             let body = UnsyncBoxBody::new(Full::new(Bytes::from(text)).map_err(|never| match never {}));
-            let mut answer = Response::new(body);
-            *answer.status_mut() = StatusCode::OK;
-            Ok(answer)
+            let mut response = Response::new(body);
+            *response.status_mut() = StatusCode::OK;
+            Ok(response)
         }
     });
     Client::from_service(service)
@@ -60,19 +63,19 @@ fn cluster_id(name: &str) -> String {
     format!("00000000-0000-4000-8000-{name:0>12}")
 }
 
-async fn join(plane: &Plane, rooms: &Rooms, name: &str, room: Option<u32>) {
-    let home = format!("ns-{name}");
-    rooms.lock().unwrap().insert(cluster_id(name), room);
-    plane.create_namespaces(&[&home]).await;
+async fn join(plane: &Plane, capacities: &Capacities, name: &str, capacity: Option<u32>) {
+    let namespace = format!("ns-{name}");
+    capacities.lock().unwrap().insert(cluster_id(name), capacity);
+    plane.create_namespaces(&[&namespace]).await;
     let cluster = json!({"metadata": {"name": name, "labels": {"area": "1"}},
         "spec": {"clusterId": cluster_id(name), "clusterType": "EdgeCluster", "syncMode": "Pull"}});
     plane
-        .create(&clusters::MANAGED_CLUSTERS, Some(&home), &cluster)
+        .create(&clusters::MANAGED_CLUSTERS, Some(&namespace), &cluster)
         .await;
     let status =
         json!({"predictorEnabled": true, "predictorAddress": "http://localhost:8080", "useSocket": true});
     plane
-        .change_status(&clusters::MANAGED_CLUSTERS, Some(&home), name, &status)
+        .change_status(&clusters::MANAGED_CLUSTERS, Some(&namespace), name, &status)
         .await;
 }
 
@@ -97,28 +100,26 @@ async fn subscribe(plane: &Plane, name: &str, mut spec: Value) {
         .await;
 }
 
-/// A scheduler at work.
 struct Running {
-    /// Its metrics as text.
     metrics: Box<dyn Fn() -> String>,
-    end: CancellationToken,
+    shutdown: CancellationToken,
     task: tokio::task::JoinHandle<()>,
 }
 
 impl Running {
     async fn stop(self) {
-        self.end.cancel();
+        self.shutdown.cancel();
         self.task.await.unwrap();
     }
 }
 
-/// Starts a scheduler, and has it divide six replicas by the room that clusters have.
-async fn divide(plane: &Plane, rooms: &Rooms, env: Env) -> Running {
+/// Starts a scheduler and has it divide six replicas by capacity.
+async fn divide(plane: &Plane, capacities: &Capacities, env: Env) -> Running {
     let config = scheduler::Config::default();
     let metrics = config.metrics.clone();
-    let end = CancellationToken::new();
-    let client = with_predictors(plane, rooms);
-    let run = scheduler::run(config, client, env, end.clone());
+    let shutdown = CancellationToken::new();
+    let client = with_predictors(plane, capacities);
+    let run = scheduler::run(config, client, env, shutdown.clone());
     let task = tokio::spawn(async { run.await.unwrap() });
     let dynamic = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Dynamic"}});
     subscribe(plane, "app", dynamic).await;
@@ -127,56 +128,56 @@ async fn divide(plane: &Plane, rooms: &Rooms, env: Env) -> Running {
         .await;
     Running {
         metrics: Box::new(move || metrics.render()),
-        end,
+        shutdown,
         task,
     }
 }
 
 async fn await_replicas(plane: &Plane, expected: &[u32]) {
-    let is_there = |it: &Value| it["status"]["replicas"]["apps/v1/Deployment/foo/web"] == json!(expected);
+    let has_replicas = |it: &Value| it["status"]["replicas"]["apps/v1/Deployment/foo/web"] == json!(expected);
     plane
-        .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", is_there)
+        .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", has_replicas)
         .await;
 }
 
 async fn await_event(plane: &Plane, note: &str) {
-    let says = |it: &Value| it["reason"] == "FailedScheduling" && it["message"] == note;
-    plane.await_any(&kubernetes::EVENTS, None, says).await;
+    let has_message = |it: &Value| it["reason"] == "FailedScheduling" && it["message"] == note;
+    plane.await_any(&kubernetes::EVENTS, None, has_message).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn divides_by_what_predictors_say() {
+async fn divides_by_predicted_capacity() {
     let env = testplane::paused_env();
     let plane = Plane::start_parent(&env).await;
     plane.create_namespaces(&["default"]).await;
-    let rooms = Rooms::default();
-    join(&plane, &rooms, "1", Some(2)).await;
-    join(&plane, &rooms, "2", Some(4)).await;
-    let running = divide(&plane, &rooms, env).await;
+    let capacities = Capacities::default();
+    join(&plane, &capacities, "1", Some(2)).await;
+    join(&plane, &capacities, "2", Some(4)).await;
+    let running = divide(&plane, &capacities, env).await;
     await_replicas(&plane, &[2, 4]).await;
 
-    // More replicas: one predictor hangs, others are decided for meanwhile.
-    *rooms.lock().unwrap().get_mut(&cluster_id("1")).unwrap() = None;
+    // Scale up while one predictor hangs. Other Subscriptions are still scheduled.
+    *capacities.lock().unwrap().get_mut(&cluster_id("1")).unwrap() = None;
     plane
         .change(&apps::FEED_INVENTORIES, Some("default"), "app", &inventory(9))
         .await;
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     subscribe(&plane, "other", json!({})).await;
     let is_bound = |it: &Value| it["status"]["bindingClusters"] == json!(["ns-1/1", "ns-2/2"]);
     plane
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "other", is_bound)
         .await;
     assert!(
-        began.elapsed().as_secs() < 20,
+        started.elapsed().as_secs() < 20,
         "it waited for somebody else's predictor"
     );
     let note = "cannot get the free capacity of 1 of 2 cluster(s) (limit 0): ns-1/1: its predictor did not \
                 respond within 20 s";
     await_event(&plane, note).await;
 
-    // It answers again; what finds no room is told, and finds some later.
-    for (name, room) in [("1", 1), ("2", 1)] {
-        *rooms.lock().unwrap().get_mut(&cluster_id(name)).unwrap() = Some(room);
+    // The predictor recovers. Replicas that do not fit are reported and placed later.
+    for (name, capacity) in [("1", 1), ("2", 1)] {
+        *capacities.lock().unwrap().get_mut(&cluster_id(name)).unwrap() = Some(capacity);
     }
     await_replicas(&plane, &[3, 5]).await;
     await_event(
@@ -186,30 +187,30 @@ async fn divides_by_what_predictors_say() {
     .await;
     await_replicas(&plane, &[4, 5]).await;
 
-    // Fewer: nobody is asked.
-    rooms.lock().unwrap().clear();
+    // Scaling down queries no predictor.
+    capacities.lock().unwrap().clear();
     plane
         .change(&apps::FEED_INVENTORIES, Some("default"), "app", &inventory(3))
         .await;
     await_replicas(&plane, &[1, 2]).await;
-    let counted = (running.metrics)();
+    let metrics = (running.metrics)();
     let scheduled = "clusternet_scheduler_schedule_attempts_total{result=\"scheduled\",profile=\"default\"}";
-    assert!(counted.contains(scheduled), "{counted}");
+    assert!(metrics.contains(scheduled), "{metrics}");
     running.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_are_about_the_sample_that_was_asked() {
+async fn keeps_the_cluster_sample_while_predicting() {
     let env = testplane::paused_env();
     let plane = Plane::start_parent(&env).await;
     plane.create_namespaces(&["default"]).await;
-    let rooms = Rooms::default();
-    // Of so many only 100 are looked at; one of those hangs.
+    let capacities = Capacities::default();
+    // Only 100 of these clusters are sampled, and one of those hangs.
     for number in 0..150 {
-        let room = (number != 10).then_some(1);
-        join(&plane, &rooms, &format!("{number:03}"), room).await;
+        let capacity = (number != 10).then_some(1);
+        join(&plane, &capacities, &format!("{number:03}"), capacity).await;
     }
-    let running = divide(&plane, &rooms, env).await;
+    let running = divide(&plane, &capacities, env).await;
     while !(running.metrics)().contains("goroutines{work=\"predict\"} 1") {
         tokio::task::yield_now().await;
     }

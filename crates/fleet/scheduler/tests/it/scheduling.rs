@@ -1,4 +1,4 @@
-//! The scheduler against a server in this process.
+//! Tests the scheduler against an in-process API server.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,47 +19,46 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tower::ServiceExt as _;
 
-struct Parent {
+struct Fixture {
     client: Client,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-/// Holds the scheduler's writes back.
+/// Delays the scheduler's writes.
 struct Gate {
-    /// Of the Subscriptions whose names begin so.
+    /// Selects the Subscriptions whose paths contain this.
     name: &'static str,
-    /// How many may pass.
-    opened: Semaphore,
+    permits: Semaphore,
     waiting: watch::Sender<usize>,
-    /// How many waited at once.
-    most: AtomicUsize,
-    /// What the next of its writes are answered with, the last first.
-    refusals: Mutex<Vec<u16>>,
+    max_waiting: AtomicUsize,
+    /// The status codes for the next writes, in reverse order.
+    failures: Mutex<Vec<u16>>,
 }
 
 impl Gate {
     fn new(name: &'static str) -> Arc<Self> {
         Arc::new(Self {
             name,
-            opened: Semaphore::new(0),
+            permits: Semaphore::new(0),
             waiting: watch::Sender::new(0),
-            most: AtomicUsize::new(0),
-            refusals: Mutex::default(),
+            max_waiting: AtomicUsize::new(0),
+            failures: Mutex::default(),
         })
     }
 
-    /// Waits until a request may pass; answers with what it is refused, if it is.
+    /// Waits until a request may pass, and returns its injected status code, if any.
     async fn pass(&self, request: &Request<Full<Bytes>>) -> Option<u16> {
         let path = request.uri().path();
         if request.method() != Method::PATCH || !path.contains(self.name) {
             return None;
         }
         self.waiting.send_modify(|waiting| *waiting += 1);
-        self.most.fetch_max(*self.waiting.borrow(), Ordering::Relaxed);
-        self.opened.acquire().await.unwrap().forget();
+        self.max_waiting
+            .fetch_max(*self.waiting.borrow(), Ordering::Relaxed);
+        self.permits.acquire().await.unwrap().forget();
         self.waiting.send_modify(|waiting| *waiting -= 1);
-        self.refusals.lock().unwrap().pop()
+        self.failures.lock().unwrap().pop()
     }
 
     async fn await_waiting(&self, count: usize) {
@@ -68,12 +67,12 @@ impl Gate {
     }
 }
 
-impl Parent {
+impl Fixture {
     async fn start() -> Self {
-        Self::start_behind(Gate::new("nobody")).await
+        Self::start_with_gate(Gate::new("nobody")).await
     }
 
-    async fn start_behind(gate: Arc<Gate>) -> Self {
+    async fn start_with_gate(gate: Arc<Gate>) -> Self {
         Self::start_with(gate, api::crds()).await
     }
 
@@ -107,7 +106,7 @@ impl Parent {
         }
         let stop = CancellationToken::new();
         let service = server.client_service(UserInfo::loopback());
-        let its_client = Client::from_service(tower::service_fn(move |request| {
+        let scheduler_client = Client::from_service(tower::service_fn(move |request| {
             let (gate, service) = (Arc::clone(&gate), service.clone());
             async move {
                 let Some(code) = gate.pass(&request).await else {
@@ -115,16 +114,21 @@ impl Parent {
                 };
                 let status =
                     json!({"kind": "Status", "apiVersion": "v1", "code": code, "message": "not now"});
-                let mut refusal = Response::new(Body::from(status.to_string()));
-                *refusal.status_mut() = StatusCode::from_u16(code).unwrap();
-                Ok(refusal)
+                let mut failure = Response::new(Body::from(status.to_string()));
+                *failure.status_mut() = StatusCode::from_u16(code).unwrap();
+                Ok(failure)
             }
         }));
-        let its_stop = stop.clone();
+        let scheduler_stop = stop.clone();
         let run = async move {
-            scheduler::run(scheduler::Config::default(), its_client, env, its_stop)
-                .await
-                .unwrap()
+            scheduler::run(
+                scheduler::Config::default(),
+                scheduler_client,
+                env,
+                scheduler_stop,
+            )
+            .await
+            .unwrap()
         };
         Self {
             client,
@@ -161,19 +165,19 @@ impl Parent {
         self.create(&apps::SUBSCRIPTIONS, "default", &subscription).await;
     }
 
-    async fn cluster(&self, name: &str, area: &str) {
-        let cluster = json!({"metadata": {"name": name, "labels": {"area": area}},
+    async fn add_cluster(&self, name: &str, area: &str) {
+        let add_cluster = json!({"metadata": {"name": name, "labels": {"area": area}},
             "spec": {"clusterId": Env::system().uuid(), "clusterType": "EdgeCluster", "syncMode": "Pull"}});
-        self.create(&clusters::MANAGED_CLUSTERS, &format!("ns-{name}"), &cluster)
+        self.create(&clusters::MANAGED_CLUSTERS, &format!("ns-{name}"), &add_cluster)
             .await;
     }
 
-    async fn change(&self, cluster: &str, patch: &Value) {
-        let home = format!("ns-{cluster}");
+    async fn patch_cluster(&self, cluster: &str, patch: &Value) {
+        let namespace = format!("ns-{cluster}");
         self.client
             .patch(
                 &clusters::MANAGED_CLUSTERS,
-                Some(&home),
+                Some(&namespace),
                 cluster,
                 None,
                 Patch::Merge,
@@ -183,7 +187,7 @@ impl Parent {
             .unwrap();
     }
 
-    async fn edit(&self, name: &str, patch: &Value) {
+    async fn patch_subscription(&self, name: &str, patch: &Value) {
         let resource = &apps::SUBSCRIPTIONS;
         self.client
             .patch(resource, Some("default"), name, None, Patch::Merge, patch)
@@ -191,7 +195,7 @@ impl Parent {
             .unwrap();
     }
 
-    /// Waits until the condition `Scheduled` of the Subscription says this, and returns its message.
+    /// Waits for the given status and reason in the condition `Scheduled`, and returns its message.
     async fn await_scheduled(&self, status: &str, reason: &str) -> String {
         for _ in 0..400 {
             let object = self
@@ -200,11 +204,11 @@ impl Parent {
                 .await
                 .unwrap();
             let conditions = object["status"]["conditions"].as_array();
-            let mut said = conditions.into_iter().flatten();
-            if let Some(said) =
-                said.find(|it| it["type"] == "Scheduled" && it["status"] == status && it["reason"] == reason)
+            let mut condition = conditions.into_iter().flatten();
+            if let Some(condition) = condition
+                .find(|it| it["type"] == "Scheduled" && it["status"] == status && it["reason"] == reason)
             {
-                return said["message"].as_str().unwrap().to_owned();
+                return condition["message"].as_str().unwrap().to_owned();
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -249,160 +253,168 @@ impl Parent {
 
 #[tokio::test(start_paused = true)]
 async fn binds_and_follows_the_clusters() {
-    let parent = Parent::start().await;
-    parent.subscribe("1").await;
-    parent.cluster("b", "1").await;
-    parent.cluster("a", "2").await;
-    let bound = parent.await_bound(&["ns-b/b"]).await;
+    let fixture = Fixture::start().await;
+    fixture.subscribe("1").await;
+    fixture.add_cluster("b", "1").await;
+    fixture.add_cluster("a", "2").await;
+    let bound = fixture.await_bound(&["ns-b/b"]).await;
     assert_eq!(bound["status"]["desiredReleases"], 1);
     assert!(bound["status"]["specHash"].is_u64());
     assert_eq!(
-        parent.await_event("Scheduled").await,
+        fixture.await_event("Scheduled").await,
         "Successfully assigned default/app to ns-b/b"
     );
-    parent
-        .change("a", &json!({"metadata": {"labels": {"area": "1"}}}))
+    fixture
+        .patch_cluster("a", &json!({"metadata": {"labels": {"area": "1"}}}))
         .await;
-    parent.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
     let taint = json!([{"key": "k", "value": "v", "effect": "NoSchedule"}]);
-    parent.change("b", &json!({"spec": {"taints": taint}})).await;
-    parent.await_bound(&["ns-a/a"]).await;
-    parent.change("b", &json!({"spec": {"taints": []}})).await;
-    parent.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    fixture
+        .patch_cluster("b", &json!({"spec": {"taints": taint}}))
+        .await;
+    fixture.await_bound(&["ns-a/a"]).await;
+    fixture.patch_cluster("b", &json!({"spec": {"taints": []}})).await;
+    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
     let options = DeleteOptions::background();
-    parent
+    fixture
         .client
         .delete(&clusters::MANAGED_CLUSTERS, Some("ns-b"), "b", &options)
         .await
         .unwrap();
-    parent.await_bound(&["ns-a/a"]).await;
-    parent.stop().await;
+    fixture.await_bound(&["ns-a/a"]).await;
+    fixture.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_unbinds_nothing() {
-    let parent = Parent::start().await;
-    parent.cluster("a", "1").await;
-    parent.subscribe("1").await;
-    parent.await_bound(&["ns-a/a"]).await;
-    let silent = json!({"key": api::reasons::TAINT_UNSCHEDULABLE, "value": "ClusterStatusUnknown", "effect": "NoSchedule"});
-    parent.change("a", &json!({"spec": {"taints": [silent]}})).await;
-    // The next decision sees both: the taint of `a` and a cluster to compare with.
-    parent.cluster("b", "1").await;
-    parent.await_bound(&["ns-a/a", "ns-b/b"]).await;
-    let own = json!({"key": "k", "value": "v", "effect": "NoSchedule"});
-    parent
-        .change("a", &json!({"spec": {"taints": [silent, own]}}))
+    let fixture = Fixture::start().await;
+    fixture.add_cluster("a", "1").await;
+    fixture.subscribe("1").await;
+    fixture.await_bound(&["ns-a/a"]).await;
+    let unready = json!({"key": api::reasons::TAINT_UNSCHEDULABLE, "value": "ClusterStatusUnknown", "effect": "NoSchedule"});
+    fixture
+        .patch_cluster("a", &json!({"spec": {"taints": [unready]}}))
         .await;
-    parent.await_bound(&["ns-b/b"]).await;
-    // What a user took away does not come back before the cluster is ready.
-    parent.change("a", &json!({"spec": {"taints": [silent]}})).await;
+    // The next decision sees both: the taint of `a` and a cluster to compare with.
+    fixture.add_cluster("b", "1").await;
+    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    let user_taint = json!({"key": "k", "value": "v", "effect": "NoSchedule"});
+    fixture
+        .patch_cluster("a", &json!({"spec": {"taints": [unready, user_taint]}}))
+        .await;
+    fixture.await_bound(&["ns-b/b"]).await;
+    // A binding that a user's taint removed is not restored until the cluster is ready.
+    fixture
+        .patch_cluster("a", &json!({"spec": {"taints": [unready]}}))
+        .await;
     tokio::time::sleep(Duration::from_secs(10)).await;
-    parent.await_bound(&["ns-b/b"]).await;
-    parent.change("a", &json!({"spec": {"taints": []}})).await;
-    parent.await_bound(&["ns-a/a", "ns-b/b"]).await;
-    parent.stop().await;
+    fixture.await_bound(&["ns-b/b"]).await;
+    fixture.patch_cluster("a", &json!({"spec": {"taints": []}})).await;
+    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    fixture.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn keeps_the_last_binding_when_nothing_fits_and_says_so() {
-    let parent = Parent::start().await;
-    parent.cluster("a", "1").await;
-    parent.subscribe("1").await;
-    parent.await_bound(&["ns-a/a"]).await;
+async fn keeps_the_last_binding_and_warns_when_nothing_fits() {
+    let fixture = Fixture::start().await;
+    fixture.add_cluster("a", "1").await;
+    fixture.subscribe("1").await;
+    fixture.await_bound(&["ns-a/a"]).await;
     let taint = json!([{"key": "k", "value": "v", "effect": "NoSchedule"}]);
-    parent.change("a", &json!({"spec": {"taints": taint}})).await;
+    fixture
+        .patch_cluster("a", &json!({"spec": {"taints": taint}}))
+        .await;
     assert_eq!(
-        parent.await_event("FailedScheduling").await,
+        fixture.await_event("FailedScheduling").await,
         "0/1 clusters are available: 1 cluster(s) had taint {k: v}, that the subscription didn't tolerate. \
          The current binding to 1 cluster(s) is kept."
     );
-    parent.await_bound(&["ns-a/a"]).await;
+    fixture.await_bound(&["ns-a/a"]).await;
     let options = DeleteOptions::background();
-    parent
+    fixture
         .client
         .delete(&clusters::MANAGED_CLUSTERS, Some("ns-a"), "a", &options)
         .await
         .unwrap();
-    // A cluster that is gone is no copy to keep.
-    parent.await_bound(&[]).await;
-    parent.stop().await;
+    // The binding to a deleted cluster is not kept.
+    fixture.await_bound(&[]).await;
+    fixture.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_edited_into_nonsense_stays_bound_and_says_so_until_it_makes_sense_again() {
-    let parent = Parent::start().await;
-    parent.cluster("a", "1").await;
-    parent.subscribe("1").await;
-    parent.await_bound(&["ns-a/a"]).await;
-    parent.await_scheduled("True", "Scheduled").await;
+async fn invalid_edit_keeps_the_binding_and_is_reported() {
+    let fixture = Fixture::start().await;
+    fixture.add_cluster("a", "1").await;
+    fixture.subscribe("1").await;
+    fixture.await_bound(&["ns-a/a"]).await;
+    fixture.await_scheduled("True", "Scheduled").await;
     let subscribers = |operator: &str| {
         let expression = json!({"key": "area", "operator": operator, "values": ["1"]});
         json!({"spec": {"subscribers": [{"clusterAffinity": {"matchExpressions": [expression]}}]}})
     };
     for _ in 0..2 {
-        parent.edit("app", &subscribers("Foo")).await;
-        let said = parent.await_scheduled("False", "InvalidSpec").await;
+        fixture.patch_subscription("app", &subscribers("Foo")).await;
+        let message = fixture.await_scheduled("False", "InvalidSpec").await;
         assert!(
-            said.contains("Foo") && said.ends_with("; the current binding is kept"),
-            "{said}"
+            message.contains("Foo") && message.ends_with("; the current binding is kept"),
+            "{message}"
         );
-        parent.await_bound(&["ns-a/a"]).await;
-        parent.edit("app", &subscribers("In")).await;
-        let said = parent.await_scheduled("True", "Scheduled").await;
-        assert_eq!(said, "bound to 1 cluster(s)");
+        fixture.await_bound(&["ns-a/a"]).await;
+        fixture.patch_subscription("app", &subscribers("In")).await;
+        let message = fixture.await_scheduled("True", "Scheduled").await;
+        assert_eq!(message, "bound to 1 cluster(s)");
     }
-    // It is followed as before.
-    parent.cluster("b", "1").await;
-    parent.await_bound(&["ns-a/a", "ns-b/b"]).await;
-    parent.stop().await;
+    // Cluster changes are tracked again.
+    fixture.add_cluster("b", "1").await;
+    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    fixture.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn leaves_other_schedulers_work_alone() {
-    let parent = Parent::start().await;
-    parent.cluster("a", "1").await;
-    let theirs = json!({"metadata": {"name": "theirs"}, "spec": {"schedulerName": "mine",
+    let fixture = Fixture::start().await;
+    fixture.add_cluster("a", "1").await;
+    let foreign = json!({"metadata": {"name": "theirs"}, "spec": {"schedulerName": "mine",
         "subscribers": [{"clusterAffinity": {}}], "feeds": []}});
-    parent.create(&apps::SUBSCRIPTIONS, "default", &theirs).await;
-    parent.subscribe("1").await;
-    parent.await_bound(&["ns-a/a"]).await;
-    let theirs = parent
+    fixture.create(&apps::SUBSCRIPTIONS, "default", &foreign).await;
+    fixture.subscribe("1").await;
+    fixture.await_bound(&["ns-a/a"]).await;
+    let foreign = fixture
         .client
         .get(&apps::SUBSCRIPTIONS, Some("default"), "theirs")
         .await
         .unwrap();
-    assert!(theirs["status"]["bindingClusters"].is_null());
-    parent.stop().await;
+    assert!(foreign["status"]["bindingClusters"].is_null());
+    fixture.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_slow_write_holds_up_no_other_subscription() {
+async fn slow_write_does_not_block_other_subscriptions() {
     let gate = Gate::new("slow");
-    let parent = Parent::start_behind(Arc::clone(&gate)).await;
-    parent.cluster("a", "1").await;
+    let fixture = Fixture::start_with_gate(Arc::clone(&gate)).await;
+    fixture.add_cluster("a", "1").await;
     for name in ["slow-1", "slow-2", "slow-3", "fast"] {
-        parent.subscribe_as(name, "1").await;
+        fixture.subscribe_as(name, "1").await;
     }
-    parent.await_bound_as("fast", &["ns-a/a"]).await;
+    fixture.await_bound_as("fast", &["ns-a/a"]).await;
     gate.await_waiting(3).await;
-    gate.opened.add_permits(3);
+    gate.permits.add_permits(3);
     for name in ["slow-1", "slow-2", "slow-3"] {
-        parent.await_bound_as(name, &["ns-a/a"]).await;
+        fixture.await_bound_as(name, &["ns-a/a"]).await;
     }
-    parent.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_being_written_is_decided_again_when_the_answer_is_there() {
+async fn reschedules_after_a_write_in_flight_returns() {
     let gate = Gate::new("slow");
-    let parent = Parent::start_behind(Arc::clone(&gate)).await;
-    parent.cluster("a", "1").await;
-    parent.subscribe_as("slow", "1").await;
+    let fixture = Fixture::start_with_gate(Arc::clone(&gate)).await;
+    fixture.add_cluster("a", "1").await;
+    fixture.subscribe_as("slow", "1").await;
     gate.await_waiting(1).await;
-    // Somebody else writes into its status first.
-    let others = json!({"status": {"completedReleases": 1}});
-    parent
+    // Another writer updates the status first.
+    let foreign_status = json!({"status": {"completedReleases": 1}});
+    fixture
         .client
         .patch(
             &apps::SUBSCRIPTIONS,
@@ -410,57 +422,57 @@ async fn what_is_being_written_is_decided_again_when_the_answer_is_there() {
             "slow",
             Some("status"),
             Patch::Merge,
-            &others,
+            &foreign_status,
         )
         .await
         .unwrap();
-    parent.subscribe_as("fast", "1").await;
-    parent.cluster("b", "1").await;
-    // It has seen both clusters then.
-    parent.await_bound_as("fast", &["ns-a/a", "ns-b/b"]).await;
-    // The first status, which comes too late, then twice a binding and its conditions.
-    gate.opened.add_permits(5);
-    let bound = parent.await_bound_as("slow", &["ns-a/a", "ns-b/b"]).await;
+    fixture.subscribe_as("fast", "1").await;
+    fixture.add_cluster("b", "1").await;
+    // The scheduler has then seen both clusters.
+    fixture.await_bound_as("fast", &["ns-a/a", "ns-b/b"]).await;
+    // Allow the first status, which is now stale, and then two bindings with their conditions.
+    gate.permits.add_permits(5);
+    let bound = fixture.await_bound_as("slow", &["ns-a/a", "ns-b/b"]).await;
     assert_eq!(bound["status"]["completedReleases"], 1);
-    assert_eq!(gate.most.load(Ordering::Relaxed), 1, "never two at once");
-    parent.stop().await;
+    assert_eq!(gate.max_waiting.load(Ordering::Relaxed), 1, "never two at once");
+    fixture.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_could_not_be_said_is_said_later() {
-    for refusals in [vec![500], vec![429, 503], vec![409; 9]] {
+async fn retries_failed_condition_writes() {
+    for failures in [vec![500], vec![429, 503], vec![409; 9]] {
         let gate = Gate::new("app");
-        gate.opened.add_permits(100);
-        gate.refusals.lock().unwrap().clone_from(&refusals);
-        let parent = Parent::start_behind(Arc::clone(&gate)).await;
-        parent.cluster("a", "2").await;
-        // Nothing fits, and nothing changes any more.
-        parent.subscribe("1").await;
-        let said = async {
+        gate.permits.add_permits(100);
+        gate.failures.lock().unwrap().clone_from(&failures);
+        let fixture = Fixture::start_with_gate(Arc::clone(&gate)).await;
+        fixture.add_cluster("a", "2").await;
+        // No cluster fits, and no further change occurs.
+        fixture.subscribe("1").await;
+        let reported = async {
             loop {
-                let (resource, home) = (&apps::SUBSCRIPTIONS, Some("default"));
-                let object = parent.client.get(resource, home, "app").await.unwrap();
+                let (resource, namespace) = (&apps::SUBSCRIPTIONS, Some("default"));
+                let object = fixture.client.get(resource, namespace, "app").await.unwrap();
                 if object["status"]["conditions"][0]["reason"] == "Unschedulable" {
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        let said = tokio::time::timeout(Duration::from_mins(2), said).await;
-        assert!(said.is_ok(), "{refusals:?}");
-        assert!(gate.refusals.lock().unwrap().is_empty());
-        parent.stop().await;
+        let reported = tokio::time::timeout(Duration::from_mins(2), reported).await;
+        assert!(reported.is_ok(), "{failures:?}");
+        assert!(gate.failures.lock().unwrap().is_empty());
+        fixture.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_others_write_into_the_status_makes_no_difference() {
-    let parent = Parent::start().await;
-    parent.cluster("a", "1").await;
-    parent.subscribe("1").await;
-    let bound = parent.await_bound(&["ns-a/a"]).await;
-    let others = json!({"status": {"completedReleases": 1, "aggregatedStatuses": []}});
-    parent
+async fn preserves_foreign_status_fields() {
+    let fixture = Fixture::start().await;
+    fixture.add_cluster("a", "1").await;
+    fixture.subscribe("1").await;
+    let bound = fixture.await_bound(&["ns-a/a"]).await;
+    let foreign_status = json!({"status": {"completedReleases": 1, "aggregatedStatuses": []}});
+    fixture
         .client
         .patch(
             &apps::SUBSCRIPTIONS,
@@ -468,18 +480,18 @@ async fn what_others_write_into_the_status_makes_no_difference() {
             "app",
             Some("status"),
             Patch::Merge,
-            &others,
+            &foreign_status,
         )
         .await
         .unwrap();
-    parent
-        .change("a", &json!({"metadata": {"labels": {"area": "2"}}}))
+    fixture
+        .patch_cluster("a", &json!({"metadata": {"labels": {"area": "2"}}}))
         .await;
-    parent.cluster("b", "1").await;
-    let now = parent.await_bound(&["ns-b/b"]).await;
+    fixture.add_cluster("b", "1").await;
+    let now = fixture.await_bound(&["ns-b/b"]).await;
     assert_eq!(now["status"]["completedReleases"], 1);
     assert_eq!(now["status"]["specHash"], bound["status"]["specHash"]);
-    parent.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -498,33 +510,33 @@ async fn a_crd_without_conditions_costs_one_patch_a_binding_until_it_is_upgraded
         .remove("conditions")
         .unwrap();
     let gate = Gate::new("app");
-    gate.opened.add_permits(100);
-    let patches = || 100 - gate.opened.available_permits();
-    let parent = Parent::start_with(Arc::clone(&gate), crds).await;
-    parent.cluster("a", "1").await;
+    gate.permits.add_permits(100);
+    let patches = || 100 - gate.permits.available_permits();
+    let fixture = Fixture::start_with(Arc::clone(&gate), crds).await;
+    fixture.add_cluster("a", "1").await;
     let apps = ["app", "app-1", "app-2"];
     for app in apps {
-        parent.subscribe_as(app, "1").await;
-        let bound = parent.await_bound_as(app, &["ns-a/a"]).await;
+        fixture.subscribe_as(app, "1").await;
+        let bound = fixture.await_bound_as(app, &["ns-a/a"]).await;
         assert!(bound["status"]["conditions"].is_null());
     }
     assert_eq!(patches(), 3);
-    parent.cluster("b", "1").await;
+    fixture.add_cluster("b", "1").await;
     for app in apps {
-        parent.await_bound_as(app, &["ns-a/a", "ns-b/b"]).await;
+        fixture.await_bound_as(app, &["ns-a/a", "ns-b/b"]).await;
     }
     tokio::time::advance(Duration::from_mins(1)).await;
     assert_eq!(patches(), 6);
 
     let crds = &kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
-    parent
+    fixture
         .client
         .patch(crds, None, name, None, Patch::Merge, &upgrade)
         .await
         .unwrap();
-    parent
-        .change("b", &json!({"metadata": {"labels": {"area": "2"}}}))
+    fixture
+        .patch_cluster("b", &json!({"metadata": {"labels": {"area": "2"}}}))
         .await;
-    parent.await_scheduled("True", "Scheduled").await;
-    parent.stop().await;
+    fixture.await_scheduled("True", "Scheduled").await;
+    fixture.stop().await;
 }

@@ -1,7 +1,7 @@
-//! Replicas that two clusters share: the scheduler against a server in this process.
+//! Tests of replicas divided between two clusters, against an in-process API server.
 
+mod debounce;
 mod fail_over;
-mod settling;
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 const WEB: &str = "apps/v1/Deployment/shop/web";
 
-struct World {
+struct Fixture {
     env: Env,
     plane: Plane,
     stop: CancellationToken,
@@ -25,7 +25,7 @@ fn feed() -> Value {
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web"})
 }
 
-fn wants(replicas: u32) -> Value {
+fn inventory_spec(replicas: u32) -> Value {
     let mut feed = feed();
     feed["desiredReplicas"] = json!(replicas);
     feed["replicaJsonPath"] = json!("/spec/replicas");
@@ -33,12 +33,12 @@ fn wants(replicas: u32) -> Value {
 }
 
 fn weights(second: u32) -> Value {
-    let one = |name: &str, weight: u32| json!({"clusterAffinity": {"matchLabels": {"name": name}}, "weight": weight});
-    json!([one("a", 1), one("b", second)])
+    let subscriber = |name: &str, weight: u32| json!({"clusterAffinity": {"matchLabels": {"name": name}}, "weight": weight});
+    json!([subscriber("a", 1), subscriber("b", second)])
 }
 
-impl World {
-    /// Two clusters that share ten replicas.
+impl Fixture {
+    /// Starts with two clusters that share ten replicas.
     async fn start() -> Self {
         let env = testplane::paused_env();
         let plane = Plane::start_parent(&env).await;
@@ -46,12 +46,12 @@ impl World {
         for name in ["a", "b"] {
             let cluster = json!({"metadata": {"name": name, "labels": {"name": name}}, "spec":
             {"clusterId": env.uuid(), "clusterType": "EdgeCluster", "syncMode": "Pull"}});
-            let home = format!("ns-{name}");
+            let namespace = format!("ns-{name}");
             plane
-                .create(&clusters::MANAGED_CLUSTERS, Some(&home), &cluster)
+                .create(&clusters::MANAGED_CLUSTERS, Some(&namespace), &cluster)
                 .await;
         }
-        let inventory = json!({"metadata": {"name": "app"}, "spec": wants(10)});
+        let inventory = json!({"metadata": {"name": "app"}, "spec": inventory_spec(10)});
         plane
             .create(&apps::FEED_INVENTORIES, Some("default"), &inventory)
             .await;
@@ -68,24 +68,24 @@ impl World {
             stop.clone(),
         );
         let task = tokio::spawn(async move { run.await.unwrap() });
-        let world = Self {
+        let fixture = Self {
             env,
             plane,
             stop,
             task,
         };
-        world.await_split(&[5, 5]).await;
-        world
+        fixture.await_split(&[5, 5]).await;
+        fixture
     }
 
-    async fn subscription(&self, patch: Value) {
+    async fn patch_subscription(&self, patch: Value) {
         self.plane
             .change(&apps::SUBSCRIPTIONS, Some("default"), "app", &patch)
             .await;
     }
 
-    async fn inventory(&self, replicas: u32) {
-        let patch = json!({"spec": wants(replicas)});
+    async fn set_replicas(&self, replicas: u32) {
+        let patch = json!({"spec": inventory_spec(replicas)});
         self.plane
             .change(&apps::FEED_INVENTORIES, Some("default"), "app", &patch)
             .await;
@@ -97,9 +97,9 @@ impl World {
     }
 
     async fn await_split(&self, expected: &[u32]) {
-        let is = |it: &Value| it["status"]["replicas"][WEB] == json!(expected);
+        let has_split = |it: &Value| it["status"]["replicas"][WEB] == json!(expected);
         self.plane
-            .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", is)
+            .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", has_split)
             .await;
     }
 
@@ -109,6 +109,6 @@ impl World {
     }
 }
 
-async fn pass(millis: u64) {
+async fn sleep_ms(millis: u64) {
     tokio::time::sleep(Duration::from_millis(millis)).await;
 }

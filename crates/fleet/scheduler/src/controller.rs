@@ -1,4 +1,4 @@
-//! Watches, decides, binds.
+//! The scheduler's main loop: watches, decides and binds.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,22 +20,22 @@ use runtime::{CancellationToken, Chain};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::asking::{Asked, Asking, Cycle};
+use crate::cached::CachedSubscription;
 use crate::conditions;
 use crate::config::Config;
-use crate::metrics::{Ended, Phase};
-use crate::predictors::{Predictors, Shared};
-use crate::requeue::{Interests, Seen};
-use crate::view::Kept;
-use crate::writing::{Bind, Write, Writing, Written};
+use crate::metrics::{Outcome, Phase};
+use crate::predictions::{Cycle, PredictionRound, PredictionTasks};
+use crate::predictors::{Predictors, SharedPredictors};
+use crate::requeue::{CachedCluster, SelectorIndex};
+use crate::status_writer::{Bind, StatusWriter, Write, WriteResult};
 
-/// After how long a Subscription whose replicas find no room is looked at again.
-const ROOM_PERIOD: Duration = Duration::from_secs(30);
+/// The retry interval for a Subscription whose replicas exceed the available capacity.
+const CAPACITY_RETRY: Duration = Duration::from_secs(30);
 
 /// Schedules until `shutdown`.
 ///
 /// # Errors
-/// None at present: what fails is tried again.
+/// None at present, because failures are retried.
 pub fn run(
     config: Config,
     client: Client,
@@ -50,7 +50,7 @@ pub fn run(
             env,
             &shutdown,
             |stop| async move {
-                work(config, client, env, &stop).await;
+                run_as_leader(config, client, env, &stop).await;
             },
         )
         .await;
@@ -59,7 +59,7 @@ pub fn run(
 }
 
 /// Schedules until the token is cancelled.
-async fn work(config: &Config, client: &Client, env: &Env, stop: &CancellationToken) {
+async fn run_as_leader(config: &Config, client: &Client, env: &Env, stop: &CancellationToken) {
     let mut scheduler = Scheduler::start(config, client, env);
     tokio::select! {
         biased;
@@ -74,29 +74,29 @@ struct Scheduler<'a> {
     started: Instant,
     queue: Queue<ObjectKey>,
     env: Env,
-    /// Placed Subscriptions that are being edited.
-    settling: Settling<ObjectKey>,
-    /// How many decisions were made: where sampling starts.
+    /// Debounces edits of bound Subscriptions.
+    debouncer: Settling<ObjectKey>,
+    /// The number of decisions made, used as the sampling offset.
     decisions: usize,
-    subscriptions: Watched<Kept>,
-    clusters: Watched<Option<Seen>>,
-    inventories: Watched<Inventory>,
-    /// Subscriptions that have a known scheduler name; nothing is decided of those that cannot be read.
-    known: BTreeMap<ObjectKey, Arc<Kept>>,
-    interests: Interests<ObjectKey>,
+    subscriptions: Informer<CachedSubscription>,
+    clusters: Informer<Option<CachedCluster>>,
+    inventories: Informer<Inventory>,
+    /// Subscriptions with a known scheduler name. Invalid ones are tracked but not scheduled.
+    known: BTreeMap<ObjectKey, Arc<CachedSubscription>>,
+    selector_index: SelectorIndex<ObjectKey>,
     fleet: Fleet,
-    asking: Asking,
-    writing: Writing,
-    predictors: Shared,
+    predictions: PredictionTasks,
+    writes: StatusWriter,
+    predictors: SharedPredictors,
 }
 
 /// A cache and its pending changes.
-struct Watched<T> {
+struct Informer<T> {
     cache: Cache<T>,
     changes: Changes<T>,
 }
 
-impl<T: PartialEq + Send + Sync + 'static> Watched<T> {
+impl<T: PartialEq + Send + Sync + 'static> Informer<T> {
     fn start(
         client: &Client,
         resource: machinery::ApiResource,
@@ -113,23 +113,23 @@ impl<'a> Scheduler<'a> {
     fn start(config: &'a Config, client: &'a Client, env: &Env) -> Self {
         let predictors = Arc::new(Predictors::new(client, config.direct_access.clone()));
         let names = Mutex::<KeyInterner>::default();
-        let keep = move |object: &Value| Kept::from_value(object, &names);
+        let project = move |object: &Value| CachedSubscription::from_value(object, &names);
         Self {
             config,
             recorder: Recorder::start(client.clone(), env.clone(), names::SCHEDULER),
             started: Instant::now(),
             queue: Queue::default(),
             env: env.clone(),
-            settling: Settling::default(),
+            debouncer: Settling::default(),
             decisions: 0,
-            subscriptions: Watched::start(client, apps::SUBSCRIPTIONS, keep),
-            clusters: Watched::start(client, clusters::MANAGED_CLUSTERS, Seen::from_value),
-            inventories: Watched::start(client, apps::FEED_INVENTORIES, Inventory::from_value),
+            subscriptions: Informer::start(client, apps::SUBSCRIPTIONS, project),
+            clusters: Informer::start(client, clusters::MANAGED_CLUSTERS, CachedCluster::from_value),
+            inventories: Informer::start(client, apps::FEED_INVENTORIES, Inventory::from_value),
             known: BTreeMap::new(),
-            interests: Interests::default(),
+            selector_index: SelectorIndex::default(),
             fleet: Fleet::default(),
-            asking: Asking::new(predictors.clone(), config.metrics.clone()),
-            writing: Writing::new(client.clone()),
+            predictions: PredictionTasks::new(predictors.clone(), config.metrics.clone()),
+            writes: StatusWriter::new(client.clone()),
             predictors,
         }
     }
@@ -140,24 +140,24 @@ impl<'a> Scheduler<'a> {
         self.inventories.cache.ready().await;
         loop {
             self.drain();
-            while let Some(asked) = self.asking.try_next() {
-                self.resume(asked);
+            while let Some(round) = self.predictions.try_next() {
+                self.resume(round);
             }
             let now = self.now();
-            while let Some(key) = self.settling.pop(now) {
+            while let Some(key) = self.debouncer.pop(now) {
                 if let Some(known) = self.known.get(&key)
-                    && let Ok(subscription) = &known.read
+                    && let Ok(subscription) = &known.parsed
                 {
                     self.queue.add(key, subscription.priority, now);
                 }
             }
-            let next = if self.writing.has_room() {
+            let next = if self.writes.has_capacity() {
                 self.queue.pop(now)
             } else {
                 None
             };
             match next {
-                Some(item) => self.begin(item),
+                Some(item) => self.schedule(item),
                 None => self.wait().await,
             }
         }
@@ -167,10 +167,10 @@ impl<'a> Scheduler<'a> {
         self.started.elapsed()
     }
 
-    /// Waits for a change, for a prediction or a write to end, or for the next item to be due.
+    /// Waits for a change, a finished prediction or write, or the next due item.
     async fn wait(&mut self) {
-        let due = self.queue.next_due().filter(|_| self.writing.has_room());
-        let due = [due, self.settling.next_due()].into_iter().flatten().min();
+        let due = self.queue.next_due().filter(|_| self.writes.has_capacity());
+        let due = [due, self.debouncer.next_due()].into_iter().flatten().min();
         let due = due.map(|due| self.started + due);
         let timer = async {
             match due {
@@ -180,24 +180,24 @@ impl<'a> Scheduler<'a> {
         };
         tokio::select! {
             biased;
-            written = self.writing.next() => self.written(written),
+            written = self.writes.next() => self.finish_write(written),
             change = self.subscriptions.changes.next() => self.subscription_changed(change),
             change = self.clusters.changes.next() => self.cluster_changed(&change),
             change = self.inventories.changes.next() => self.inventory_changed(&change),
-            asked = self.asking.next() => {
+            round = self.predictions.next() => {
                 self.drain();
-                self.resume(asked);
+                self.resume(round);
             }
             () = timer => {}
         }
     }
 
-    /// Takes in every change that is there, so that a decision sees all of them.
+    /// Processes all pending changes, so that the next decision sees them.
     fn drain(&mut self) {
-        while let Some(written) = self.writing.try_next() {
-            self.written(written);
+        while let Some(written) = self.writes.try_next() {
+            self.finish_write(written);
         }
-        // Clusters first: what a selector selects is found at once then.
+        // Clusters come first, so that a new selector finds its matches immediately.
         while let Some(change) = self.clusters.changes.try_next() {
             self.cluster_changed(&change);
         }
@@ -209,22 +209,22 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    fn subscription_changed(&mut self, change: Change<Kept>) {
+    fn subscription_changed(&mut self, change: Change<CachedSubscription>) {
         let Change { key, old, new } = change;
         let Some(new) = new.filter(|new| !new.deleting) else {
             self.forget(&key);
             return;
         };
-        let thaws = |old: &Kept| old.is_frozen && !new.is_frozen;
-        let spec_changed = old.is_none_or(|old| !new.has_spec_of(&old) || thaws(&old));
+        let is_unfrozen = |old: &CachedSubscription| old.is_frozen && !new.is_frozen;
+        let spec_changed = old.is_none_or(|old| !new.has_spec_of(&old) || is_unfrozen(&old));
         if self.config.placement.profile(&new.scheduler_name).is_none() {
-            // Somebody else's.
+            // It belongs to another scheduler.
             self.forget(&key);
             return;
         }
-        match &new.read {
+        match &new.parsed {
             Ok(_) => {
-                self.remember(key.clone(), new);
+                self.track(key.clone(), new);
                 if spec_changed {
                     self.edited(key);
                 }
@@ -233,7 +233,7 @@ impl<'a> Scheduler<'a> {
                 if spec_changed {
                     self.forget(&key);
                     self.warn(&key, &new, &error.to_string());
-                    // Its condition is to say so, too.
+                    // Queue it so that its condition reports the error too.
                     let now = self.now();
                     self.queue.add(key.clone(), 0, now);
                 }
@@ -242,13 +242,13 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// A Subscription, or how many replicas it wants, was edited: who edits one thing may be about to edit another. What
-    /// has no place yet gets one at once.
+    /// Handles an edit of a Subscription or its replica counts. It is debounced because more edits may follow, unless
+    /// the Subscription is not bound yet.
     fn edited(&mut self, key: ObjectKey) {
         let Some(known) = self.known.get(&key) else {
             return;
         };
-        let Ok(subscription) = &known.read else {
+        let Ok(subscription) = &known.parsed else {
             return;
         };
         let now = self.now();
@@ -256,37 +256,37 @@ impl<'a> Scheduler<'a> {
             self.queue.add(key, subscription.priority, now);
         } else {
             let window = Window::of(known.settle.unwrap_or(self.config.settle));
-            self.settling.edited(key, window, now);
+            self.debouncer.edited(key, window, now);
         }
     }
 
-    /// Whether a Subscription will be decided anyway, once its edits are still.
-    fn is_settling(&self, key: &ObjectKey) -> bool {
-        self.settling.left(key, self.now()).is_some()
+    /// Returns whether a Subscription will be scheduled anyway when its debounce delay ends.
+    fn is_debouncing(&self, key: &ObjectKey) -> bool {
+        self.debouncer.left(key, self.now()).is_some()
     }
 
-    /// Takes a Subscription in whose state is new.
-    fn remember(&mut self, key: ObjectKey, new: Arc<Kept>) {
-        let Ok(subscription) = &new.read else {
+    /// Records a Subscription's new state.
+    fn track(&mut self, key: ObjectKey, new: Arc<CachedSubscription>) {
+        let Ok(subscription) = &new.parsed else {
             return;
         };
         let old = self.known.get(&key).map(Arc::clone);
-        let old = old.as_ref().and_then(|old| old.read.as_ref().ok());
+        let old = old.as_ref().and_then(|old| old.parsed.as_ref().ok());
         if old.is_none_or(|old| old.subscribers != subscription.subscribers) {
-            // In this order: what both select stays ready.
+            // Add before releasing, so that selectors in both versions stay cached.
             for subscriber in &subscription.subscribers {
                 self.fleet.cache_selector(&subscriber.affinity);
             }
             if let Some(old) = old {
-                self.lose_interest(&key, old);
+                self.unindex(&key, old);
             }
-            self.interests.add(&key, subscription);
+            self.selector_index.add(&key, subscription);
         }
         self.known.insert(key, new);
     }
 
-    fn lose_interest(&mut self, key: &ObjectKey, old: &Subscription) {
-        self.interests.remove(key, old);
+    fn unindex(&mut self, key: &ObjectKey, old: &Subscription) {
+        self.selector_index.remove(key, old);
         for subscriber in &old.subscribers {
             self.fleet.release_selector(&subscriber.affinity);
         }
@@ -294,33 +294,38 @@ impl<'a> Scheduler<'a> {
 
     fn forget(&mut self, key: &ObjectKey) {
         self.queue.delete(key);
-        self.settling.forget(key);
+        self.debouncer.forget(key);
         if let Some(old) = self.known.remove(key)
-            && let Ok(old) = &old.read
+            && let Ok(old) = &old.parsed
         {
-            self.lose_interest(key, old);
+            self.unindex(key, old);
         }
-        self.asking.stop(key);
+        self.predictions.cancel(key);
     }
 
-    fn cluster_changed(&mut self, change: &Change<Option<Seen>>) {
-        let seen = |state: &'_ Option<Arc<Option<Seen>>>| state.as_deref().and_then(Option::clone);
-        let (old, new) = (seen(&change.old), seen(&change.new));
+    fn cluster_changed(&mut self, change: &Change<Option<CachedCluster>>) {
+        let cached = |state: &'_ Option<Arc<Option<CachedCluster>>>| state.as_deref().and_then(Option::clone);
+        let (old, new) = (cached(&change.old), cached(&change.new));
         let ObjectKey { namespace, name } = &change.key;
         let key = ClusterKey::new(namespace.as_str(), name.as_str());
         match &new {
-            Some(seen) => {
-                let timed = seen.timed(self.fleet.get(&key), self.env.now());
+            Some(cached) => {
+                let timed = cached.with_taint_times(self.fleet.get(&key), self.env.now());
                 drop(self.fleet.put(timed));
             }
             None => drop(self.fleet.remove(&key)),
         }
         let (known, now) = (&self.known, self.started.elapsed());
-        let of = |key: &ObjectKey| known.get(key)?.read.as_ref().ok();
-        let is_bound = |subscription: &ObjectKey| of(subscription).is_some_and(|it| it.bound.contains(&key));
+        let subscription_of = |key: &ObjectKey| known.get(key)?.parsed.as_ref().ok();
+        let is_bound = |subscription: &ObjectKey| {
+            subscription_of(subscription).is_some_and(|it| it.bound.contains(&key))
+        };
         let (old, new, fail_over) = (old.as_ref(), new.as_ref(), self.config.fail_over);
-        for key in self.interests.woken(old, new, fail_over, known.keys(), is_bound) {
-            let priority = of(key).map_or(0, |it| it.priority);
+        for key in self
+            .selector_index
+            .affected(old, new, fail_over, known.keys(), is_bound)
+        {
+            let priority = subscription_of(key).map_or(0, |it| it.priority);
             self.queue.add(key.clone(), priority, now);
         }
     }
@@ -335,47 +340,46 @@ impl<'a> Scheduler<'a> {
         self.inventories.cache.get_key(key)
     }
 
-    /// Decides what was due.
-    fn begin(&mut self, item: Item<ObjectKey>) {
-        // Its next state is the one to decide about.
-        let Some(item) = self.writing.postpone(item) else {
+    fn schedule(&mut self, item: Item<ObjectKey>) {
+        // Wait for the result of a write in flight.
+        let Some(item) = self.writes.postpone(item) else {
             return;
         };
-        self.asking.stop(&item.key);
-        if self.is_settling(&item.key) {
+        self.predictions.cancel(&item.key);
+        if self.is_debouncing(&item.key) {
             return;
         }
         let inventory = self.inventory_of(&item.key);
         self.decisions = self.decisions.wrapping_add(1);
         let cycle = Cycle {
             item,
-            began: self.now(),
-            start: self.decisions,
+            started: self.now(),
+            sample_start: self.decisions,
         };
         self.decide(cycle, inventory, BTreeMap::new());
     }
 
-    /// Decides with the answers of predictors, or begins again if they are about what is wanted no more.
-    fn resume(&mut self, asked: Asked) {
-        let Asked {
+    /// Continues a cycle with its predictions, or requeues it if the inventory has changed.
+    fn resume(&mut self, round: PredictionRound) {
+        let PredictionRound {
             cycle,
             inventory,
-            answers,
-        } = asked;
-        let all_answered = answers.values().all(Result::is_ok);
+            predictions,
+        } = round;
+        let all_succeeded = predictions.values().all(Result::is_ok);
         let profile = self
             .known
             .get(&cycle.item.key)
             .map_or("", |it| it.scheduler_name.as_str());
         self.config
             .metrics
-            .phase(Phase::Predict, all_answered, profile, self.now() - cycle.began);
-        if self.is_settling(&cycle.item.key) {
+            .observe_phase(Phase::Predict, all_succeeded, profile, self.now() - cycle.started);
+        if self.is_debouncing(&cycle.item.key) {
             return;
         }
         let current = self.inventory_of(&cycle.item.key);
         if current.as_deref() == Some(&*inventory) {
-            self.decide(cycle, current, answers);
+            self.decide(cycle, current, predictions);
         } else {
             let now = self.now();
             self.queue.add(cycle.item.key, cycle.item.priority, now);
@@ -386,17 +390,19 @@ impl<'a> Scheduler<'a> {
         &mut self,
         cycle: Cycle,
         inventory: Option<Arc<Inventory>>,
-        answers: BTreeMap<ClusterKey, Prediction>,
+        predictions: BTreeMap<ClusterKey, Prediction>,
     ) {
-        let Some(kept) = self.known.get(&cycle.item.key).map(Arc::clone) else {
+        let Some(cached) = self.known.get(&cycle.item.key).map(Arc::clone) else {
             return;
         };
-        let subscription = match &kept.read {
+        let subscription = match &cached.parsed {
             Ok(subscription) => subscription,
             Err(error) => {
-                let conditions =
-                    conditions::about(kept.generation, conditions::unread(error, self.env.now()));
-                return self.tell(cycle, Arc::clone(&kept), conditions);
+                let conditions = conditions::with_generation(
+                    cached.generation,
+                    conditions::invalid_spec(error, self.env.now()),
+                );
+                return self.write_conditions(cycle, Arc::clone(&cached), conditions);
             }
         };
         let Some(profile) = self.config.placement.profile(&subscription.scheduler_name) else {
@@ -406,8 +412,8 @@ impl<'a> Scheduler<'a> {
         let snapshot = Snapshot {
             inventory: inventory.as_deref(),
             percentage_to_score: self.config.placement.percentage_to_score,
-            start: cycle.start,
-            predictions: &answers,
+            start: cycle.sample_start,
+            predictions: &predictions,
             tolerance: self.config.tolerance(),
             now: Some(now),
             fail_over: self.config.fail_over,
@@ -416,188 +422,195 @@ impl<'a> Scheduler<'a> {
         let bind = |binding: &Binding<'_>| {
             let patch = binding.patch(&subscription.bound)?;
             Some(Bind {
-                patch: pinned(patch, &kept.uid),
+                patch: with_uid(patch, &cached.uid),
                 count: binding.clusters().len(),
-                note: assigned(&cycle.item.key, binding.clusters()),
+                note: assigned_message(&cycle.item.key, binding.clusters()),
             })
         };
-        let later = |until: Timestamp| Duration::try_from(until.duration_since(now)).ok();
-        if kept.is_frozen {
-            let own = &kept.conditions;
-            let (report, again) = outage::frozen_report(&snapshot).unzip();
-            let report = report.map(|report| conditions::while_frozen(own, report));
-            let told = Told {
-                conditions: Vec::from_iter(conditions::of_fail_over(own, report.as_ref(), now)),
-                news: conditions::news(own, report.as_ref()),
-                again: again.flatten().and_then(later),
+        let delay_until = |until: Timestamp| Duration::try_from(until.duration_since(now)).ok();
+        if cached.is_frozen {
+            let current = &cached.conditions;
+            let (report, requeue_after) = outage::frozen_report(&snapshot).unzip();
+            let report = report.map(|report| conditions::while_frozen(current, report));
+            let update = StatusUpdate {
+                conditions: Vec::from_iter(conditions::fail_over_condition(current, report.as_ref(), now)),
+                event: conditions::fail_over_event(current, report.as_ref()),
+                requeue_after: requeue_after.flatten().and_then(delay_until),
             };
-            // Who leaves the fleet does not wait for what is edited.
+            // A cluster that leaves the fleet is unbound even while the Subscription is frozen.
             let binding = prune_binding(&snapshot).as_ref().and_then(bind);
-            let act = binding.map_or(Act::Nothing, |binding| Act::Bind {
+            let action = binding.map_or(Action::Nothing, |binding| Action::Bind {
                 binding: Some(binding),
                 warning: None,
                 is_short: false,
-                result: Ended::Scheduled,
+                result: Outcome::Scheduled,
             });
-            return self.carry_out(cycle, kept, act, told);
+            return self.execute(cycle, cached, action, update);
         }
         let Placement {
             decision,
             fail_over,
-            requeue_at: again,
+            requeue_at: requeue_after,
             ..
         } = decide(&snapshot);
         tracing::debug!(
             namespace = %cycle.item.key.namespace, name = %cycle.item.key.name, ?decision, "decided"
         );
-        let told = Told {
-            conditions: conditions::wanted(&kept.conditions, &decision, fail_over.as_ref(), now),
-            news: conditions::news(&kept.conditions, fail_over.as_ref()),
-            again: again.and_then(later),
+        let update = StatusUpdate {
+            conditions: conditions::desired(&cached.conditions, &decision, fail_over.as_ref(), now),
+            event: conditions::fail_over_event(&cached.conditions, fail_over.as_ref()),
+            requeue_after: requeue_after.and_then(delay_until),
         };
-        let act = Act::of(decision, bind, subscription, &self.fleet);
-        if let Act::Ask(clusters) = act {
+        let action = Action::from_decision(decision, bind, subscription, &self.fleet);
+        if let Action::Predict(clusters) = action {
             let args = profile.predictor.clone();
-            let asked = Asked {
+            let round = PredictionRound {
                 cycle,
                 inventory: inventory.unwrap_or_default(),
-                answers,
+                predictions,
             };
             self.predictors
-                .keep_only(self.fleet.iter(), &self.config.placement);
-            self.asking.start(asked, args, clusters);
+                .retain_clients(self.fleet.iter(), &self.config.placement);
+            self.predictions.start(round, args, clusters);
             return;
         }
-        self.config.metrics.decided(self.now() - cycle.began);
-        self.carry_out(cycle, kept, act, told);
+        self.config.metrics.observe_algorithm(self.now() - cycle.started);
+        self.execute(cycle, cached, action, update);
     }
 
-    fn carry_out(&mut self, cycle: Cycle, kept: Arc<Kept>, act: Act, told: Told) {
+    fn execute(
+        &mut self,
+        cycle: Cycle,
+        cached: Arc<CachedSubscription>,
+        action: Action,
+        update: StatusUpdate,
+    ) {
         let now = self.now();
-        let Told {
+        let StatusUpdate {
             conditions,
-            news,
-            mut again,
-        } = told;
-        if let Some(news) = news {
-            let kind = if news.is_good() {
+            event,
+            mut requeue_after,
+        } = update;
+        if let Some(event) = event {
+            let kind = if event.is_normal() {
                 EventType::Normal
             } else {
                 EventType::Warning
             };
-            let reference = kept.reference(&cycle.item.key);
+            let reference = cached.reference(&cycle.item.key);
             self.recorder
-                .record(&reference, kind, reasons::FAIL_OVER, &news.message);
+                .record(&reference, kind, reasons::FAIL_OVER, &event.message);
         }
         let mut write = Write {
             binding: None,
-            conditions: conditions::about(kept.generation, conditions),
+            conditions: conditions::with_generation(cached.generation, conditions),
         };
-        match act {
-            Act::Bind {
+        match action {
+            Action::Bind {
                 binding,
                 warning,
                 is_short,
                 result,
             } => {
                 if let Some(warning) = &warning {
-                    self.warn(&cycle.item.key, &kept, warning);
+                    self.warn(&cycle.item.key, &cached, warning);
                 }
                 if is_short {
-                    again = again.into_iter().chain([ROOM_PERIOD]).min();
+                    requeue_after = requeue_after.into_iter().chain([CAPACITY_RETRY]).min();
                 }
                 if binding.is_some() {
-                    self.look_again(&cycle, again);
+                    self.requeue(&cycle, requeue_after);
                     write.binding = binding;
-                    return self.writing.start(cycle, kept, write, Some(result));
+                    return self.writes.start(cycle, cached, write, Some(result));
                 }
-                self.ended(&cycle, &kept, result);
+                self.observe_attempt(&cycle, &cached, result);
             }
-            Act::Fail { why, may_pass } => {
-                self.warn(&cycle.item.key, &kept, &why);
-                self.ended(&cycle, &kept, Ended::Error);
-                if may_pass {
+            Action::Fail {
+                message,
+                is_transient,
+            } => {
+                self.warn(&cycle.item.key, &cached, &message);
+                self.observe_attempt(&cycle, &cached, Outcome::Error);
+                if is_transient {
                     self.queue.retry(cycle.item.clone(), now);
                 }
             }
-            Act::Nothing | Act::Ask(_) => {}
+            Action::Nothing | Action::Predict(_) => {}
         }
-        self.look_again(&cycle, again);
-        self.tell(cycle, kept, write.conditions);
+        self.requeue(&cycle, requeue_after);
+        self.write_conditions(cycle, cached, write.conditions);
     }
 
-    /// Writes conditions, unless they are there, of a decision that binds nothing.
-    fn tell(&mut self, cycle: Cycle, kept: Arc<Kept>, conditions: Vec<Value>) {
-        if conditions::lack(&kept.conditions, &conditions) {
+    /// Writes the conditions of a decision with no new binding, if they differ.
+    fn write_conditions(&mut self, cycle: Cycle, cached: Arc<CachedSubscription>, conditions: Vec<Value>) {
+        if conditions::needs_update(&cached.conditions, &conditions) {
             let write = Write {
                 binding: None,
                 conditions,
             };
-            self.writing.start(cycle, kept, write, None);
+            self.writes.start(cycle, cached, write, None);
         }
     }
 
-    /// Nothing that changes may say that a time has come.
-    fn look_again(&mut self, cycle: &Cycle, after: Option<Duration>) {
+    /// Requeues after a delay, because no watch event may mark the deadline.
+    fn requeue(&mut self, cycle: &Cycle, after: Option<Duration>) {
         if let Some(after) = after {
             let now = self.now();
             self.queue.requeue_after(cycle.item.clone(), after, now);
         }
     }
 
-    /// Counts a decision that has come to its end.
-    fn ended(&self, cycle: &Cycle, kept: &Kept, result: Ended) {
+    fn observe_attempt(&self, cycle: &Cycle, cached: &CachedSubscription, result: Outcome) {
         self.config
             .metrics
-            .ended(result, &kept.scheduler_name, self.now() - cycle.began);
+            .observe_attempt(result, &cached.scheduler_name, self.now() - cycle.started);
     }
 
-    fn warn(&self, key: &ObjectKey, kept: &Kept, note: &str) {
+    fn warn(&self, key: &ObjectKey, cached: &CachedSubscription, note: &str) {
         self.recorder.record(
-            &kept.reference(key),
+            &cached.reference(key),
             EventType::Warning,
             reasons::FAILED_SCHEDULING,
             note,
         );
     }
 
-    /// A write has ended.
-    fn written(&mut self, written: Written) {
-        let Written {
+    fn finish_write(&mut self, finish_write: WriteResult) {
+        let WriteResult {
             cycle,
-            kept,
+            cached,
             write,
             result,
-            took,
-            answer,
-            untold,
+            elapsed,
+            response,
+            conditions_error,
             postponed,
-        } = written;
+        } = finish_write;
         if write.binding.is_some() {
             self.config
                 .metrics
-                .phase(Phase::Bind, answer.is_ok(), &kept.scheduler_name, took);
+                .observe_phase(Phase::Bind, response.is_ok(), &cached.scheduler_name, elapsed);
         }
         let key = &cycle.item.key;
         let now = self.now();
-        match answer {
-            Ok(answer) => {
-                if let Some(answer) = answer {
-                    self.subscriptions.cache.put(answer);
+        match response {
+            Ok(response) => {
+                if let Some(response) = response {
+                    self.subscriptions.cache.put(response);
                 }
                 if let Some(Bind { count, note, .. }) = &write.binding {
                     if *count > 0 {
-                        let reference = kept.reference(key);
+                        let reference = cached.reference(key);
                         self.recorder
                             .record(&reference, EventType::Normal, reasons::SCHEDULED, note);
                     }
                     tracing::info!(namespace = %key.namespace, name = %key.name, clusters = count, "bound");
                 }
                 if let Some(result) = result {
-                    self.ended(&cycle, &kept, result);
+                    self.observe_attempt(&cycle, &cached, result);
                 }
-                // Nothing that changes may ever say it again.
-                if let Some(error) = untold
+                // Retry, because no later change may trigger this write again.
+                if let Some(error) = conditions_error
                     && self.known.contains_key(key)
                 {
                     tracing::debug!(
@@ -613,15 +626,15 @@ impl<'a> Scheduler<'a> {
                     tracing::warn!(
                         namespace = %key.namespace, name = %key.name, error = %Chain(&error), "binding failed"
                     );
-                    self.warn(key, &kept, &format!("binding failed: {error}"));
+                    self.warn(key, &cached, &format!("binding failed: {error}"));
                 }
-                self.ended(&cycle, &kept, Ended::Error);
+                self.observe_attempt(&cycle, &cached, Outcome::Error);
                 if self.known.contains_key(key) {
                     self.queue.retry(cycle.item.clone(), now);
                 }
             }
         }
-        // What it waited for is here: the change that brings the new state is taken in before anything is decided.
+        // The write has finished, and its result is drained from the cache before the next decision.
         if let Some(item) = postponed
             && self.known.contains_key(&item.key)
         {
@@ -630,34 +643,34 @@ impl<'a> Scheduler<'a> {
     }
 }
 
-/// What people are to hear of a decision, whatever it is, and when to look again.
-struct Told {
+/// The conditions, event and requeue delay that result from any decision.
+struct StatusUpdate {
     conditions: Vec<Value>,
-    news: Option<conditions::News>,
-    again: Option<Duration>,
+    event: Option<conditions::FailOverEvent>,
+    requeue_after: Option<Duration>,
 }
 
-/// What is to be done about a decision, without the snapshot that it was made of.
-enum Act {
-    Ask(Vec<Arc<Cluster>>),
+/// The action for a decision, detached from its snapshot.
+enum Action {
+    Predict(Vec<Arc<Cluster>>),
     Bind {
-        /// `None` if it is there already.
+        /// `None` if the binding is already current.
         binding: Option<Bind>,
-        /// What people should hear of it.
+        /// The message of a warning Event.
         warning: Option<String>,
-        /// Whether replicas find no room.
+        /// Whether some replicas exceed the available capacity.
         is_short: bool,
-        result: Ended,
+        result: Outcome,
     },
     Fail {
-        why: String,
-        may_pass: bool,
+        message: String,
+        is_transient: bool,
     },
     Nothing,
 }
 
-impl Act {
-    fn of(
+impl Action {
+    fn from_decision(
         decision: Decision<'_>,
         bind: impl Fn(&Binding<'_>) -> Option<Bind>,
         subscription: &Subscription,
@@ -665,54 +678,57 @@ impl Act {
     ) -> Self {
         match decision {
             Decision::Predict(keys) => {
-                Self::Ask(keys.into_iter().filter_map(|key| fleet.get_shared(key)).collect())
+                Self::Predict(keys.into_iter().filter_map(|key| fleet.get_shared(key)).collect())
             }
             Decision::Bind {
                 binding,
                 unscheduled: short,
                 is_undivided,
             } => {
-                let lacks = |(feed, n): (&String, &u32)| format!("{n} replica(s) of {feed}");
-                let lacks: Vec<String> = short.iter().map(lacks).collect();
-                let is_short = !lacks.is_empty();
-                let no_room = is_short.then(|| format!("no cluster has capacity for {}", lacks.join(", ")));
+                let missing = |(feed, n): (&String, &u32)| format!("{n} replica(s) of {feed}");
+                let missing: Vec<String> = short.iter().map(missing).collect();
+                let is_short = !missing.is_empty();
+                let no_capacity =
+                    is_short.then(|| format!("no cluster has capacity for {}", missing.join(", ")));
                 Self::Bind {
                     binding: bind(&binding),
-                    warning: no_room.or_else(|| is_undivided.then(|| UNDIVIDED_MESSAGE.to_owned())),
+                    warning: no_capacity.or_else(|| is_undivided.then(|| UNDIVIDED_MESSAGE.to_owned())),
                     is_short,
-                    result: Ended::Scheduled,
+                    result: Outcome::Scheduled,
                 }
             }
             Decision::Unschedulable { error, kept } => {
-                let left = match &kept {
+                let remaining = match &kept {
                     Some(kept) => kept.clusters().len(),
                     None => subscription.bound.clusters.len(),
                 };
                 let mut note = error.to_string();
-                if left > 0 {
-                    note.push_str(&format!(" The current binding to {left} cluster(s) is kept."));
+                if remaining > 0 {
+                    note.push_str(&format!(
+                        " The current binding to {remaining} cluster(s) is kept."
+                    ));
                 }
                 Self::Bind {
                     binding: kept.as_ref().and_then(&bind),
                     warning: Some(note),
                     is_short: false,
-                    result: Ended::Unschedulable,
+                    result: Outcome::Unschedulable,
                 }
             }
             Decision::Failed(failure) => Self::Fail {
-                why: failure.to_string(),
-                may_pass: failure.is_retryable(),
+                message: failure.to_string(),
+                is_transient: failure.is_retryable(),
             },
             Decision::Waiting(_) => Self::Nothing,
         }
     }
 }
 
-/// More of an event's text nobody sees.
+/// Longer Event messages are truncated anyway.
 const NOTE_LIMIT: usize = 1_024;
 
-/// What the event of a binding says, as far as an event has room for it.
-fn assigned(key: &ObjectKey, clusters: &[&ClusterKey]) -> String {
+/// Returns the message of a binding's Event, listing clusters up to the length limit.
+fn assigned_message(key: &ObjectKey, clusters: &[&ClusterKey]) -> String {
     let mut note = format!("Successfully assigned {key} to ");
     for (index, cluster) in clusters.iter().enumerate() {
         if note.len() > NOTE_LIMIT {
@@ -724,8 +740,8 @@ fn assigned(key: &ObjectKey, clusters: &[&ClusterKey]) -> String {
     note
 }
 
-/// The patch, for this life of the object only.
-fn pinned(mut patch: Value, uid: &str) -> Value {
+/// Adds a UID precondition, so that the patch cannot apply to a recreated object.
+fn with_uid(mut patch: Value, uid: &str) -> Value {
     if !uid.is_empty() {
         patch["metadata"] = serde_json::json!({"uid": uid});
     }

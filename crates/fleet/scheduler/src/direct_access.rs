@@ -1,26 +1,24 @@
-//! Where clusters' own predictors may be asked without the tunnel. The address is the cluster's word: it shall not lead
-//! the scheduler to what only the scheduler reaches. Pure.
+//! Restricts the addresses at which a cluster's predictor may be queried without the tunnel. The cluster supplies the
+//! address, so it must not be able to point the scheduler at the scheduler's private endpoints.
 
 use std::net::IpAddr;
 use std::str::FromStr;
 
 use machinery::address;
 
-/// At which addresses the scheduler asks; default: any but those that mean something else to each who asks (loopback,
-/// link-local, multicast, unspecified).
+/// The allowed addresses. The default is all but loopback, link-local, multicast and unspecified addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DirectAccess {
     networks: Vec<Network>,
 }
 
-/// Addresses with a common prefix.
+/// A CIDR block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,
     bits: u8,
 }
 
-/// Text that is no network.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a CIDR, such as 10.0.0.0/8 or fd00::/8")]
 pub struct InvalidNetwork(String);
@@ -39,15 +37,15 @@ impl FromStr for Network {
 }
 
 impl Network {
-    fn holds(self, address: IpAddr) -> bool {
+    fn contains(self, address: IpAddr) -> bool {
         let bits = u32::from(self.bits);
         match (self.address, address) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                let differs = u32::from(own) ^ u32::from(other);
+            (IpAddr::V4(prefix), IpAddr::V4(other)) => {
+                let differs = u32::from(prefix) ^ u32::from(other);
                 differs.checked_shr(32 - bits).unwrap_or(0) == 0
             }
-            (IpAddr::V6(own), IpAddr::V6(other)) => {
-                let differs = u128::from(own) ^ u128::from(other);
+            (IpAddr::V6(prefix), IpAddr::V6(other)) => {
+                let differs = u128::from(prefix) ^ u128::from(other);
                 differs.checked_shr(128 - bits).unwrap_or(0) == 0
             }
             (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
@@ -56,17 +54,16 @@ impl Network {
 }
 
 impl DirectAccess {
-    /// In these networks only; in the usual ones if there are none.
-    pub fn within(networks: Vec<Network>) -> Self {
+    /// Allows only `networks`, or the default addresses if it is empty.
+    pub fn from_networks(networks: Vec<Network>) -> Self {
         Self { networks }
     }
 
-    /// Whether the scheduler asks at an address.
     pub(crate) fn allows(&self, address: IpAddr) -> bool {
-        // One of version 4 in the clothes of version 6 is dialled as what it is.
+        // An IPv4-mapped IPv6 address is dialled as IPv4.
         let address = address.to_canonical();
         if !self.networks.is_empty() {
-            return self.networks.iter().any(|network| network.holds(address));
+            return self.networks.iter().any(|network| network.contains(address));
         }
         address::is_common(address)
     }
@@ -77,10 +74,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_do_not_send_the_scheduler_to_itself() {
-        let within = |networks: &str| {
+    fn allows_only_permitted_addresses() {
+        let access = |networks: &str| {
             let networks = networks.split_whitespace().map(|it| it.parse().unwrap());
-            DirectAccess::within(networks.collect())
+            DirectAccess::from_networks(networks.collect())
         };
         for (networks, address, expected) in [
             ("", "10.0.0.1", true),
@@ -111,11 +108,11 @@ mod tests {
             ("0.0.0.0/0", "169.254.169.254", true),
             ("::/0", "10.0.0.1", false),
         ] {
-            let got = within(networks).allows(address.parse().unwrap());
-            assert_eq!(got, expected, "{networks:?} {address}");
+            let actual = access(networks).allows(address.parse().unwrap());
+            assert_eq!(actual, expected, "{networks:?} {address}");
         }
-        for bad in ["", "10.0.0.0", "10.0.0.0/33", "fd00::/129", "a/8", "10.0.0.0/x"] {
-            let error = bad.parse::<Network>().unwrap_err().to_string();
+        for invalid in ["", "10.0.0.0", "10.0.0.0/33", "fd00::/129", "a/8", "10.0.0.0/x"] {
+            let error = invalid.parse::<Network>().unwrap_err().to_string();
             assert!(error.contains("such as 10.0.0.0/8"), "{error}");
         }
     }

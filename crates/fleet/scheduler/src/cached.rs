@@ -1,4 +1,4 @@
-//! What the scheduler keeps of the objects that it watches: what decisions read, and nothing else.
+//! The scheduler's cached form of a Subscription, with only the fields that decisions read.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -11,33 +11,32 @@ use serde_json::{Value, json};
 
 use crate::conditions;
 
-/// A Subscription, of its status only the last binding and the scheduler's own conditions: what others write there makes
-/// no difference then.
+/// A Subscription whose status is reduced to the last binding and the scheduler's conditions, so that other status
+/// writes cause no change.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct CachedSubscription {
     pub(crate) uid: String,
     pub(crate) generation: i64,
-    /// Its resource version, while nobody has written any status.
-    pub(crate) bare: Option<String>,
+    /// The resource version, if the object has no status yet.
+    pub(crate) version_without_status: Option<String>,
     pub(crate) deleting: bool,
-    /// Who is to schedule it, and by which profile.
+    /// Selects the scheduler and its profile.
     pub(crate) scheduler_name: String,
-    /// Whether a change set that is not complete keeps it as it is.
+    /// Whether an incomplete change set freezes it.
     pub(crate) is_frozen: bool,
-    /// For how long it asks that edits are waited for.
+    /// The debounce delay that the Subscription requests.
     pub(crate) settle: Option<Duration>,
     /// The conditions that the scheduler owns.
     pub(crate) conditions: Vec<Value>,
-    pub(crate) read: Result<Subscription, InvalidSubscription>,
+    pub(crate) parsed: Result<Subscription, InvalidSubscription>,
 }
 
-impl Kept {
-    /// From a Subscription object.
+impl CachedSubscription {
     pub(crate) fn from_value(object: &Value, names: &Mutex<KeyInterner>) -> Self {
         Self {
             uid: meta::uid(object).to_owned(),
             generation: object["metadata"]["generation"].as_i64().unwrap_or(0),
-            bare: object["status"]
+            version_without_status: object["status"]
                 .is_null()
                 .then(|| meta::resource_version(object).to_owned()),
             deleting: meta::is_deleting(object),
@@ -47,17 +46,17 @@ impl Kept {
                 .to_owned(),
             is_frozen: change_set::is_frozen(object),
             settle: settle::requested(object),
-            conditions: conditions::own(object),
-            read: Subscription::from_value_interned(
+            conditions: conditions::owned(object),
+            parsed: Subscription::from_value_interned(
                 object,
                 &mut names.lock().unwrap_or_else(PoisonError::into_inner),
             ),
         }
     }
 
-    /// Whether its spec is that of a former state.
+    /// Returns whether the spec is the same as in `other`.
     pub(crate) fn has_spec_of(&self, other: &Self) -> bool {
-        let same = match (&self.read, &other.read) {
+        let same = match (&self.parsed, &other.parsed) {
             (Ok(new), Ok(old)) => new.has_same_spec(old),
             (Err(new), Err(old)) => new == old,
             (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
@@ -65,7 +64,7 @@ impl Kept {
         same && self.generation == other.generation && self.uid == other.uid
     }
 
-    /// What an event is about.
+    /// Returns the object reference for an Event.
     pub(crate) fn reference(&self, key: &ObjectKey) -> Value {
         let ObjectKey { namespace, name } = key;
         json!({"apiVersion": apps::SUBSCRIPTIONS.api_version(), "kind": apps::SUBSCRIPTIONS.kind,
