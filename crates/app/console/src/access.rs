@@ -1,4 +1,4 @@
-//! One-time logins, sessions, and which requests may come from a browser at all. Pure.
+//! One-time logins, sessions, and the Host and Origin checks. Pure.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,12 +17,12 @@ pub(crate) fn token(env: &Env) -> String {
     env.suffix(40)
 }
 
-/// Tokens are compared by digest, so that timing says nothing about them.
+/// Tokens are compared by digest, so that timing reveals nothing about them.
 pub(crate) fn digest(token: &str) -> [u8; 32] {
     Sha256::digest(token).into()
 }
 
-/// The token that a session's forms carry. It does not reveal the session's.
+/// Returns the CSRF token for a session's forms. It does not reveal the session token.
 pub(crate) fn csrf_token(session: &str) -> String {
     let digest = digest(&format!("csrf {session}"));
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -66,8 +66,8 @@ impl Sessions {
     }
 }
 
-/// The Host header, if it names loopback. Any other name may be a foreign site's that resolves to this machine. Any
-/// port will do, because SSH may forward another one.
+/// Returns the Host header if it names loopback. Any other name may be a DNS rebinding attack. Any port is accepted,
+/// because SSH may forward a different one.
 pub(crate) fn loopback_host(headers: &HeaderMap) -> Option<Authority> {
     let authority: Authority = headers.get(header::HOST)?.to_str().ok()?.parse().ok()?;
     let address = authority.host().trim_matches(['[', ']']).parse::<IpAddr>();
@@ -83,7 +83,7 @@ pub(crate) fn is_same_origin(headers: &HeaderMap, host: &Authority) -> bool {
         .is_none_or(|origin| *origin == format!("http://{host}"))
 }
 
-/// Browsers share cookies among the ports of a host, so each console has a name of its own.
+/// Browsers share cookies across the ports of a host, so the name includes the port.
 pub(crate) fn cookie_name(host: &Authority) -> String {
     format!("tombolo-console-{}", host.port_u16().unwrap_or(80))
 }

@@ -1,4 +1,4 @@
-//! What the buttons of an application do: the same as `tombolo rollout pause`, `resume`, `undo` and `retry`.
+//! An application's buttons, equivalent to `tombolo rollout pause`, `resume`, `undo` and `retry`.
 
 use api::apps::SUBSCRIPTIONS;
 use api::rollouts::ROLLOUTS;
@@ -13,7 +13,7 @@ use crate::pages::{Location, href, is_name};
 use crate::source::{Source, api_error};
 use crate::view::Action;
 
-const ORDERS: [(&str, RolloutOperation); 4] = [
+const ACTIONS: [(&str, RolloutOperation); 4] = [
     ("Pause", RolloutOperation::Pause),
     ("Resume", RolloutOperation::Resume),
     ("Undo", RolloutOperation::Undo(None)),
@@ -24,15 +24,15 @@ fn version(rollout: &Value) -> &str {
     text(&rollout["status"]["targetVersion"])
 }
 
-/// The buttons that apply to a Rollout. Each names the version that the user has seen.
-pub(crate) fn of_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
+/// Returns the buttons that apply to a Rollout. Each carries the version that the page showed.
+pub(crate) fn for_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
     let is_paused = rollout["spec"]["paused"] == true;
     let is_offered = |order: RolloutOperation| match order {
         RolloutOperation::Pause => !is_paused && !RolloutOperation::Retry.applies_to(rollout),
         RolloutOperation::Resume => is_paused,
         RolloutOperation::Undo(_) | RolloutOperation::Retry => order.applies_to(rollout),
     };
-    let orders = ORDERS.into_iter().filter(|(_, order)| is_offered(*order));
+    let orders = ACTIONS.into_iter().filter(|(_, order)| is_offered(*order));
     let action = |(label, order): (&'static str, RolloutOperation)| {
         let query = query_string(&[("rollout", meta::name(rollout)), ("version", version(rollout))]);
         let short = distribution::rollout::short_version(version(rollout));
@@ -50,7 +50,7 @@ pub(crate) fn of_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
     orders.map(action).collect()
 }
 
-/// The button of a Subscription that has a history and no Rollout.
+/// Returns the Undo button for a Subscription that has a history and no Rollout.
 pub(crate) fn undo(subscription: &Value, revision: u64) -> Action {
     Action {
         label: "Undo",
@@ -66,20 +66,24 @@ pub(crate) fn page_of(uri: &Uri) -> &str {
 }
 
 pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> {
-    let location = Location::of(uri);
+    let location = Location::from_uri(uri);
     let unknown = || ApiError::new(Reason::NotFound, format!("there is no action {}", uri.path()));
     let ["applications", namespace, name, verb] = location.segments()[..] else {
         return Err(unknown());
     };
     let rollout = Some(location.get("rollout")).filter(|it| !it.is_empty());
-    let order = ORDERS.into_iter().find(|(label, _)| label.to_lowercase() == verb);
+    let order = ACTIONS
+        .into_iter()
+        .find(|(label, _)| label.to_lowercase() == verb);
     let (_, order) = order
         .filter(|_| [namespace, name].into_iter().chain(rollout).all(is_name))
         .ok_or_else(unknown)?;
-    let (hub, conflict) = (&source.hub, |why: &str| ApiError::new(Reason::Conflict, why));
+    let (hub, conflict) = (&source.hub, |message: &str| {
+        ApiError::new(Reason::Conflict, message)
+    });
     let failed = |error: commands::Error| {
-        if let commands::Error::Missing(why) = &error {
-            conflict(why)
+        if let commands::Error::Missing(message) = &error {
+            conflict(message)
         } else {
             api_error(&error)
         }

@@ -6,10 +6,10 @@
 
 mod access;
 mod actions;
-mod found;
 mod pages;
-mod recent;
 mod redact;
+mod refresh_cache;
+mod search_results;
 mod server;
 mod source;
 mod view;

@@ -46,8 +46,12 @@ pub(crate) fn object(value: &mut Value) {
 
 /// Hides those of a chart's values whose key suggests that they end up in a Secret.
 pub(crate) fn helm_values(values: &mut Value) {
-    const WORDS: [&str; 6] = ["pass", "secret", "token", "key", "credential", "auth"];
-    let is_sensitive = |key: &str| WORDS.iter().any(|word| key.to_lowercase().contains(word));
+    const SENSITIVE_WORDS: [&str; 6] = ["pass", "secret", "token", "key", "credential", "auth"];
+    let is_sensitive = |key: &str| {
+        SENSITIVE_WORDS
+            .iter()
+            .any(|word| key.to_lowercase().contains(word))
+    };
     match values {
         Value::Object(fields) => {
             for (key, value) in fields {
@@ -79,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_place_that_holds_a_secret_keeps_its_value() {
+    fn hides_secret_values_wherever_they_are() {
         let metadata =
             json!({"name": "kept", "annotations": {"example.com/original": "{\"p\":\"hunter2\"}"}});
         let secret = json!({"kind": "Secret", "metadata": metadata, "data": {"p": "hunter2"}, "stringData": {"q": "hunter2"}});
@@ -101,9 +105,9 @@ mod tests {
     fn other_values_stay() {
         let config_map =
             json!({"kind": "ConfigMap", "metadata": {"annotations": {"a": "b"}}, "data": {"p": "q"}});
-        let mut shown = config_map.clone();
-        object(&mut shown);
-        assert_eq!(shown, config_map);
+        let mut redacted = config_map.clone();
+        object(&mut redacted);
+        assert_eq!(redacted, config_map);
         let mut values = json!({"replicas": 2, "db": [{"rootPassword": 1234}]});
         helm_values(&mut values);
         assert_eq!(values, json!({"replicas": 2, "db": [{"rootPassword": HIDDEN}]}));

@@ -53,14 +53,14 @@ const FILES: [(&str, &str, &str); 3] = [
 ];
 /// A form holds only its CSRF token.
 const BODY_LIMIT: usize = 4_096;
-/// The pause between two renderings of an open page, unless [`PAUSE_FACTOR`] makes it longer.
-const INTERVAL: Duration = Duration::from_millis(300);
+/// The minimum pause between two renders of an open page. [`PAUSE_FACTOR`] can lengthen it.
+const RENDER_INTERVAL: Duration = Duration::from_millis(300);
 /// An open page takes at most a quarter of a core, or of a connection to a distant hub.
 const PAUSE_FACTOR: u32 = 3;
 /// The caches are dropped when no page has been open for this long.
-const IDLE: Duration = Duration::from_mins(3);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(3);
 /// The kubeconfig is read again this often, because `up` renews its certificate.
-const RECONNECT: Duration = Duration::from_hours(6);
+const RECONNECT_INTERVAL: Duration = Duration::from_hours(6);
 
 /// The console of one hub, for one kubeconfig. Clones share everything.
 #[derive(Clone)]
@@ -71,7 +71,7 @@ struct State {
     placement: placement::Config,
     address: SocketAddr,
     env: Env,
-    /// Whoever has it can make logins.
+    /// The bearer token that authorizes new logins.
     key: String,
     sessions: Mutex<Sessions>,
     connected: tokio::sync::Mutex<Option<Connected>>,
@@ -80,7 +80,7 @@ struct State {
 struct Connected {
     source: Arc<Source>,
     since: Instant,
-    used: Instant,
+    last_used: Instant,
 }
 
 /// Asks the console that wrote a [key file](Console::key_file) for a login URL; `None` if it is not running.
@@ -132,10 +132,10 @@ impl Console {
         json!({"address": self.0.address.to_string(), "key": self.0.key}).to_string()
     }
 
-    /// Checks that the kubeconfig leads to a hub that it may read, and returns the hub's URL.
+    /// Checks that the kubeconfig can read the hub, and returns the hub's URL.
     ///
     /// # Errors
-    /// Why it does not.
+    /// Fails if the hub is unreachable or denies access.
     pub async fn check(&self) -> Result<String, commands::Error> {
         let source = self.source().await?;
         commands::read_snapshot(&source.hub, &*source, None, self.0.env.now()).await?;
@@ -149,9 +149,11 @@ impl Console {
         Box::pin(async move {
             let release = async {
                 loop {
-                    sleep(IDLE).await;
+                    sleep(IDLE_TIMEOUT).await;
                     let mut connected = self.0.connected.lock().await;
-                    connected.take_if(|it| it.used.elapsed() > IDLE || it.since.elapsed() > RECONNECT);
+                    connected.take_if(|it| {
+                        it.last_used.elapsed() > IDLE_TIMEOUT || it.since.elapsed() > RECONNECT_INTERVAL
+                    });
                 }
             };
             tokio::select! {
@@ -172,7 +174,7 @@ impl Console {
     async fn source(&self) -> Result<Arc<Source>, commands::Error> {
         let mut connected = self.0.connected.lock().await;
         if let Some(connected) = &mut *connected {
-            connected.used = Instant::now();
+            connected.last_used = Instant::now();
             return Ok(connected.source.clone());
         }
         let hub = Hub::connect(&self.0.place, Namespaces::All).await?;
@@ -183,7 +185,7 @@ impl Console {
         *connected = Some(Connected {
             source: source.clone(),
             since: now,
-            used: now,
+            last_used: now,
         });
         Ok(source)
     }
@@ -191,7 +193,7 @@ impl Console {
     async fn handle(self, request: Request<Bytes>) -> Response<Body> {
         let mut response = match access::loopback_host(request.headers()) {
             Some(host) => self.route(&request, &host).await,
-            None => refuse("The console answers only at localhost, 127.0.0.1 or [::1]."),
+            None => forbidden("The console answers only at localhost, 127.0.0.1 or [::1]."),
         };
         for (name, value) in HEADERS {
             response
@@ -241,7 +243,7 @@ impl Console {
         let form = Query::parse(&String::from_utf8_lossy(request.body()));
         let has_token = access::digest(form.get("csrf").unwrap_or_default()) == access::digest(&csrf);
         if request.method() != Method::POST || !has_token || !access::is_same_origin(headers, host) {
-            return refuse(
+            return forbidden(
                 "This request did not come from a current page of the console. Reload the page and try again.",
             );
         }
@@ -252,10 +254,10 @@ impl Console {
                 Some(format!("{}=; Path=/; Max-Age=0", access::cookie_name(host))),
             );
         }
-        self.act(uri, &csrf).await
+        self.perform_action(uri, &csrf).await
     }
 
-    /// `GET` exchanges a login for a session, and `POST` the key for a login.
+    /// `GET` exchanges a login token for a session, and `POST` exchanges the key for a login token.
     fn log_in(
         &self,
         request: &Request<Bytes>,
@@ -297,7 +299,7 @@ impl Console {
         }
     }
 
-    async fn act(&self, uri: &Uri, csrf: &str) -> Response<Body> {
+    async fn perform_action(&self, uri: &Uri, csrf: &str) -> Response<Body> {
         let outcome = match self.source().await {
             Ok(source) => actions::perform(&source, uri).await,
             Err(error) => Err(api_error(&error)),
@@ -321,11 +323,11 @@ impl Console {
     /// Sends a page whenever it has changed, until the session ends.
     fn stream(self, uri: Uri, session: String) -> Response<Body> {
         let start = (self, uri, session, String::new(), [Duration::ZERO; 2]);
-        let events = futures::stream::unfold(start, async |(console, uri, session, sent, took)| {
+        let events = futures::stream::unfold(start, async |(console, uri, session, sent, durations)| {
             if !sent.is_empty() {
-                // One slow rendering, which filled a cache, does not lengthen the pause.
-                let usual = took[0].min(took[1]);
-                sleep((usual * PAUSE_FACTOR).clamp(INTERVAL, Duration::from_secs(5))).await;
+                // A single slow render, such as one that filled a cache, does not lengthen the pause.
+                let usual = durations[0].min(durations[1]);
+                sleep((usual * PAUSE_FACTOR).clamp(RENDER_INTERVAL, Duration::from_secs(5))).await;
             }
             console.is_valid(&session).then_some(())?;
             let started = Instant::now();
@@ -335,7 +337,7 @@ impl Console {
                 csrf: &access::csrf_token(&session),
             }
             .to_string();
-            // A comment finds out whether the browser is still there.
+            // An SSE comment detects whether the browser is still connected.
             let event = if html == sent {
                 ":\n\n".to_owned()
             } else {
@@ -346,14 +348,14 @@ impl Console {
             };
             Some((
                 Ok::<_, BoxError>(Bytes::from(event)),
-                (console, uri, session, html, [took[1], started.elapsed()]),
+                (console, uri, session, html, [durations[1], started.elapsed()]),
             ))
         });
         respond::bytes(StatusCode::OK, "text/event-stream", Bytes::new()).map(|_| Body::from_stream(events))
     }
 }
 
-/// 401 is kept for the console's own login.
+/// 401 is reserved for the console's own login.
 fn status_of(error: &ApiError) -> StatusCode {
     let status = StatusCode::from_u16(error.code).ok();
     status
@@ -376,16 +378,16 @@ fn message(status: StatusCode, page: &Page) -> Response<Body> {
     )
 }
 
-fn refuse(why: &str) -> Response<Body> {
+fn forbidden(reason: &str) -> Response<Body> {
     message(
         StatusCode::FORBIDDEN,
-        &Page::message("Not allowed", [Block::Notice(Health::Error.says(why))]),
+        &Page::message("Not allowed", [Block::Notice(Health::Error.with_text(reason))]),
     )
 }
 
 fn unauthorized(has_tried: bool) -> Response<Body> {
-    let used =
-        has_tried.then(|| Block::Notice(Health::Warning.says("This link has been used or has expired.")));
+    let used = has_tried
+        .then(|| Block::Notice(Health::Warning.with_text("This link has been used or has expired.")));
     let hint = Block::hint("Open the link that this command prints:", "tombolo console");
     message(
         StatusCode::UNAUTHORIZED,

@@ -18,21 +18,20 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::found::Found;
-use crate::recent::{Pace, Recent};
+use crate::refresh_cache::{RefreshCache, RefreshPolicy};
+use crate::search_results::SearchResults;
 
-/// The longest that a load may take.
-const DEADLINE: Duration = Duration::from_secs(20);
-/// How long a page waits for a member. What comes later arrives as a live update.
-const MEMBER_PATIENCE: Duration = Duration::from_millis(50);
-const HUB_PATIENCE: Duration = DEADLINE.saturating_mul(2);
-/// A watch outlives the permission that it was started with, and does not notice a server that is gone. So a list of one
-/// object is repeated this often.
-const RECHECK: Duration = Duration::from_secs(5);
-/// For what cannot be watched.
-const POLL: Duration = Duration::from_millis(250);
-/// The bytes of one response of a member, and of all that is cached of members.
-const MEMBER_BOUNDS: (usize, usize) = (16 << 20, 256 << 20);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a page waits for a member. Later results arrive as a live update.
+const MEMBER_WAIT: Duration = Duration::from_millis(50);
+const HUB_WAIT: Duration = LOAD_TIMEOUT.saturating_mul(2);
+/// A watch outlives the permission it was started with and does not notice a dead server, so a one-object list is
+/// repeated at this interval.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// For data that cannot be watched.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The byte limits for one member response and for all cached member data.
+const MEMBER_LIMITS: (usize, usize) = (16 << 20, 256 << 20);
 
 /// `None` while it is being loaded.
 pub(crate) type Loaded<T> = Option<Result<T, ApiError>>;
@@ -55,27 +54,27 @@ pub(crate) struct Source {
     pub(crate) hub: Hub,
     pub(crate) env: Env,
     placement: placement::Config,
-    lists: Recent<Result<Listing, ApiError>>,
-    members: Recent<Result<Client, ApiError>>,
-    values: Recent<Result<Value, ApiError>>,
-    searches: Recent<Result<watch::Receiver<Found>, ApiError>>,
-    causes: Recent<Causes>,
-    explanations: Recent<Result<Arc<Explanation>, ApiError>>,
+    lists: RefreshCache<Result<Listing, ApiError>>,
+    members: RefreshCache<Result<Client, ApiError>>,
+    values: RefreshCache<Result<Value, ApiError>>,
+    searches: RefreshCache<Result<watch::Receiver<SearchResults>, ApiError>>,
+    causes: RefreshCache<Causes>,
+    explanations: RefreshCache<Result<Arc<Explanation>, ApiError>>,
 }
 
-/// An error with its causes as the message, and the status code that the server gave.
+/// Converts an error to one with the server's status code and the chain of causes as its message.
 pub(crate) fn api_error(error: &(dyn std::error::Error + 'static)) -> ApiError {
     let mut causes = std::iter::successors(Some(error), |it| it.source());
-    let refusal = causes.find_map(|it| it.downcast_ref::<kubeio::Error>()?.api());
+    let status = causes.find_map(|it| it.downcast_ref::<kubeio::Error>()?.api());
     let unavailable = || ApiError::new(Reason::ServiceUnavailable, "");
     ApiError {
         message: Chain(error).to_string(),
-        ..refusal.cloned().unwrap_or_else(unavailable)
+        ..status.cloned().unwrap_or_else(unavailable)
     }
 }
 
-async fn in_time<T>(load: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
-    tokio::time::timeout(DEADLINE, load)
+async fn with_timeout<T>(load: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+    tokio::time::timeout(LOAD_TIMEOUT, load)
         .await
         .unwrap_or_else(|_| Err(timed_out()))
 }
@@ -83,11 +82,11 @@ async fn in_time<T>(load: impl Future<Output = Result<T, ApiError>>) -> Result<T
 fn timed_out() -> ApiError {
     ApiError::new(
         Reason::Timeout,
-        format!("no response within {}s", DEADLINE.as_secs()),
+        format!("no response within {}s", LOAD_TIMEOUT.as_secs()),
     )
 }
 
-/// Drops what no page shows. Of a Node that is nearly everything.
+/// Drops the fields that no page shows, which for a Node is nearly all of them.
 fn project(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
     if meta::kind(&object) == "Node" {
@@ -114,11 +113,11 @@ async fn load_listing(
             .map_err(failed);
     }
     // Without the selector, which would make the server scan everything for one match.
-    let one = ListOptions {
+    let probe = ListOptions {
         limit: 1,
         ..ListOptions::default()
     };
-    client.list(&resource, namespace, &one).await.map_err(failed)?;
+    client.list(&resource, namespace, &probe).await.map_err(failed)?;
     let cache = match last {
         Some(Listing::Watched(cache)) if cache.is_ready() => cache,
         Some(_) | None => Cache::start(client, resource, options),
@@ -128,18 +127,18 @@ async fn load_listing(
 }
 
 impl Source {
-    /// Starts the caches of the overview, all at once: a page would fill them one after the other.
+    /// Starts the overview's caches concurrently, because a page would fill them sequentially.
     pub(crate) fn start(hub: Hub, placement: placement::Config, env: Env) -> Arc<Self> {
         let source = Arc::new(Self {
             hub,
             env,
             placement,
-            lists: Recent::default(),
-            members: Recent::default(),
-            values: Recent::default(),
-            searches: Recent::default(),
-            causes: Recent::default(),
-            explanations: Recent::default(),
+            lists: RefreshCache::default(),
+            members: RefreshCache::default(),
+            values: RefreshCache::default(),
+            searches: RefreshCache::default(),
+            causes: RefreshCache::default(),
+            explanations: RefreshCache::default(),
         });
         let overview = [
             MANAGED_CLUSTERS,
@@ -172,19 +171,22 @@ impl Source {
         let key = format!("{namespace}/{id}");
         let connect = async move {
             let client = commands::member_client(&hub, &namespace, &id).await;
-            let (answer, whole) = MEMBER_BOUNDS;
+            let (response_bytes, total_bytes) = MEMBER_LIMITS;
             let bounds = Bounds {
-                answer,
-                whole,
+                answer: response_bytes,
+                whole: total_bytes,
                 ..Bounds::default()
             };
             Ok(client.map_err(|error| api_error(&error))?.bounded(bounds))
         };
-        let pace = Pace {
-            every: RECHECK,
-            patience: HUB_PATIENCE,
+        let policy = RefreshPolicy {
+            interval: RECHECK_INTERVAL,
+            max_wait: HUB_WAIT,
         };
-        let client = self.members.get(key.clone(), pace, |_| in_time(connect)).await?;
+        let client = self
+            .members
+            .get(key.clone(), policy, |_| with_timeout(connect))
+            .await?;
         Some(client.map(|client| Server { client, id: key }))
     }
 
@@ -199,16 +201,20 @@ impl Source {
             "{} {path} {} {}",
             server.id, options.label_selector, options.field_selector
         );
-        let every = if *resource == SOCKETS { POLL } else { RECHECK };
+        let interval = if *resource == SOCKETS {
+            POLL_INTERVAL
+        } else {
+            RECHECK_INTERVAL
+        };
         let (client, resource, options) = (
             server.client.clone(),
             resource.clone(),
             CacheOptions { project, ..options },
         );
         let load = |last: Option<Result<Listing, _>>| {
-            in_time(load_listing(client, resource, options, last.and_then(Result::ok)))
+            with_timeout(load_listing(client, resource, options, last.and_then(Result::ok)))
         };
-        let listing = self.lists.get(key, server.pace(every), load).await?;
+        let listing = self.lists.get(key, server.policy(interval), load).await?;
         Some(listing.map(|listing| match listing {
             Listing::Watched(cache) => cache.list(),
             Listing::Polled(objects) => objects,
@@ -220,58 +226,66 @@ impl Source {
         self.objects(resource, None, "").await.unwrap_or_default()
     }
 
-    /// Something that `load` reads from a server, at most once in `every`.
+    /// Returns the cached result of `load`, reloading it at most once per `interval`.
     pub(crate) async fn poll<F>(
         &self,
         server: &Server,
         key: &str,
-        every: Duration,
+        interval: Duration,
         load: impl FnOnce(Client) -> F,
     ) -> Loaded<Value>
     where
         F: Future<Output = Result<Value, ApiError>> + Send + 'static,
     {
-        let load = |_| in_time(load(server.client.clone()));
+        let load = |_| with_timeout(load(server.client.clone()));
         self.values
-            .get(format!("{} {key}", server.id), server.pace(every), load)
+            .get(format!("{} {key}", server.id), server.policy(interval), load)
             .await
     }
 
     /// The current results of a query, from the page that `token` names.
-    pub(crate) async fn search(&self, query: &str, token: &str) -> Result<watch::Receiver<Found>, ApiError> {
+    pub(crate) async fn search(
+        &self,
+        query: &str,
+        token: &str,
+    ) -> Result<watch::Receiver<SearchResults>, ApiError> {
         let load = |_| {
-            in_time(Found::follow(
+            with_timeout(SearchResults::follow(
                 self.hub.client.clone(),
                 query.to_owned(),
                 token.to_owned(),
             ))
         };
-        let found = self
+        let results = self
             .searches
-            .get(format!("{token} {query}"), self.hub_server().pace(RECHECK), load)
+            .get(
+                format!("{token} {query}"),
+                self.hub_server().policy(RECHECK_INTERVAL),
+                load,
+            )
             .await;
-        found.unwrap_or_else(|| Err(timed_out()))
+        results.unwrap_or_else(|| Err(timed_out()))
     }
 
-    /// The snapshot of the fleet or of one Subscription, with the causes that are known by now.
+    /// Returns a snapshot of the fleet or of one Subscription, with the causes found so far.
     pub(crate) async fn snapshot(&self, subscription: Option<Arc<Value>>) -> Result<Snapshot, ApiError> {
         let key = subscription.as_deref().map_or("", meta::uid).to_owned();
         let snapshot = commands::read_snapshot(&self.hub, self, subscription, self.env.now()).await;
         let mut snapshot = snapshot.map_err(|error| api_error(&error))?;
-        let pace = Pace {
-            every: Duration::from_secs(2),
-            patience: Duration::from_millis(20),
+        let policy = RefreshPolicy {
+            interval: Duration::from_secs(2),
+            max_wait: Duration::from_millis(20),
         };
         let inspect = |_| {
             let (hub, suspects) = (self.hub.clone(), UnavailableItems::from_snapshot(&snapshot));
             async move { suspects.inspect(&hub).await }
         };
-        let causes = self.causes.get(key, pace, inspect).await;
+        let causes = self.causes.get(key, policy, inspect).await;
         causes.unwrap_or_default().add_to(&mut snapshot);
         Ok(snapshot)
     }
 
-    /// It may ask the members' predictors, so it is not computed for each rendering.
+    /// Cached, because it may query the members' predictors.
     pub(crate) async fn explanation(self: &Arc<Self>, subscription: &Arc<Value>) -> Loaded<Arc<Explanation>> {
         let (source, object) = (self.clone(), subscription.clone());
         let explain = async move {
@@ -285,24 +299,29 @@ impl Source {
             explanation.await.map(Arc::new).map_err(|error| api_error(&error))
         };
         let is_dynamic = subscription["spec"]["dividingScheduling"]["type"] == "Dynamic";
-        let pace = Pace {
-            every: if is_dynamic { RECHECK } else { POLL },
-            patience: MEMBER_PATIENCE,
+        let policy = RefreshPolicy {
+            interval: if is_dynamic {
+                RECHECK_INTERVAL
+            } else {
+                POLL_INTERVAL
+            },
+            max_wait: MEMBER_WAIT,
         };
         self.explanations
-            .get(meta::uid(subscription).to_owned(), pace, |_| in_time(explain))
+            .get(meta::uid(subscription).to_owned(), policy, |_| {
+                with_timeout(explain)
+            })
             .await
     }
 }
 
 impl Server {
-    fn pace(&self, every: Duration) -> Pace {
-        let patience = if self.id.is_empty() {
-            HUB_PATIENCE
-        } else {
-            MEMBER_PATIENCE
-        };
-        Pace { every, patience }
+    fn policy(&self, interval: Duration) -> RefreshPolicy {
+        let patience = if self.id.is_empty() { HUB_WAIT } else { MEMBER_WAIT };
+        RefreshPolicy {
+            interval,
+            max_wait: patience,
+        }
     }
 }
 

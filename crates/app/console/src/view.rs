@@ -32,7 +32,7 @@ impl Health {
         }
     }
 
-    pub(crate) fn says(self, text: impl Into<String>) -> Status {
+    pub(crate) fn with_text(self, text: impl Into<String>) -> Status {
         Status {
             health: self,
             text: text.into(),
@@ -58,14 +58,14 @@ pub(crate) struct Status {
 impl HtmlSafe for Status {}
 
 impl Status {
-    pub(crate) fn noting(self, note: impl Into<String>) -> Self {
+    pub(crate) fn with_note(self, note: impl Into<String>) -> Self {
         Self {
             note: note.into(),
             ..self
         }
     }
 
-    pub(crate) fn linking(self, href: String) -> Self {
+    pub(crate) fn with_href(self, href: String) -> Self {
         Self { href, ..self }
     }
 }
@@ -73,7 +73,7 @@ impl Status {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) text: String,
-    /// Always a path that the console has made.
+    /// Always a path that the console generated.
     pub(crate) href: String,
 }
 
@@ -237,19 +237,19 @@ impl Block {
     pub(crate) fn failure(what: &str, error: &ApiError) -> Self {
         Self::Notice(
             Health::Warning
-                .says(format!("Cannot read {what}"))
-                .noting(&error.message),
+                .with_text(format!("Cannot read {what}"))
+                .with_note(&error.message),
         )
     }
 
     pub(crate) fn loading() -> Self {
-        Self::Notice(Health::Busy.says("Loading…"))
+        Self::Notice(Health::Busy.with_text("Loading…"))
     }
 }
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Section {
-    /// Empty for blocks that stand by themselves.
+    /// Empty for standalone blocks.
     pub(crate) title: &'static str,
     pub(crate) subtitle: String,
     /// Whether it shares a row with its neighbor on a wide screen.
@@ -266,7 +266,7 @@ impl Section {
         }
     }
 
-    pub(crate) fn subtitled(self, subtitle: impl Into<String>) -> Self {
+    pub(crate) fn with_subtitle(self, subtitle: impl Into<String>) -> Self {
         Self {
             subtitle: subtitle.into(),
             ..self
@@ -287,11 +287,11 @@ impl Section {
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Page {
-    /// What stands above the title.
+    /// The breadcrumbs above the title.
     pub(crate) context: Vec<Cell>,
     pub(crate) title: String,
     pub(crate) status: Option<Status>,
-    /// Those without blocks are left out.
+    /// Sections without blocks are omitted.
     pub(crate) sections: Vec<Section>,
 }
 
@@ -311,7 +311,7 @@ impl Page {
             400..500 => "That did not work",
             _ => "The hub cannot be read",
         };
-        Self::message(title, [Block::Notice(Health::Error.says(&error.message))])
+        Self::message(title, [Block::Notice(Health::Error.with_text(&error.message))])
     }
 
     /// The title of the browser's tab.
@@ -350,7 +350,7 @@ mod tests {
     fn markup_in_any_string_stays_text() {
         const BAD: &str = "\"'><img src=x>";
         let bad = || BAD.to_owned();
-        let status = || Health::Error.says(BAD).noting(BAD).linking(bad());
+        let status = || Health::Error.with_text(BAD).with_note(BAD).with_href(bad());
         let tiles = || {
             vec![Tile {
                 link: link(BAD, bad()),
@@ -429,7 +429,7 @@ mod tests {
                 "{name}: {html}"
             );
         }
-        let sections = vec![Section::new(BAD, [Block::loading()]).subtitled(BAD)];
+        let sections = vec![Section::new(BAD, [Block::loading()]).with_subtitle(BAD)];
         let page = Page {
             context: cells(),
             title: bad(),

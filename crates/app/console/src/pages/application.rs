@@ -19,8 +19,7 @@ use crate::actions;
 use crate::source::{Source, api_error};
 use crate::view::{Block, Health, Page, Section, link};
 
-/// From this many clusters on, the page has a filter.
-const FILTER_FROM: usize = 10;
+const MIN_CLUSTERS_FOR_FILTER: usize = 10;
 
 pub(super) async fn load(
     source: &Arc<Source>,
@@ -37,20 +36,20 @@ pub(super) async fn load(
         subscription.ok_or_else(|| not_found(format!("Subscription {namespace}/{name} not found")))?;
     let snapshot = source.snapshot(Some(subscription.clone())).await?;
     let report = overview::report(&snapshot);
-    let status = problems::of_application(&report.subscriptions[0], &report, snapshot.now);
+    let status = problems::application_status(&report.subscriptions[0], &report, snapshot.now);
     let unavailable = if status.health == Health::Busy {
         Health::Busy
     } else {
         Health::Error
     };
 
-    let (filter, searched) = (
+    let (filter, pedia_clusters) = (
         Filter::new(location.get("q")),
         source.visible(&PEDIA_CLUSTERS).await,
     );
-    let mut clusters = fleet::all(snapshot.clusters.as_deref().unwrap_or_default(), &searched);
+    let mut clusters = fleet::all(snapshot.clusters.as_deref().unwrap_or_default(), &pedia_clusters);
     clusters.retain(|it| it.member().is_some());
-    let field = (clusters.len() >= FILTER_FROM || !filter.is_empty()).then(|| filter.field());
+    let field = (clusters.len() >= MIN_CLUSTERS_FOR_FILTER || !filter.is_empty()).then(|| filter.field());
     clusters.retain(|it| filter.matches(it.object));
     let keys: BTreeSet<_> = items(&subscription["status"]["bindingClusters"])
         .filter_map(|it| text(it).split_once('/'))
@@ -96,7 +95,7 @@ pub(super) async fn load(
                     placement(&it, &clusters, location)
                 }),
             )
-            .subtitled(strategy),
+            .with_subtitle(strategy),
             Section::new(
                 "Overrides",
                 overrides::blocks(&subscription, &bound, &snapshot, location),
@@ -105,7 +104,7 @@ pub(super) async fn load(
     })
 }
 
-/// The Rollout, or else the way back to the previous revision.
+/// Shows the Rollout, or else an Undo button for the previous revision.
 async fn history(source: &Source, subscription: &Arc<Value>, snapshot: &Snapshot) -> Section {
     if let Some(rollout) = snapshot.rollout_of(subscription) {
         return rollout::section(subscription, &rollout);
@@ -160,7 +159,7 @@ fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Loc
         let share = explanation.share(&row.cluster);
         vec![
             link(cluster.name(), href::cluster(cluster.object)).into(),
-            health.says(row.verdict).into(),
+            health.with_text(row.verdict).into(),
             why.into(),
             row.total.map(|it| it.to_string()).unwrap_or_default().into(),
             if share == "-" { "".into() } else { share.into() },

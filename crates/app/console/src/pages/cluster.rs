@@ -1,4 +1,4 @@
-//! A cluster: its connection, capacity, labels and applications, and its edge. Also the hub's own edge.
+//! The cluster page: connection, capacity, labels, applications and edge resources. Also the hub's own edge resources.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,11 +28,11 @@ pub(super) async fn load(
     name: &str,
     location: &Location,
 ) -> Result<Page, ApiError> {
-    let (members, searched) = (
+    let (members, pedia_clusters) = (
         source.objects(&MANAGED_CLUSTERS, None, "").await,
         source.visible(&PEDIA_CLUSTERS).await,
     );
-    let all = fleet::all(members.as_deref().unwrap_or_default(), &searched);
+    let all = fleet::all(members.as_deref().unwrap_or_default(), &pedia_clusters);
     let Some(cluster) = fleet::find(&all, namespace, name) else {
         let missing = not_found(format!(
             "cluster {name:?} not found: `tombolo clusters` lists them"
@@ -45,7 +45,7 @@ pub(super) async fn load(
     };
     let tunnels = commands::tunnels(source).await.ok();
     let mut sections = vec![Section::new("Connection", [connection(cluster, tunnels.as_ref())]).half()];
-    let (status, mut edge) = (cluster.status(tunnels.as_ref()).noting(""), Vec::new());
+    let (status, mut edge) = (cluster.status(tunnels.as_ref()).with_note(""), Vec::new());
     if let Some(member) = cluster.member() {
         let descriptions = source
             .objects(&DESCRIPTIONS, Some(meta::namespace(member)), "")
@@ -90,7 +90,7 @@ pub(super) async fn load(
     })
 }
 
-/// The cluster that the kubeconfig leads to may have node pools of its own, with or without a fleet.
+/// The hub cluster may have node pools of its own, with or without a fleet.
 pub(super) async fn hub(source: &Source, location: &Location) -> Page {
     let server = source.hub_server();
     Page {
@@ -102,8 +102,8 @@ pub(super) async fn hub(source: &Source, location: &Location) -> Page {
 }
 
 fn search(cluster: Cluster<'_>) -> Vec<(&'static str, Cell)> {
-    let Some(searched) = cluster.searched else {
-        return vec![("Search", Health::Neutral.says("Not searched").into())];
+    let Some(pedia_cluster) = cluster.pedia_cluster else {
+        return vec![("Search", Health::Neutral.with_text("Not searched").into())];
     };
     let objects = (
         "Objects",
@@ -113,10 +113,13 @@ fn search(cluster: Cluster<'_>) -> Vec<(&'static str, Cell)> {
         )
         .into(),
     );
-    match search_lag(searched) {
-        None => vec![("Search", Health::Ok.says("In sync").into()), objects],
-        Some((why, since)) => vec![
-            ("Search", Health::Warning.says("Stale").noting(why).into()),
+    match search_lag(pedia_cluster) {
+        None => vec![("Search", Health::Ok.with_text("In sync").into()), objects],
+        Some((reason, since)) => vec![
+            (
+                "Search",
+                Health::Warning.with_text("Stale").with_note(reason).into(),
+            ),
             (
                 "Stale since",
                 Cell::Time(since.map(|it| it.to_string()).unwrap_or_default()),
@@ -135,20 +138,23 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Block
         ],
         Some(member) => {
             let tunnel = match tunnels {
-                _ if status["useSocket"] != true => Health::Neutral.says("Not used"),
+                _ if status["useSocket"] != true => Health::Neutral.with_text("Not used"),
                 None => Health::Neutral
-                    .says("Unknown")
-                    .noting("the hub's sockets cannot be listed"),
+                    .with_text("Unknown")
+                    .with_note("the hub's sockets cannot be listed"),
                 Some(_) if has_lost_tunnel(member, tunnels) => Health::Error
-                    .says("Lost")
-                    .noting("the agent is down or cannot reach the hub"),
-                Some(_) => Health::Ok.says("Connected"),
+                    .with_text("Lost")
+                    .with_note("the agent is down or cannot reach the hub"),
+                Some(_) => Health::Ok.with_text("Connected"),
             };
             let ready = condition(member, READY);
             let not_ready = (ready["status"] != "True").then(|| {
                 (
                     "Ready",
-                    Health::Error.says("No").noting(text(&ready["message"])).into(),
+                    Health::Error
+                        .with_text("No")
+                        .with_note(text(&ready["message"]))
+                        .into(),
                 )
             });
             let facts = [
@@ -176,7 +182,7 @@ fn capacity(cluster: Cluster<'_>) -> Block {
     let status = &cluster.object["status"];
     let milli = |value: &Value| Some(Quantity::parse(value.as_str()?).ok()?.milli());
     let resource = |name: &str, usage: &str, per_unit: f64, unit: &str| {
-        let shown = |milli: i128| {
+        let amount = |milli: i128| {
             format!("{:.1}", milli as f64 / 1e3 / per_unit)
                 .trim_end_matches(".0")
                 .to_owned()
@@ -188,9 +194,9 @@ fn capacity(cluster: Cluster<'_>) -> Block {
             (Some(used), Some(all)) => Cell::Meter(
                 used,
                 all,
-                format!("{} of {} {unit} used", shown(used), shown(all)),
+                format!("{} of {} {unit} used", amount(used), amount(all)),
             ),
-            (None, Some(all)) => format!("{} {unit} allocatable", shown(all)).into(),
+            (None, Some(all)) => format!("{} {unit} allocatable", amount(all)).into(),
             (_, None) => "".into(),
         }
     };
@@ -228,19 +234,24 @@ fn applications(
         .iter()
         .filter(|it| items(&it["status"]["bindingClusters"]).any(|it| *it == key));
     let state = |subscription: &Arc<Value>| {
-        let own = descriptions
+        let matching = descriptions
             .iter()
             .filter(|it| meta::label(it, SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
         let feeds = Feed::all_from_spec(subscription);
-        let states = matrix::states(subscription, &feeds, member, &own.cloned().collect::<Vec<_>>());
+        let states = matrix::states(
+            subscription,
+            &feeds,
+            member,
+            &matching.cloned().collect::<Vec<_>>(),
+        );
         let causes: Vec<String> = feeds
             .iter()
             .zip(states)
             .filter_map(|(feed, it)| Some(format!("{feed}: {}", it.cause?)))
             .collect();
         let status = causes.first().map_or_else(
-            || Health::Ok.says("Available"),
-            |it| Health::Error.says("Not available").noting(it),
+            || Health::Ok.with_text("Available"),
+            |it| Health::Error.with_text("Not available").with_note(it),
         );
         (status, feeds.len() - causes.len(), feeds.len())
     };

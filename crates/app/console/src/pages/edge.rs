@@ -23,13 +23,13 @@ use crate::view::{Block, Cell, Health, Section, link};
 /// The properties of a device that its row shows.
 const MAX_PROPERTIES: usize = 6;
 
-/// A resource whose CRD may be absent; then there are no objects.
+/// Lists a resource, treating a missing CRD as an empty list.
 async fn list(source: &Source, server: &Server, resource: &ApiResource) -> Loaded<Objects> {
     let error = match source.list(server, resource, CacheOptions::default()).await? {
         Ok(objects) => return Some(Ok(objects)),
         Err(error) => error,
     };
-    // RBAC refuses a request before the server finds that it has no such resource.
+    // RBAC rejects a request before the server checks whether the resource exists.
     let path = format!("/apis/{}", resource.api_version());
     let is_absent = error.code == 404
         || error.code == 403 && {
@@ -68,7 +68,7 @@ pub(super) async fn sections(
         )];
     }
     if let Some(Err(error)) = &pools {
-        return vec![Section::new("Node pools", refusal(error, cluster))];
+        return vec![Section::new("Node pools", failure_blocks(error, cluster))];
     }
     let nodes = source
         .list(server, &NODES, CacheOptions::labels(NODE_POOL_LABEL))
@@ -86,10 +86,10 @@ pub(super) async fn sections(
         _ => Some(Ok(Vec::new())),
     };
     let nodes = nodes.and_then(Result::ok).unwrap_or_default();
-    let shown = |title,
-                 loaded: Loaded<Objects>,
-                 (empty, command): (&str, &str),
-                 show: &dyn Fn(&[Arc<Value>]) -> Vec<Block>| {
+    let section = |title,
+                   loaded: Loaded<Objects>,
+                   (empty, command): (&str, &str),
+                   show: &dyn Fn(&[Arc<Value>]) -> Vec<Block>| {
         match loaded {
             Some(Ok(all)) if all.is_empty() => Section::new(title, [Block::hint(empty, command)]).half(),
             loaded => Section::new(title, super::blocks("them", loaded, |all| show(&all))),
@@ -97,7 +97,7 @@ pub(super) async fn sections(
     };
     let now = source.env.now().as_second();
     vec![
-        shown(
+        section(
             "Node pools",
             pools,
             (
@@ -106,7 +106,7 @@ pub(super) async fn sections(
             ),
             &|all| pool_table(all, &nodes, cluster, location),
         ),
-        shown(
+        section(
             "Workloads per pool",
             sets,
             (
@@ -115,7 +115,7 @@ pub(super) async fn sections(
             ),
             &|all| set_table(all, cluster, location),
         ),
-        shown(
+        section(
             "Gateways",
             gateways,
             (
@@ -124,7 +124,7 @@ pub(super) async fn sections(
             ),
             &|all| network::blocks(all, &reports, now, location),
         ),
-        shown(
+        section(
             "Devices",
             devices,
             (
@@ -136,7 +136,7 @@ pub(super) async fn sections(
     ]
 }
 
-fn refusal(error: &ApiError, cluster: Option<&str>) -> Vec<Block> {
+fn failure_blocks(error: &ApiError, cluster: Option<&str>) -> Vec<Block> {
     let is_outdated =
         error.code == 403 && cluster.is_some() && error.message.contains(api::names::APP_DEPLOYER);
     let hint = "To let the hub read them, apply the member's RBAC objects again, with the --allow flags that it joined with:";
@@ -153,9 +153,9 @@ fn refusal(error: &ApiError, cluster: Option<&str>) -> Vec<Block> {
 }
 
 /// The name of an object, as a link if it is in a member.
-fn named(object: &Value, cluster: Option<&str>) -> Cell {
+fn name_cell(object: &Value, cluster: Option<&str>) -> Cell {
     match cluster {
-        Some(cluster) => link(qualified_name(object), href::Object::of(cluster, object).href()).into(),
+        Some(cluster) => link(qualified_name(object), href::Object::new(cluster, object).href()).into(),
         None => qualified_name(object).into(),
     }
 }
@@ -195,15 +195,19 @@ fn pool_table(
         let leaders: Vec<&str> = items(&status["leaderEndpoints"])
             .map(|it| text(&it["nodeName"]))
             .collect();
-        let verdict = condition(pool, "LeaderReady");
+        let ready_condition = condition(pool, "LeaderReady");
         let leader = if pool["spec"]["enableLeaderElection"] != true {
-            Health::Neutral.says("Not enabled")
+            Health::Neutral.with_text("Not enabled")
         } else if leaders.is_empty() {
-            Health::Warning.says("None").noting(text(&verdict["message"]))
-        } else if verdict["status"] == "False" {
-            Health::Warning.says(leaders.join(", ")).noting("not ready")
+            Health::Warning
+                .with_text("None")
+                .with_note(text(&ready_condition["message"]))
+        } else if ready_condition["status"] == "False" {
+            Health::Warning
+                .with_text(leaders.join(", "))
+                .with_note("not ready")
         } else {
-            Health::Ok.says(leaders.join(", "))
+            Health::Ok.with_text(leaders.join(", "))
         };
         let names = offline
             .get(meta::name(pool))
@@ -215,7 +219,7 @@ fn pool_table(
             Health::Warning
         };
         [
-            named(pool, cluster),
+            name_cell(pool, cluster),
             text(&pool["spec"]["type"]).into(),
             Cell::Meter(
                 ready,
@@ -226,13 +230,16 @@ fn pool_table(
             if unready == 0 {
                 "".into()
             } else {
-                health.says(format!("{unready} offline")).noting(names).into()
+                health
+                    .with_text(format!("{unready} offline"))
+                    .with_note(names)
+                    .into()
             },
             match at_risk(nodes, meta::name(pool)) {
                 names if names.is_empty() => "".into(),
                 names => Health::Warning
-                    .says(format!("{} at risk", names.len()))
-                    .noting(examples(&names))
+                    .with_text(format!("{} at risk", names.len()))
+                    .with_note(examples(&names))
                     .into(),
             },
         ]
@@ -260,16 +267,16 @@ fn set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) ->
             number(&set["status"]["readyWorkloads"]),
             number(&set["status"]["totalWorkloads"]),
         );
-        let verdict = condition(set, "AppReady");
-        let status = if verdict["status"] == "True" {
-            Health::Ok.says("Ready")
+        let ready_condition = condition(set, "AppReady");
+        let status = if ready_condition["status"] == "True" {
+            Health::Ok.with_text("Ready")
         } else {
             Health::Warning
-                .says("Not ready")
-                .noting(text(&verdict["message"]))
+                .with_text("Not ready")
+                .with_note(text(&ready_condition["message"]))
         };
         [
-            named(set, cluster),
+            name_cell(set, cluster),
             status.into(),
             Cell::Meter(ready, all, format!("{ready} of {all} ready")),
         ]
@@ -281,7 +288,7 @@ fn set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) ->
 }
 
 /// The first condition of a device that is not met.
-fn device_fault(device: &Value) -> Option<&Value> {
+fn failed_condition(device: &Value) -> Option<&Value> {
     let conditions = ["DeviceSynced", "DevicePropertiesSynced"].map(|kind| condition(device, kind));
     conditions
         .into_iter()
@@ -290,19 +297,19 @@ fn device_fault(device: &Value) -> Option<&Value> {
 
 fn device_table(devices: &[Arc<Value>], cluster: Option<&str>, location: &Location) -> Vec<Block> {
     let mut devices: Vec<&Value> = devices.iter().map(|it| &**it).collect();
-    devices.sort_by_cached_key(|it| device_fault(it).is_none());
+    devices.sort_by_cached_key(|it| failed_condition(it).is_none());
     let (shown, pager) = location.part("devices", &devices, ROWS);
     let rows = shown.iter().map(|device| {
         let (spec, status) = (&device["spec"], &device["status"]);
-        let state = match device_fault(device) {
-            Some(fault) => Health::Warning
-                .says(text(&fault["reason"]))
-                .noting(text(&fault["message"])),
+        let state = match failed_condition(device) {
+            Some(failed) => Health::Warning
+                .with_text(text(&failed["reason"]))
+                .with_note(text(&failed["message"])),
             None if status["synced"] != true => Health::Neutral
-                .says("Not synced")
-                .noting("no dock runs for its pool"),
-            None if status["operatingState"] == "DOWN" => Health::Error.says("Down"),
-            None => Health::Ok.says("Synced"),
+                .with_text("Not synced")
+                .with_note("no dock runs for its pool"),
+            None if status["operatingState"] == "DOWN" => Health::Error.with_text("Down"),
+            None => Health::Ok.with_text("Synced"),
         };
         let properties = status["deviceProperties"]
             .as_object()
@@ -317,7 +324,7 @@ fn device_table(devices: &[Arc<Value>], cluster: Option<&str>, location: &Locati
             }
         });
         [
-            named(device, cluster),
+            name_cell(device, cluster),
             text(&spec["nodePool"]).into(),
             state.into(),
             Cell::Code(values.collect()),

@@ -1,4 +1,4 @@
-//! The clusters that the console knows: members of the fleet, and clusters that are only searched. Pure.
+//! The clusters that the console shows: fleet members and search-only clusters. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::view::{Block, Field, Health, Status, Tile, link};
 pub(super) struct Cluster<'a> {
     /// The ManagedCluster if there is one.
     pub(super) object: &'a Arc<Value>,
-    pub(super) searched: Option<&'a Arc<Value>>,
+    pub(super) pedia_cluster: Option<&'a Arc<Value>>,
 }
 
-/// By name.
-pub(super) fn all<'a>(members: &'a [Arc<Value>], searched: &'a [Arc<Value>]) -> Vec<Cluster<'a>> {
+/// Joins ManagedClusters with their PediaClusters, sorted by name.
+pub(super) fn all<'a>(members: &'a [Arc<Value>], pedia_clusters: &'a [Arc<Value>]) -> Vec<Cluster<'a>> {
     let key = |it: &'a Value| (meta::namespace(it), meta::name(it));
     let mut all: BTreeMap<_, _> = members
         .iter()
@@ -30,12 +30,12 @@ pub(super) fn all<'a>(members: &'a [Arc<Value>], searched: &'a [Arc<Value>]) -> 
                 key(object),
                 Cluster {
                     object,
-                    searched: None,
+                    pedia_cluster: None,
                 },
             )
         })
         .collect();
-    for object in searched {
+    for object in pedia_clusters {
         let member = &object["spec"]["managedCluster"];
         let member =
             Some((text(&member["namespace"]), text(&member["name"]))).filter(|it| all.contains_key(it));
@@ -43,21 +43,21 @@ pub(super) fn all<'a>(members: &'a [Arc<Value>], searched: &'a [Arc<Value>]) -> 
         entry
             .or_insert(Cluster {
                 object,
-                searched: None,
+                pedia_cluster: None,
             })
-            .searched = Some(object);
+            .pedia_cluster = Some(object);
     }
     let mut all: Vec<Cluster<'_>> = all.into_values().collect();
-    all.sort_by_cached_key(|it| by_name(it.object));
+    all.sort_by_cached_key(|it| sort_key(it.object));
     all
 }
 
-/// Without a namespace, the name in search comes first: it is unique.
+/// Without a namespace, the PediaCluster name takes precedence, because it is unique.
 pub(super) fn find<'a>(all: &[Cluster<'a>], namespace: Option<&str>, name: &str) -> Option<Cluster<'a>> {
     let is_searched =
-        |it: &&Cluster<'_>| namespace.is_none() && it.searched.is_some() && it.search_name() == name;
+        |it: &&Cluster<'_>| namespace.is_none() && it.pedia_cluster.is_some() && it.search_name() == name;
     let is_named = |it: &&Cluster<'_>| {
-        it.name() == name && namespace.is_none_or(|own| own == meta::namespace(it.object))
+        it.name() == name && namespace.is_none_or(|requested| requested == meta::namespace(it.object))
     };
     all.iter()
         .find(is_searched)
@@ -66,7 +66,7 @@ pub(super) fn find<'a>(all: &[Cluster<'a>], namespace: Option<&str>, name: &str)
 }
 
 /// Puts `edge-9` before `edge-10`.
-fn by_name(object: &Value) -> (&str, usize, &str) {
+fn sort_key(object: &Value) -> (&str, usize, &str) {
     let name = meta::name(object);
     (
         name.trim_end_matches(|c: char| c.is_ascii_digit()),
@@ -84,12 +84,12 @@ impl<'a> Cluster<'a> {
         Some(self.object).filter(|it| !meta::namespace(it).is_empty())
     }
 
-    /// Its name in search, which differs from a member's if that was taken.
+    /// Returns the name in search, which differs from the member's name if that was taken.
     pub(super) fn search_name(self) -> &'a str {
-        meta::name(self.searched.unwrap_or(self.object))
+        meta::name(self.pedia_cluster.unwrap_or(self.object))
     }
 
-    /// Its ready nodes, and all.
+    /// Returns the ready and total node counts.
     pub(super) fn nodes(self) -> (i128, i128) {
         let count = |field: &str| number(&self.object["status"]["nodeStatistics"][field]);
         let ready = count("readyNodes");
@@ -100,34 +100,34 @@ impl<'a> Cluster<'a> {
     }
 
     pub(super) fn status(self, tunnels: Option<&BTreeSet<String>>) -> Status {
-        let is_stale = self.searched.is_some_and(|it| search_lag(it).is_some());
+        let is_stale = self.pedia_cluster.is_some_and(|it| search_lag(it).is_some());
         let Some(member) = self.member() else {
             let status = if is_stale {
-                Health::Warning.says("Not in sync")
+                Health::Warning.with_text("Not in sync")
             } else {
-                Health::Ok.says("In sync")
+                Health::Ok.with_text("In sync")
             };
-            return status.noting("search only");
+            return status.with_note("search only");
         };
         let (ready, nodes) = self.nodes();
         let status = if condition(member, READY)["status"] != "True" {
-            Health::Error.says("Not ready")
+            Health::Error.with_text("Not ready")
         } else if has_lost_tunnel(member, tunnels) {
-            Health::Error.says("Tunnel lost")
+            Health::Error.with_text("Tunnel lost")
         } else if ready < nodes {
-            Health::Warning.says(pluralize(
+            Health::Warning.with_text(pluralize(
                 usize::try_from(nodes - ready).unwrap_or(0),
                 "node not ready",
                 "nodes not ready",
             ))
         } else if is_stale {
-            Health::Warning.says("Search is stale")
+            Health::Warning.with_text("Search is stale")
         } else {
-            Health::Ok.says("Ready")
+            Health::Ok.with_text("Ready")
         };
         let nodes = pluralize(usize::try_from(nodes).unwrap_or(0), "node", "nodes");
         let facts = [text(&member["status"]["k8sVersion"]), &nodes];
-        status.noting(
+        status.with_note(
             facts
                 .into_iter()
                 .filter(|it| !it.is_empty())
@@ -206,13 +206,13 @@ mod tests {
             member("e-2", "True", 2),
             member("e-3", "True", 0),
         ];
-        let searched = [
+        let pedia_clusters = [
             json!({"metadata": {"name": "e-9-x"}, "spec": {"managedCluster": {"namespace": "n", "name": "e-9"}}}),
             json!({"metadata": {"name": "staging"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}),
         ]
         .map(Arc::new);
         let tunnels = ["e-10", "e-9", "e-2"].map(str::to_owned).into();
-        let lines = all(&members, &searched)
+        let lines = all(&members, &pedia_clusters)
             .into_iter()
             .map(|it| format!("{} {}", it.search_name(), it.status(Some(&tunnels)).text));
         assert_eq!(

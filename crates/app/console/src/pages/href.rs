@@ -4,7 +4,7 @@ use kubeio::query_string;
 use machinery::meta;
 use serde_json::Value;
 
-/// Of a ManagedCluster or a PediaCluster.
+/// Takes a ManagedCluster or a PediaCluster.
 pub(crate) fn cluster(cluster: &Value) -> String {
     format!("/clusters/{}", overview::qualified_name(cluster))
 }
@@ -28,7 +28,7 @@ pub(crate) struct Object<'a> {
 }
 
 impl<'a> Object<'a> {
-    pub(crate) fn of(cluster: &'a str, object: &'a Value) -> Self {
+    pub(crate) fn new(cluster: &'a str, object: &'a Value) -> Self {
         Self {
             cluster,
             api_version: meta::api_version(object),

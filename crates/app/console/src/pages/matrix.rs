@@ -14,7 +14,7 @@ use super::{Location, ROWS, href};
 use crate::view::{Block, Cell, Health, Status, link};
 
 const COLUMNS: usize = 8;
-/// The longest cause in a cell, in characters. The problems have all of it.
+/// The longest cause in a cell, in characters. The Problems section shows it in full.
 const MAX_CAUSE: usize = 90;
 
 /// The state of each feed in a cluster, each with its own short cause.
@@ -26,16 +26,16 @@ pub(super) fn states(
 ) -> Vec<FeedState> {
     let mut states = feed_states(subscription, feeds, cluster, descriptions);
     for (feed, state) in feeds.iter().zip(&mut states) {
-        state.cause = state.cause.take().map(|it| own_cause(feed, &it));
+        state.cause = state.cause.take().map(|it| feed_cause(feed, &it));
     }
     states
 }
 
 /// An agent reports the failures of all objects in one message: `Kind name: why; Kind name: why`.
-fn own_cause(feed: &Feed, message: &str) -> String {
+fn feed_cause(feed: &Feed, message: &str) -> String {
     let prefix = format!("{feed}: ");
     let cause = match message.split("; ").find_map(|it| it.strip_prefix(&prefix)) {
-        Some(own) => own,
+        Some(cause) => cause,
         None if message.starts_with(|c: char| c.is_ascii_uppercase()) => "is not applied; see the problems",
         None => message,
     };
@@ -45,7 +45,7 @@ fn own_cause(feed: &Feed, message: &str) -> String {
     }
 }
 
-/// `unavailable` is how an object that is not available is shown.
+/// `unavailable` is the health to show for an unavailable object.
 fn status(state: &FeedState, unavailable: Health) -> Status {
     let text = match (state.replicas, &state.cause) {
         (Some((ready, all)), _) => format!("{ready}/{all} ready"),
@@ -54,8 +54,8 @@ fn status(state: &FeedState, unavailable: Health) -> Status {
     };
     unavailable
         .ok_or(state.cause.is_none())
-        .says(text)
-        .noting(state.cause.clone().unwrap_or_default())
+        .with_text(text)
+        .with_note(state.cause.clone().unwrap_or_default())
 }
 
 fn cell(cluster: Cluster<'_>, feed: &Feed, status: Status) -> Cell {
@@ -66,9 +66,9 @@ fn cell(cluster: Cluster<'_>, feed: &Feed, status: Status) -> Cell {
         namespace: &feed.namespace,
         name: &feed.name,
     };
-    // A chart is no object in the member.
+    // A chart is not an object in the member, so it has no page.
     status
-        .linking(if feed.is_chart() {
+        .with_href(if feed.is_chart() {
             String::new()
         } else {
             object.href()
@@ -98,15 +98,20 @@ pub(super) fn blocks(
             .push(description.clone());
     }
     let row = |cluster: &Cluster<'_>| {
-        let own = by_namespace.get(meta::namespace(cluster.object));
-        states(subscription, &feeds, cluster.object, own.map_or(&[], |it| it))
+        let matching = by_namespace.get(meta::namespace(cluster.object));
+        states(
+            subscription,
+            &feeds,
+            cluster.object,
+            matching.map_or(&[], |it| it),
+        )
     };
     let mut rows: Vec<(Cluster<'_>, Vec<FeedState>)> = clusters.iter().map(|it| (*it, row(it))).collect();
     rows.sort_by_cached_key(|(_, states)| states.iter().all(|it| it.cause.is_none()));
     let mut columns: Vec<usize> = (0..feeds.len()).collect();
     columns.sort_by_cached_key(|index| {
         let states = || rows.iter().map(|(_, states)| &states[*index]);
-        // With few objects all are in view, and their order stays put.
+        // If all objects fit on one page, keep their order stable.
         (feeds.len() > COLUMNS).then(|| {
             (
                 states().all(|it| it.cause.is_none()),
@@ -162,15 +167,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_has_only_its_own_cause_and_stays_short() {
+    fn cell_shows_only_its_own_truncated_cause() {
         let feed = |kind: &str| Feed::from_value(&json!({"kind": kind, "name": "a"}));
         let both = format!("ClusterRole a: refused; Role a: {}", "é".repeat(500));
-        assert_eq!(own_cause(&feed("ClusterRole"), &both), "refused");
-        assert_eq!(own_cause(&feed("Role"), &both), "é".repeat(MAX_CAUSE) + "…");
+        assert_eq!(feed_cause(&feed("ClusterRole"), &both), "refused");
+        assert_eq!(feed_cause(&feed("Role"), &both), "é".repeat(MAX_CAUSE) + "…");
         assert_eq!(
-            own_cause(&feed("Service"), &both),
+            feed_cause(&feed("Service"), &both),
             "is not applied; see the problems"
         );
-        assert_eq!(own_cause(&feed("Job"), "has failed"), "has failed");
+        assert_eq!(feed_cause(&feed("Job"), "has failed"), "has failed");
     }
 }

@@ -30,7 +30,7 @@ use crate::view::{Block, Cell, Page, link};
 const ROWS: usize = 50;
 
 pub(crate) async fn load(source: &Arc<Source>, uri: &Uri) -> Result<Page, ApiError> {
-    let location = Location::of(uri);
+    let location = Location::from_uri(uri);
     match location.segments()[..] {
         [] => summary::load(source, &location).await,
         ["hub"] => Ok(cluster::hub(source, &location).await),
@@ -49,7 +49,7 @@ fn not_found(message: String) -> ApiError {
     ApiError::new(Reason::NotFound, message)
 }
 
-/// Whether a text can stand in the path of an API request as it is.
+/// Returns whether `text` is safe as an unescaped segment of an API path.
 pub(crate) fn is_name(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:@".contains(c);
     text.chars().all(is_plain) && !text.trim_matches('.').is_empty()
@@ -63,7 +63,7 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    pub(crate) fn of(uri: &Uri) -> Self {
+    pub(crate) fn from_uri(uri: &Uri) -> Self {
         let segments: Vec<&str> = uri.path().split('/').filter(|it| !it.is_empty()).collect();
         Self {
             path: format!("/{}", segments.join("/")),
@@ -81,29 +81,29 @@ impl Location {
         self.query.get(key).unwrap_or_default().trim()
     }
 
-    /// The same URL with another value of one parameter.
-    fn with(&self, key: &str, value: &str) -> String {
+    /// Returns the same URL with one parameter replaced.
+    fn with_parameter(&self, key: &str, value: &str) -> String {
         let others = self.query.pairs().iter().map(|(key, value)| (&**key, &**value));
         let pairs: Vec<(&str, &str)> = others.filter(|it| it.0 != key).chain([(key, value)]).collect();
         format!("{}{}", self.path, query_string(&pairs))
     }
 
-    /// The part of `items` that the parameter `what` selects, and the links to the other parts.
-    fn part<'a, T>(&self, what: &str, items: &'a [T], size: usize) -> (&'a [T], Option<Block>) {
+    /// Returns the page of `items` that the parameter `key` selects, and a pager if there are several pages.
+    fn part<'a, T>(&self, key: &str, items: &'a [T], size: usize) -> (&'a [T], Option<Block>) {
         let last = items.len().saturating_sub(1) / size;
         let number = self
-            .get(what)
+            .get(key)
             .parse()
             .unwrap_or(1_usize)
             .saturating_sub(1)
             .min(last);
         let (start, end) = (number * size, items.len().min(number * size + size));
-        let to = |text, number: usize| link(text, self.with(what, &(number + 1).to_string()));
+        let page_link = |text, number: usize| link(text, self.with_parameter(key, &(number + 1).to_string()));
         let links = [
-            number.checked_sub(1).map(|it| to("Previous", it)),
-            (number < last).then(|| to("Next", number + 1)),
+            number.checked_sub(1).map(|it| page_link("Previous", it)),
+            (number < last).then(|| page_link("Next", number + 1)),
         ];
-        let caption = format!("{} to {end} of {} {what}", start + 1, items.len());
+        let caption = format!("{} to {end} of {} {key}", start + 1, items.len());
         (
             &items[start..end],
             (last > 0).then(|| Block::Pager(caption, links.into_iter().flatten().collect())),
@@ -111,7 +111,7 @@ impl Location {
     }
 }
 
-/// The blocks for what has been loaded, or one that says why there are none.
+/// Renders a loaded value, or a notice that it failed or is still loading.
 fn blocks<T>(what: &str, loaded: Loaded<T>, show: impl FnOnce(T) -> Vec<Block>) -> Vec<Block> {
     match loaded {
         Some(Ok(value)) => show(value),
@@ -120,7 +120,7 @@ fn blocks<T>(what: &str, loaded: Loaded<T>, show: impl FnOnce(T) -> Vec<Block>) 
     }
 }
 
-/// Whether the user may not list a resource, so that having none of it says nothing.
+/// Returns whether the user may not list a resource, in which case an empty list is meaningless.
 fn is_hidden(snapshot: &Snapshot, resource: &ApiResource) -> bool {
     snapshot
         .skipped
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_item_is_on_exactly_one_page_whatever_the_parameter_says() {
+    fn paginates_with_any_page_parameter() {
         let items: Vec<u8> = (0..7).collect();
         for (value, expected) in [
             ("", &[0, 1, 2][..]),
@@ -157,24 +157,25 @@ mod tests {
             ("3", &[6]),
             ("99", &[6]),
         ] {
-            let location = Location::of(&format!("//example.com/?q=a%26b&rows={value}").parse().unwrap());
-            let (part, Some(Block::Pager(_, links))) = location.part("rows", &items, 3) else {
+            let location =
+                Location::from_uri(&format!("//example.com/?q=a%26b&rows={value}").parse().unwrap());
+            let (page, Some(Block::Pager(_, links))) = location.part("rows", &items, 3) else {
                 panic!("no pager")
             };
-            assert_eq!(part, expected, "{value}");
+            assert_eq!(page, expected, "{value}");
             assert!(
                 links[0].href.starts_with("/example.com?q=a%26b&rows="),
                 "{links:?}"
             );
         }
         assert_eq!(
-            Location::of(&Uri::default()).part("rows", &items[..0], 3),
+            Location::from_uri(&Uri::default()).part("rows", &items[..0], 3),
             (&[][..], None)
         );
     }
 
     #[test]
-    fn a_name_cannot_leave_its_place_in_a_path() {
+    fn rejects_names_that_escape_a_path_segment() {
         assert!(["web-1.a", "system:node"].into_iter().all(is_name));
         assert!(
             !["", ".", "..", "a/b", "a?b", "a#b", "a%2Fb", "a b"]

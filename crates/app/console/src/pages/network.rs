@@ -17,7 +17,7 @@ use super::{Location, ROWS};
 use crate::source::Loaded;
 use crate::view::{Block, Drawing, Health, Line, Status};
 
-/// More Gateways do not fit into the drawing; the tables have all.
+/// The number of Gateways that fit in the drawing. The tables list all of them.
 const MAX_DRAWN: usize = 10;
 /// With more lines, only those that are down have a caption.
 const MAX_CAPTIONS: usize = 10;
@@ -28,12 +28,12 @@ type Tunnels = BTreeMap<(String, String), Status>;
 
 fn status(path: &Path) -> Status {
     let status = match (path.kind, &path.relay) {
-        (PathKind::Down, _) => Health::Error.says("down"),
-        (PathKind::Unknown, _) => Health::Neutral.says("unknown"),
-        (_, Some(relay)) => Health::Warning.says(format!("relayed by {relay}")),
-        (kind, None) => Health::Ok.says(kind.name()),
+        (PathKind::Down, _) => Health::Error.with_text("down"),
+        (PathKind::Unknown, _) => Health::Neutral.with_text("unknown"),
+        (_, Some(relay)) => Health::Warning.with_text(format!("relayed by {relay}")),
+        (kind, None) => Health::Ok.with_text(kind.name()),
     };
-    status.noting(path.cause.clone().unwrap_or_default())
+    status.with_note(path.cause.clone().unwrap_or_default())
 }
 
 fn elected(gateway: &Gateway) -> Option<&str> {
@@ -62,9 +62,9 @@ fn tunnels(gateways: &[Gateway], leases: &[Arc<Value>], now: i64) -> Tunnels {
         for path in endpoints.check(report.clone(), elected(gateway)).paths {
             let (status, mut ends) = (status(&path), [gateway.name().to_owned(), path.gateway]);
             ends.sort();
-            let known = tunnels.entry(ends.into()).or_insert_with(|| status.clone());
-            if status.health < known.health {
-                *known = status;
+            let worst = tunnels.entry(ends.into()).or_insert_with(|| status.clone());
+            if status.health < worst.health {
+                *worst = status;
             }
         }
     }
@@ -73,63 +73,66 @@ fn tunnels(gateways: &[Gateway], leases: &[Arc<Value>], now: i64) -> Tunnels {
 
 fn state(gateway: &Gateway) -> Status {
     let mut conditions = gateway.status.iter().flat_map(|it| &it.conditions);
-    let fault = conditions.find(|it| it.status == "False" && it.reason != "Disabled");
-    match (fault, elected(gateway)) {
-        (Some(fault), _) => Health::Error.says(&fault.reason).noting(&fault.message),
-        (None, Some(_)) => Health::Ok.says("Elected"),
-        (None, None) => Health::Neutral.says("No tunnel"),
+    let failed = conditions.find(|it| it.status == "False" && it.reason != "Disabled");
+    match (failed, elected(gateway)) {
+        (Some(failed), _) => Health::Error.with_text(&failed.reason).with_note(&failed.message),
+        (None, Some(_)) => Health::Ok.with_text("Elected"),
+        (None, None) => Health::Neutral.with_text("No tunnel"),
     }
 }
 
-/// On an ellipse, beginning at the top.
+/// Places the Gateways on an ellipse, starting at the top.
 fn drawing(gateways: &[&Gateway], tunnels: &Tunnels) -> Drawing {
     let (radius, turn) = match gateways.len() {
         1 | 2 => (0.0, -0.25),
         3 | 4 => (100.0, 0.0),
         _ => (170.0, 0.0),
     };
-    let place = |index: usize| {
+    let position = |index: usize| {
         let angle = TAU * (index as f64 / gateways.len() as f64 + turn);
         (
             (WIDTH / 2.0 + 270.0 * angle.sin()) as i32,
             (30.0 + radius * (1.0 - angle.cos())) as i32,
         )
     };
-    let places: BTreeMap<&str, (i32, i32)> = gateways
+    let positions: BTreeMap<&str, (i32, i32)> = gateways
         .iter()
         .enumerate()
-        .map(|(index, it)| (it.name(), place(index)))
+        .map(|(index, it)| (it.name(), position(index)))
         .collect();
     let lines = tunnels.iter().filter_map(|((a, b), status)| {
         Some((
-            *places.get(&**a)?,
-            *places.get(&**b)?,
+            *positions.get(&**a)?,
+            *positions.get(&**b)?,
             status,
             format!("{a} – {b}: {}", status.text),
         ))
     });
     let lines: Vec<_> = lines.collect();
-    let has_room = lines.len() <= MAX_CAPTIONS;
+    let has_captions = lines.len() <= MAX_CAPTIONS;
     let lines = lines.into_iter().map(|(from, to, status, title)| Line {
         from,
         to,
-        caption_at: (has_room || status.health == Health::Error).then(|| {
+        caption_at: (has_captions || status.health == Health::Error).then(|| {
             // Diagonals cross in the middle.
             let is_diagonal = gateways.len() > 3 && (from.0 + to.0 - WIDTH as i32).abs() < 4;
             let along = |a: i32, b: i32| a + (b - a) * if is_diagonal { 32 } else { 50 } / 100;
             (along(from.0, to.0), along(from.1, to.1))
         }),
-        status: status.clone().noting(title),
+        status: status.clone().with_note(title),
     });
     let boxes = gateways.iter().map(|it| {
         let state = state(it);
         let note = elected(it)
             .filter(|_| state.health == Health::Ok)
             .map_or(state.text, str::to_owned);
-        (places[it.name()], state.health.says(it.name()).noting(note))
+        (
+            positions[it.name()],
+            state.health.with_text(it.name()).with_note(note),
+        )
     });
     Drawing {
-        height: places.values().map(|it| it.1).max().unwrap_or(0) + 30,
+        height: positions.values().map(|it| it.1).max().unwrap_or(0) + 30,
         boxes: boxes.collect(),
         lines: lines.collect(),
     }
@@ -183,7 +186,7 @@ pub(super) fn blocks(
     }));
     let (shown, pager) = location.part("gateways", &sorted, ROWS);
     let rows = shown.iter().map(|it| {
-        let reached = match it.active(TUNNEL).next() {
+        let address = match it.active(TUNNEL).next() {
             Some(endpoint) if endpoint.under_nat => format!("behind NAT {}", endpoint.public_ip),
             Some(endpoint) => format!("public {}", endpoint.public_ip),
             None => String::new(),
@@ -192,7 +195,7 @@ pub(super) fn blocks(
             it.name().into(),
             state(it).into(),
             elected(it).unwrap_or_default().into(),
-            reached.into(),
+            address.into(),
             pluralize(it.nodes().len(), "node", "nodes").into(),
         ]
     });
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tunnel_is_as_bad_as_its_worse_direction_and_unknown_once_its_reports_are_old() {
+    fn tunnel_shows_its_worse_direction_or_unknown_when_stale() {
         let lease = |node: &str, to: &str, kind: &str| {
             let report = json!({"node": node, "endpoint": node, "time": 0, "paths": [{"gateway": to, "node": to, "kind": kind}]});
             Arc::new(

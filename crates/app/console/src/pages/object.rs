@@ -1,6 +1,6 @@
 //! One object of a cluster: its YAML, owners, dependents and events, and a pod's logs.
 //!
-//! It comes from search. What search lacks is read from the member, through the hub.
+//! The object comes from search. If search lacks it, it is read from the member through the hub.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -18,25 +18,25 @@ use serde_json::Value;
 
 use super::href::Object;
 use super::{Location, ROWS, blocks, fleet, is_name, labels, not_found, search, time};
-use crate::found::Found;
 use crate::redact;
+use crate::search_results::SearchResults;
 use crate::source::{Loaded, Server, Source, api_error};
 use crate::view::{Block, Cell, Health, Page, Section, link};
 
 const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
-/// How often a member is asked for an object or a log.
-const POLL: Duration = Duration::from_millis(500);
+/// How often an object or a log is fetched from a member.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LOG_LINES: &str = "500";
 const LOG_BYTES: usize = 1 << 20;
 const MAX_OWNERS: usize = 4;
 
-/// The way into a member; `None` for a cluster that is only searched.
+/// A member's API server, or `None` for a search-only cluster.
 type Member = Option<Loaded<Server>>;
 
 pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, ApiError> {
     let [cluster, api_version, kind, namespace, name] =
         ["cluster", "apiVersion", "kind", "namespace", "name"].map(|key| location.get(key));
-    let wanted = Object {
+    let target = Object {
         cluster,
         api_version,
         kind,
@@ -48,15 +48,16 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
             "the URL of an object needs cluster, apiVersion, kind and name",
         ));
     }
-    let (members, searched) = (
+    let (members, pedia_clusters) = (
         source.visible(&MANAGED_CLUSTERS).await,
         source.visible(&PEDIA_CLUSTERS).await,
     );
-    let member =
-        match fleet::find(&fleet::all(&members, &searched), None, cluster).and_then(fleet::Cluster::member) {
-            Some(member) => Some(source.member(member).await),
-            None => None,
-        };
+    let member = match fleet::find(&fleet::all(&members, &pedia_clusters), None, cluster)
+        .and_then(fleet::Cluster::member)
+    {
+        Some(member) => Some(source.member(member).await),
+        None => None,
+    };
     let context = [
         Some(link(cluster, format!("/clusters/{cluster}")).into()),
         (!namespace.is_empty()).then(|| namespace.into()),
@@ -67,15 +68,15 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
         title: name.to_owned(),
         ..Page::default()
     };
-    let Some((mut object, warnings)) = read(source, &member, wanted).await.transpose()? else {
+    let Some((mut object, warnings)) = read(source, &member, target).await.transpose()? else {
         page.sections.push(Section::new("", [Block::loading()]));
         return Ok(page);
     };
     let (owners, dependents, events, logs) = tokio::join!(
-        owners(source, wanted, &object),
+        owners(source, target, &object),
         dependents(source, cluster, &object),
         events(source, &member, cluster, &object),
-        logs(source, &member, wanted, &object, location),
+        logs(source, &member, target, &object, location),
     );
     page.status = search::status(&object);
     let chips: Vec<Cell> = labels(&object)
@@ -84,7 +85,9 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
     page.sections = vec![
         Section::new(
             "",
-            warnings.iter().map(|it| Block::Notice(Health::Warning.says(it))),
+            warnings
+                .iter()
+                .map(|it| Block::Notice(Health::Warning.with_text(it))),
         ),
         Section::new("Owners", owners).half(),
         Section::new("Labels", (!chips.is_empty()).then_some(Block::Chips(chips))).half(),
@@ -102,44 +105,44 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
 }
 
 /// The object in search, with the warnings about its cluster.
-async fn search_one(source: &Source, wanted: Object<'_>) -> Result<Option<(Value, Vec<String>)>, ApiError> {
+async fn search_one(source: &Source, target: Object<'_>) -> Result<Option<(Value, Vec<String>)>, ApiError> {
     let parameters = [
-        ("clusters", wanted.cluster),
-        ("namespaces", wanted.namespace),
-        ("names", wanted.name),
+        ("clusters", target.cluster),
+        ("namespaces", target.namespace),
+        ("names", target.name),
     ];
-    let found = Found::list(&source.hub.client, &parameters).await?;
+    let found = SearchResults::list(&source.hub.client, &parameters).await?;
     let group = |api_version| split_api_version(api_version).0;
-    let is_it = |it: &&Value| {
-        (meta::kind(it), meta::namespace(it), meta::name(it)) == (wanted.kind, wanted.namespace, wanted.name)
-            && split_api_version(meta::api_version(it)).0 == group(wanted.api_version)
+    let is_target = |it: &&Value| {
+        (meta::kind(it), meta::namespace(it), meta::name(it)) == (target.kind, target.namespace, target.name)
+            && split_api_version(meta::api_version(it)).0 == group(target.api_version)
     };
     Ok(found
         .objects
         .iter()
-        .find(is_it)
+        .find(is_target)
         .map(|it| (it.clone(), found.warnings.clone())))
 }
 
-async fn read(source: &Source, member: &Member, wanted: Object<'_>) -> Loaded<(Value, Vec<String>)> {
+async fn read(source: &Source, member: &Member, target: Object<'_>) -> Loaded<(Value, Vec<String>)> {
     let missing = || {
         not_found(format!(
             "{} {:?} not found in cluster {:?}",
-            wanted.kind, wanted.name, wanted.cluster
+            target.kind, target.name, target.cluster
         ))
     };
-    let server = match (search_one(source, wanted).await, member.clone()) {
+    let server = match (search_one(source, target).await, member.clone()) {
         (Ok(Some(found)), _) => return Some(Ok(found)),
         (_, Some(None)) => return None,
         (_, Some(Some(Ok(server)))) => server,
         (Err(error), _) => return Some(Err(error)),
         (Ok(None), _) => return Some(Err(missing())),
     };
-    let (group, version) = split_api_version(wanted.api_version);
-    let is_addressable = [group, wanted.namespace]
+    let (group, version) = split_api_version(target.api_version);
+    let is_addressable = [group, target.namespace]
         .into_iter()
         .filter(|it| !it.is_empty())
-        .chain([version, wanted.name])
+        .chain([version, target.name])
         .all(is_name);
     if !is_addressable {
         return Some(Err(missing()));
@@ -147,9 +150,9 @@ async fn read(source: &Source, member: &Member, wanted: Object<'_>) -> Loaded<(V
     let base = format!(
         "/{}/{}",
         if group.is_empty() { "api" } else { "apis" },
-        wanted.api_version
+        target.api_version
     );
-    let [kind, namespace, name] = [wanted.kind, wanted.namespace, wanted.name].map(str::to_owned);
+    let [kind, namespace, name] = [target.kind, target.namespace, target.name].map(str::to_owned);
     let get = |client: Client| async move {
         let discovery = client.get_path(&base).await.map_err(|error| api_error(&error))?;
         let resource =
@@ -165,14 +168,14 @@ async fn read(source: &Source, member: &Member, wanted: Object<'_>) -> Loaded<(V
     };
     Some(
         source
-            .poll(&server, &wanted.href(), POLL, get)
+            .poll(&server, &target.href(), POLL_INTERVAL, get)
             .await?
             .map(|object| (object, Vec::new())),
     )
 }
 
 /// The owners of an object, and the chain of controllers above them.
-async fn owners(source: &Source, of: Object<'_>, object: &Value) -> Option<Block> {
+async fn owners(source: &Source, target: Object<'_>, object: &Value) -> Option<Block> {
     let (mut rows, mut references) = (Vec::new(), meta::owner_references(object));
     while rows.len() < MAX_OWNERS && !references.is_empty() {
         let reference = references.remove(0);
@@ -180,7 +183,7 @@ async fn owners(source: &Source, of: Object<'_>, object: &Value) -> Option<Block
             api_version: &reference.api_version,
             kind: &reference.kind,
             name: &reference.name,
-            ..of
+            ..target
         };
         let mut found = None;
         // The owner of a namespaced object may be cluster-scoped.
@@ -197,7 +200,7 @@ async fn owners(source: &Source, of: Object<'_>, object: &Value) -> Option<Block
         }
         let href = found
             .as_ref()
-            .map_or(namespaced, |it| Object::of(of.cluster, it))
+            .map_or(namespaced, |it| Object::new(target.cluster, it))
             .href();
         let status = found
             .as_ref()
@@ -213,7 +216,7 @@ async fn owners(source: &Source, of: Object<'_>, object: &Value) -> Option<Block
     (!rows.is_empty()).then(|| Block::table(["Name", "Kind", "Status"], rows))
 }
 
-/// What an object controls, and what that controls: a Deployment's ReplicaSets and their pods.
+/// Lists two levels of dependents, such as a Deployment's ReplicaSets and their pods.
 async fn dependents(source: &Source, cluster: &str, object: &Value) -> Vec<Block> {
     let (mut all, mut has_more) = (Vec::new(), false);
     for seniority in ["0", "1"].into_iter().filter(|_| !meta::uid(object).is_empty()) {
@@ -222,7 +225,7 @@ async fn dependents(source: &Source, cluster: &str, object: &Value) -> Vec<Block
             ("ownerUID", meta::uid(object)),
             ("ownerSeniority", seniority),
         ];
-        match Found::list(&source.hub.client, &parameters).await {
+        match SearchResults::list(&source.hub.client, &parameters).await {
             Ok(found) if !found.objects.is_empty() => {
                 has_more |= !found.next.is_empty();
                 all.extend(found.objects);
@@ -256,8 +259,8 @@ async fn events(source: &Source, member: &Member, cluster: &str, object: &Value)
             source.list(&server, &EVENTS, options).await
         }
         Some(loaded) => loaded.map(|it| it.map(|_| Vec::new())),
-        // Search has them if the PediaCluster asks for that.
-        None => match Found::list(
+        // Search has the events if the PediaCluster syncs them.
+        None => match SearchResults::list(
             &source.hub.client,
             &[
                 ("clusters", cluster),
@@ -291,7 +294,7 @@ async fn events(source: &Source, member: &Member, cluster: &str, object: &Value)
                 Health::Neutral
             };
             [
-                health.says(text(&it["reason"])).into(),
+                health.with_text(text(&it["reason"])).into(),
                 text(&it["message"]).into(),
                 time(last_seen(it)),
             ]
@@ -318,9 +321,17 @@ async fn read_log(client: Client, path: String) -> Result<Value, ApiError> {
         .into())
 }
 
-async fn logs(source: &Source, member: &Member, at: Object<'_>, pod: &Value, location: &Location) -> Section {
-    if (at.api_version, at.kind) != ("v1", "Pod")
-        || ![at.cluster, at.namespace, at.name].into_iter().all(is_name)
+async fn logs(
+    source: &Source,
+    member: &Member,
+    target: Object<'_>,
+    pod: &Value,
+    location: &Location,
+) -> Section {
+    if (target.api_version, target.kind) != ("v1", "Pod")
+        || ![target.cluster, target.namespace, target.name]
+            .into_iter()
+            .all(is_name)
     {
         return Section::default();
     }
@@ -328,11 +339,11 @@ async fn logs(source: &Source, member: &Member, at: Object<'_>, pod: &Value, loc
         .into_iter()
         .flat_map(|it| items(&pod["spec"][it]));
     let names: Vec<&str> = names.map(|it| text(&it["name"])).collect();
-    let asked = [
+    let preferred = [
         location.get("container"),
         meta::annotation(pod, "kubectl.kubernetes.io/default-container").unwrap_or_default(),
     ];
-    let container = asked
+    let container = preferred
         .iter()
         .find(|it| names.contains(it))
         .or(names.first())
@@ -349,17 +360,22 @@ async fn logs(source: &Source, member: &Member, at: Object<'_>, pod: &Value, loc
         ("tailLines", LOG_LINES),
         ("limitBytes", &LOG_BYTES.to_string()),
     ]);
-    let mut path = format!("/api/v1/namespaces/{}/pods/{}/log{query}", at.namespace, at.name);
+    let mut path = format!(
+        "/api/v1/namespaces/{}/pods/{}/log{query}",
+        target.namespace, target.name
+    );
     if member.is_none() {
         path = format!(
             "/apis/clusterpedia.io/v1beta1/resources/clusters/{}{path}",
-            at.cluster
+            target.cluster
         );
     }
     let log = match member.clone().unwrap_or_else(|| Some(Ok(source.hub_server()))) {
         Some(Ok(server)) => {
             source
-                .poll(&server, &path, POLL, |client| read_log(client, path.clone()))
+                .poll(&server, &path, POLL_INTERVAL, |client| {
+                    read_log(client, path.clone())
+                })
                 .await
         }
         loaded => loaded.map(|it| it.map(|_| Value::Null)),
@@ -367,10 +383,10 @@ async fn logs(source: &Source, member: &Member, at: Object<'_>, pod: &Value, loc
     let others = names
         .iter()
         .filter(|it| **it != container)
-        .map(|it| link(*it, location.with("container", it)));
+        .map(|it| link(*it, location.with_parameter("container", it)));
     let run = match previous {
-        "" => link("Previous run", location.with("previous", "true")),
-        _ => link("Current run", location.with("previous", "")),
+        "" => link("Previous run", location.with_parameter("previous", "true")),
+        _ => link("Current run", location.with_parameter("previous", "")),
     };
     let needs_gate = member.is_none() && matches!(log, Some(Err(_)));
     let hint = needs_gate.then(|| Block::text("This cluster is not a member of the fleet, so its logs need search's forwarding (docs/search.md)."));
@@ -390,5 +406,5 @@ async fn logs(source: &Source, member: &Member, at: Object<'_>, pod: &Value, loc
     } else {
         " of the previous run"
     };
-    Section::new("Logs", all).subtitled(format!("container {container}, last {LOG_LINES} lines{which}"))
+    Section::new("Logs", all).with_subtitle(format!("container {container}, last {LOG_LINES} lines{which}"))
 }

@@ -20,14 +20,14 @@ const PER_PAGE: usize = 20;
 const MAX_FIELDS: usize = 20;
 
 /// One override, and the clusters that it selects.
-struct Use<'a> {
+struct AppliedOverride<'a> {
     feed: &'a Feed,
     /// The overrides of the first cluster in their order, up to this one.
     stack: Vec<Arc<Value>>,
     clusters: Vec<Cluster<'a>>,
 }
 
-/// What a template becomes under `stack`.
+/// Renders a template with the overrides in `stack`.
 fn render(
     feed: &Feed,
     template: &Value,
@@ -52,31 +52,31 @@ fn render(
     Ok((json!({"values": values, "spec": chart["spec"]}), applied))
 }
 
-fn changes(it: &Use<'_>, template: Option<&Value>) -> Cell {
+fn changes(it: &AppliedOverride<'_>, template: Option<&Value>) -> Cell {
     let Some(template) = template else {
         return Health::Warning
-            .says("No template")
-            .noting("it does not exist, or you may not list Manifests")
+            .with_text("No template")
+            .with_note("it does not exist, or you may not list Manifests")
             .into();
     };
     // The message of a patch may quote its values.
-    let fault = |title: &str, why: &str| {
+    let error_cell = |title: &str, reason: &str| {
         Health::Error
-            .says(title)
-            .noting(if it.feed.kind == "Secret" { "" } else { why })
+            .with_text(title)
+            .with_note(if it.feed.kind == "Secret" { "" } else { reason })
             .into()
     };
-    let [before, after] = [1, 0].map(|less| {
+    let [before, after] = [1, 0].map(|omitted| {
         render(
             it.feed,
             template,
-            &it.stack[..it.stack.len() - less],
+            &it.stack[..it.stack.len() - omitted],
             it.clusters[0].object,
         )
     });
     let ((before, earlier), (after, applied)) = match (before, after) {
         (Ok(before), Ok(after)) => (before, after),
-        (Err(error), _) | (_, Err(error)) => return fault("Cannot be applied", &error.to_string()),
+        (Err(error), _) | (_, Err(error)) => return error_cell("Cannot be applied", &error.to_string()),
     };
     let mut lines = commands::changed_fields(&before, &after);
     if lines.len() > MAX_FIELDS {
@@ -84,7 +84,7 @@ fn changes(it: &Use<'_>, template: Option<&Value>) -> Cell {
         lines.push(format!("and {more} more fields"));
     }
     match applied.dropped().get(earlier.dropped().len()) {
-        Some(why) => fault("Dropped", why),
+        Some(reason) => error_cell("Dropped", reason),
         None if lines.is_empty() => "No visible change".into(),
         None => Cell::Code(lines),
     }
@@ -112,7 +112,7 @@ pub(super) fn blocks(
             .push(policy.clone());
     }
     // By the policy's namespace and name.
-    let mut uses: BTreeMap<(String, String), Use<'_>> = BTreeMap::new();
+    let mut entries: BTreeMap<(String, String), AppliedOverride<'_>> = BTreeMap::new();
     for (feed, cluster) in feeds
         .iter()
         .flat_map(|feed| clusters.iter().map(move |it| (feed, it)))
@@ -125,13 +125,13 @@ pub(super) fn blocks(
         };
         let policies = overrides::policies(&all, feed).unwrap_or_default();
         for (index, policy) in policies.iter().enumerate() {
-            let first = || Use {
+            let first = || AppliedOverride {
                 feed,
                 stack: policies[..=index].iter().copied().cloned().collect(),
                 clusters: Vec::new(),
             };
             let key = (meta::namespace(policy).to_owned(), meta::name(policy).to_owned());
-            uses.entry(key).or_insert_with(first).clusters.push(*cluster);
+            entries.entry(key).or_insert_with(first).clusters.push(*cluster);
         }
     }
     let is_hidden = [GLOBALIZATIONS, LOCALIZATIONS, MANAGED_CLUSTERS]
@@ -142,15 +142,15 @@ pub(super) fn blocks(
             "To see all overrides, you need to list Globalizations, Localizations and ManagedClusters.",
         )
     });
-    if uses.is_empty() {
+    if entries.is_empty() {
         return vec![
             hidden.unwrap_or_else(|| Block::text("No Globalization or Localization changes these objects.")),
         ];
     }
-    let mut uses: Vec<_> = uses.into_iter().collect();
+    let mut entries: Vec<_> = entries.into_iter().collect();
     // In the order in which they are applied, so a later one wins.
-    uses.sort_by_key(|((namespace, _), it)| (it.feed, !namespace.is_empty(), it.stack.len()));
-    let (shown, pager) = location.part("overrides", &uses, PER_PAGE);
+    entries.sort_by_key(|((namespace, _), it)| (it.feed, !namespace.is_empty(), it.stack.len()));
+    let (shown, pager) = location.part("overrides", &entries, PER_PAGE);
     let rows = shown.iter().map(|((namespace, name), it)| {
         let kind = if namespace.is_empty() {
             "Globalization"
@@ -201,12 +201,12 @@ mod tests {
             )
         };
         let manifest = json!({"template": template});
-        let it = Use {
+        let it = AppliedOverride {
             feed: &feed,
             stack: patches.iter().map(policy).collect(),
             clusters: vec![Cluster {
                 object: &cluster,
-                searched: None,
+                pedia_cluster: None,
             }],
         };
         format!(
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn no_outcome_of_an_override_shows_the_value_of_a_secret() {
+    fn never_shows_secret_values() {
         let template = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}, "stringData": {"p": "hunter1"}});
         for (patch, expected) in [
             (

@@ -7,27 +7,31 @@ use overview::{PodCause, Report, Severity, Snapshot, SubscriptionStatus, plurali
 use super::{Location, href};
 use crate::view::{Block, Cell, Health, Problem, Section, Status, link};
 
-/// For this long, a Subscription that is unavailable without a known fault is shown as in progress.
-const SETTLING: SignedDuration = SignedDuration::from_secs(30);
+/// How long an unavailable Subscription with no known error is shown as in progress.
+const GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(30);
 const PER_PAGE: usize = 8;
 
-/// An application without a known fault is in progress for a while, and for as long as its Rollout is.
+/// An application with no known error is in progress during the grace period, and while its Rollout is.
 fn health(problem: &overview::Problem, report: &Report, now: Timestamp) -> Health {
     let is_rolling = || {
         let name = problem.objects.first().and_then(|it| it.split_once('/'));
-        let own = report
+        let matching = report
             .subscriptions
             .iter()
             .find(|it| Some((&*it.namespace, &*it.name)) == name);
-        own.and_then(|it| it.rollout.as_ref())
+        matching
+            .and_then(|it| it.rollout.as_ref())
             .is_some_and(|it| it.phase == "Progressing")
     };
-    let is_settling = matches!(problem.reason, "NotAvailable" | "Progressing")
+    let is_in_progress = matches!(problem.reason, "NotAvailable" | "Progressing")
         && problem.hints.iter().all(|it| it.purpose == "Roll back")
         && problem.pods.iter().all(PodCause::is_starting)
-        && (problem.since.is_none_or(|it| now.duration_since(it) < SETTLING) || is_rolling());
+        && (problem
+            .since
+            .is_none_or(|it| now.duration_since(it) < GRACE_PERIOD)
+            || is_rolling());
     match problem.severity {
-        _ if is_settling => Health::Busy,
+        _ if is_in_progress => Health::Busy,
         Severity::Error => Health::Error,
         Severity::Warning => Health::Warning,
     }
@@ -42,32 +46,35 @@ pub(super) fn overall(report: &Report, now: Timestamp) -> Status {
         .filter(|it| Some(health(it, report, now)) == worst)
         .count();
     match worst {
-        Some(Health::Error) => Health::Error.says(pluralize(number, "error", "errors")),
-        Some(Health::Warning) => Health::Warning.says(pluralize(number, "warning", "warnings")),
-        Some(_) => Health::Busy.says("Changes in progress"),
-        None if report.skipped.is_empty() => Health::Ok.says("No problems"),
-        None => Health::Ok.says("No problems in what you may see"),
+        Some(Health::Error) => Health::Error.with_text(pluralize(number, "error", "errors")),
+        Some(Health::Warning) => Health::Warning.with_text(pluralize(number, "warning", "warnings")),
+        Some(_) => Health::Busy.with_text("Changes in progress"),
+        None if report.skipped.is_empty() => Health::Ok.with_text("No problems"),
+        None => Health::Ok.with_text("No problems in what you may see"),
     }
 }
 
-/// The state of one application.
-pub(super) fn of_application(application: &SubscriptionStatus, report: &Report, now: Timestamp) -> Status {
+pub(super) fn application_status(
+    application: &SubscriptionStatus,
+    report: &Report,
+    now: Timestamp,
+) -> Status {
     if application.healthy {
-        return Health::Ok.says("Available");
+        return Health::Ok.with_text("Available");
     }
     let name = format!("{}/{}", application.namespace, application.name);
     let mut problems = report.problems.iter();
-    let own = problems.find(|it| it.reason == application.state && it.objects.contains(&name));
-    match own.map_or(Health::Error, |it| health(it, report, now)) {
-        Health::Busy => Health::Busy.says("Updating"),
+    let matching = problems.find(|it| it.reason == application.state && it.objects.contains(&name));
+    match matching.map_or(Health::Error, |it| health(it, report, now)) {
+        Health::Busy => Health::Busy.with_text("Updating"),
         health @ (Health::Error | Health::Warning | Health::Neutral | Health::Ok) => {
-            health.says(words(application.state))
+            health.with_text(humanize(application.state))
         }
     }
 }
 
-/// `NotAvailable` as `Not available`.
-pub(super) fn words(reason: &str) -> String {
+/// Turns `NotAvailable` into `Not available`.
+pub(super) fn humanize(reason: &str) -> String {
     let letters = reason.chars().enumerate().flat_map(|(index, c)| {
         let starts_word = index > 0 && c.is_ascii_uppercase();
         [
@@ -134,11 +141,11 @@ pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location)
     all.sort_by_key(|it| health(it, report, snapshot.now));
     let (shown, pager) = location.part("problems", &all, PER_PAGE);
     let problem = |it: &&overview::Problem| {
-        let elsewhere = page_of(it, snapshot).filter(|href| *href != location.path);
+        let other_page = page_of(it, snapshot).filter(|href| *href != location.path);
         Problem {
             status: health(it, report, snapshot.now)
-                .says(&it.summary)
-                .linking(elsewhere.unwrap_or_default()),
+                .with_text(&it.summary)
+                .with_href(other_page.unwrap_or_default()),
             since: it.since.map(|it| Cell::Time(it.to_string())),
             causes: it
                 .causes
@@ -157,8 +164,8 @@ pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location)
     let skipped = (!report.skipped.is_empty()).then(|| {
         Block::Notice(
             Health::Neutral
-                .says("Not checked")
-                .noting(report.skipped.join(", ")),
+                .with_text("Not checked")
+                .with_note(report.skipped.join(", ")),
         )
     });
     Section::new("Problems", [problems, pager, skipped].into_iter().flatten())
@@ -173,8 +180,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unavailable_application_is_an_error_once_neither_time_nor_a_rollout_explains_it() {
-        let (early, late) = (SETTLING / 2, SETTLING * 20);
+    fn unavailable_is_an_error_after_the_grace_period_unless_rolling_out() {
+        let (early, late) = (GRACE_PERIOD / 2, GRACE_PERIOD * 20);
         for (age, phase, message, expected) in [
             (early, "Complete", "starting", "Updating"),
             (late, "Complete", "starting", "Not available"),
@@ -202,7 +209,7 @@ mod tests {
             };
             let report = overview::report(&snapshot);
             assert_eq!(
-                of_application(&report.subscriptions[0], &report, snapshot.now).text,
+                application_status(&report.subscriptions[0], &report, snapshot.now).text,
                 expected,
                 "{phase} {message}"
             );

@@ -7,7 +7,7 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
 use super::{Location, href};
-use crate::found::Found;
+use crate::search_results::SearchResults;
 use crate::source::Source;
 use crate::view::{Block, Cell, Field, Health, Page, Section, Status, link};
 
@@ -54,7 +54,7 @@ pub(super) fn status(object: &Value) -> Option<Status> {
         _ => Health::Neutral,
     };
     let is_unready = text == "Running" && health == Health::Warning;
-    Some(health.says(if is_unready {
+    Some(health.with_text(if is_unready {
         "Running, not ready".to_owned()
     } else {
         text
@@ -65,7 +65,7 @@ pub(super) fn table(objects: &[Value]) -> Block {
     let rows = objects.iter().map(|it| {
         let cluster = cluster_of(it);
         [
-            link(meta::name(it), href::Object::of(cluster, it).href()).into(),
+            link(meta::name(it), href::Object::new(cluster, it).href()).into(),
             link(cluster, format!("/clusters/{cluster}")).into(),
             status(it).map_or("".into(), Cell::from),
             meta::kind(it).into(),
@@ -79,7 +79,7 @@ pub(super) fn table(objects: &[Value]) -> Block {
     )
 }
 
-/// The query in a pasted command line.
+/// Extracts the query from a pasted `tombolo find` command.
 fn query(line: &str) -> &str {
     line.strip_prefix("tombolo find ").unwrap_or(line).trim()
 }
@@ -91,9 +91,9 @@ pub(super) async fn load(source: &Source, location: &Location) -> Page {
         placeholder: "kind:pod image:nginx* cluster:edge-*",
         value: line.to_owned(),
     };
-    let searched = source.objects(&PEDIA_CLUSTERS, None, "").await;
+    let pedia_clusters = source.objects(&PEDIA_CLUSTERS, None, "").await;
     let results = match query(line) {
-        _ if searched.is_ok_and(|it| it.is_empty()) => {
+        _ if pedia_clusters.is_ok_and(|it| it.is_empty()) => {
             let hint = "No cluster is searched yet. Members are as soon as they join, and any other cluster needs a PediaCluster:";
             Section::new(
                 "Results",
@@ -102,19 +102,21 @@ pub(super) async fn load(source: &Source, location: &Location) -> Page {
         }
         "" => help(),
         query => match source.search(query, token).await {
-            Ok(found) => results(&found.borrow(), location),
+            Ok(matches) => results(&matches.borrow(), location),
             Err(error) if error.code == 400 => Section::new(
                 "Results",
                 [Block::Notice(
                     Health::Warning
-                        .says("The query is not valid")
-                        .noting(error.message),
+                        .with_text("The query is not valid")
+                        .with_note(error.message),
                 )],
             ),
             Err(error) => Section::new(
                 "Results",
                 [Block::Notice(
-                    Health::Error.says("The search failed").noting(error.message),
+                    Health::Error
+                        .with_text("The search failed")
+                        .with_note(error.message),
                 )],
             ),
         },
@@ -126,26 +128,29 @@ pub(super) async fn load(source: &Source, location: &Location) -> Page {
     }
 }
 
-fn results(found: &Found, location: &Location) -> Section {
-    let mut blocks: Vec<Block> = found
+fn results(matches: &SearchResults, location: &Location) -> Section {
+    let mut blocks: Vec<Block> = matches
         .warnings
         .iter()
-        .map(|it| Block::Notice(Health::Warning.says(it)))
+        .map(|it| Block::Notice(Health::Warning.with_text(it)))
         .collect();
-    if found.objects.is_empty() {
+    if matches.objects.is_empty() {
         blocks.push(Block::hint(
             "No object matches. This lists the clusters and resources that are searched:",
             "kubectl get pediaclusters -o wide",
         ));
         return Section::new("Results", blocks);
     }
-    blocks.push(table(&found.objects));
-    let first = (!location.get("continue").is_empty()).then(|| link("First", location.with("continue", "")));
-    let next = (!found.next.is_empty()).then(|| link("Next", location.with("continue", &found.next)));
+    blocks.push(table(&matches.objects));
+    let first = (!location.get("continue").is_empty())
+        .then(|| link("First", location.with_parameter("continue", "")));
+    let next =
+        (!matches.next.is_empty()).then(|| link("Next", location.with_parameter("continue", &matches.next)));
     let more = if next.is_some() { ", and more" } else { "" };
     let links: Vec<_> = first.into_iter().chain(next).collect();
     blocks.extend((!links.is_empty()).then(|| Block::Pager(String::new(), links)));
-    Section::new("Results", blocks).subtitled(pluralize(found.objects.len(), "object", "objects") + more)
+    Section::new("Results", blocks)
+        .with_subtitle(pluralize(matches.objects.len(), "object", "objects") + more)
 }
 
 fn help() -> Section {
@@ -172,5 +177,5 @@ fn help() -> Section {
             Block::table(["Term", "Selects"], rows),
         ],
     )
-    .subtitled("the same as for tombolo find")
+    .with_subtitle("the same as for tombolo find")
 }

@@ -1,5 +1,5 @@
-//! One page of search results, and keeping it current with a watch. A query on a field reads every object, so it is too
-//! expensive to repeat for each rendering.
+//! One page of search results, kept current by a watch. A field query reads every object, so it is too expensive to
+//! repeat for each render.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -14,12 +14,12 @@ use tokio::sync::watch;
 
 use crate::source::api_error;
 
-const PAGE: usize = 100;
-/// A watch outlasts the time for which its results are used.
-const WATCH: Duration = Duration::from_secs(25);
+const PAGE_SIZE: usize = 100;
+/// Longer than the time for which the results are used.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(25);
 
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct SearchResults {
     pub(crate) objects: Vec<Value>,
     /// The token of the next page; empty on the last.
     pub(crate) next: String,
@@ -27,7 +27,7 @@ pub(crate) struct Found {
     resource_version: String,
 }
 
-/// The order of search.
+/// Returns the key by which search sorts.
 fn key(object: &Value) -> [&str; 4] {
     [
         cluster_of(object),
@@ -37,15 +37,15 @@ fn key(object: &Value) -> [&str; 4] {
     ]
 }
 
-impl Found {
+impl SearchResults {
     /// An invalid query is a 400, and a hub without search a 404.
     pub(crate) async fn list(client: &Client, parameters: &[(&str, &str)]) -> Result<Self, ApiError> {
         let warnings = Arc::new(Mutex::new(Vec::new()));
-        let heard = warnings.clone();
+        let sink = warnings.clone();
         let client = client
             .clone()
-            .with_warning_handler(move |it| heard.lock().expect("no holder panics").push(it.to_owned()));
-        let path = search_path(&[parameters, &[("limit", &PAGE.to_string())]].concat());
+            .with_warning_handler(move |it| sink.lock().expect("no holder panics").push(it.to_owned()));
+        let path = search_path(&[parameters, &[("limit", &PAGE_SIZE.to_string())]].concat());
         let mut page = client.get_path(&path).await.map_err(|error| {
             let reason = error.api().map_or(Reason::ServiceUnavailable, |it| it.reason);
             ApiError::new(reason, api_error(&search_error(error)).message)
@@ -65,27 +65,30 @@ impl Found {
         })
     }
 
-    /// Lists the page of a query that starts at `token`, and follows its changes for a while.
+    /// Lists the page of a query that starts at `token`, and watches it for [`WATCH_TIMEOUT`].
     pub(crate) async fn follow(
         client: Client,
         query: String,
         token: String,
     ) -> Result<watch::Receiver<Self>, ApiError> {
-        let found = Self::list(&client, &[("q", &query), ("continue", &token)]).await?;
-        let seconds = WATCH.as_secs().to_string();
+        let results = Self::list(&client, &[("q", &query), ("continue", &token)]).await?;
+        let seconds = WATCH_TIMEOUT.as_secs().to_string();
         let path = search_path(&[
             ("q", &query),
             ("watch", "true"),
             ("timeoutSeconds", &seconds),
-            ("resourceVersion", &found.resource_version),
+            ("resourceVersion", &results.resource_version),
         ]);
-        let (sender, receiver) = watch::channel(found);
+        let (sender, receiver) = watch::channel(results);
         tokio::spawn(async move {
-            // After a failure, the next list brings the changes.
+            // After a failure, the next list picks up the changes.
             let changes = async {
-                let mut events = client.watch_path(&path, Form::Objects, WATCH).await.ok()?;
+                let mut events = client
+                    .watch_path(&path, Form::Objects, WATCH_TIMEOUT)
+                    .await
+                    .ok()?;
                 while let Some(Ok(event)) = events.next().await {
-                    sender.send_modify(|found| found.apply(event, token.is_empty()));
+                    sender.send_modify(|results| results.apply(event, token.is_empty()));
                 }
                 Some(())
             };
@@ -99,20 +102,20 @@ impl Found {
 
     /// An object that belongs on another page is ignored, and so are additions beyond twice a page's size.
     fn apply(&mut self, event: WatchEvent, is_first_page: bool) {
-        let (object, is_gone) = match event {
+        let (object, is_deleted) = match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => (object, false),
             WatchEvent::Deleted(object) => (object, true),
             WatchEvent::Bookmark(_) => return,
         };
-        let is_here = |index: usize| {
+        let is_on_page = |index: usize| {
             (is_first_page || index > 0) && (self.next.is_empty() || index < self.objects.len())
         };
         match self.objects.iter().position(|it| key(it) == key(&object)) {
-            Some(index) if is_gone => drop(self.objects.remove(index)),
+            Some(index) if is_deleted => drop(self.objects.remove(index)),
             Some(index) => self.objects[index] = object,
             None => {
                 let index = self.objects.partition_point(|it| key(it) < key(&object));
-                if !is_gone && is_here(index) && self.objects.len() < 2 * PAGE {
+                if !is_deleted && is_on_page(index) && self.objects.len() < 2 * PAGE_SIZE {
                     self.objects.insert(index, object);
                 }
             }
@@ -127,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_takes_the_changes_of_its_own_range_only() {
+    fn applies_only_changes_within_the_page() {
         let object = |name: &str| json!({"metadata": {"name": name}});
         for (is_first, next, expected) in [
             (true, "", "abcfg"),
@@ -135,19 +138,22 @@ mod tests {
             (false, "", "bcfg"),
             (false, "more", "bcf"),
         ] {
-            let mut found = Found {
+            let mut results = SearchResults {
                 objects: ["b", "d", "f"].map(object).into(),
                 next: next.into(),
-                ..Found::default()
+                ..SearchResults::default()
             };
             let changes = ["a", "c", "f", "g"].map(|it| WatchEvent::Modified(object(it)));
             for event in changes
                 .into_iter()
                 .chain(["d", "e"].map(|it| WatchEvent::Deleted(object(it))))
             {
-                found.apply(event, is_first);
+                results.apply(event, is_first);
             }
-            assert_eq!(found.objects.iter().map(meta::name).collect::<String>(), expected);
+            assert_eq!(
+                results.objects.iter().map(meta::name).collect::<String>(),
+                expected
+            );
         }
     }
 }
