@@ -24,7 +24,7 @@ use rest::{Body, BoxError, UserInfo};
 use serde_json::json;
 use store::archive::{Archive, ArchiveError, Contents, unpack};
 use store::encryption::Encryption;
-use store::{Copied, Mode, OpenError, Options, Store};
+use store::{BackupInfo, Mode, OpenError, Options, Store};
 use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 
@@ -138,16 +138,16 @@ impl Write for ChunkWriter {
 fn write_archive(
     out: impl Write + Send + 'static,
     keys: &dyn Disk,
-    objects: impl FnOnce(&dyn Disk) -> Result<Copied, OpenError>,
+    objects: impl FnOnce(&dyn Disk) -> Result<BackupInfo, OpenError>,
 ) -> Result<(), BoxError> {
-    let archive = Archive::begin(out)?;
+    let archive = Archive::new(out)?;
     let dir = archive.folder(PKI_DIR)?;
     let is_key_file = |name: &String| name.ends_with(".key") || name.ends_with(".crt");
     for name in keys.list()?.into_iter().filter(is_key_file) {
         dir.create(&name)?.write_at(0, &keys.read(&name)?)?;
     }
     let copied = objects(&archive.folder(STORE_DIR)?)?;
-    archive.end(copied)?;
+    archive.finish(copied)?;
     Ok(())
 }
 
@@ -309,7 +309,7 @@ async fn unpack_into(
         Ok(Some(disk))
     })
     .map_err(|source| {
-        if let ArchiveError::Unpacked(source) = source {
+        if let ArchiveError::Unpack(source) = source {
             let path = dir.to_owned();
             return Error::Directory { path, source };
         }
@@ -439,7 +439,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_restore_leaves_no_keys_behind() {
-        let copied = Copied {
+        let copied = BackupInfo {
             revision: Revision(7),
             objects: 0,
         };
@@ -450,12 +450,12 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().expect("a temporary folder");
             let (file, root) = (dir.path().join("file"), dir.path().join("hub"));
-            let archive = Archive::begin(File::create(&file).expect("a file")).expect("it is written");
+            let archive = Archive::new(File::create(&file).expect("a file")).expect("it is written");
             for part in parts {
                 let disk = archive.folder(part).expect("it is written");
                 disk.create("sa.key").expect("it is written");
             }
-            archive.end(copied).expect("it is written");
+            archive.finish(copied).expect("it is written");
             let error = restore(&file, &root, None, &Env::system())
                 .await
                 .expect_err("it is no hub");

@@ -71,7 +71,7 @@ fn parse(text: &str) -> Result<Encryption, String> {
     }
     let secrets_rule = rules
         .iter()
-        .find(|rule| rule.resources.include(&Resource::new("", "secrets")));
+        .find(|rule| rule.resources.contains(&Resource::new("", "secrets")));
     if let Some(providers) = secrets_rule.map(|rule| rule.providers.clone()) {
         // Insert before `*.*`, which can only be last, so that rules for these resources by name or group take
         // precedence.
@@ -131,7 +131,7 @@ fn resources(name: &str) -> Option<Resources> {
 
 fn covers(earlier: &Resources, later: &Resources) -> bool {
     match later {
-        Resources::One(resource) => earlier.include(resource),
+        Resources::One(resource) => earlier.contains(resource),
         Resources::All | Resources::Group(_) => earlier == later || *earlier == Resources::All,
     }
 }

@@ -1,6 +1,6 @@
-//! How fast the store is: `cargo run --release -p store --example throughput [-- DIRECTORY]`.
+//! Measures store throughput: `cargo run --release -p store --example throughput [-- DIRECTORY]`.
 //!
-//! Without a directory it writes to a disk in memory, which leaves the price of syncs out.
+//! Without a directory it discards writes, which excludes the cost of syncs.
 
 #![allow(clippy::print_stdout, reason = "it is there to print")]
 
@@ -17,7 +17,7 @@ use store::{Mode, Options, Store};
 const CLIENTS: usize = 32;
 const OBJECTS: usize = 100_000;
 
-/// Takes everything and keeps the log's headers at best: only its speed matters.
+/// A disk that discards all writes.
 #[derive(Debug, Clone, Default)]
 struct NullDisk(Arc<Mutex<Vec<String>>>);
 
@@ -63,10 +63,10 @@ impl DiskFile for NullFile {
     }
 }
 
-fn report(what: &str, count: usize, took: Duration) {
-    let each = took / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
-    let rate = count as f64 / took.as_secs_f64();
-    println!("{what:<44} {count:>8} in {took:>10.2?}  {each:>10.2?} each  {rate:>12.0} /s");
+fn report(what: &str, count: usize, elapsed: Duration) {
+    let each = elapsed / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+    let rate = count as f64 / elapsed.as_secs_f64();
+    println!("{what:<44} {count:>8} in {elapsed:>10.2?}  {each:>10.2?} each  {rate:>12.0} /s");
 }
 
 fn pods() -> Resource {
@@ -179,10 +179,10 @@ async fn run(disk: Arc<dyn Disk>, objects: usize) -> Arc<Store> {
         println!("opened at revision {}", store.revision());
         return store;
     }
-    let took = load(&store, "pods", objects, Expect::Absent).await;
-    report("creates of 1 KiB by 32 clients", objects, took);
-    let took = load(&store, "pods", objects, Expect::Present).await;
-    report("updates of 1 KiB by 32 clients", objects, took);
+    let elapsed = load(&store, "pods", objects, Expect::Absent).await;
+    report("creates of 1 KiB by 32 clients", objects, elapsed);
+    let elapsed = load(&store, "pods", objects, Expect::Present).await;
+    report("updates of 1 KiB by 32 clients", objects, elapsed);
     println!("{:?}", store.stats());
     store
 }

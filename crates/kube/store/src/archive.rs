@@ -1,12 +1,11 @@
-//! Folders of files as one stream of bytes that says at its end whether it is whole: what a backup is made of.
+//! The backup format: folders of files as one byte stream with a checksum trailer.
 //!
-//! It is the log of what was done to the folders. Whoever writes takes a [`Disk`] of each folder and does there what is
-//! to be done; whoever reads does the same on other disks. It does not know what the files hold. Entry points:
-//! [`Archive`] and [`unpack`].
+//! An archive logs file operations. The writer performs them on one [`Disk`] per folder, and the reader replays them on
+//! other disks. Entry points: [`Archive`] and [`unpack`].
 //!
-//! The form: a header (`tombolo backup`, a zero, its version as one byte), then records. A record is its kind (one
-//! byte), the length of its payload (four bytes, little endian) and the payload. The last one holds the revision and
-//! the number of objects (eight bytes each) and the SHA-256 of all before its sum.
+//! The header is `tombolo backup`, a zero and a version byte. Each record is a kind byte, a payload length (four bytes,
+//! little endian) and the payload. The last record holds the revision and the object count (eight bytes each) and the
+//! SHA-256 of all preceding bytes.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -16,48 +15,41 @@ use clock::disk::{Disk, DiskFile};
 use sha2::{Digest as _, Sha256};
 use source::Revision;
 
-use crate::Copied;
+use crate::BackupInfo;
 
 const MAGIC: &[u8; 15] = b"tombolo backup\0";
 /// The version that this program writes, and the newest that it reads.
 const VERSION: u8 = 1;
-/// The longest payload that is read, so that damaged lengths take no memory. Writers make shorter ones.
-const LONGEST: usize = 4 << 20;
+/// Bounds the allocation that a corrupt length can cause. Writers stay below it.
+const MAX_PAYLOAD: usize = 4 << 20;
 
 const FOLDER: u8 = 1;
 const CREATE: u8 = 2;
 const DATA: u8 = 3;
 const RENAME: u8 = 4;
 const END: u8 = 5;
-/// Revision, number of objects, sum.
+/// The revision, the object count and the checksum.
 const END_LENGTH: u32 = 8 + 8 + 32;
 
-/// Why an archive cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// It is something else.
     #[error("it is not a backup")]
-    NotOne,
-    /// A newer program wrote it.
+    BadMagic,
     #[error(
         "it has format {0}, but this version reads format {VERSION}: use the newer version that wrote it"
     )]
     Version(u8),
-    /// It ends too early.
     #[error("it is truncated after {0} bytes")]
-    Cut(u64),
-    /// Its bytes have changed.
+    Truncated(u64),
     #[error("it is corrupt: {0}")]
-    Damaged(String),
-    /// It cannot be read or written.
+    Corrupt(String),
     #[error("it cannot be read or written")]
     Io(#[from] io::Error),
-    /// What is in it cannot be written elsewhere.
     #[error("its contents cannot be written")]
-    Unpacked(#[source] io::Error),
+    Unpack(#[source] io::Error),
 }
 
-/// An archive that is written.
+/// Writes an archive.
 pub struct Archive(Arc<Mutex<Output>>);
 
 impl fmt::Debug for Archive {
@@ -88,11 +80,11 @@ impl Output {
 }
 
 impl Archive {
-    /// Begins an archive.
+    /// Writes the header.
     ///
     /// # Errors
-    /// What the output says.
-    pub fn begin(out: impl Write + Send + 'static) -> io::Result<Self> {
+    /// I/O errors from `out`.
+    pub fn new(out: impl Write + Send + 'static) -> io::Result<Self> {
         let mut output = Output {
             out: Box::new(out),
             hash: Sha256::new(),
@@ -103,34 +95,34 @@ impl Archive {
         Ok(Self(Arc::new(Mutex::new(output))))
     }
 
-    /// The next folder. What was done to the one before is over.
+    /// Starts the next folder. The previous one must no longer be used.
     ///
     /// # Errors
-    /// What the output says.
+    /// I/O errors from the output.
     pub fn folder(&self, name: &str) -> io::Result<impl Disk + use<>> {
         let folder = Folder(self.0.clone());
         folder.record(FOLDER, name.as_bytes())?;
         Ok(folder)
     }
 
-    /// Ends it; how long it is is the answer.
+    /// Writes the trailer and returns the archive's size.
     ///
     /// # Errors
-    /// What the output says.
-    pub fn end(self, copied: Copied) -> io::Result<u64> {
+    /// I/O errors from the output.
+    pub fn finish(self, info: BackupInfo) -> io::Result<u64> {
         let mut output = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         output.write(&[END])?;
         output.write(&END_LENGTH.to_le_bytes())?;
-        output.write(&copied.revision.0.to_le_bytes())?;
-        output.write(&copied.objects.to_le_bytes())?;
-        let sum = output.hash.clone().finalize();
-        output.write(&sum)?;
+        output.write(&info.revision.0.to_le_bytes())?;
+        output.write(&info.objects.to_le_bytes())?;
+        let checksum = output.hash.clone().finalize();
+        output.write(&checksum)?;
         output.out.flush()?;
         Ok(output.bytes)
     }
 }
 
-/// A folder that only takes down what is done to it.
+/// A write-only disk that records its operations.
 struct Folder(Arc<Mutex<Output>>);
 
 impl fmt::Debug for Folder {
@@ -161,7 +153,7 @@ impl Disk for Folder {
 
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         self.record(CREATE, name.as_bytes())?;
-        Ok(Box::new(Appended {
+        Ok(Box::new(AppendOnlyFile {
             folder: Self(self.0.clone()),
             length: 0,
         }))
@@ -184,19 +176,19 @@ impl Disk for Folder {
     }
 }
 
-/// The file that was created last.
+/// The most recently created file.
 #[derive(Debug)]
-struct Appended {
+struct AppendOnlyFile {
     folder: Folder,
     length: u64,
 }
 
-impl DiskFile for Appended {
+impl DiskFile for AppendOnlyFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if offset != self.length {
             return Err(unsupported());
         }
-        for part in bytes.chunks(LONGEST / 4) {
+        for part in bytes.chunks(MAX_PAYLOAD / 4) {
             self.folder.record(DATA, part)?;
         }
         self.length += bytes.len() as u64;
@@ -216,24 +208,23 @@ impl DiskFile for Appended {
     }
 }
 
-/// What an archive says of itself.
+/// The summary of an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Contents {
-    /// What was copied.
-    pub copied: Copied,
-    /// How long the archive is.
+    pub info: BackupInfo,
+    /// The archive's size.
     pub bytes: u64,
 }
 
-/// Answers the disk for a folder's name.
-pub type Folders<'a> = &'a mut dyn FnMut(&str) -> io::Result<Option<Arc<dyn Disk>>>;
+/// Returns the disk for a folder name.
+pub type OpenFolder<'a> = &'a mut dyn FnMut(&str) -> io::Result<Option<Arc<dyn Disk>>>;
 
-/// Reads an archive to its end and writes its folders to the disks that `open` answers for their names; those of which
-/// it answers `None` are only read. Nothing on the disks counts before this returns: only then the archive was whole.
+/// Reads an archive and writes each folder to the disk that `open` returns; `None` skips a folder. The disks are valid
+/// only once this succeeds, because the checksum comes last.
 ///
 /// # Errors
 /// [`ArchiveError`].
-pub fn unpack(from: &mut dyn Read, open: Folders<'_>) -> Result<Contents, ArchiveError> {
+pub fn unpack(from: &mut dyn Read, open: OpenFolder<'_>) -> Result<Contents, ArchiveError> {
     let mut input = Input {
         from,
         hash: Sha256::new(),
@@ -242,7 +233,7 @@ pub fn unpack(from: &mut dyn Read, open: Folders<'_>) -> Result<Contents, Archiv
     let mut header = [0; 16];
     input.fill(&mut header)?;
     if header[..15] != MAGIC[..] {
-        return Err(ArchiveError::NotOne);
+        return Err(ArchiveError::BadMagic);
     }
     if header[15] != VERSION {
         return Err(ArchiveError::Version(header[15]));
@@ -253,38 +244,38 @@ pub fn unpack(from: &mut dyn Read, open: Folders<'_>) -> Result<Contents, Archiv
         input.fill(&mut head)?;
         let [kind, length @ ..] = head;
         let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
-        if length > LONGEST {
-            return Err(damaged(&input, "a record has an invalid length"));
+        if length > MAX_PAYLOAD {
+            return Err(corrupt(&input, "a record has an invalid length"));
         }
         if kind == END {
-            return input.end(length, target);
+            return input.read_trailer(length, target);
         }
         let mut payload = vec![0; length];
         input.fill(&mut payload)?;
         match kind {
-            DATA => target.data(&payload).map_err(ArchiveError::Unpacked)?,
+            DATA => target.data(&payload).map_err(ArchiveError::Unpack)?,
             FOLDER | CREATE | RENAME => {
                 let Ok(text) = std::str::from_utf8(&payload) else {
-                    return Err(damaged(&input, "a file name is not valid UTF-8"));
+                    return Err(corrupt(&input, "a file name is not valid UTF-8"));
                 };
                 match kind {
                     FOLDER => target.folder(text, open)?,
-                    CREATE => target.create(text).map_err(ArchiveError::Unpacked)?,
+                    CREATE => target.create(text).map_err(ArchiveError::Unpack)?,
                     _ => {
                         let names = text.split_once('/');
                         let (from, to) =
-                            names.ok_or_else(|| damaged(&input, "a rename record has no name"))?;
-                        target.rename(from, to).map_err(ArchiveError::Unpacked)?;
+                            names.ok_or_else(|| corrupt(&input, "a rename record has no name"))?;
+                        target.rename(from, to).map_err(ArchiveError::Unpack)?;
                     }
                 }
             }
-            _ => return Err(damaged(&input, "a record has an unknown type")),
+            _ => return Err(corrupt(&input, "a record has an unknown type")),
         }
     }
 }
 
-fn damaged(input: &Input<'_>, why: &str) -> ArchiveError {
-    ArchiveError::Damaged(format!("{why} (before byte {})", input.bytes))
+fn corrupt(input: &Input<'_>, why: &str) -> ArchiveError {
+    ArchiveError::Corrupt(format!("{why} (before byte {})", input.bytes))
 }
 
 struct Input<'a> {
@@ -298,7 +289,7 @@ impl Input<'_> {
         match self.from.read_exact(buffer) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return Err(ArchiveError::Cut(self.bytes));
+                return Err(ArchiveError::Truncated(self.bytes));
             }
             Err(error) => return Err(error.into()),
         }
@@ -307,26 +298,26 @@ impl Input<'_> {
         Ok(())
     }
 
-    fn end(mut self, length: usize, target: Target) -> Result<Contents, ArchiveError> {
+    fn read_trailer(mut self, length: usize, target: Target) -> Result<Contents, ArchiveError> {
         if length != END_LENGTH as usize {
-            return Err(damaged(&self, "its trailer has an invalid length"));
+            return Err(corrupt(&self, "its trailer has an invalid length"));
         }
         let (mut revision, mut objects) = ([0; 8], [0; 8]);
         self.fill(&mut revision)?;
         self.fill(&mut objects)?;
-        let sum = self.hash.clone().finalize();
-        let mut said = [0; 32];
-        self.fill(&mut said)?;
-        if sum[..] != said {
-            return Err(ArchiveError::Damaged("its checksum is wrong".to_owned()));
+        let checksum = self.hash.clone().finalize();
+        let mut recorded = [0; 32];
+        self.fill(&mut recorded)?;
+        if checksum[..] != recorded {
+            return Err(ArchiveError::Corrupt("its checksum is wrong".to_owned()));
         }
         let mut more = [0; 1];
         if self.from.read(&mut more)? > 0 {
-            return Err(ArchiveError::Damaged("data follows its trailer".to_owned()));
+            return Err(ArchiveError::Corrupt("data follows its trailer".to_owned()));
         }
-        target.close().map_err(ArchiveError::Unpacked)?;
+        target.close().map_err(ArchiveError::Unpack)?;
         Ok(Contents {
-            copied: Copied {
+            info: BackupInfo {
                 revision: Revision(u64::from_le_bytes(revision)),
                 objects: u64::from_le_bytes(objects),
             },
@@ -335,7 +326,7 @@ impl Input<'_> {
     }
 }
 
-/// Where the records of an archive go.
+/// The destination of unpacked records.
 #[derive(Default)]
 struct Target {
     folder: Option<Arc<dyn Disk>>,
@@ -343,8 +334,8 @@ struct Target {
 }
 
 impl Target {
-    fn folder(&mut self, name: &str, open: Folders<'_>) -> Result<(), ArchiveError> {
-        std::mem::take(self).close().map_err(ArchiveError::Unpacked)?;
+    fn folder(&mut self, name: &str, open: OpenFolder<'_>) -> Result<(), ArchiveError> {
+        std::mem::take(self).close().map_err(ArchiveError::Unpack)?;
         self.folder = open(name)?;
         Ok(())
     }

@@ -1,6 +1,4 @@
-//! Records: one change or one object as bytes.
-//!
-//! It knows nothing of frames, checksums or files.
+//! Encodes and decodes records: one change or one object each. Knows nothing of frames, checksums or files.
 
 use source::packed::{self, Malformed, Reader};
 use source::{Key, Object, PackedHead, Resource, Revision};
@@ -10,35 +8,30 @@ use crate::error::KeyError;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
-/// As [`PUT`], but behind the object's key come the name of an encryption key and the rest as its ciphertext, which is
-/// bound to all that stands before it.
+/// Like [`PUT`], but the object's key is followed by an encryption key's name and the ciphertext, which authenticates
+/// all preceding bytes.
 const ENCRYPTED: u8 = 3;
 
-/// A record as read back.
 #[derive(Debug)]
 pub(crate) enum Record {
-    /// This version was stored.
     Put(Object),
-    /// The object was removed by the write of this revision.
+    /// The object was deleted at this revision.
     Delete(Key, Revision),
 }
 
-/// Why a record is not read.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Unreadable {
-    /// It is none.
+pub(crate) enum DecodeError {
     Malformed,
-    /// The keys do not fit.
     Key(KeyError),
 }
 
-impl From<Malformed> for Unreadable {
+impl From<Malformed> for DecodeError {
     fn from(Malformed: Malformed) -> Self {
         Self::Malformed
     }
 }
 
-/// Appends a stored version.
+/// Appends a put record.
 pub(crate) fn put(out: &mut Vec<u8>, object: &Object, encryption: &Encryption) {
     let Some(secret) = encryption.key(&object.key.resource) else {
         begin(out, PUT, &object.key, object.revision);
@@ -70,9 +63,9 @@ fn put_content(out: &mut Vec<u8>, object: &Object) {
     out.extend_from_slice(json);
 }
 
-/// How many bytes [`put`] appends, at most a few more, without [`Encryption::overhead`].
+/// Returns a close upper bound of the bytes that [`put`] appends, excluding [`Encryption::overhead`].
 pub(crate) fn put_size(object: &Object) -> u64 {
-    /// What the length of a text takes.
+    /// The length prefix of a string.
     const LENGTH: usize = 2;
     /// Revision, splice, the JSON's length and the record's kind.
     const NUMBERS: usize = 32;
@@ -89,7 +82,7 @@ pub(crate) fn put_size(object: &Object) -> u64 {
     (json.len() + head.as_bytes().len() + key + NUMBERS) as u64
 }
 
-/// Appends a removal.
+/// Appends a delete record.
 pub(crate) fn delete(out: &mut Vec<u8>, key: &Key, revision: Revision) {
     begin(out, DELETE, key, revision);
 }
@@ -102,11 +95,10 @@ fn begin(out: &mut Vec<u8>, kind: u8, key: &Key, revision: Revision) {
     packed::text(out, &key.name);
 }
 
-/// Reads what the functions above append.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     encryption: Encryption,
-    /// How many records were read that would be written with another provider now.
+    /// The number of records read that the current write provider did not write.
     pub(crate) stale: u64,
 }
 
@@ -115,9 +107,8 @@ impl Decoder {
         Self { encryption, stale: 0 }
     }
 
-    /// The next record.
-    pub(crate) fn record(&mut self, reader: &mut Reader<'_>) -> Result<Record, Unreadable> {
-        let whole = reader.rest();
+    pub(crate) fn record(&mut self, reader: &mut Reader<'_>) -> Result<Record, DecodeError> {
+        let record = reader.rest();
         let kind = reader.byte()?;
         let revision = Revision(reader.number()?);
         let key = Key {
@@ -129,26 +120,26 @@ impl Decoder {
             DELETE => return Ok(Record::Delete(key, revision)),
             PUT => None,
             ENCRYPTED => Some(reader.text()?),
-            _ => return Err(Unreadable::Malformed),
+            _ => return Err(DecodeError::Malformed),
         };
         let providers = self.encryption.providers(&key.resource);
-        let Some(place) = providers
+        let Some(position) = providers
             .iter()
             .position(|it| it.key().map(NamedKey::name) == name)
         else {
-            return Err(Unreadable::Key(match name {
+            return Err(DecodeError::Key(match name {
                 Some(name) => KeyError::Missing(key, name.to_owned()),
-                None => KeyError::Plain(key),
+                None => KeyError::Unencrypted(key),
             }));
         };
-        self.stale += u64::from(place > 0);
-        let Some(secret) = providers[place].key() else {
+        self.stale += u64::from(position > 0);
+        let Some(secret) = providers[position].key() else {
             return Ok(Record::Put(object(reader, key, revision)?));
         };
-        let context = &whole[..whole.len() - reader.rest().len()];
+        let context = &record[..record.len() - reader.rest().len()];
         match secret.decrypt(revision, context, reader.slice()?) {
             Some(content) => Ok(Record::Put(object(&mut Reader::new(&content), key, revision)?)),
-            None => Err(Unreadable::Key(KeyError::Wrong(key, secret.name().to_owned()))),
+            None => Err(DecodeError::Key(KeyError::Wrong(key, secret.name().to_owned()))),
         }
     }
 }
@@ -179,7 +170,7 @@ mod tests {
         super::put(out, object, &Encryption::default());
     }
 
-    fn record(reader: &mut Reader<'_>) -> Result<Record, Unreadable> {
+    fn record(reader: &mut Reader<'_>) -> Result<Record, DecodeError> {
         Decoder::default().record(reader)
     }
 
@@ -200,16 +191,16 @@ mod tests {
     }
 
     #[test]
-    fn a_size_is_foretold_well() {
+    fn put_size_is_a_close_upper_bound() {
         let object = sample();
         let mut out = Vec::new();
         put(&mut out, &object);
-        let (size, foretold) = (out.len() as u64, put_size(&object));
-        assert!((size..size + 100).contains(&foretold), "{foretold} for {size}");
+        let (size, estimate) = (out.len() as u64, put_size(&object));
+        assert!((size..size + 100).contains(&estimate), "{estimate} for {size}");
     }
 
     #[test]
-    fn records_read_back() {
+    fn records_round_trip() {
         let object = sample();
         let mut bytes = Vec::new();
         put(&mut bytes, &object);
@@ -235,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn no_byte_of_an_encrypted_record_can_be_changed_not_even_whose_it_is() {
+    fn every_byte_of_an_encrypted_record_is_authenticated() {
         let encryption = Encryption::new(vec![Rule {
             resources: Resources::All,
             providers: [Provider::Key(NamedKey::new("one", &[7; 32]))].into(),
@@ -243,7 +234,7 @@ mod tests {
         let (object, mut bytes) = (sample(), Vec::new());
         super::put(&mut bytes, &object, &encryption);
         assert!(bytes.len() as u64 <= put_size(&object) + encryption.overhead());
-        // Data that is stored today must be read tomorrow.
+        // Pins the stored format.
         assert_eq!(crc32fast::hash(&bytes), 1_101_735_708);
         let mut decoder = Decoder::new(encryption);
         let read = decoder.record(&mut Reader::new(&bytes));
@@ -256,13 +247,13 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_record_is_malformed_at_every_byte() {
+    fn a_truncated_record_is_malformed() {
         let mut bytes = Vec::new();
         put(&mut bytes, &sample());
         for cut in 0..bytes.len() {
             assert_eq!(
                 record(&mut Reader::new(&bytes[..cut])).map(|_| ()),
-                Err(Unreadable::Malformed),
+                Err(DecodeError::Malformed),
                 "cut at {cut}"
             );
         }

@@ -1,10 +1,10 @@
-//! What one write does to one object: the pure rule.
+//! The pure rule for applying one write to one object.
 
 use std::sync::Arc;
 
 use source::{Change, Error, Event, EventKind, Expect, Forms, Key, Object, Revision, Write};
 
-/// The change that a write makes at a revision, given the newest version of its object.
+/// Returns the event that a write produces at `revision`, given the object's current version.
 pub(crate) fn decide(
     write: Write,
     previous: Option<Arc<Object>>,
@@ -75,7 +75,7 @@ mod tests {
             .map(|event| event.object)
     }
 
-    /// Decides at revision 10 and says what came out.
+    /// Formats the outcome of a write at revision 10.
     fn check(expect: Expect, change: Change, previous: Option<Arc<Object>>) -> String {
         let write = Write {
             key: key(),

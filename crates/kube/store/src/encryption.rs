@@ -1,9 +1,9 @@
-//! Encryption at rest: which resources are written with which key, and the cipher. Where keys come from is not known
-//! here; none is ever written to the store's disk. The entry type is [`Encryption`].
+//! Encryption at rest: the key for each resource, and the cipher. Keys come from the caller and are never written to
+//! the store's disk. The entry type is [`Encryption`].
 //!
-//! The cipher is AES-256-GCM-SIV (RFC 8452) with the revision as its nonce, so a key does not wear out as it does with
-//! random nonces. A revision can be given twice (after a crash, or by two stores with one key): this mode then gives
-//! away only whether both records are equal.
+//! The cipher is AES-256-GCM-SIV (RFC 8452) with the revision as nonce, so keys have no usage limit as with random
+//! nonces. A revision can repeat (after a crash, or in two stores with one key); this mode then reveals only whether
+//! the two records are equal.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,67 +12,62 @@ use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use source::{Resource, Revision};
 
-/// Bytes that encryption adds to a text.
+/// The size of the authentication tag.
 const TAG: usize = 16;
 
-/// How the objects of each resource lie on disk; by default all in plain text. Cheap to clone.
+/// The encryption of each resource; by default none. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Encryption(Arc<[Rule]>);
 
-/// How the objects of some resources lie on disk.
+/// The providers for a set of resources.
 #[derive(Debug, Clone)]
 pub struct Rule {
-    /// Whose objects.
     pub resources: Resources,
-    /// The first writes, all of them read. What another one reads is written anew when the store is opened.
+    /// The first writes, and all read. Records of the others are rewritten when the store opens.
     pub providers: Arc<[Provider]>,
 }
 
-/// Some resources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Resources {
-    /// All that there are.
     All,
-    /// Those of an API group; the core group's name is empty.
+    /// The core group's name is empty.
     Group(String),
-    /// This one.
     One(Resource),
 }
 
-/// One way to write and read objects.
 #[derive(Debug)]
 pub enum Provider {
-    /// In plain text.
+    /// Plain text.
     Identity,
     /// Encrypted and authenticated.
     Key(NamedKey),
 }
 
-/// A key, and the name by which records refer to it.
+/// A key and the name by which records refer to it.
 pub struct NamedKey {
     name: String,
     key: LessSafeKey,
 }
 
 impl Encryption {
-    /// For each resource the first rule that includes it counts.
+    /// The first rule that matches a resource applies.
     pub fn new(rules: Vec<Rule>) -> Self {
         Self(rules.into())
     }
 
     pub(crate) fn providers(&self, resource: &Resource) -> &[Provider] {
-        let rule = self.0.iter().find(|rule| rule.resources.include(resource));
+        let rule = self.0.iter().find(|rule| rule.resources.contains(resource));
         rule.map_or(&[Provider::Identity], |rule| &rule.providers)
     }
 
-    /// The key that a resource's objects are written with, if any.
+    /// Returns the key that encrypts a resource's objects, if any.
     pub fn key(&self, resource: &Resource) -> Option<&NamedKey> {
         self.providers(resource).first()?.key()
     }
 
-    /// At most how many bytes longer than in plain text a record is.
+    /// Returns the maximum number of bytes that encryption adds to a record.
     pub(crate) fn overhead(&self) -> u64 {
-        /// Those of the name and of the ciphertext.
+        /// The length prefixes of the name and the ciphertext.
         const LENGTHS: usize = 8;
         let keys = self.0.iter().filter_map(|rule| rule.providers.first()?.key());
         keys.map(|key| key.name.len() + TAG + LENGTHS).max().unwrap_or(0) as u64
@@ -80,8 +75,7 @@ impl Encryption {
 }
 
 impl Resources {
-    /// Whether a resource is one of them.
-    pub fn include(&self, resource: &Resource) -> bool {
+    pub fn contains(&self, resource: &Resource) -> bool {
         match self {
             Self::All => true,
             Self::Group(name) => resource.as_str().split_once('/').map_or("", |(group, _)| group) == name,
@@ -100,7 +94,7 @@ impl Provider {
 }
 
 impl NamedKey {
-    /// Derives the key from a random secret, which so may also serve another cipher elsewhere.
+    /// Derives the key from a random secret, so that another cipher may share the secret.
     pub fn new(name: &str, secret: &[u8]) -> Self {
         let extracted = Salt::new(HKDF_SHA256, b"tombolo store").extract(secret);
         let derived = extracted.expand(&[b"records"], &AES_256_GCM_SIV);
@@ -110,19 +104,18 @@ impl NamedKey {
         }
     }
 
-    /// Its name, which is no secret.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Encrypts a text in its place, bound to a context.
+    /// Encrypts `text` in place, with `context` as associated data.
     pub fn encrypt(&self, revision: Revision, context: &[u8], text: &mut Vec<u8>) {
         self.key
             .seal_in_place_append_tag(nonce(revision), Aad::from(context), text)
             .expect("objects are far shorter than what the cipher takes");
     }
 
-    /// `None` unless this key encrypted exactly these bytes in this context.
+    /// Returns `None` unless this key encrypted exactly these bytes in this context.
     pub fn decrypt(&self, revision: Revision, context: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
         let mut text = encrypted.to_vec();
         let plain = self

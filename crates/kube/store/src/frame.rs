@@ -1,22 +1,21 @@
-//! Frames and file headers: how bytes on disk are told from garbage.
+//! File headers and checksummed frames.
 //!
-//! A file is a header and frames. A frame is `mark, length, checksum, payload`; its checksum is salted with the
-//! header's, so that neither a frame of another file nor one hidden inside an object passes for one of this file.
-//! Frames are public because the edge proxy's mirror builds its own log from them.
+//! A file is a header followed by frames. A frame is `mark, length, checksum, payload`. Its checksum is salted with the
+//! header's, so that a frame from another file or inside an object is never accepted. Frames are public because the
+//! edge proxy's mirror uses them for its own log.
 
 /// The format that this program writes, and the newest that it reads.
 pub(crate) const VERSION: u32 = 1;
 
-/// Not UTF-8, so it is never part of an object's JSON, and of a ciphertext only by chance.
+/// Invalid UTF-8, so it never occurs in JSON, and in ciphertext only by chance.
 const MARK: [u8; 4] = [0xf8, b'f', b'r', 0xff];
 
-/// Bytes in front of a frame's payload.
+/// The size of a frame's prefix.
 pub const FRAME: usize = 12;
 
-/// Bytes of a file's header.
+/// The size of a file header.
 pub(crate) const HEADER: usize = 64;
 
-/// What kind of file it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Changes in order.
@@ -34,32 +33,29 @@ impl Kind {
     }
 }
 
-/// The first bytes of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// What kind of file it is.
     pub(crate) kind: Kind,
-    /// Which life of the store it belongs to.
+    /// The store's incarnation, which changes on restore.
     pub(crate) incarnation: u128,
-    /// The segment's number; for a snapshot: the first segment that comes after it.
+    /// The segment number; for a snapshot, that of the first segment after it.
     pub(crate) segment: u64,
-    /// The revision that the state had when the file was begun.
+    /// The store's revision when the file was created.
     pub(crate) revision: u64,
-    /// How many objects a snapshot holds.
+    /// The number of objects in a snapshot.
     pub(crate) count: u64,
 }
 
-/// Why a header is not one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BadHeader {
-    /// It is no header of this kind, or a damaged one.
-    Damaged,
-    /// It is of a format that this program does not know.
+    /// Corrupt, or of another file kind.
+    Corrupt,
+    /// An unknown format version.
     Version(u32),
 }
 
 impl Header {
-    /// Its bytes, and the salt for the file's frames.
+    /// Returns the bytes and the salt for the file's frames.
     pub(crate) fn encode(&self) -> ([u8; HEADER], u32) {
         let mut bytes = [0; HEADER];
         bytes[..8].copy_from_slice(self.kind.magic());
@@ -73,15 +69,15 @@ impl Header {
         (bytes, checksum)
     }
 
-    /// The header that a file begins with, and the salt of its frames.
+    /// Returns a file's header and the salt of its frames.
     pub(crate) fn decode(kind: Kind, file: &[u8]) -> Result<(Self, u32), BadHeader> {
-        let bytes = file.get(..HEADER).ok_or(BadHeader::Damaged)?;
+        let bytes = file.get(..HEADER).ok_or(BadHeader::Corrupt)?;
         if &bytes[..8] != kind.magic() {
-            return Err(BadHeader::Damaged);
+            return Err(BadHeader::Corrupt);
         }
         let checksum = u32_at(bytes, HEADER - 4);
         if checksum != crc32fast::hash(&bytes[..HEADER - 4]) {
-            return Err(BadHeader::Damaged);
+            return Err(BadHeader::Corrupt);
         }
         let version = u32_at(bytes, 8);
         if version != VERSION {
@@ -120,7 +116,7 @@ fn checksum(salt: u32, length: u32, payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Begins a frame in an empty buffer; the payload is appended behind it.
+/// Clears the buffer and reserves a frame prefix. The payload is appended after it.
 pub(crate) fn begin(buffer: &mut Vec<u8>) {
     buffer.clear();
     buffer.resize(FRAME, 0);
@@ -135,13 +131,13 @@ pub fn end(buffer: &mut [u8], salt: u32) {
     front[8..].copy_from_slice(&checksum(salt, length, payload).to_le_bytes());
 }
 
-/// How long the payload claims to be, if the bytes begin as a frame does.
+/// Returns the declared payload length if the bytes start with a frame prefix.
 pub(crate) fn length(bytes: &[u8]) -> Option<u32> {
     let front = bytes.get(..FRAME)?;
     (front[..4] == MARK).then(|| u32_at(front, 4))
 }
 
-/// The payload of the frame at an offset, `None` if there is no whole one.
+/// Returns the payload of the frame at `offset`, or `None` if it is incomplete or corrupt.
 pub fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
     let bytes = file.get(offset..)?;
     let length = length(bytes)?;
@@ -149,7 +145,7 @@ pub fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
     (checksum(salt, length, payload) == u32_at(bytes, 8)).then_some(payload)
 }
 
-/// Where the next whole frame begins at or behind an offset.
+/// Returns the position of the first valid frame at or after `offset`.
 pub fn find(file: &[u8], offset: usize, salt: u32) -> Option<usize> {
     let rest = file.get(offset..)?;
     memchr::memmem::find_iter(rest, &MARK)
@@ -172,19 +168,19 @@ mod tests {
     }
 
     #[test]
-    fn headers_read_back_and_damage_shows() {
+    fn headers_round_trip_and_detect_corruption() {
         let (bytes, salt) = header().encode();
         assert_eq!(Header::decode(Kind::Segment, &bytes), Ok((header(), salt)));
-        assert_eq!(Header::decode(Kind::Snapshot, &bytes), Err(BadHeader::Damaged));
+        assert_eq!(Header::decode(Kind::Snapshot, &bytes), Err(BadHeader::Corrupt));
         for index in 0..HEADER {
-            let mut damaged = bytes;
-            damaged[index] ^= 1;
-            assert_eq!(Header::decode(Kind::Segment, &damaged), Err(BadHeader::Damaged));
+            let mut corrupt = bytes;
+            corrupt[index] ^= 1;
+            assert_eq!(Header::decode(Kind::Segment, &corrupt), Err(BadHeader::Corrupt));
         }
     }
 
     #[test]
-    fn a_newer_format_is_named() {
+    fn reports_a_newer_format() {
         let (mut bytes, _) = header().encode();
         bytes[8] = 2;
         let checksum = crc32fast::hash(&bytes[..HEADER - 4]);
@@ -193,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_read_back_and_are_found_behind_garbage() {
+    fn frames_round_trip_and_are_found_after_garbage() {
         let mut frame = Vec::new();
         begin(&mut frame);
         frame.extend_from_slice(b"payload");

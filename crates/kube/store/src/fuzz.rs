@@ -1,10 +1,10 @@
-//! Bodies for fuzzers: each takes any bytes, and must neither panic nor allocate without bound.
+//! Fuzz target bodies. Each accepts any bytes and must neither panic nor allocate without bound.
 
 use crate::archive;
 use crate::codec::Decoder;
 use crate::frame::{Header, Kind};
-use crate::input::Input;
-use crate::recover::{self, Log};
+use crate::frame_reader::FrameReader;
+use crate::recover::{self, Replay};
 use crate::state::Limits;
 
 const LIMITS: Limits = Limits {
@@ -12,30 +12,28 @@ const LIMITS: Limits = Limits {
     bytes: 1 << 20,
 };
 
-fn input(bytes: &[u8]) -> Input<'_> {
-    Input::new("fuzz", Box::new(bytes)).expect("memory can be read")
+fn input(bytes: &[u8]) -> FrameReader<'_> {
+    FrameReader::new("fuzz", Box::new(bytes)).expect("memory can be read")
 }
 
-/// Replays the bytes as a segment at the place in a log that they name.
+/// Replays the bytes as a segment, at the log position that their header declares.
 pub fn fuzz_segment(bytes: &[u8]) {
     let Ok((header, _)) = Header::decode(Kind::Segment, bytes) else {
         return;
     };
     for is_last in [true, false] {
-        // Any bytes may be refused; what matters is how.
-        Log::at(&header, LIMITS)
+        Replay::starting_at(&header, LIMITS)
             .replay(header.segment, input(bytes), is_last, &mut Decoder::default())
             .ok();
     }
 }
 
-/// Loads the bytes as a snapshot of the revision that they name.
+/// Loads the bytes as a snapshot of the revision that they declare.
 pub fn fuzz_snapshot(bytes: &[u8]) {
     let mut revision = [0; 8];
     if let Some(part) = bytes.get(36..44) {
         revision.copy_from_slice(part);
     }
-    // Any bytes may be refused; what matters is how.
     recover::load(
         "fuzz",
         u64::from_le_bytes(revision),
@@ -46,8 +44,7 @@ pub fn fuzz_snapshot(bytes: &[u8]) {
     .ok();
 }
 
-/// Reads the bytes as an archive of which nothing is kept.
+/// Reads the bytes as an archive and discards its contents.
 pub fn fuzz_archive(bytes: &[u8]) {
-    // Any bytes may be refused; what matters is how.
     archive::unpack(&mut &*bytes, &mut |_| Ok(None)).ok();
 }

@@ -1,7 +1,8 @@
-//! One resource's part of the window, as watches read it: whole, and by namespace.
+//! One resource's events in the watch window, overall and by namespace.
 //!
-//! Every cluster of a fleet watches a namespace of its own. So an event wakes only those who watch its namespace or all,
-//! and nobody looks at the events of others: else a change for all clusters would cost the square of their number.
+//! Each member cluster watches its own namespace. An event therefore wakes only the watchers of its namespace or of all
+//! namespaces, and no watcher scans other events. Otherwise a fleet-wide change would be quadratic in the number of
+//! clusters.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,40 +11,39 @@ use smol_str::SmolStr;
 use source::{Error, Event, Revision};
 use tokio::sync::Notify;
 
-/// What an event costs besides the JSON of its versions.
+/// The bytes that an event takes besides its JSON.
 const EVENT_OVERHEAD: usize = 512;
 
-/// How many bytes of the window an event takes.
+/// Returns the bytes that an event takes in the window.
 pub(crate) fn cost(event: &Event) -> usize {
     let previous = event.previous.as_ref().map_or(0, |object| object.json.len());
     EVENT_OVERHEAD + event.object.json.len() + previous
 }
 
-/// The events of one resource that are still known.
+/// The retained events of one resource.
 #[derive(Debug)]
 pub(crate) struct History {
-    all: Lane,
-    /// The namespaces that have events here, or are watched.
-    namespaces: BTreeMap<SmolStr, Lane>,
-    /// No other namespace has had an event behind this revision.
-    forgotten: Revision,
+    all: EventQueue,
+    /// The namespaces that have events or watchers.
+    namespaces: BTreeMap<SmolStr, EventQueue>,
+    /// Namespaces that are not in the map had no event after this revision.
+    dropped_through: Revision,
 }
 
-/// The events that one watch reads.
+/// The events of one namespace, or of all.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct EventQueue {
     /// Oldest first.
     events: VecDeque<Arc<Event>>,
-    /// No event behind this revision has left the lane.
+    /// No event after this revision has been evicted.
     evicted: Revision,
-    /// What its events take of the window.
     bytes: usize,
     watches: usize,
-    /// There while it is watched.
+    /// Present while there are watchers.
     changed: Option<Arc<Notify>>,
 }
 
-impl Lane {
+impl EventQueue {
     fn new(evicted: Revision) -> Self {
         Self {
             events: VecDeque::new(),
@@ -55,26 +55,26 @@ impl Lane {
     }
 
     fn evict(&mut self, event: &Event) {
-        self.events.remove(place_of(event.revision(), &self.events));
+        self.events.remove(index_of(event.revision(), &self.events));
         self.evicted = self.evicted.max(event.revision());
         self.bytes -= cost(event);
     }
 
-    /// The revision of its oldest event, if they take more than so many bytes and that is not the only one.
-    pub(crate) fn first_beyond(&self, bytes: usize) -> Option<Revision> {
+    /// Returns the oldest event's revision if there are several events and they exceed `bytes`.
+    pub(crate) fn oldest_if_over(&self, bytes: usize) -> Option<Revision> {
         (self.bytes > bytes && self.events.len() > 1).then(|| self.events[0].revision())
     }
 
-    /// The first events behind a revision: one, or as many as have at most so many bytes of JSON.
+    /// Returns the events after a revision, up to `bytes` of JSON but at least one.
     ///
     /// # Errors
-    /// [`Error::Expired`]: some of them are gone.
-    pub(crate) fn after(&self, asked: Revision, bytes: usize) -> Result<Vec<Arc<Event>>, Error> {
+    /// [`Error::Expired`] if some were evicted.
+    pub(crate) fn after(&self, after: Revision, bytes: usize) -> Result<Vec<Arc<Event>>, Error> {
         let oldest = self.evicted;
-        if asked < oldest {
-            return Err(Error::Expired { asked, oldest });
+        if after < oldest {
+            return Err(Error::Expired { asked: after, oldest });
         }
-        let first = self.events.partition_point(|event| event.revision() <= asked);
+        let first = self.events.partition_point(|event| event.revision() <= after);
         let mut taken = 0;
         let fitting = self.events.range(first..).take_while(|event| {
             let is_first = taken == 0;
@@ -84,14 +84,13 @@ impl Lane {
         Ok(fitting.cloned().collect())
     }
 
-    /// Whether nothing has happened behind a revision.
-    pub(crate) fn is_quiet_since(&self, revision: Revision) -> bool {
+    pub(crate) fn is_unchanged_since(&self, revision: Revision) -> bool {
         self.events.back().map_or(self.evicted, |event| event.revision()) <= revision
     }
 }
 
-/// Where the event of a revision stands among others that are in order: mostly first.
-pub(crate) fn place_of(revision: Revision, events: &VecDeque<Arc<Event>>) -> usize {
+/// Returns the index of a revision in sorted events. It is usually the first.
+pub(crate) fn index_of(revision: Revision, events: &VecDeque<Arc<Event>>) -> usize {
     match events.front() {
         Some(first) if first.revision() < revision => {
             events.partition_point(|event| event.revision() < revision)
@@ -101,71 +100,71 @@ pub(crate) fn place_of(revision: Revision, events: &VecDeque<Arc<Event>>) -> usi
 }
 
 impl History {
-    /// Nothing is known up to `evicted`.
+    /// Creates a history that starts after `evicted`.
     pub(crate) fn new(evicted: Revision) -> Self {
         Self {
-            all: Lane::new(evicted),
+            all: EventQueue::new(evicted),
             namespaces: BTreeMap::new(),
-            forgotten: evicted,
+            dropped_through: evicted,
         }
     }
 
-    /// Reads and watches of a namespace, or of all, begin here or later.
+    /// Returns the oldest revision from which a namespace, or all, can be listed and watched.
     pub(crate) fn evicted(&self, namespace: Option<&str>) -> Revision {
-        self.lane(namespace).map_or(self.forgotten, |lane| lane.evicted)
+        self.queue(namespace)
+            .map_or(self.dropped_through, |queue| queue.evicted)
     }
 
-    /// The lane of a namespace, or of all. One that is watched is there.
-    pub(crate) fn lane(&self, namespace: Option<&str>) -> Option<&Lane> {
+    /// Returns the queue of a namespace, or of all. A watched one always exists.
+    pub(crate) fn queue(&self, namespace: Option<&str>) -> Option<&EventQueue> {
         namespace.map_or(Some(&self.all), |namespace| self.namespaces.get(namespace))
     }
 
-    fn lane_mut(&mut self, namespace: Option<&SmolStr>) -> &mut Lane {
+    fn queue_mut(&mut self, namespace: Option<&SmolStr>) -> &mut EventQueue {
         let Some(namespace) = namespace else {
             return &mut self.all;
         };
-        let lane = self.namespaces.entry(namespace.clone());
-        lane.or_insert_with(|| Lane::new(self.forgotten))
+        let queue = self.namespaces.entry(namespace.clone());
+        queue.or_insert_with(|| EventQueue::new(self.dropped_through))
     }
 
-    /// Adds the newest event. Nobody is woken.
+    /// Appends an event without waking watchers.
     pub(crate) fn push(&mut self, event: &Arc<Event>) {
         for namespace in [None, Some(&event.object.key.namespace)] {
-            let lane = self.lane_mut(namespace);
-            lane.events.push_back(Arc::clone(event));
-            lane.bytes += cost(event);
+            let queue = self.queue_mut(namespace);
+            queue.events.push_back(Arc::clone(event));
+            queue.bytes += cost(event);
         }
     }
 
-    /// Forgets an event, which is the oldest of its namespace.
+    /// Evicts an event, which must be the oldest of its namespace.
     pub(crate) fn evict(&mut self, event: &Event) {
         let namespace = &event.object.key.namespace;
         self.all.evict(event);
-        self.lane_mut(Some(namespace)).evict(event);
+        self.queue_mut(Some(namespace)).evict(event);
         self.drop_unused(namespace);
     }
 
-    /// Nothing is known up to a revision any more. All events have been evicted.
-    pub(crate) fn jump(&mut self, revision: Revision) {
-        self.forgotten = revision;
-        for lane in self.namespaces.values_mut().chain([&mut self.all]) {
-            lane.evicted = revision;
+    /// Expires everything up to `revision`. All events must already be evicted.
+    pub(crate) fn reset_to(&mut self, revision: Revision) {
+        self.dropped_through = revision;
+        for queue in self.namespaces.values_mut().chain([&mut self.all]) {
+            queue.evicted = revision;
         }
     }
 
-    /// Begins a watch, which [`History::unwatch`] ends; answers the signal for its events.
+    /// Registers a watch until [`History::unwatch`], and returns the signal for its events.
     pub(crate) fn watch(&mut self, namespace: Option<&SmolStr>) -> Arc<Notify> {
-        let lane = self.lane_mut(namespace);
-        lane.watches += 1;
-        Arc::clone(lane.changed.get_or_insert_default())
+        let queue = self.queue_mut(namespace);
+        queue.watches += 1;
+        Arc::clone(queue.changed.get_or_insert_default())
     }
 
-    /// Ends a watch.
     pub(crate) fn unwatch(&mut self, namespace: Option<&SmolStr>) {
-        let lane = self.lane_mut(namespace);
-        lane.watches -= 1;
-        if lane.watches == 0 {
-            lane.changed = None;
+        let queue = self.queue_mut(namespace);
+        queue.watches -= 1;
+        if queue.watches == 0 {
+            queue.changed = None;
         }
         if let Some(namespace) = namespace {
             self.drop_unused(namespace);
@@ -173,23 +172,22 @@ impl History {
     }
 
     fn drop_unused(&mut self, namespace: &str) {
-        let lane = self.namespaces.get(namespace);
-        if let Some(unused) = lane.filter(|it| it.watches == 0 && it.events.is_empty()) {
-            self.forgotten = self.forgotten.max(unused.evicted);
+        let queue = self.namespaces.get(namespace);
+        if let Some(unused) = queue.filter(|it| it.watches == 0 && it.events.is_empty()) {
+            self.dropped_through = self.dropped_through.max(unused.evicted);
             self.namespaces.remove(namespace);
         }
     }
 
-    /// The signals of those whom an event in a namespace concerns.
+    /// Returns the signals of the watchers that an event in `namespace` concerns.
     pub(crate) fn signals(&self, namespace: &str) -> impl Iterator<Item = &Arc<Notify>> {
-        let lanes = [Some(&self.all), self.namespaces.get(namespace)];
-        lanes.into_iter().filter_map(|lane| lane?.changed.as_ref())
+        let queues = [Some(&self.all), self.namespaces.get(namespace)];
+        queues.into_iter().filter_map(|queue| queue?.changed.as_ref())
     }
 
-    /// Wakes every watch.
     pub(crate) fn wake_all(&self) {
-        let lanes = self.namespaces.values().chain([&self.all]);
-        for changed in lanes.filter_map(|lane| lane.changed.as_ref()) {
+        let queues = self.namespaces.values().chain([&self.all]);
+        for changed in queues.filter_map(|queue| queue.changed.as_ref()) {
             changed.notify_waiters();
         }
     }
@@ -200,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_takes_room_only_while_it_is_watched() {
+    fn an_empty_namespace_is_tracked_only_while_watched() {
         let mut history = History::new(Revision::default());
         let namespace = SmolStr::new("nowhere");
         history.watch(Some(&namespace));

@@ -1,22 +1,22 @@
-//! Versioned objects in memory with a log on disk: the `ObjectSource` of the embedded control plane.
+//! Versioned objects in memory with a write-ahead log: the `ObjectSource` of the embedded control plane.
 //!
-//! One writer turns waiting writes into one checksummed frame and one sync, then lets readers see them. Readers take
-//! a short lock on memory and never wait for the disk. It knows nothing of schemas, users or HTTP. The entry type is
+//! A single writer commits queued writes as one checksummed frame with one sync, then publishes them. Readers take a
+//! short lock and never wait for the disk. The store knows nothing of schemas, users or HTTP. The entry type is
 //! [`Store`].
 
 pub mod archive;
 mod codec;
 mod decide;
+mod disk_full;
 pub mod encryption;
 mod error;
 pub mod frame;
+mod frame_reader;
 pub mod fuzz;
 mod history;
-mod input;
 mod options;
 mod recover;
-mod relief;
-mod room;
+mod reserve;
 mod segment;
 mod snapshot;
 mod state;
@@ -28,4 +28,4 @@ mod writer;
 pub use error::{KeyError, OpenError};
 pub use options::{Mode, Options};
 pub use stats::Stats;
-pub use store::{Copied, Store};
+pub use store::{BackupInfo, Store};

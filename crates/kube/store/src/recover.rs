@@ -1,7 +1,7 @@
-//! From files to a state: the newest valid snapshot, then the log behind it.
+//! Recovers the state from the newest valid snapshot and the log after it.
 //!
-//! What a crash can leave is mended: a torn last frame, a segment or snapshot that was never finished. Anything
-//! else means that durable bytes have changed, and opening is refused.
+//! Crash leftovers are repaired: a torn last frame, or an unfinished segment or snapshot. Anything else means that
+//! durable bytes changed, and opening fails.
 
 use std::io;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use clock::disk::Disk;
 use source::packed::Reader;
 use source::{Event, EventKind, Forms, Key, Object, Revision};
 
-use crate::codec::{Decoder, Record, Unreadable};
+use crate::codec::{DecodeError, Decoder, Record};
 use crate::error::OpenError;
 use crate::frame::{self, BadHeader, Header, Kind};
-use crate::input::Input;
+use crate::frame_reader::FrameReader;
 use crate::state::{Dropped, Limits, State};
 use crate::{segment, snapshot};
 
@@ -23,35 +23,30 @@ pub(crate) const BATCH: u8 = 1;
 /// The revision of a new store. Not 0, because that means "any" to Kubernetes clients.
 const FIRST: Revision = Revision(1);
 
-/// What was found on disk.
 #[derive(Debug)]
 pub(crate) struct Recovered {
-    /// The state.
     pub(crate) state: State,
-    /// Which life of the store this is, `None` for a new store.
+    /// `None` for a new store.
     pub(crate) incarnation: Option<u128>,
-    /// The segment to go on with.
+    /// The segment to append to.
     pub(crate) tail: Option<Tail>,
-    /// The number for a new segment.
     pub(crate) next_segment: u64,
-    /// Segments before that one which are longer than their frames, and where those end: a crash kept what was
-    /// reserved behind them.
+    /// Earlier segments whose preallocated space a crash left in place, with the offset at which their frames end.
     pub(crate) untrimmed: Vec<(u64, u64)>,
-    /// Bytes of log behind the snapshot.
+    /// The size of the log after the snapshot.
     pub(crate) log_bytes: u64,
-    /// The snapshot that it began with.
+    /// The snapshot that recovery started from.
     pub(crate) base: Option<Header>,
-    /// That snapshot's bytes.
     pub(crate) snapshot_size: u64,
 }
 
-/// Where the log ends.
+/// The end of the log.
 #[derive(Debug)]
 pub(crate) struct Tail {
     pub(crate) number: u64,
     pub(crate) salt: u32,
     pub(crate) end: u64,
-    /// The last frame (or header) and where it is.
+    /// The offset and bytes of the last frame, or of the header.
     pub(crate) last: (u64, Vec<u8>),
 }
 
@@ -62,7 +57,7 @@ pub(crate) struct Files {
     pub(crate) snapshots: Vec<u64>,
 }
 
-/// Lists the store's files. Foreign ones are left alone.
+/// Lists the store's files and ignores others.
 pub(crate) fn files(disk: &dyn Disk) -> io::Result<Files> {
     let mut files = Files::default();
     for name in disk.list()? {
@@ -84,7 +79,6 @@ fn number(stem: &str) -> Option<u64> {
     canonical.then(|| u64::from_str_radix(stem, 16).ok()).flatten()
 }
 
-/// Adapts an I/O error.
 pub(crate) fn disk_error(action: &'static str, file: &str) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Disk {
         action,
@@ -93,18 +87,17 @@ pub(crate) fn disk_error(action: &'static str, file: &str) -> impl FnOnce(io::Er
     }
 }
 
-/// What is wrong where in a file.
-pub(crate) fn damaged(file: &str, offset: usize, reason: String) -> OpenError {
-    OpenError::Damaged {
+pub(crate) fn corrupt(file: &str, offset: usize, reason: String) -> OpenError {
+    OpenError::Corrupt {
         file: file.to_owned(),
         offset: offset as u64,
         reason,
     }
 }
 
-fn bad_header(file: &str, bad: BadHeader) -> OpenError {
-    match bad {
-        BadHeader::Damaged => damaged(file, 0, "its header is invalid".to_owned()),
+fn bad_header(file: &str, error: BadHeader) -> OpenError {
+    match error {
+        BadHeader::Corrupt => corrupt(file, 0, "its header is invalid".to_owned()),
         BadHeader::Version(found) => OpenError::Format {
             file: file.to_owned(),
             found,
@@ -113,7 +106,7 @@ fn bad_header(file: &str, bad: BadHeader) -> OpenError {
     }
 }
 
-/// Reads everything; changes nothing on disk.
+/// Reads the state without modifying any file.
 pub(crate) fn recover(
     disk: &dyn Disk,
     limits: Limits,
@@ -123,23 +116,23 @@ pub(crate) fn recover(
     let files = files(disk).map_err(disk_error("list", ""))?;
     let base = newest_snapshot(disk, &files, limits, decoder)?;
     let snapshot_size = base.bytes;
-    let mut log = Log::new(base, limits);
+    let mut replay = Replay::new(base, limits);
     let mut segments: Vec<u64> = files
         .segments
         .into_iter()
-        .filter(|number| *number >= log.next)
+        .filter(|number| *number >= replay.next)
         .collect();
     if let Some(last) = segments.last()
-        && is_unfinished(Input::open(disk, &segment::name(*last))?)?
+        && is_unfinished(FrameReader::open(disk, &segment::name(*last))?)?
     {
         segments.pop();
     }
     let count = segments.len();
     for (index, number) in segments.into_iter().enumerate() {
-        let file = Input::open(disk, &segment::name(number))?;
-        log.replay(number, file, index + 1 == count, decoder)?;
+        let file = FrameReader::open(disk, &segment::name(number))?;
+        replay.replay(number, file, index + 1 == count, decoder)?;
     }
-    let Log {
+    let Replay {
         state,
         incarnation,
         next,
@@ -147,15 +140,15 @@ pub(crate) fn recover(
         mut untrimmed,
         log_bytes,
         base,
-        damage,
-        ended: _,
-    } = log;
-    if let Some((revision, damage)) = damage {
+        corruption,
+        last_end: _,
+    } = replay;
+    if let Some((revision, corruption)) = corruption {
         if tail.is_none() || state.revision().0 < revision {
-            return Err(damage);
+            return Err(corruption);
         }
         tracing::warn!(
-            error = %damage,
+            error = %corruption,
             "a snapshot of the object store is corrupt; recovered everything from an older snapshot and the log"
         );
     }
@@ -172,16 +165,16 @@ pub(crate) fn recover(
     })
 }
 
-/// Whether a crash stopped the making of a segment: no header yet, and so no frames.
-fn is_unfinished(mut file: Input<'_>) -> Result<bool, OpenError> {
-    Ok(Header::decode(Kind::Segment, &file.last) == Err(BadHeader::Damaged) && file.rest()?.1.is_empty())
+/// Returns whether a crash interrupted a segment's creation, leaving no valid header and no frames.
+fn is_unfinished(mut file: FrameReader<'_>) -> Result<bool, OpenError> {
+    Ok(Header::decode(Kind::Segment, &file.last) == Err(BadHeader::Corrupt) && file.rest()?.1.is_empty())
 }
 
-/// A snapshot that was read, or what is wrong with the newest.
-struct Base {
+/// The newest valid snapshot, and the error of the newest one if that is corrupt.
+struct BaseSnapshot {
     found: Option<(Header, State)>,
     bytes: u64,
-    damage: Option<(u64, OpenError)>,
+    corruption: Option<(u64, OpenError)>,
 }
 
 fn newest_snapshot(
@@ -189,15 +182,15 @@ fn newest_snapshot(
     files: &Files,
     limits: Limits,
     decoder: &mut Decoder,
-) -> Result<Base, OpenError> {
-    let mut base = Base {
+) -> Result<BaseSnapshot, OpenError> {
+    let mut base = BaseSnapshot {
         found: None,
         bytes: 0,
-        damage: None,
+        corruption: None,
     };
     for revision in files.snapshots.iter().rev() {
         let name = snapshot::name(Revision(*revision));
-        let mut file = Input::open(disk, &name)?;
+        let mut file = FrameReader::open(disk, &name)?;
         match load(&name, *revision, &mut file, limits, decoder) {
             Ok(found) => {
                 base.found = Some(found);
@@ -207,8 +200,8 @@ fn newest_snapshot(
             Err(error @ (OpenError::Format { .. } | OpenError::Key(_) | OpenError::Disk { .. })) => {
                 return Err(error);
             }
-            Err(error @ (OpenError::Damaged { .. } | OpenError::Missing)) => {
-                base.damage.get_or_insert((*revision, error));
+            Err(error @ (OpenError::Corrupt { .. } | OpenError::Missing)) => {
+                base.corruption.get_or_insert((*revision, error));
             }
         }
     }
@@ -219,14 +212,15 @@ fn newest_snapshot(
 pub(crate) fn load(
     name: &str,
     revision: u64,
-    file: &mut Input<'_>,
+    file: &mut FrameReader<'_>,
     limits: Limits,
     decoder: &mut Decoder,
 ) -> Result<(Header, State), OpenError> {
-    let (header, salt) = Header::decode(Kind::Snapshot, &file.last).map_err(|bad| bad_header(name, bad))?;
+    let (header, salt) =
+        Header::decode(Kind::Snapshot, &file.last).map_err(|error| bad_header(name, error))?;
     if header.revision != revision {
         let reason = format!("it is the snapshot of revision {}", header.revision);
-        return Err(damaged(name, 0, reason));
+        return Err(corrupt(name, 0, reason));
     }
     let mut state = State::new(Revision(revision), limits);
     let mut stray = None;
@@ -238,13 +232,13 @@ pub(crate) fn load(
         }
     })?;
     match stray {
-        Some(key) => Err(damaged(name, 0, format!("{key} does not belong here"))),
+        Some(key) => Err(corrupt(name, 0, format!("{key} does not belong here"))),
         None => Ok((header, state)),
     }
 }
 
-/// The log while it is replayed.
-pub(crate) struct Log {
+/// The state of a log replay.
+pub(crate) struct Replay {
     state: State,
     incarnation: Option<u128>,
     next: u64,
@@ -252,18 +246,18 @@ pub(crate) struct Log {
     untrimmed: Vec<(u64, u64)>,
     log_bytes: u64,
     base: Option<Header>,
-    /// The newest snapshot's revision and what is wrong with it; said instead of what follows from it.
-    damage: Option<(u64, OpenError)>,
-    /// Where the last segment's frames ended.
-    ended: Option<(String, usize)>,
+    /// The revision and error of a corrupt newest snapshot. Reported instead of the errors that it causes.
+    corruption: Option<(u64, OpenError)>,
+    /// The last segment's name and the offset at which its frames end.
+    last_end: Option<(String, usize)>,
 }
 
-impl Log {
-    fn new(base: Base, limits: Limits) -> Self {
-        let Base {
+impl Replay {
+    fn new(base: BaseSnapshot, limits: Limits) -> Self {
+        let BaseSnapshot {
             found,
             bytes: _,
-            damage,
+            corruption,
         } = base;
         let (base, state) = match found {
             Some((header, state)) => (Some(header), state),
@@ -277,18 +271,18 @@ impl Log {
             tail: None,
             untrimmed: Vec::new(),
             log_bytes: 0,
-            damage,
-            ended: None,
+            corruption,
+            last_end: None,
         }
     }
 
-    /// A log without objects that goes on with a segment.
-    pub(crate) fn at(header: &Header, limits: Limits) -> Self {
+    /// Starts a replay without objects at a segment.
+    pub(crate) fn starting_at(header: &Header, limits: Limits) -> Self {
         let state = State::new(Revision(header.revision), limits);
-        let base = Base {
+        let base = BaseSnapshot {
             found: Some((*header, state)),
             bytes: 0,
-            damage: None,
+            corruption: None,
         };
         Self::new(base, limits)
     }
@@ -297,18 +291,18 @@ impl Log {
     pub(crate) fn replay(
         &mut self,
         number: u64,
-        mut file: Input<'_>,
+        mut file: FrameReader<'_>,
         is_last: bool,
         decoder: &mut Decoder,
     ) -> Result<(), OpenError> {
         let name = segment::name(number);
         let (header, salt) =
-            Header::decode(Kind::Segment, &file.last).map_err(|bad| bad_header(&name, bad))?;
+            Header::decode(Kind::Segment, &file.last).map_err(|error| bad_header(&name, error))?;
         self.check_header(&name, number, &header)?;
         let mut offset = file.end;
         while let Some(payload) = file.frame(salt)? {
-            self.batch(payload, decoder, |reason| {
-                damaged(&name, offset, reason.to_owned())
+            self.apply_batch(payload, decoder, |reason| {
+                corrupt(&name, offset, reason.to_owned())
             })?;
             offset = file.end;
         }
@@ -316,14 +310,14 @@ impl Log {
         if is_last && let Some(found) = frame::find(rest, 0, salt) {
             let found = offset + zeros + found;
             let reason = format!("a checksum is wrong, but the log continues at byte {found}");
-            return Err(damaged(&name, offset, reason));
+            return Err(corrupt(&name, offset, reason));
         }
         if zeros + rest.len() > 0 {
             self.untrimmed.push((number, offset as u64));
         }
         self.log_bytes += offset as u64;
         self.next = number.saturating_add(1);
-        self.ended = Some((name, offset));
+        self.last_end = Some((name, offset));
         self.tail = Some(Tail {
             number,
             salt,
@@ -335,50 +329,50 @@ impl Log {
 
     fn check_header(&mut self, name: &str, number: u64, header: &Header) -> Result<(), OpenError> {
         let expected = *self.incarnation.get_or_insert(header.incarnation);
-        let here = self.state.revision().0;
-        let (file, offset) = self.ended.clone().unwrap_or_else(|| (name.to_owned(), 0));
+        let current = self.state.revision().0;
+        let (file, offset) = self.last_end.clone().unwrap_or_else(|| (name.to_owned(), 0));
         let reason = if header.segment != number || header.incarnation != expected {
-            return Err(damaged(name, 0, "it is a segment of another log".to_owned()));
+            return Err(corrupt(name, 0, "it is a segment of another log".to_owned()));
         } else if number != self.next {
             format!("the log continues in \"{name}\", but the segments in between are missing")
-        } else if header.revision != here {
+        } else if header.revision != current {
             format!(
-                "the log ends at revision {here}, but continues in \"{name}\" after revision {}",
+                "the log ends at revision {current}, but continues in \"{name}\" after revision {}",
                 header.revision
             )
         } else {
             return Ok(());
         };
         Err(self
-            .damage
+            .corruption
             .take()
-            .map_or_else(|| damaged(&file, offset, reason), |(_, damage)| damage))
+            .map_or_else(|| corrupt(&file, offset, reason), |(_, corruption)| corruption))
     }
 
-    fn batch(
+    fn apply_batch(
         &mut self,
         payload: &[u8],
         decoder: &mut Decoder,
-        damage: impl Fn(&str) -> OpenError,
+        corruption: impl Fn(&str) -> OpenError,
     ) -> Result<(), OpenError> {
         let mut reader = Reader::new(payload);
         if reader.byte() != Ok(BATCH) {
-            return Err(damage("a batch has an unknown type"));
+            return Err(corruption("a batch has an unknown type"));
         }
         let mut dropped = Dropped::default();
         while !reader.is_done() {
             let event = match decoder.record(&mut reader) {
                 Ok(Record::Put(object)) => self.put(object),
-                Ok(Record::Delete(key, revision)) => self.delete(&key, revision).map_err(&damage)?,
-                Err(Unreadable::Key(error)) => return Err(error.into()),
-                Err(Unreadable::Malformed) => {
-                    return Err(damage(
+                Ok(Record::Delete(key, revision)) => self.delete(&key, revision).map_err(&corruption)?,
+                Err(DecodeError::Key(error)) => return Err(error.into()),
+                Err(DecodeError::Malformed) => {
+                    return Err(corruption(
                         "a batch cannot be decoded although its checksum is correct",
                     ));
                 }
             };
             if Some(event.revision().0) != self.state.revision().0.checked_add(1) {
-                return Err(damage("revisions are not consecutive"));
+                return Err(corruption("revisions are not consecutive"));
             }
             self.state.apply(Arc::new(event), &mut dropped);
         }

@@ -1,6 +1,6 @@
-//! The log's newest segment: room is reserved, frames are appended, every frame is synced.
+//! The log's current segment: preallocates space, appends frames and syncs each one.
 //!
-//! Behind the last frame there is always some room reserved that only a few writes may use; see `room`.
+//! Some space after the last frame is always reserved for privileged writes; see `reserve`.
 
 use std::io;
 
@@ -8,23 +8,23 @@ use clock::disk::{Disk, DiskFile, is_full, lacks_descriptor};
 
 use crate::frame::{HEADER, Header};
 
-/// Room is reserved at least this far ahead…
+/// Preallocation starts at this many bytes…
 const MIN_AHEAD: u64 = 256 << 10;
-/// …and at most this far, doubling in between.
+/// …and doubles up to this many.
 const MAX_AHEAD: u64 = 8 << 20;
 
-/// Why something was not written.
+/// The reason why a disk write failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// There is no room; everything is as it was.
+    /// The disk is full; nothing changed.
     Full,
-    /// Too many files are open to open another; everything is as it was.
+    /// Too many files are open; nothing changed.
     NoDescriptor,
-    /// What the disk holds is uncertain: nothing may be written any more.
+    /// The disk's contents are uncertain, so no further write is allowed.
     Fatal(String),
 }
 
-/// Tells what passes from a broken disk.
+/// Classifies an I/O error as transient or fatal.
 pub(crate) fn failure(action: &str, file: &str, error: &io::Error) -> Failure {
     if is_full(error) {
         Failure::Full
@@ -35,17 +35,14 @@ pub(crate) fn failure(action: &str, file: &str, error: &io::Error) -> Failure {
     }
 }
 
-/// A failure that ends the store.
 pub(crate) fn fatal(action: &str, file: &str, error: &io::Error) -> Failure {
     Failure::Fatal(format!("cannot {action} \"{file}\": {error}"))
 }
 
-/// A segment's file name.
 pub(crate) fn name(number: u64) -> String {
     format!("{number:016x}.log")
 }
 
-/// The segment that is written to.
 #[derive(Debug)]
 pub(crate) struct Segment {
     file: Box<dyn DiskFile>,
@@ -54,27 +51,32 @@ pub(crate) struct Segment {
     offset: u64,
     reserved: u64,
     salt: u32,
-    /// How long it should become at most.
+    /// The target maximum size.
     limit: u64,
-    /// How far ahead room is reserved at most; less where it was not to be had.
+    /// The maximum preallocation; lowered after one failed.
     ahead: u64,
 }
 
 impl Segment {
-    /// A new, empty, durable segment with so much room behind its header. When there is none nothing is left of it.
-    pub(crate) fn create(disk: &dyn Disk, header: &Header, limit: u64, room: u64) -> Result<Self, Failure> {
+    /// Durably creates an empty segment with `reserve` bytes after its header. On a full disk no file remains.
+    pub(crate) fn create(
+        disk: &dyn Disk,
+        header: &Header,
+        limit: u64,
+        reserve: u64,
+    ) -> Result<Self, Failure> {
         let name = name(header.segment);
         let (bytes, salt) = header.encode();
-        let reserved = HEADER as u64 + room;
-        let made = disk.create(&name).and_then(|mut file| {
+        let reserved = HEADER as u64 + reserve;
+        let created = disk.create(&name).and_then(|mut file| {
             file.reserve(reserved)?;
             file.write_at(0, &bytes)?;
             Ok(file)
         });
-        let mut file = match made {
+        let mut file = match created {
             Ok(file) => file,
             Err(error) if is_full(&error) || lacks_descriptor(&error) => {
-                // A half-made segment must not come back beside frames that go to the one before.
+                // A partial segment must not reappear after more frames go to the previous one.
                 match disk.remove(&name) {
                     Ok(()) => {}
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -101,8 +103,8 @@ impl Segment {
         })
     }
 
-    /// Goes on with a segment whose valid part ends at `end`. Its last frame is written and synced again: it may
-    /// have come from a cache that a failed sync left behind.
+    /// Reopens a segment whose valid part ends at `end`. Its last frame is rewritten and synced, because it may have
+    /// been read from a page cache that a failed sync left behind.
     pub(crate) fn resume(
         disk: &dyn Disk,
         number: u64,
@@ -128,46 +130,42 @@ impl Segment {
         })
     }
 
-    /// Its number.
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
 
-    /// The salt of its frames.
     pub(crate) fn salt(&self) -> u32 {
         self.salt
     }
 
-    /// Whether a frame of this length would make it longer than it should be.
+    /// Returns whether a frame of this length would exceed the size limit.
     pub(crate) fn is_full_for(&self, length: u64) -> bool {
         self.offset > HEADER as u64 && self.offset + length > self.limit
     }
 
-    /// Lets it become so many bytes longer than it is.
-    pub(crate) fn prolong(&mut self, bytes: u64) {
+    /// Allows the segment to grow by `bytes` more.
+    pub(crate) fn raise_limit(&mut self, bytes: u64) {
         self.limit = self.offset + bytes;
     }
 
-    /// Whether it has no frames.
     pub(crate) fn is_empty(&self) -> bool {
         self.offset == HEADER as u64
     }
 
-    /// Whether any room is reserved.
     pub(crate) fn has_reserve(&self) -> bool {
         self.reserved > self.offset
     }
 
-    /// Makes sure of room, writes a frame, syncs. `wish` bytes stay reserved behind it, or `keep` if there is no more
-    /// room. On [`Failure::Full`] nothing of it is left.
-    pub(crate) fn append(&mut self, frame: &[u8], wish: u64, keep: u64) -> Result<(), Failure> {
+    /// Writes and syncs a frame. `preferred` bytes stay reserved after it, or `minimum` if space is short. On
+    /// [`Failure::Full`] nothing of the frame remains.
+    pub(crate) fn append(&mut self, frame: &[u8], preferred: u64, minimum: u64) -> Result<(), Failure> {
         let end = self.offset + frame.len() as u64;
-        self.reserve(end, wish, keep)?;
+        self.reserve(end, preferred, minimum)?;
         if let Err(error) = self.file.write_at(self.offset, frame) {
             if !is_full(&error) {
                 return Err(fatal("write to", &self.name, &error));
             }
-            // Some file systems need room to overwrite, too. Once it is refused it must not come back.
+            // Some file systems need space even to overwrite. A rejected frame must never reappear.
             self.file
                 .truncate(self.offset)
                 .and_then(|()| self.file.sync())
@@ -182,35 +180,34 @@ impl Segment {
         Ok(())
     }
 
-    fn reserve(&mut self, end: u64, wish: u64, keep: u64) -> Result<(), Failure> {
-        let is_there = end + wish <= self.reserved
-            || self.grow(end, wish)?
-            || end + keep <= self.reserved
-            || (keep < wish && self.extend(end + keep)?);
-        if is_there { Ok(()) } else { Err(Failure::Full) }
+    fn reserve(&mut self, end: u64, preferred: u64, minimum: u64) -> Result<(), Failure> {
+        let has_space = end + preferred <= self.reserved
+            || self.grow(end, preferred)?
+            || end + minimum <= self.reserved
+            || (minimum < preferred && self.extend(end + minimum)?);
+        if has_space { Ok(()) } else { Err(Failure::Full) }
     }
 
-    /// Reserves room up to `end` and `wish` behind it, and further ahead if there is some. Whether there was is the
-    /// answer.
-    fn grow(&mut self, end: u64, wish: u64) -> Result<bool, Failure> {
-        let least = end + wish;
-        let most = self.limit.saturating_add(wish).max(least);
+    /// Reserves up to `end + preferred`, and further ahead if possible. Returns `false` if the disk is full.
+    fn grow(&mut self, end: u64, preferred: u64) -> Result<bool, Failure> {
+        let min = end + preferred;
+        let max = self.limit.saturating_add(preferred).max(min);
         let mut ahead = self.offset.clamp(MIN_AHEAD, MAX_AHEAD).min(self.ahead);
         loop {
-            let size = (least + ahead).min(most);
+            let size = (min + ahead).min(max);
             if self.extend(size)? {
                 self.ahead = (self.ahead * 2).min(MAX_AHEAD);
                 return Ok(true);
             }
             self.ahead = MIN_AHEAD;
-            if size == least {
+            if size == min {
                 return Ok(false);
             }
             ahead = if ahead > MIN_AHEAD { ahead / 4 } else { 0 };
         }
     }
 
-    /// Reserves room up to `size`, if there is some.
+    /// Reserves up to `size`. Returns `false` if the disk is full.
     fn extend(&mut self, size: u64) -> Result<bool, Failure> {
         if size <= self.reserved {
             return Ok(true);
@@ -225,14 +222,13 @@ impl Segment {
         }
     }
 
-    /// Whether so many bytes are (now) reserved behind the last frame.
-    pub(crate) fn has_room(&mut self, bytes: u64) -> Result<bool, Failure> {
+    /// Reserves `bytes` after the last frame. Returns `false` if the disk is full.
+    pub(crate) fn try_reserve(&mut self, bytes: u64) -> Result<bool, Failure> {
         self.extend(self.offset + bytes)
     }
 
-    /// Reserves so many bytes behind the last frame, or a part of them if there is no more room. Whether it got all
-    /// is the answer.
-    pub(crate) fn keep_back(&mut self, bytes: u64) -> Result<bool, Failure> {
+    /// Reserves `bytes` after the last frame, or a part if space is short. Returns whether it got all.
+    pub(crate) fn reserve_up_to(&mut self, bytes: u64) -> Result<bool, Failure> {
         let mut part = bytes;
         while !self.extend(self.offset + part)? {
             part /= 2;
@@ -240,7 +236,7 @@ impl Segment {
         Ok(part == bytes)
     }
 
-    /// Gives back all reserved room behind the last frame.
+    /// Releases the space reserved after the last frame.
     pub(crate) fn release(&mut self) -> Result<(), Failure> {
         self.file
             .truncate(self.offset)

@@ -1,4 +1,4 @@
-//! Snapshots: all objects at one revision in one file, made beside the log that they replace.
+//! Snapshots: all objects at one revision in one file, which replaces the log before it.
 
 use std::io;
 use std::sync::Arc;
@@ -7,15 +7,14 @@ use clock::disk::Disk;
 use source::packed::{Malformed, Reader};
 use source::{Object, Revision};
 
-use crate::codec::{self, Decoder, Record, Unreadable};
+use crate::codec::{self, DecodeError, Decoder, Record};
 use crate::encryption::Encryption;
 use crate::error::OpenError;
 use crate::frame::{self, Header};
-use crate::input::Input;
-use crate::recover::damaged;
+use crate::frame_reader::FrameReader;
+use crate::recover::corrupt;
 use crate::segment::{Failure, failure, fatal};
 
-/// Where a snapshot is made before it gets its name.
 pub(crate) const TEMPORARY: &str = "snapshot.tmp";
 
 /// A frame is closed once it is this large.
@@ -24,13 +23,12 @@ const CHUNK: usize = 1 << 20;
 const OBJECTS: u8 = 2;
 const END: u8 = 3;
 
-/// A snapshot's file name.
 pub(crate) fn name(revision: Revision) -> String {
     format!("{:016x}.snapshot", revision.0)
 }
 
-/// Writes a snapshot durably: temporary file, sync, rename, sync of the directory. Its size in bytes is the answer.
-/// When there is no room nothing is left of it.
+/// Writes a snapshot durably (temporary file, sync, rename, directory sync) and returns its size. On a full disk no
+/// file remains.
 pub(crate) fn write(
     disk: &dyn Disk,
     header: &Header,
@@ -77,12 +75,12 @@ fn write_temporary(
     while !rest.is_empty() {
         frame::begin(&mut buffer);
         buffer.push(OBJECTS);
-        while let Some((object, behind)) = rest.split_first() {
+        while let Some((object, tail)) = rest.split_first() {
             if buffer.len() >= CHUNK {
                 break;
             }
             codec::put(&mut buffer, object, encryption);
-            rest = behind;
+            rest = tail;
         }
         frame::end(&mut buffer, salt);
         append(&buffer)?;
@@ -97,7 +95,7 @@ fn write_temporary(
 
 /// Reads the objects of a snapshot whose header is already read.
 pub(crate) fn read(
-    file: &mut Input<'_>,
+    file: &mut FrameReader<'_>,
     header: &Header,
     salt: u32,
     decoder: &mut Decoder,
@@ -106,19 +104,19 @@ pub(crate) fn read(
     let mut count = 0;
     loop {
         let offset = file.end;
-        let damage = |reason: &str| damaged(&name(Revision(header.revision)), offset, reason.to_owned());
+        let corruption = |reason: &str| corrupt(&name(Revision(header.revision)), offset, reason.to_owned());
         let payload = file
             .frame(salt)?
-            .ok_or_else(|| damage("a checksum of the snapshot is wrong"))?;
+            .ok_or_else(|| corruption("a checksum of the snapshot is wrong"))?;
         let mut reader = Reader::new(payload);
         match reader.byte() {
             Ok(OBJECTS) => {
                 while !reader.is_done() {
                     match decoder.record(&mut reader) {
                         Ok(Record::Put(object)) => load(object),
-                        Err(Unreadable::Key(error)) => return Err(error.into()),
-                        Ok(Record::Delete(..)) | Err(Unreadable::Malformed) => {
-                            return Err(damage("an object of the snapshot cannot be read"));
+                        Err(DecodeError::Key(error)) => return Err(error.into()),
+                        Ok(Record::Delete(..)) | Err(DecodeError::Malformed) => {
+                            return Err(corruption("an object of the snapshot cannot be read"));
                         }
                     }
                     count += 1;
@@ -127,9 +125,9 @@ pub(crate) fn read(
             Ok(END) if count == header.count => return Ok(()),
             Ok(END) => {
                 let reason = format!("the snapshot has {count} objects of {}", header.count);
-                return Err(damage(&reason));
+                return Err(corruption(&reason));
             }
-            Ok(_) | Err(Malformed) => return Err(damage("a record of the snapshot has an unknown type")),
+            Ok(_) | Err(Malformed) => return Err(corruption("a record of the snapshot has an unknown type")),
         }
     }
 }

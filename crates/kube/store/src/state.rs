@@ -1,7 +1,7 @@
-//! What readers see: every object's newest version, the versions that were overwritten within the window, and the
-//! window's events.
+//! The state that readers see: the newest version of each object, and the older versions and events within the watch
+//! window.
 //!
-//! It knows nothing of files. One writer applies events in revision order; each event is durable by then.
+//! It knows nothing of files. One writer applies durable events in revision order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -11,47 +11,44 @@ use smol_str::SmolStr;
 use source::{Error, Event, EventKind, Key, ListRequest, Object, Resource, Revision};
 
 use crate::codec;
-use crate::history::{History, cost, place_of};
+use crate::history::{History, cost, index_of};
 
-/// Everything that readers see, at one revision.
 #[derive(Debug)]
 pub(crate) struct State {
     tables: BTreeMap<Resource, Table>,
-    /// The window: all resources' events, oldest first.
+    /// The events of all resources, oldest first.
     window: VecDeque<Arc<Event>>,
     window_bytes: usize,
     /// The last key that was written while its resource flooded the window.
     flood: Option<Key>,
     limits: Limits,
     revision: Revision,
-    /// Nothing is known of the history up to here.
+    /// No history exists up to this revision.
     base: Revision,
-    /// The newest event that has left the window; `base` at first.
+    /// The newest evicted revision; initially `base`.
     oldest: Revision,
     objects: usize,
     live_bytes: u64,
-    /// About how many bytes a snapshot takes.
-    stored: u64,
+    snapshot_estimate: u64,
     closed: Option<String>,
 }
 
-/// How much history is kept.
+/// The size limits of the watch window.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
-    /// At most this many events (but at least one).
+    /// At least one event is always kept.
     pub(crate) events: usize,
-    /// At most this many bytes.
     pub(crate) bytes: usize,
 }
 
-/// One resource.
+/// The objects and history of one resource.
 #[derive(Debug)]
 pub(crate) struct Table {
     namespaces: BTreeMap<SmolStr, BTreeMap<SmolStr, Entry>>,
     history: History,
 }
 
-/// One key: its newest version, and what came before within the window.
+/// A key's newest version, and its older ones within the window.
 #[derive(Debug)]
 pub(crate) struct Entry {
     newest: Slot,
@@ -61,7 +58,7 @@ pub(crate) struct Entry {
 #[derive(Debug)]
 struct Slot {
     revision: Revision,
-    /// `None` for a removal.
+    /// `None` for a delete.
     object: Option<Arc<Object>>,
 }
 
@@ -70,8 +67,8 @@ impl Entry {
         if self.newest.revision <= at {
             return self.newest.object.as_ref();
         }
-        let behind = self.older.partition_point(|slot| slot.revision <= at);
-        self.older.get(behind.checked_sub(1)?)?.object.as_ref()
+        let newer = self.older.partition_point(|slot| slot.revision <= at);
+        self.older.get(newer.checked_sub(1)?)?.object.as_ref()
     }
 }
 
@@ -89,7 +86,7 @@ impl Table {
             .get(key.name.as_str())
     }
 
-    /// Stores a slot as the newest of its key.
+    /// Makes `slot` the newest version of its key.
     fn put(&mut self, key: &Key, slot: Slot) {
         let names = match self.namespaces.get_mut(key.namespace.as_str()) {
             Some(names) => names,
@@ -110,8 +107,8 @@ impl Table {
         }
     }
 
-    /// Forgets what only reads before `revision` could see of a key. What is freed goes to `dropped`.
-    fn forget(&mut self, key: &Key, revision: Revision, dropped: &mut Vec<Arc<Object>>) {
+    /// Moves the versions of a key that only reads before `revision` could see to `dropped`.
+    fn prune(&mut self, key: &Key, revision: Revision, dropped: &mut Vec<Arc<Object>>) {
         let Some(names) = self.namespaces.get_mut(key.namespace.as_str()) else {
             return;
         };
@@ -130,7 +127,7 @@ impl Table {
         }
     }
 
-    /// Visits the entries behind `after` in key order until told to stop.
+    /// Visits the entries after `after` in key order until the visitor breaks.
     fn visit(
         &self,
         namespace: Option<&str>,
@@ -147,8 +144,8 @@ impl Table {
                 return;
             }
             let first = match after {
-                Some((passed, _)) if passed > current.as_str() => continue,
-                Some((passed, name)) if passed == current.as_str() => Bound::Excluded(name),
+                Some((after_namespace, _)) if after_namespace > current.as_str() => continue,
+                Some((after_namespace, name)) if after_namespace == current.as_str() => Bound::Excluded(name),
                 Some(_) | None => Bound::Unbounded,
             };
             for (name, entry) in names.range::<str, _>((first, Bound::Unbounded)) {
@@ -161,7 +158,6 @@ impl Table {
 }
 
 impl State {
-    /// An empty state at a revision.
     pub(crate) fn new(revision: Revision, limits: Limits) -> Self {
         Self {
             tables: BTreeMap::new(),
@@ -174,42 +170,41 @@ impl State {
             oldest: revision,
             objects: 0,
             live_bytes: 0,
-            stored: 0,
+            snapshot_estimate: 0,
             closed: None,
         }
     }
 
-    /// The newest revision.
     pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The oldest revision that every resource can be read at.
+    /// Returns the oldest revision at which every resource can be read.
     pub(crate) fn oldest(&self) -> Revision {
         self.oldest
     }
 
-    /// How many objects there are, and their bytes.
+    /// Returns the number of objects and their bytes.
     pub(crate) fn size(&self) -> (usize, u64) {
         (self.objects, self.live_bytes)
     }
 
-    /// About how many bytes a snapshot of the objects takes, rather more than less.
-    pub(crate) fn stored(&self) -> u64 {
-        self.stored
+    /// Returns an estimate of a snapshot's size that errs on the high side.
+    pub(crate) fn snapshot_estimate(&self) -> u64 {
+        self.snapshot_estimate
     }
 
-    /// How many events the window holds, and their bytes.
+    /// Returns the number of events in the window and their bytes.
     pub(crate) fn window(&self) -> (usize, usize) {
         (self.window.len(), self.window_bytes)
     }
 
-    /// Why the store is closed, if it is.
+    /// Returns the reason if the store is closed.
     pub(crate) fn closed(&self) -> Option<&str> {
         self.closed.as_deref()
     }
 
-    /// Refuses reads from now on; the first reason stays.
+    /// Rejects reads from now on. The first reason is kept.
     pub(crate) fn close(&mut self, reason: &str) {
         self.closed.get_or_insert_with(|| reason.to_owned());
         for table in self.tables.values() {
@@ -217,7 +212,6 @@ impl State {
         }
     }
 
-    /// `Err` once the store is closed.
     pub(crate) fn check_open(&self) -> Result<(), Error> {
         match &self.closed {
             Some(reason) => Err(Error::Closed(reason.clone())),
@@ -225,12 +219,11 @@ impl State {
         }
     }
 
-    /// The newest version of an object.
     pub(crate) fn get(&self, key: &Key) -> Option<&Arc<Object>> {
         self.tables.get(&key.resource)?.entry(key)?.newest.object.as_ref()
     }
 
-    /// Every object, in key order.
+    /// Returns all objects in key order.
     pub(crate) fn all(&self) -> Vec<Arc<Object>> {
         let mut all = Vec::with_capacity(self.objects);
         for table in self.tables.values() {
@@ -242,9 +235,9 @@ impl State {
         all
     }
 
-    /// Adds an object of a snapshot: no event.
+    /// Adds an object from a snapshot, without an event.
     pub(crate) fn load(&mut self, object: Arc<Object>) {
-        self.count(None, Some(&object));
+        self.update_totals(None, Some(&object));
         let slot = Slot {
             revision: object.revision,
             object: Some(object.clone()),
@@ -254,21 +247,21 @@ impl State {
         table.or_insert_with(|| Table::new(base)).put(&object.key, slot);
     }
 
-    fn count(&mut self, before: Option<&Object>, now: Option<&Object>) {
+    fn update_totals(&mut self, before: Option<&Object>, now: Option<&Object>) {
         if let Some(before) = before {
             self.objects -= 1;
             self.live_bytes -= before.json.len() as u64;
-            self.stored -= codec::put_size(before);
+            self.snapshot_estimate -= codec::put_size(before);
         }
         if let Some(now) = now {
             self.objects += 1;
             self.live_bytes += now.json.len() as u64;
-            self.stored += codec::put_size(now);
+            self.snapshot_estimate += codec::put_size(now);
         }
     }
 
-    /// Applies the next event. Watchers are not woken. What leaves the window goes to `dropped`, so that the caller
-    /// frees it without a lock.
+    /// Applies the next event without waking watchers. Evicted data goes to `dropped`, so that the caller frees it
+    /// outside the lock.
     pub(crate) fn apply(&mut self, event: Arc<Event>, dropped: &mut Dropped) {
         let (key, revision) = (&event.object.key, event.revision());
         debug_assert!(revision > self.revision, "revisions grow");
@@ -276,7 +269,7 @@ impl State {
             EventKind::Added | EventKind::Modified => Some(event.object.clone()),
             EventKind::Deleted => None,
         };
-        self.count(event.previous.as_deref(), object.as_deref());
+        self.update_totals(event.previous.as_deref(), object.as_deref());
         let slot = Slot { revision, object };
         let table = match self.tables.get_mut(&key.resource) {
             Some(table) => table,
@@ -297,25 +290,25 @@ impl State {
             || (self.window_bytes > self.limits.bytes && self.window.len() > 1)
         {
             let first = self.flood.as_ref().and_then(|key| self.oldest_of_flood(key));
-            self.evict(first.map_or(0, |first| place_of(first, &self.window)), dropped);
+            self.evict(first.map_or(0, |first| index_of(first, &self.window)), dropped);
         }
     }
 
-    /// The oldest event of a key's resource, in its namespace or in all, if that fills most of the window. Room is then
-    /// made at its expense, whoever writes: else a flood would expire the lists and watches of all others.
+    /// Returns the oldest event of a key's resource, in its namespace or overall, if those events fill most of the
+    /// window. They are evicted first, whoever writes, so that a flood cannot expire other lists and watches.
     fn oldest_of_flood(&self, key: &Key) -> Option<Revision> {
         let history = self.history(&key.resource)?;
-        let beyond = |namespace, eighths| {
+        let oldest_over = |namespace, eighths| {
             history
-                .lane(namespace)?
-                .first_beyond(self.limits.bytes / 8 * eighths)
+                .queue(namespace)?
+                .oldest_if_over(self.limits.bytes / 8 * eighths)
         };
-        beyond(Some(key.namespace.as_str()), 6).or_else(|| beyond(None, 7))
+        oldest_over(Some(key.namespace.as_str()), 6).or_else(|| oldest_over(None, 7))
     }
 
-    /// Takes an event out of the window, which must be the oldest of its resource in its namespace.
-    fn evict(&mut self, place: usize, dropped: &mut Dropped) {
-        let Some(event) = self.window.remove(place) else {
+    /// Evicts an event, which must be the oldest of its resource in its namespace.
+    fn evict(&mut self, index: usize, dropped: &mut Dropped) {
+        let Some(event) = self.window.remove(index) else {
             return;
         };
         let revision = event.revision();
@@ -323,13 +316,13 @@ impl State {
         self.oldest = self.oldest.max(revision);
         if let Some(table) = self.tables.get_mut(&event.object.key.resource) {
             table.history.evict(&event);
-            table.forget(&event.object.key, revision, &mut dropped.objects);
+            table.prune(&event.object.key, revision, &mut dropped.objects);
         }
         dropped.events.push(event);
     }
 
-    /// Jumps to a later revision and forgets all history.
-    pub(crate) fn jump(&mut self, revision: Revision) {
+    /// Jumps to a later revision and drops all history.
+    pub(crate) fn reset_to(&mut self, revision: Revision) {
         let mut dropped = Dropped::default();
         while !self.window.is_empty() {
             self.evict(0, &mut dropped);
@@ -338,33 +331,36 @@ impl State {
         self.base = revision;
         self.oldest = revision;
         for table in self.tables.values_mut() {
-            table.history.jump(revision);
+            table.history.reset_to(revision);
         }
     }
 
-    /// Checks that a resource's state at a revision is still known, in a namespace or in all.
+    /// Checks that a resource can be read at a revision, in one namespace or in all.
     pub(crate) fn check(
         &self,
         resource: &Resource,
         namespace: Option<&str>,
-        asked: Revision,
+        requested: Revision,
     ) -> Result<(), Error> {
-        if asked > self.revision {
+        if requested > self.revision {
             return Err(Error::Future {
-                asked,
+                asked: requested,
                 newest: self.revision,
             });
         }
         let table = self.tables.get(resource);
         let oldest = table.map_or(self.base, |table| table.history.evicted(namespace));
-        if asked < oldest {
-            return Err(Error::Expired { asked, oldest });
+        if requested < oldest {
+            return Err(Error::Expired {
+                asked: requested,
+                oldest,
+            });
         }
         Ok(())
     }
 
-    /// Adds to `found` what a list has at a revision among the next `visits` entries behind `after`, unfiltered. Tells
-    /// the last of these entries if there may be more.
+    /// Appends the objects visible at `at` among the next `visits` entries after `after`, unfiltered. Returns the last
+    /// visited key if there may be more.
     pub(crate) fn scan(
         &self,
         request: &ListRequest<'_>,
@@ -387,19 +383,18 @@ impl State {
         last
     }
 
-    /// The events of a resource, if it ever had any or was watched.
+    /// Returns `None` if the resource never had objects or watchers.
     pub(crate) fn history(&self, resource: &Resource) -> Option<&History> {
         self.tables.get(resource).map(|table| &table.history)
     }
 
-    /// The events of a resource, to begin or end a watch.
     pub(crate) fn history_mut(&mut self, resource: &Resource) -> &mut History {
         let table = self.tables.entry(resource.clone());
         &mut table.or_insert_with(|| Table::new(self.base)).history
     }
 }
 
-/// What has left the window.
+/// Data evicted from the window.
 #[derive(Debug, Default)]
 pub(crate) struct Dropped {
     events: Vec<Arc<Event>>,

@@ -1,4 +1,4 @@
-//! Counters, and how they look as metrics.
+//! Store statistics and their metrics.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,41 +8,36 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use source::Revision;
 
-/// What a store has done since it was opened, and how large it is.
+/// The store's current size, and its counters since it was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Writes that were made durable.
     pub writes: u64,
-    /// Writes refused because of what they expected.
+    /// Writes whose precondition failed.
     pub refused: u64,
-    /// Writes refused because there was no room.
+    /// Writes rejected on a full disk.
     pub full: u64,
-    /// Whether it is read-only but for removals and small updates, for want of room.
+    /// Whether a full disk limits the store to deletes and small updates.
     pub read_only: bool,
     /// Batches of writes, each with one sync.
     pub batches: u64,
     /// Bytes appended to the log.
     pub log_bytes: u64,
-    /// Snapshots made.
     pub snapshots: u64,
-    /// Snapshots given up for want of room.
+    /// Snapshots abandoned on a full disk.
     pub snapshots_full: u64,
-    /// Objects stored.
     pub objects: u64,
-    /// Bytes of JSON of the objects stored.
     pub object_bytes: u64,
-    /// Events kept for watches and pages.
+    /// Events kept for watches and pagination.
     pub events: u64,
-    /// Bytes of events kept.
     pub event_bytes: u64,
-    /// The newest revision.
     pub revision: Revision,
     /// The oldest revision that every resource can be watched and listed from.
     pub oldest: Revision,
 }
 
 impl Stats {
-    /// As metrics in the text form of OpenMetrics, without its end mark.
+    /// Returns the metrics in the OpenMetrics text format, without `# EOF`.
     pub fn to_metrics(&self) -> String {
         // Destructured so that a new field cannot be forgotten.
         let Self {
@@ -119,33 +114,27 @@ pub(crate) struct Counters {
     pub(crate) snapshots_full: Counter,
 }
 
-/// A number that grows.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds to it.
     pub(crate) fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// Its value.
     pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Something that is so or not.
 #[derive(Debug, Default)]
 pub(crate) struct Flag(AtomicBool);
 
 impl Flag {
-    /// Sets it.
-    pub(crate) fn set(&self, is_so: bool) {
-        self.0.store(is_so, Ordering::Relaxed);
+    pub(crate) fn set(&self, value: bool) {
+        self.0.store(value, Ordering::Relaxed);
     }
 
-    /// Whether it is set.
     pub(crate) fn get(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -156,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_say_what_a_person_would_look_for() {
+    fn exports_stats_as_metrics() {
         let stats = Stats {
             writes: 7,
             read_only: true,

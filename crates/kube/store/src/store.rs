@@ -1,4 +1,4 @@
-//! The store: opening it, and the contract that it keeps.
+//! Opens the store and implements `ObjectSource`.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,21 +23,21 @@ use crate::snapshot;
 use crate::state::Limits;
 use crate::stats::Stats;
 use crate::watch::Cursor;
-use crate::writer::{self, Answer, Committed, Parts, Shared, Writer, make_snapshot};
+use crate::writer::{self, Committed, Shared, WriteResult, Writer, WriterParts, write_snapshot};
 
-/// Entries of a list that are visited under one lock, so that a long list does not keep the writer waiting.
-const VISITS: usize = 2_048;
+/// The number of entries that a list visits per lock acquisition, so that it cannot stall the writer.
+const SCAN_CHUNK: usize = 2_048;
 
-/// Commands that are taken from the queue at once.
+/// The maximum number of commands taken from the queue at a time.
 const BATCH_WRITES: usize = 512;
 
 /// A batch is closed once its objects have this many bytes.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// How far the revision jumps at a new incarnation, at least.
-const JUMP: u64 = 1 << 32;
+/// Applies at a new incarnation.
+const MIN_REVISION_JUMP: u64 = 1 << 32;
 
-/// Versioned objects in memory, with a log on a disk.
+/// Versioned objects in memory with a write-ahead log.
 pub struct Store {
     shared: Arc<Shared>,
     backend: Backend,
@@ -61,18 +61,18 @@ enum Backend {
     reason = "nearly all are writes; a box would cost each of them"
 )]
 enum Command {
-    Write(Write, oneshot::Sender<Answer>),
+    Write(Write, oneshot::Sender<WriteResult>),
     Close(oneshot::Sender<()>),
 }
 
 impl Store {
-    /// Opens the store on a disk, or makes a new one there. Blocks while it reads. Once it is open, no file holds
-    /// anything that is not encrypted as [`Options::encryption`] says.
+    /// Opens or creates the store on a disk, blocking while it reads. Afterwards all files are encrypted as
+    /// [`Options::encryption`] specifies.
     ///
     /// # Errors
-    /// [`OpenError::Damaged`] if acknowledged writes would be lost, [`OpenError::Format`] if a newer program wrote
-    /// the files, [`OpenError::Missing`] if a new incarnation shall begin of nothing (as of a backup that was not
-    /// finished), [`OpenError::Key`] if the keys do not fit, [`OpenError::Disk`] if the disk refuses.
+    /// [`OpenError::Corrupt`] if acknowledged writes would be lost, [`OpenError::Format`] if a newer version wrote the
+    /// files, [`OpenError::Missing`] for a new incarnation without a store (such as an unfinished backup),
+    /// [`OpenError::Key`] if the keys do not match, [`OpenError::Disk`] for I/O errors.
     pub fn open(disk: Arc<dyn Disk>, options: Options, mode: Mode) -> Result<Arc<Self>, OpenError> {
         let limits = Limits {
             events: options.window_events,
@@ -83,7 +83,7 @@ impl Store {
         if options.new_incarnation && recovered.incarnation.is_none() {
             return Err(OpenError::Missing);
         }
-        writer::tidy(disk.as_ref(), recovered.base.as_ref(), &recovered.untrimmed)
+        writer::clean_up(disk.as_ref(), recovered.base.as_ref(), &recovered.untrimmed)
             .map_err(disk_error("tidy", ""))?;
         let incarnation = match (recovered.incarnation, options.new_incarnation) {
             (Some(incarnation), false) if decoder.stale > 0 => {
@@ -97,7 +97,7 @@ impl Store {
             }
             (Some(incarnation), false) => incarnation,
             (Some(_), true) => begin_incarnation(disk.as_ref(), &options, &mut recovered)?,
-            (None, _) => random(&options),
+            (None, _) => new_incarnation(&options),
         };
         let Recovered {
             state,
@@ -135,7 +135,7 @@ impl Store {
             }
         };
         let shared = Arc::new(Shared::new(state));
-        let mut writer = Writer::new(Parts {
+        let mut writer = Writer::new(WriterParts {
             shared: shared.clone(),
             disk,
             mode,
@@ -148,7 +148,7 @@ impl Store {
             reserve_bytes: options.reserve_bytes,
             encryption: options.encryption.clone(),
         });
-        writer.begin().map_err(open_failure("prepare the log"))?;
+        writer.prepare().map_err(open_failure("prepare the log"))?;
         let backend = match mode {
             Mode::Inline => Backend::Inline(Box::new(Mutex::new(Some(writer)))),
             Mode::Thread => start(writer, options.queue).map_err(disk_error("start a thread for", ""))?,
@@ -162,22 +162,21 @@ impl Store {
         }))
     }
 
-    /// Which life of the store this is, as a hexadecimal text. It changes when a backup is restored.
+    /// Returns the incarnation ID in hexadecimal. It changes when a backup is restored.
     pub fn incarnation(&self) -> String {
         format!("{:032x}", self.incarnation)
     }
 
-    /// The oldest revision that every resource can be listed at and watched from.
+    /// Returns the oldest revision from which every resource can be listed and watched.
     pub fn oldest(&self) -> Revision {
         self.shared.read().oldest()
     }
 
-    /// Why the store is closed, if it is: it was asked to, or its disk failed.
+    /// Returns the reason if the store was closed, on request or by a disk failure.
     pub fn closed(&self) -> Option<String> {
         self.shared.read().closed().map(str::to_owned)
     }
 
-    /// What the store has done and how large it is.
     pub fn stats(&self) -> Stats {
         let counters = &self.shared.counters;
         let state = self.shared.read();
@@ -201,8 +200,7 @@ impl Store {
         }
     }
 
-    /// Finishes the writes that were begun and closes the store; later reads and writes are refused, watches end.
-    /// The files are free when this returns.
+    /// Completes pending writes and closes the store and its files. Later reads and writes fail, and watches end.
     pub async fn close(&self) {
         match &self.backend {
             Backend::Inline(writer) => {
@@ -212,43 +210,43 @@ impl Store {
                 }
             }
             Backend::Thread { commands, .. } => {
-                let (done, wait) = oneshot::channel();
+                let (done, receiver) = oneshot::channel();
                 if let Some(commands) = commands
                     && commands.send(Command::Close(done)).await.is_ok()
                 {
-                    // An error means that the writer is gone already.
-                    wait.await.ok();
+                    // An error means that the writer has already exited.
+                    receiver.await.ok();
                 }
             }
         }
     }
 
-    /// Writes a consistent copy of all objects to an empty disk while the store runs. Blocks while it writes. Open the
-    /// copy with [`Options::new_incarnation`]: that refuses one that was not finished.
+    /// Writes a consistent copy of all objects to an empty disk while the store runs. Blocks. Open the copy with
+    /// [`Options::new_incarnation`], which rejects an unfinished one.
     ///
     /// # Errors
-    /// What the other disk says.
-    pub fn backup(&self, disk: &dyn Disk) -> Result<Copied, OpenError> {
+    /// I/O errors from `disk`.
+    pub fn backup(&self, disk: &dyn Disk) -> Result<BackupInfo, OpenError> {
         let (objects, revision) = {
             let state = self.shared.read();
             (state.all(), state.revision())
         };
-        copy(disk, self.incarnation, &objects, revision, &self.encryption)
+        write_backup(disk, self.incarnation, &objects, revision, &self.encryption)
     }
 
-    /// The same of a store that nobody has open, which is only read.
+    /// Like [`Store::backup`] for a store that is not open. `from` is only read.
     ///
     /// # Errors
-    /// As [`Store::open`]; [`OpenError::Missing`] if there is none.
+    /// As [`Store::open`]; [`OpenError::Missing`] if there is no store.
     pub fn backup_closed(
         from: &dyn Disk,
         to: &dyn Disk,
         encryption: &Encryption,
-    ) -> Result<Copied, OpenError> {
+    ) -> Result<BackupInfo, OpenError> {
         let mut decoder = Decoder::new(encryption.clone());
         let recovered = recover::recover(from, Limits { events: 1, bytes: 1 }, &mut decoder)?;
         let incarnation = recovered.incarnation.ok_or(OpenError::Missing)?;
-        copy(
+        write_backup(
             to,
             incarnation,
             &recovered.state.all(),
@@ -289,21 +287,21 @@ impl Store {
                     None => return Err(self.closed_error()),
                 };
                 committed.wake();
-                let Committed { mut answers, .. } = committed;
-                answers.pop().expect("each write has an answer")
+                let Committed { mut results, .. } = committed;
+                results.pop().expect("each write has an answer")
             }
             Backend::Thread { commands, .. } => {
-                let (answer, wait) = oneshot::channel();
+                let (reply, receiver) = oneshot::channel();
                 let commands = commands.as_ref().ok_or_else(|| self.closed_error())?;
-                if commands.send(Command::Write(write, answer)).await.is_err() {
+                if commands.send(Command::Write(write, reply)).await.is_err() {
                     return Err(self.closed_error());
                 }
-                wait.await.unwrap_or_else(|_| Err(self.closed_error()))
+                receiver.await.unwrap_or_else(|_| Err(self.closed_error()))
             }
         }
     }
 
-    /// One list; `visits` entries under one lock. Its filter is a client's and may be slow: that runs under none.
+    /// Lists a page, visiting `visits` entries per lock. The client's filter may be slow, so it runs unlocked.
     async fn page(&self, request: &ListRequest<'_>, visits: usize) -> Result<Page, Error> {
         let (mut at, mut position) = (request.at, None::<(SmolStr, SmolStr)>);
         let (mut objects, mut remaining, mut part) = (Vec::new(), 0, Vec::new());
@@ -337,22 +335,19 @@ impl Store {
     }
 }
 
-/// What a backup holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Copied {
-    /// The revision at which everything was copied.
+pub struct BackupInfo {
     pub revision: Revision,
-    /// How many objects there were.
     pub objects: u64,
 }
 
-fn copy(
+fn write_backup(
     disk: &dyn Disk,
     incarnation: u128,
     objects: &[Arc<Object>],
     revision: Revision,
     encryption: &Encryption,
-) -> Result<Copied, OpenError> {
+) -> Result<BackupInfo, OpenError> {
     let header = Header {
         kind: Kind::Snapshot,
         incarnation,
@@ -361,7 +356,7 @@ fn copy(
         count: objects.len() as u64,
     };
     snapshot::write(disk, &header, objects, encryption).map_err(open_failure("write a backup"))?;
-    Ok(Copied {
+    Ok(BackupInfo {
         revision,
         objects: header.count,
     })
@@ -373,7 +368,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn random(options: &Options) -> u128 {
+fn new_incarnation(options: &Options) -> u128 {
     let mut bytes = [0; 16];
     options.env.random.fill(&mut bytes);
     u128::from_le_bytes(bytes)
@@ -394,22 +389,23 @@ fn open_failure(action: &'static str) -> impl FnOnce(Failure) -> OpenError {
     }
 }
 
-/// Jumps far ahead under a new identity: a snapshot of it replaces all that was before.
+/// Starts a new incarnation at a much later revision, with a snapshot that replaces all files.
 fn begin_incarnation(
     disk: &dyn Disk,
     options: &Options,
     recovered: &mut Recovered,
 ) -> Result<u128, OpenError> {
-    let incarnation = random(options);
-    // The same backup, or an older one, may have been restored before: only the time tells the two apart.
+    let incarnation = new_incarnation(options);
+    // This backup or an older one may have been restored before. Only the clock keeps their revisions apart.
     let now = options.env.now().as_microsecond().unsigned_abs();
-    let revision = Revision(now.max(recovered.state.revision().0 + JUMP + now % JUMP));
-    recovered.state.jump(revision);
+    let revision =
+        Revision(now.max(recovered.state.revision().0 + MIN_REVISION_JUMP + now % MIN_REVISION_JUMP));
+    recovered.state.reset_to(revision);
     rewrite(disk, incarnation, options, recovered).map_err(open_failure("start a new incarnation"))?;
     Ok(incarnation)
 }
 
-/// Replaces all files by a snapshot of what was recovered from them, for good.
+/// Durably replaces all files with a snapshot of the recovered state.
 fn rewrite(
     disk: &dyn Disk,
     incarnation: u128,
@@ -424,7 +420,7 @@ fn rewrite(
         revision: recovered.state.revision().0,
         count: objects.len() as u64,
     };
-    recovered.snapshot_size = make_snapshot(disk, &header, &objects, &options.encryption)?;
+    recovered.snapshot_size = write_snapshot(disk, &header, &objects, &options.encryption)?;
     recovered.tail = None;
     recovered.log_bytes = 0;
     disk.sync_directory()
@@ -445,7 +441,7 @@ fn start(writer: Writer, queue: usize) -> std::io::Result<Backend> {
     })
 }
 
-/// Ends all watches if the writer panics: nobody else would.
+/// Ends all watches if the writer panics.
 struct CloseOnPanic(Arc<Shared>);
 
 impl Drop for CloseOnPanic {
@@ -456,7 +452,7 @@ impl Drop for CloseOnPanic {
     }
 }
 
-/// The writer thread: what waits together is committed together.
+/// The writer thread, which commits queued writes in batches.
 fn run(mut writer: Writer, mut queue: mpsc::Receiver<Command>) {
     let mut commands = Vec::with_capacity(BATCH_WRITES);
     let mut closing = Vec::new();
@@ -464,7 +460,7 @@ fn run(mut writer: Writer, mut queue: mpsc::Receiver<Command>) {
         let mut batch = Batch::default();
         for command in commands.drain(..) {
             match command {
-                Command::Write(write, answer) => batch.push(write, answer),
+                Command::Write(write, reply) => batch.push(write, reply),
                 Command::Close(done) => closing.push(done),
             }
             if batch.bytes >= BATCH_BYTES {
@@ -474,11 +470,10 @@ fn run(mut writer: Writer, mut queue: mpsc::Receiver<Command>) {
         batch.commit(&mut writer);
     }
     queue.close();
-    // What is still in the queue is dropped unanswered, which its writers take as closed.
+    // Callers treat dropped commands as a closed store.
     drop(queue);
     writer.finish(CLOSED);
     for done in closing {
-        // An error means that nobody waits for it any more.
         done.send(()).ok();
     }
 }
@@ -486,18 +481,18 @@ fn run(mut writer: Writer, mut queue: mpsc::Receiver<Command>) {
 #[derive(Default)]
 struct Batch {
     writes: Vec<Write>,
-    answers: Vec<oneshot::Sender<Answer>>,
+    replies: Vec<oneshot::Sender<WriteResult>>,
     bytes: usize,
 }
 
 impl Batch {
-    fn push(&mut self, write: Write, answer: oneshot::Sender<Answer>) {
+    fn push(&mut self, write: Write, reply: oneshot::Sender<WriteResult>) {
         self.bytes += match &write.change {
             Change::Put(draft) => draft.json.len(),
             Change::Delete => 0,
         };
         self.writes.push(write);
-        self.answers.push(answer);
+        self.replies.push(reply);
     }
 
     fn commit(self, writer: &mut Writer) {
@@ -505,9 +500,9 @@ impl Batch {
             return;
         }
         let mut committed = writer.commit(self.writes);
-        for (waiting, answer) in self.answers.into_iter().zip(committed.answers.drain(..)) {
-            // An error means that the writer of it has gone; the write stands.
-            waiting.send(answer).ok();
+        for (reply, result) in self.replies.into_iter().zip(committed.results.drain(..)) {
+            // The write stands even if its caller is gone.
+            reply.send(result).ok();
         }
         committed.wake();
     }
@@ -550,8 +545,8 @@ impl ObjectSource for Store {
 
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
         Box::pin(async move {
-            match self.page(request, VISITS).await {
-                // The newest state cannot expire: it did so only between two parts.
+            match self.page(request, SCAN_CHUNK).await {
+                // The newest revision expired between two chunks: retry under a single lock.
                 Err(Error::Expired { .. }) if request.at.is_none() => self.page(request, usize::MAX).await,
                 result => result,
             }

@@ -1,4 +1,4 @@
-//! A watch: a cursor into the window.
+//! Watches, as cursors into the event window.
 
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use smol_str::SmolStr;
 use source::{Error, Event, Resource, Revision, Watch, WatchRequest};
 use tokio::sync::Notify;
 
-use crate::history::Lane;
+use crate::history::EventQueue;
 use crate::state::State;
 use crate::writer::Shared;
 
-/// Bytes of events taken at once: all that a watcher who stalls keeps from leaving the window.
-const AT_ONCE: usize = 48 << 10;
+/// The bytes of events taken at a time. This bounds the memory that a stalled watcher pins.
+const BATCH_BYTES: usize = 48 << 10;
 
-/// A cursor: everything of a resource up to a revision is seen.
+/// A watch that has delivered all events up to `seen`.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     shared: Arc<Shared>,
@@ -26,7 +26,7 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     /// # Errors
-    /// The store is closed, or does not know the revision.
+    /// The store is closed, or the revision is expired or in the future.
     pub(crate) fn open(shared: &Arc<Shared>, request: &WatchRequest<'_>) -> Result<Self, Error> {
         let namespace = request.namespace.map(SmolStr::new);
         let mut state = shared.write();
@@ -41,16 +41,16 @@ impl Cursor {
         })
     }
 
-    fn lane<'a>(&self, state: &'a State) -> &'a Lane {
+    fn queue<'a>(&self, state: &'a State) -> &'a EventQueue {
         let history = state.history(&self.resource);
-        let lane = history.and_then(|it| it.lane(self.namespace.as_deref()));
-        lane.expect("a lane stays while it is watched")
+        let queue = history.and_then(|it| it.queue(self.namespace.as_deref()));
+        queue.expect("a lane stays while it is watched")
     }
 
-    /// What there is to see now; empty if nothing.
+    /// Takes the available events, if any.
     fn take(&mut self) -> Result<Vec<Arc<Event>>, Error> {
         let state = self.shared.read();
-        let events = self.lane(&state).after(self.seen, AT_ONCE)?;
+        let events = self.queue(&state).after(self.seen, BATCH_BYTES)?;
         match events.last() {
             Some(last) => self.seen = last.revision(),
             None => state.check_open()?,
@@ -71,7 +71,7 @@ impl Watch for Cursor {
         Box::pin(async move {
             let changed = self.changed.clone();
             loop {
-                // Made before looking, so that nothing that comes meanwhile is slept through.
+                // Register before checking, so that no wake-up is lost.
                 let notified = changed.notified();
                 let events = self.take()?;
                 if !events.is_empty() {
@@ -84,7 +84,7 @@ impl Watch for Cursor {
 
     fn seen(&self) -> Revision {
         let state = self.shared.read();
-        if self.lane(&state).is_quiet_since(self.seen) {
+        if self.queue(&state).is_unchanged_since(self.seen) {
             state.revision()
         } else {
             self.seen

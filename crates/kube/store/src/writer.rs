@@ -1,4 +1,4 @@
-//! The one writer: a batch of writes becomes one frame, one sync, and then visible.
+//! The single writer: commits a batch as one frame with one sync, then publishes it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,18 +11,18 @@ use tokio::sync::Notify;
 
 use crate::codec;
 use crate::decide::decide;
+use crate::disk_full::DiskFull;
 use crate::encryption::Encryption;
 use crate::frame::{self, Header, Kind};
 use crate::options::Mode;
 use crate::recover::{self, BATCH, Files};
-use crate::relief::Shortage;
-use crate::room::Need;
+use crate::reserve::WriteClass;
 use crate::segment::{self, Failure, Segment, failure, fatal};
 use crate::snapshot;
 use crate::state::{Dropped, State};
 use crate::stats::Counters;
 
-/// What the writer and the readers share.
+/// The state that the writer shares with readers.
 #[derive(Debug)]
 pub(crate) struct Shared {
     state: RwLock<State>,
@@ -30,7 +30,6 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Shares a state.
     pub(crate) fn new(state: State) -> Self {
         Self {
             state: RwLock::new(state),
@@ -38,49 +37,44 @@ impl Shared {
         }
     }
 
-    /// For readers; never held across a sync.
+    /// Never held across a sync.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For the writer, briefly.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The answer to one write.
-pub(crate) type Answer = Result<Arc<Object>, Error>;
+pub(crate) type WriteResult = Result<Arc<Object>, Error>;
 
-/// The answer to each write of a batch, and whom to wake.
+/// The result of each write in a batch, and the watchers to wake.
 #[derive(Debug, Default)]
 pub(crate) struct Committed {
-    pub(crate) answers: Vec<Answer>,
+    pub(crate) results: Vec<WriteResult>,
     signals: Vec<Arc<Notify>>,
 }
 
 impl Committed {
-    /// All of them refused.
-    pub(crate) fn refused(count: usize, error: &Error) -> Self {
+    pub(crate) fn rejected(count: usize, error: &Error) -> Self {
         Self {
-            answers: vec![Err(error.clone()); count],
+            results: vec![Err(error.clone()); count],
             signals: Vec::new(),
         }
     }
 
-    /// Goes on with another batch's.
     pub(crate) fn append(&mut self, other: Self) {
-        self.answers.extend(other.answers);
+        self.results.extend(other.results);
         self.signals.extend(other.signals);
     }
 
-    /// Puts the answer of a batch of one in the place of another.
+    /// Replaces the result at `index` with that of a single-write batch.
     pub(crate) fn replace(&mut self, index: usize, mut other: Self) {
-        self.answers[index] = other.answers.pop().expect("each write has an answer");
+        self.results[index] = other.results.pop().expect("each write has an answer");
         self.signals.append(&mut other.signals);
     }
 
-    /// Wakes the watchers.
     pub(crate) fn wake(&self) {
         for signal in &self.signals {
             signal.notify_waiters();
@@ -88,15 +82,14 @@ impl Committed {
     }
 }
 
-/// A snapshot being made.
 #[derive(Debug)]
-struct Snapshotting {
+struct SnapshotJob {
     thread: JoinHandle<Result<u64, Failure>>,
-    /// Bytes of log that it replaces.
+    /// The size of the log that it replaces.
     log_bytes: u64,
 }
 
-/// The writer: it owns the log.
+/// Owns the log.
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(crate) shared: Arc<Shared>,
@@ -106,20 +99,19 @@ pub(crate) struct Writer {
     pub(crate) snapshot_bytes: u64,
     pub(crate) incarnation: u128,
     pub(crate) segment: Segment,
-    /// Bytes of log that no snapshot covers.
+    /// The size of the log that no snapshot covers.
     pub(crate) log_bytes: u64,
-    /// Bytes of the newest snapshot.
+    /// The size of the newest snapshot.
     pub(crate) snapshot_size: u64,
     pub(crate) reserve_bytes: u64,
     pub(crate) encryption: Encryption,
-    pub(crate) shortage: Shortage,
+    pub(crate) disk_full: DiskFull,
     pub(crate) buffer: Vec<u8>,
-    snapshotting: Option<Snapshotting>,
+    snapshot_job: Option<SnapshotJob>,
     failed: Option<String>,
 }
 
-/// What a writer starts with.
-pub(crate) struct Parts {
+pub(crate) struct WriterParts {
     pub(crate) shared: Arc<Shared>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) mode: Mode,
@@ -134,9 +126,8 @@ pub(crate) struct Parts {
 }
 
 impl Writer {
-    /// A writer that goes on with a segment.
-    pub(crate) fn new(parts: Parts) -> Self {
-        let Parts {
+    pub(crate) fn new(parts: WriterParts) -> Self {
+        let WriterParts {
             shared,
             disk,
             mode,
@@ -161,38 +152,38 @@ impl Writer {
             snapshot_size,
             reserve_bytes,
             encryption,
-            shortage: Shortage::default(),
+            disk_full: DiskFull::default(),
             buffer: Vec::new(),
-            snapshotting: None,
+            snapshot_job: None,
             failed: None,
         }
     }
 
-    /// Commits a batch: when this returns, what was granted is durable and visible.
+    /// Commits a batch. On return, the accepted writes are durable and visible.
     pub(crate) fn commit(&mut self, writes: Vec<Write>) -> Committed {
         let count = writes.len();
         if let Some(reason) = &self.failed {
-            return Committed::refused(count, &Error::Closed(reason.clone()));
+            return Committed::rejected(count, &Error::Closed(reason.clone()));
         }
-        if count > 1 && self.shortage.is_short() {
-            return self.commit_apart(writes);
+        if count > 1 && self.disk_full.is_read_only() {
+            return self.commit_individually(writes);
         }
-        let removals = if count > 1 { removals(&writes) } else { Vec::new() };
+        let deletes = if count > 1 { deletes(&writes) } else { Vec::new() };
         let Staged {
-            answers,
+            results,
             events,
-            need,
+            class,
         } = self.stage(writes);
-        let refused = (answers.len() - events.len()) as u64;
+        let refused = (results.len() - events.len()) as u64;
         if events.is_empty() {
             self.shared.counters.refused.add(refused);
             return Committed {
-                answers,
+                results,
                 signals: Vec::new(),
             };
         }
-        // If it fails, refusals are void too: they may rest on writes of the same batch.
-        match self.persist(need) {
+        // On failure the rejections are void too: they may depend on other writes in the batch.
+        match self.persist(class) {
             Ok(()) => {
                 let counters = &self.shared.counters;
                 counters.refused.add(refused);
@@ -200,15 +191,15 @@ impl Writer {
                 counters.batches.add(1);
                 counters.log_bytes.add(self.buffer.len() as u64);
                 let signals = self.publish(events);
-                Committed { answers, signals }
+                Committed { results, signals }
             }
             Err(Failure::Full | Failure::NoDescriptor) => {
                 self.shared.counters.full.add(events.len() as u64);
-                self.commit_removals(count, removals)
+                self.commit_deletes(count, deletes)
             }
             Err(Failure::Fatal(reason)) => {
                 self.fail(&reason);
-                Committed::refused(count, &Error::Closed(reason))
+                Committed::rejected(count, &Error::Closed(reason))
             }
         }
     }
@@ -219,7 +210,7 @@ impl Writer {
         self.shared.write().close(reason);
     }
 
-    /// Decides every write and puts the frame into the buffer. Only granted writes have an event.
+    /// Decides each write and encodes the frame into the buffer. Only accepted writes have an event.
     fn stage(&mut self, writes: Vec<Write>) -> Staged {
         let (mut revision, found) = {
             let state = self.shared.read();
@@ -231,9 +222,9 @@ impl Writer {
         };
         let is_batch = writes.len() > 1;
         let mut staged: BTreeMap<Key, Option<Arc<Object>>> = BTreeMap::new();
-        let mut answers = Vec::with_capacity(writes.len());
+        let mut results = Vec::with_capacity(writes.len());
         let mut events = Vec::with_capacity(writes.len());
-        let mut need = Need::Removals;
+        let mut class = WriteClass::Delete;
         frame::begin(&mut self.buffer);
         self.buffer.push(BATCH);
         for (write, found) in writes.into_iter().zip(found) {
@@ -248,7 +239,7 @@ impl Writer {
                     let newest = match event.kind {
                         EventKind::Added | EventKind::Modified => {
                             codec::put(&mut self.buffer, &object, &self.encryption);
-                            need = need.max(Need::of_put(&object, event.previous.as_deref()));
+                            class = class.max(WriteClass::for_put(&object, event.previous.as_deref()));
                             Some(object.clone())
                         }
                         EventKind::Deleted => {
@@ -259,49 +250,49 @@ impl Writer {
                     if is_batch {
                         staged.insert(object.key.clone(), newest);
                     }
-                    answers.push(Ok(object));
+                    results.push(Ok(object));
                     events.push(Arc::new(event));
                 }
-                Err(error) => answers.push(Err(error)),
+                Err(error) => results.push(Err(error)),
             }
         }
         Staged {
-            answers,
+            results,
             events,
-            need,
+            class,
         }
     }
 
-    /// Makes the frame in the buffer durable.
-    fn persist(&mut self, need: Need) -> Result<(), Failure> {
+    /// Makes the buffered frame durable.
+    fn persist(&mut self, class: WriteClass) -> Result<(), Failure> {
         if self
-            .snapshotting
+            .snapshot_job
             .as_ref()
             .is_some_and(|job| job.thread.is_finished())
         {
-            self.reap()?;
+            self.join_snapshot()?;
         }
-        if !self.shortage.is_short() && self.segment.is_full_for(self.buffer.len() as u64) {
+        if !self.disk_full.is_read_only() && self.segment.is_full_for(self.buffer.len() as u64) {
             match self.rotate(false) {
-                // Without room for another segment this one goes on.
+                // Without space for a new segment, continue in this one.
                 Ok(()) | Err(Failure::Full) => {}
                 Err(Failure::NoDescriptor) => {
                     tracing::warn!(
                         "too many open files: the object store's log continues in its current segment"
                     );
-                    // Not with every write: each try gives up the room that is kept back, and reserves it anew.
-                    self.segment.prolong(self.segment_bytes / 8);
+                    // Do not retry on every write: each attempt releases and reacquires the reserve.
+                    self.segment.raise_limit(self.segment_bytes / 8);
                 }
                 Err(error @ Failure::Fatal(_)) => return Err(error),
             }
         }
-        self.persist_somehow(need)
+        self.persist_or_reclaim(class)
     }
 
-    /// Appends the frame in the buffer; `wish` and `keep` as for [`Segment::append`].
-    pub(crate) fn append(&mut self, wish: u64, keep: u64) -> Result<(), Failure> {
+    /// Appends the buffered frame; see [`Segment::append`].
+    pub(crate) fn append(&mut self, preferred: u64, minimum: u64) -> Result<(), Failure> {
         frame::end(&mut self.buffer, self.segment.salt());
-        self.segment.append(&self.buffer, wish, keep)?;
+        self.segment.append(&self.buffer, preferred, minimum)?;
         self.log_bytes += self.buffer.len() as u64;
         Ok(())
     }
@@ -325,8 +316,8 @@ impl Writer {
         signals
     }
 
-    /// Begins a new segment, and a snapshot if the log has become long or is said to be.
-    pub(crate) fn rotate(&mut self, is_long: bool) -> Result<(), Failure> {
+    /// Starts a new segment, and a snapshot if requested or if the log is long.
+    pub(crate) fn rotate(&mut self, take_snapshot: bool) -> Result<(), Failure> {
         let (revision, live_bytes) = {
             let state = self.shared.read();
             (state.revision(), state.size().1)
@@ -338,24 +329,24 @@ impl Writer {
             revision: revision.0,
             count: 0,
         };
-        let room = self.room(0).all();
-        // First, so that what was kept back here can be kept back there.
+        let reserve = self.reserve(0).total();
+        // Release the reserve first, so that the new segment can take it.
         self.segment.release()?;
-        match Segment::create(self.disk.as_ref(), &header, self.segment_bytes, room) {
+        match Segment::create(self.disk.as_ref(), &header, self.segment_bytes, reserve) {
             Ok(next) => self.segment = next,
             Err(error) => {
-                self.segment.keep_back(room)?;
+                self.segment.reserve_up_to(reserve)?;
                 return Err(error);
             }
         }
-        let is_long = is_long || self.log_bytes >= self.snapshot_bytes.max(live_bytes);
-        if self.snapshotting.is_none() && is_long {
+        let take_snapshot = take_snapshot || self.log_bytes >= self.snapshot_bytes.max(live_bytes);
+        if self.snapshot_job.is_none() && take_snapshot {
             self.snapshot(revision)?;
         }
         Ok(())
     }
 
-    /// Makes a snapshot that replaces all segments but the newest, which must be empty.
+    /// Takes a snapshot that replaces all segments but the newest, which must be empty.
     fn snapshot(&mut self, revision: Revision) -> Result<(), Failure> {
         let objects = self.shared.read().all();
         let header = Header {
@@ -367,37 +358,36 @@ impl Writer {
         };
         let log_bytes = std::mem::take(&mut self.log_bytes);
         let (disk, encryption) = (self.disk.clone(), self.encryption.clone());
-        let job = move || make_snapshot(disk.as_ref(), &header, &objects, &encryption);
+        let job = move || write_snapshot(disk.as_ref(), &header, &objects, &encryption);
         match self.mode {
-            Mode::Inline => self.settle(job(), log_bytes),
+            Mode::Inline => self.record_snapshot(job(), log_bytes),
             Mode::Thread => {
                 let thread = std::thread::Builder::new()
                     .name("store-snapshot".to_owned())
                     .spawn(job)
                     .map_err(|error| Failure::Fatal(format!("cannot start a thread: {error}")))?;
-                self.snapshotting = Some(Snapshotting { thread, log_bytes });
+                self.snapshot_job = Some(SnapshotJob { thread, log_bytes });
                 Ok(())
             }
         }
     }
 
-    /// Whether a snapshot is being made beside the writes.
     pub(crate) fn is_snapshotting(&self) -> bool {
-        self.snapshotting.is_some()
+        self.snapshot_job.is_some()
     }
 
-    /// Waits for the snapshot being made, if there is one.
-    pub(crate) fn reap(&mut self) -> Result<(), Failure> {
-        let Some(Snapshotting { thread, log_bytes }) = self.snapshotting.take() else {
+    /// Waits for a running snapshot, if any.
+    pub(crate) fn join_snapshot(&mut self) -> Result<(), Failure> {
+        let Some(SnapshotJob { thread, log_bytes }) = self.snapshot_job.take() else {
             return Ok(());
         };
         let result = thread
             .join()
             .unwrap_or_else(|_| Err(Failure::Fatal("the snapshot thread panicked".to_owned())));
-        self.settle(result, log_bytes)
+        self.record_snapshot(result, log_bytes)
     }
 
-    fn settle(&mut self, result: Result<u64, Failure>, log_bytes: u64) -> Result<(), Failure> {
+    fn record_snapshot(&mut self, result: Result<u64, Failure>, log_bytes: u64) -> Result<(), Failure> {
         match result {
             Ok(bytes) => {
                 tracing::debug!(bytes, "made a snapshot of the object store");
@@ -422,26 +412,26 @@ impl Writer {
         }
     }
 
-    /// Ends the writer: waits for a snapshot being made and closes the store.
+    /// Waits for a running snapshot and closes the store.
     pub(crate) fn finish(mut self, reason: &str) {
-        if let Err(Failure::Fatal(reason)) = self.reap() {
+        if let Err(Failure::Fatal(reason)) = self.join_snapshot() {
             self.fail(&reason);
         }
         self.shared.write().close(reason);
     }
 }
 
-/// A batch that is decided; its frame is in the buffer.
+/// A decided batch whose frame is in the buffer.
 struct Staged {
-    answers: Vec<Answer>,
-    /// Of the writes that were granted.
+    results: Vec<WriteResult>,
+    /// One for each accepted write.
     events: Vec<Arc<Event>>,
-    need: Need,
+    class: WriteClass,
 }
 
-/// A batch's removals and where in it they are.
-fn removals(writes: &[Write]) -> Vec<(usize, Write)> {
-    let removal = |(index, write): (usize, &Write)| match write.change {
+/// Returns a batch's deletes with their indexes.
+fn deletes(writes: &[Write]) -> Vec<(usize, Write)> {
+    let as_delete = |(index, write): (usize, &Write)| match write.change {
         Change::Delete => Some((
             index,
             Write {
@@ -452,17 +442,17 @@ fn removals(writes: &[Write]) -> Vec<(usize, Write)> {
         )),
         Change::Put(_) => None,
     };
-    writes.iter().enumerate().filter_map(removal).collect()
+    writes.iter().enumerate().filter_map(as_delete).collect()
 }
 
-/// Writes a snapshot, then removes what it replaces.
-pub(crate) fn make_snapshot(
+/// Writes a snapshot, then deletes the files that it replaces.
+pub(crate) fn write_snapshot(
     disk: &dyn Disk,
     header: &Header,
     objects: &[Arc<Object>],
     encryption: &Encryption,
 ) -> Result<u64, Failure> {
-    // First: listing takes a descriptor, and a snapshot that replaces nothing only takes room.
+    // List first: that needs a file descriptor, and a snapshot that replaces nothing only wastes space.
     let files = recover::files(disk)
         .map_err(|error| failure("list", "the files that a snapshot replaces", &error))?;
     let bytes = snapshot::write(disk, header, objects, encryption)?;
@@ -471,9 +461,9 @@ pub(crate) fn make_snapshot(
     Ok(bytes)
 }
 
-/// Removes what a crash may have left behind: a snapshot half made, files that the newest snapshot replaces, room
-/// reserved behind the frames of segments that have a successor.
-pub(crate) fn tidy(disk: &dyn Disk, base: Option<&Header>, untrimmed: &[(u64, u64)]) -> io::Result<()> {
+/// Removes crash leftovers: a partial snapshot, files that the newest snapshot replaces, and preallocated space in
+/// closed segments.
+pub(crate) fn clean_up(disk: &dyn Disk, base: Option<&Header>, untrimmed: &[(u64, u64)]) -> io::Result<()> {
     match disk.remove(snapshot::TEMPORARY) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -483,7 +473,7 @@ pub(crate) fn tidy(disk: &dyn Disk, base: Option<&Header>, untrimmed: &[(u64, u6
     for (number, end) in untrimmed {
         disk.open(&segment::name(*number))?.truncate(*end)?;
     }
-    // What was removed may hold what is encrypted since: it must not come back.
+    // Deleted files may hold data that has since been encrypted, and must not reappear.
     base.map_or(Ok(()), |_| disk.sync_directory())
 }
 

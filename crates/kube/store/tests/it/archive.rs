@@ -1,4 +1,4 @@
-//! Archives: what was put in comes out, and nothing else passes for one.
+//! Archives round-trip, and invalid ones are rejected.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
@@ -8,7 +8,7 @@ use clock::disk::{Disk, SimDisk};
 use source::{ObjectSource, Revision};
 use store::archive::{Archive, ArchiveError, Contents, unpack};
 use store::encryption::Encryption;
-use store::{Copied, Mode, Options, Store};
+use store::{BackupInfo, Mode, Options, Store};
 
 #[derive(Clone, Default)]
 struct Sink(Arc<Mutex<Vec<u8>>>);
@@ -24,16 +24,16 @@ impl Write for Sink {
     }
 }
 
-const COPIED: Copied = Copied {
+const INFO: BackupInfo = BackupInfo {
     revision: Revision(77),
     objects: 3,
 };
 
-fn archive(fill: impl FnOnce(&Archive) -> Copied) -> Vec<u8> {
+fn archive(fill: impl FnOnce(&Archive) -> BackupInfo) -> Vec<u8> {
     let sink = Sink::default();
-    let archive = Archive::begin(sink.clone()).unwrap();
-    let copied = fill(&archive);
-    let length = archive.end(copied).unwrap();
+    let archive = Archive::new(sink.clone()).unwrap();
+    let info = fill(&archive);
+    let length = archive.finish(info).unwrap();
     let bytes = sink.0.lock().unwrap().clone();
     assert_eq!(length, bytes.len() as u64);
     bytes
@@ -49,11 +49,11 @@ fn sample() -> Vec<u8> {
         let other = archive.folder("other").unwrap();
         other.create("x.tmp").unwrap().write_at(0, b"x").unwrap();
         other.rename("x.tmp", "x").unwrap();
-        COPIED
+        INFO
     })
 }
 
-/// What comes of an archive: what it says, and the files of the folder.
+/// Unpacks one folder of an archive.
 fn read(bytes: &[u8], folder: &str) -> Result<(Contents, Arc<SimDisk>), ArchiveError> {
     let disk = Arc::new(SimDisk::new(1));
     let contents = unpack(&mut &*bytes, &mut |name| {
@@ -63,11 +63,11 @@ fn read(bytes: &[u8], folder: &str) -> Result<(Contents, Arc<SimDisk>), ArchiveE
 }
 
 #[test]
-fn what_was_put_in_comes_out_and_is_durable() {
+fn round_trips_durably() {
     let bytes = sample();
     let (contents, keys) = read(&bytes, "keys").unwrap();
     let expected = Contents {
-        copied: COPIED,
+        info: INFO,
         bytes: bytes.len() as u64,
     };
     assert_eq!(contents, expected);
@@ -79,11 +79,11 @@ fn what_was_put_in_comes_out_and_is_durable() {
 }
 
 #[test]
-fn a_full_disk_is_not_taken_for_a_bad_archive() {
+fn a_full_disk_is_not_reported_as_corruption() {
     let bytes = sample();
     for folder in ["keys", "other"] {
-        let (_, whole) = read(&bytes, folder).unwrap();
-        for step in 1..=whole.steps() {
+        let (_, complete) = read(&bytes, folder).unwrap();
+        for step in 1..=complete.steps() {
             type Fault = fn(&SimDisk, u64);
             for fault in [
                 SimDisk::fill_at as Fault,
@@ -96,7 +96,7 @@ fn a_full_disk_is_not_taken_for_a_bad_archive() {
                     Ok((name == folder).then(|| disk.clone() as Arc<dyn Disk>))
                 });
                 if let Err(error) = unpacked {
-                    assert!(matches!(error, ArchiveError::Unpacked(_)), "step {step}: {error}");
+                    assert!(matches!(error, ArchiveError::Unpack(_)), "step {step}: {error}");
                 }
             }
         }
@@ -104,21 +104,21 @@ fn a_full_disk_is_not_taken_for_a_bad_archive() {
     let disk = Arc::new(SimDisk::new(1));
     disk.set_capacity(Some(1));
     let error = unpack(&mut &*bytes, &mut |_| Ok(Some(disk.clone() as Arc<dyn Disk>))).unwrap_err();
-    assert!(matches!(error, ArchiveError::Unpacked(_)), "{error}");
+    assert!(matches!(error, ArchiveError::Unpack(_)), "{error}");
 }
 
 #[test]
-fn the_form_stays() {
-    let kept = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/archive/sample")).unwrap();
-    assert_eq!(sample(), kept);
+fn the_format_is_stable() {
+    let golden = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/archive/sample")).unwrap();
+    assert_eq!(sample(), golden);
 }
 
 #[test]
-fn no_part_and_no_change_of_one_passes_for_one() {
+fn rejects_truncated_and_modified_archives() {
     let bytes = sample();
     for length in 0..bytes.len() {
         let error = read(&bytes[..length], "keys").unwrap_err();
-        assert!(matches!(error, ArchiveError::Cut(_)), "{length}: {error}");
+        assert!(matches!(error, ArchiveError::Truncated(_)), "{length}: {error}");
     }
     for index in 0..bytes.len() {
         for bit in [1, 0x80] {
@@ -132,7 +132,7 @@ fn no_part_and_no_change_of_one_passes_for_one() {
     let error = read(&longer, "keys").unwrap_err();
     assert_eq!(error.to_string(), "it is corrupt: data follows its trailer");
     let error = read(b"apiVersion: v1, of something else", "keys").unwrap_err();
-    assert!(matches!(error, ArchiveError::NotOne), "{error}");
+    assert!(matches!(error, ArchiveError::BadMagic), "{error}");
     let mut newer = bytes;
     newer[15] = 9;
     let error = read(&newer, "keys").unwrap_err();
@@ -140,7 +140,7 @@ fn no_part_and_no_change_of_one_passes_for_one() {
 }
 
 #[tokio::test]
-async fn a_store_goes_through_an_archive_running_or_closed() {
+async fn archives_a_running_or_closed_store() {
     let disk = SimDisk::new(1);
     let store = open(&disk, small(), Mode::Inline).unwrap();
     for index in 0..300 {
@@ -157,10 +157,7 @@ async fn a_store_goes_through_an_archive_running_or_closed() {
     assert_eq!(disk.list().unwrap(), files, "it is only read");
     for bytes in [running, closed] {
         let (contents, copy) = read(&bytes, "store").unwrap();
-        assert_eq!(
-            (contents.copied.revision, contents.copied.objects),
-            (revision, 40)
-        );
+        assert_eq!((contents.info.revision, contents.info.objects), (revision, 40));
         let options = Options {
             new_incarnation: true,
             ..small()
@@ -168,6 +165,6 @@ async fn a_store_goes_through_an_archive_running_or_closed() {
         let restored = open(&*copy, options, Mode::Inline).unwrap();
         assert_eq!(content(&restored).await, before);
     }
-    let nothing = Store::backup_closed(&SimDisk::new(1), &SimDisk::new(2), &Encryption::default());
-    assert!(matches!(nothing, Err(store::OpenError::Missing)));
+    let missing = Store::backup_closed(&SimDisk::new(1), &SimDisk::new(2), &Encryption::default());
+    assert!(matches!(missing, Err(store::OpenError::Missing)));
 }

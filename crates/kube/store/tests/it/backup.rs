@@ -1,4 +1,4 @@
-//! Backups, and stores that begin anew from them: whole or recognised as not, whatever happens on the way.
+//! Backup and restore: under any fault a backup is complete or rejected.
 
 use std::sync::Arc;
 
@@ -7,8 +7,7 @@ use clock::disk::{Disk, SimDisk};
 use source::{Error, ObjectSource, Resource, Revision, WatchRequest};
 use store::{Mode, OpenError, Options, Store};
 
-/// How a backup is opened.
-fn restore() -> Options {
+fn restore_options() -> Options {
     Options {
         new_incarnation: true,
         ..small()
@@ -23,13 +22,13 @@ async fn a_backup_is_consistent_and_opens_as_a_new_incarnation() {
         store.write(put(&format!("x{}", index % 30), "1")).await.unwrap();
     }
     let copy = SimDisk::new(2);
-    let copied = store.backup(&copy).unwrap();
-    let revision = copied.revision;
-    assert_eq!(copied.objects, 30);
+    let info = store.backup(&copy).unwrap();
+    let revision = info.revision;
+    assert_eq!(info.objects, 30);
     assert_eq!(revision, store.revision());
     let before = content(&store).await;
     store.write(put("later", "1")).await.unwrap();
-    let restored = open(&copy, restore(), Mode::Inline).unwrap();
+    let restored = open(&copy, restore_options(), Mode::Inline).unwrap();
     assert_eq!(content(&restored).await, before);
     let first = restored.revision();
     assert!(first >= Revision(revision.0 + (1 << 32)));
@@ -57,7 +56,7 @@ async fn a_backup_is_consistent_and_opens_as_a_new_incarnation() {
 }
 
 #[tokio::test]
-async fn a_crash_while_a_new_incarnation_begins_leaves_the_old_or_the_new() {
+async fn starting_a_new_incarnation_is_atomic() {
     for step in 1.. {
         let disk = SimDisk::new(step);
         let store = open(&disk, small(), Mode::Inline).unwrap();
@@ -67,7 +66,7 @@ async fn a_crash_while_a_new_incarnation_begins_leaves_the_old_or_the_new() {
         let (before, old) = (content(&store).await, store.revision());
         drop(store);
         disk.crash_at(disk.steps() + step);
-        let done = open(&disk, restore(), Mode::Inline).is_ok() && !disk.is_crashed();
+        let done = open(&disk, restore_options(), Mode::Inline).is_ok() && !disk.is_crashed();
         disk.restart();
         let store = open(&disk, small(), Mode::Inline).unwrap();
         assert_eq!(content(&store).await, before, "step {step}");
@@ -85,16 +84,16 @@ async fn a_crash_while_a_new_incarnation_begins_leaves_the_old_or_the_new() {
 }
 
 #[tokio::test]
-async fn a_backup_that_is_restored_twice_gives_no_revision_twice() {
-    let (mut store, _) = filled(&SimDisk::new(1)).await;
-    for _of_a_first_hub_then_of_a_restored_one in 0..2 {
+async fn restoring_twice_never_reuses_a_revision() {
+    let (mut store, _) = filled_store(&SimDisk::new(1)).await;
+    for _generation in 0..2 {
         let copies = [2, 3].map(SimDisk::new);
         for copy in &copies {
             store.backup(copy).unwrap();
         }
-        let first = open(&copies[0], restore(), Mode::Inline).unwrap();
+        let first = open(&copies[0], restore_options(), Mode::Inline).unwrap();
         let seen = first.write(put("first", "1")).await.unwrap().revision;
-        store = open(&copies[1], restore(), Mode::Inline).unwrap();
+        store = open(&copies[1], restore_options(), Mode::Inline).unwrap();
         for _ in 0..3 {
             store.write(put("second", "1")).await.unwrap();
         }
@@ -110,8 +109,7 @@ async fn a_backup_that_is_restored_twice_gives_no_revision_twice() {
     }
 }
 
-/// A store with some objects, and what is in it.
-async fn filled(disk: &SimDisk) -> (Arc<Store>, Expected) {
+async fn filled_store(disk: &SimDisk) -> (Arc<Store>, Expected) {
     let store = open(disk, small(), Mode::Inline).unwrap();
     for index in 0..30 {
         store.write(put(&format!("x{}", index % 9), "1")).await.unwrap();
@@ -120,17 +118,17 @@ async fn filled(disk: &SimDisk) -> (Arc<Store>, Expected) {
     (store, before)
 }
 
-/// Opens what a backup left: all of it, or refused as nothing.
+/// Returns a backup's content, or `None` if it is rejected as missing.
 async fn restored(copy: &SimDisk, context: &str) -> Option<Expected> {
-    match open(copy, restore(), Mode::Inline) {
+    match open(copy, restore_options(), Mode::Inline) {
         Ok(store) => Some(content(&store).await),
         Err(OpenError::Missing) => None,
         Err(error) => panic!("{context}: {error}"),
     }
 }
 
-/// The store that a failed backup was made of goes on, and its files are as they were.
-async fn check_unhurt(store: &Store, disk: &SimDisk, before: &Expected, context: &str) {
+/// Checks that a failed backup left the source store running and its files unchanged.
+async fn check_intact(store: &Store, disk: &SimDisk, before: &Expected, context: &str) {
     assert_eq!(store.closed(), None, "{context}");
     assert_eq!(content(store).await, *before, "{context}");
     let reopened = open(&disk.after_crash(1), small(), Mode::Inline).unwrap();
@@ -138,10 +136,10 @@ async fn check_unhurt(store: &Store, disk: &SimDisk, before: &Expected, context:
 }
 
 #[tokio::test]
-async fn a_crash_at_any_step_of_a_backup_leaves_all_of_it_or_nothing() {
+async fn a_backup_is_atomic_under_crashes() {
     let disk = SimDisk::new(1);
-    let (store, mut before) = filled(&disk).await;
-    let (mut whole, mut nothing) = (0, 0);
+    let (store, mut before) = filled_store(&disk).await;
+    let (mut complete, mut missing) = (0, 0);
     for step in 1.. {
         for seed in 0..20 {
             let context = format!("step {step}, seed {seed}");
@@ -152,21 +150,24 @@ async fn a_crash_at_any_step_of_a_backup_leaves_all_of_it_or_nothing() {
             assert_eq!(disk.steps(), steps, "{context}: the store's disk is left alone");
             if !copy.is_crashed() {
                 assert_eq!(result.unwrap().revision, store.revision());
-                assert!(step > 5 && whole > 0 && nothing > 0, "{step} {whole} {nothing}");
+                assert!(
+                    step > 5 && complete > 0 && missing > 0,
+                    "{step} {complete} {missing}"
+                );
                 return;
             }
             assert!(
                 matches!(result, Err(OpenError::Disk { .. })),
                 "{context}: {result:?}"
             );
-            check_unhurt(&store, &disk, &before, &context).await;
+            check_intact(&store, &disk, &before, &context).await;
             copy.restart();
             match restored(&copy, &context).await {
                 Some(found) => {
                     assert_eq!(found, before, "{context}");
-                    whole += 1;
+                    complete += 1;
                 }
-                None => nothing += 1,
+                None => missing += 1,
             }
         }
         store.write(put(&format!("x{step}"), "later")).await.unwrap();
@@ -175,9 +176,9 @@ async fn a_crash_at_any_step_of_a_backup_leaves_all_of_it_or_nothing() {
 }
 
 #[tokio::test]
-async fn a_backup_that_fails_can_be_made_again_in_the_same_place() {
+async fn a_failed_backup_can_be_retried_in_place() {
     let disk = SimDisk::new(1);
-    let (store, before) = filled(&disk).await;
+    let (store, before) = filled_store(&disk).await;
     let steps = {
         let copy = SimDisk::new(1);
         store.backup(&copy).unwrap();
@@ -197,7 +198,7 @@ async fn a_backup_that_fails_can_be_made_again_in_the_same_place() {
                 matches!(result, Err(OpenError::Disk { .. })),
                 "{context}: {result:?}"
             );
-            check_unhurt(&store, &disk, &before, &context).await;
+            check_intact(&store, &disk, &before, &context).await;
             copy.set_capacity(None);
             assert_eq!(
                 store.backup(&copy).unwrap().revision,
@@ -211,14 +212,14 @@ async fn a_backup_that_fails_can_be_made_again_in_the_same_place() {
 }
 
 #[tokio::test]
-async fn a_backup_that_was_not_finished_is_refused_and_left_as_it_is() {
+async fn rejects_an_unfinished_backup_without_changing_it() {
     let copy = SimDisk::new(1);
     copy.plant("snapshot.tmp", b"the half of it");
-    let error = open(&copy, restore(), Mode::Inline).unwrap_err();
+    let error = open(&copy, restore_options(), Mode::Inline).unwrap_err();
     let expected = "the directory has no object store to restore: if it should contain a backup, that \
                     backup is incomplete; create it again";
     assert_eq!(error.to_string(), expected);
     assert_eq!(copy.list().unwrap(), ["snapshot.tmp"]);
-    let empty = open(&SimDisk::new(1), restore(), Mode::Inline);
+    let empty = open(&SimDisk::new(1), restore_options(), Mode::Inline);
     assert!(matches!(empty, Err(OpenError::Missing)));
 }

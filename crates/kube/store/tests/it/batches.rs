@@ -1,7 +1,6 @@
-//! Writes that wait together: crashes and failing syncs at every step of their batches, on disks with room and on
-//! full ones.
+//! Batched writes under crashes and failing syncs at every step, with free space and on a full disk.
 
-use crate::common::asking::{AskingDisk, Gate};
+use crate::common::hooks::{Gate, HookedDisk};
 use crate::common::{Op, Outcome, check, open, run_batches};
 use clock::disk::SimDisk;
 use source::Error;
@@ -13,7 +12,6 @@ enum Fault {
     FailedSync,
 }
 
-/// Where batches are written, and how.
 struct Case {
     options: Options,
     capacity: Option<u64>,
@@ -21,8 +19,8 @@ struct Case {
 }
 
 impl Case {
-    /// Writes all batches on a disk that does not crash. How many steps that takes, and what the store has done.
-    async fn whole(&self) -> (u64, Stats) {
+    /// Returns the number of disk steps and the store's statistics.
+    async fn run_without_faults(&self) -> (u64, Stats) {
         let disk = SimDisk::new(0);
         let mut outcome = Outcome::default();
         let stats = self.write(&disk, &mut outcome).await.unwrap();
@@ -32,15 +30,15 @@ impl Case {
 
     async fn write(&self, disk: &SimDisk, outcome: &mut Outcome) -> Option<Stats> {
         disk.set_capacity(self.capacity);
-        let asking = AskingDisk::new(disk, Gate::default());
-        let store = open(&asking, self.options.clone(), Mode::Thread).ok()?;
-        run_batches(&store, &asking.asked, &self.batches, outcome).await;
-        // A snapshot that is still being written is counted only once it is done.
+        let hooked = HookedDisk::new(disk, Gate::default());
+        let store = open(&hooked, self.options.clone(), Mode::Thread).ok()?;
+        run_batches(&store, &hooked.hook, &self.batches, outcome).await;
+        // A running snapshot is counted only once it finishes.
         store.close().await;
         Some(store.stats())
     }
 
-    /// Crashes at a step or lets a sync fail from there on, looks at what is left, writes on, and looks once more.
+    /// Injects a fault at a step, verifies the store, writes more and verifies again.
     async fn fault_at(&self, step: u64, seed: u64, fault: Fault) {
         let context = format!("step {step}, seed {seed}, {fault:?}");
         let disk = SimDisk::new(seed);
@@ -60,18 +58,18 @@ impl Case {
                 disk.fail_sync_at(u64::MAX);
             }
         }
-        self.look(&disk, &mut outcome, &context).await;
-        // What was read once stays, even if the machine ends now.
+        self.verify(&disk, &mut outcome, &context).await;
+        // Data that was read once must survive a power loss.
         disk.restart();
-        self.look(&disk, &mut outcome, &context).await;
+        self.verify(&disk, &mut outcome, &context).await;
         let stats = self.write(&disk, &mut outcome).await;
         assert!(stats.is_some_and(|stats| stats.writes > 0), "{context}");
         assert!(outcome.pending.is_empty(), "{context}: {:?}", outcome.error);
         disk.restart();
-        self.look(&disk, &mut outcome, &context).await;
+        self.verify(&disk, &mut outcome, &context).await;
     }
 
-    async fn look(&self, disk: &SimDisk, outcome: &mut Outcome, context: &str) {
+    async fn verify(&self, disk: &SimDisk, outcome: &mut Outcome, context: &str) {
         let store = open(disk, self.options.clone(), Mode::Inline)
             .unwrap_or_else(|error| panic!("{context}: {error}"));
         check(&store, outcome, context).await;
@@ -89,7 +87,7 @@ impl Case {
     }
 }
 
-/// Objects are created, updated and removed, some of them twice in one batch.
+/// Returns batches of creates, updates and deletes, some on the same object.
 fn mixed() -> Vec<Vec<Op>> {
     let length = |round: usize| 20 + (round * 37) % 130;
     let batch = |round: usize| {
@@ -108,7 +106,7 @@ fn mixed() -> Vec<Vec<Op>> {
     (0..14).map(batch).collect()
 }
 
-/// The writer's steps alone: each run of a seed is the same.
+/// Only the writer touches the disk, so each seed is deterministic.
 #[tokio::test]
 async fn a_fault_at_any_step_of_batches_loses_nothing_acknowledged() {
     let case = Case {
@@ -121,19 +119,19 @@ async fn a_fault_at_any_step_of_batches_loses_nothing_acknowledged() {
         capacity: None,
         batches: mixed(),
     };
-    let (steps, stats) = case.whole().await;
+    let (steps, stats) = case.run_without_faults().await;
     assert_eq!(
         stats.batches,
         2 * case.batches.len() as u64,
         "a first write, then the others"
     );
-    assert_eq!(case.whole().await, (steps, stats));
+    assert_eq!(case.run_without_faults().await, (steps, stats));
     case.fault_everywhere(steps, 6).await;
 }
 
-/// A snapshot's steps fall between those of the batches, each time otherwise.
+/// A snapshot's steps interleave with the batches' differently in each run.
 #[tokio::test]
-async fn a_fault_while_a_snapshot_is_made_beside_batches_loses_nothing_acknowledged() {
+async fn a_fault_during_a_background_snapshot_loses_nothing_acknowledged() {
     let case = Case {
         options: Options {
             segment_bytes: 3_000,
@@ -144,13 +142,13 @@ async fn a_fault_while_a_snapshot_is_made_beside_batches_loses_nothing_acknowled
         capacity: None,
         batches: mixed(),
     };
-    let (steps, stats) = case.whole().await;
-    // How many are made, the machine's pace decides.
+    let (steps, stats) = case.run_without_faults().await;
+    // The number depends on the machine's speed.
     assert!(stats.snapshots >= 1, "{stats:?}");
     case.fault_everywhere(steps, 6).await;
 }
 
-/// Batches that find no room: their removals are committed apart from the rest, and so is each write from then on.
+/// A batch that does not fit commits its deletes separately, and later writes are committed one by one.
 #[tokio::test]
 async fn a_fault_at_any_step_of_batches_on_a_full_disk_loses_nothing_acknowledged() {
     const LARGE: usize = 2_500;
@@ -176,13 +174,13 @@ async fn a_fault_at_any_step_of_batches_on_a_full_disk_loses_nothing_acknowledge
         capacity: Some(34_000),
         batches: (0..14).map(batch).collect(),
     };
-    let (steps, stats) = case.whole().await;
+    let (steps, stats) = case.run_without_faults().await;
     assert!(stats.full > 20 && stats.snapshots >= 2, "{stats:?}");
-    let together = 2 * case.batches.len() as u64;
+    let batched = 2 * case.batches.len() as u64;
     assert!(
-        stats.batches > together + 10,
+        stats.batches > batched + 10,
         "{stats:?}: many are committed apart"
     );
-    assert_eq!(case.whole().await, (steps, stats));
+    assert_eq!(case.run_without_faults().await, (steps, stats));
     case.fault_everywhere(steps, 3).await;
 }

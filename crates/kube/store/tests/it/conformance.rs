@@ -1,4 +1,4 @@
-//! The store keeps the contract of every object source.
+//! Runs the `ObjectSource` conformance suite against the store.
 
 use std::sync::Arc;
 

@@ -3,14 +3,14 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::common::asking::{Ask, AskingDisk, Change};
+use crate::common::hooks::{DiskOp, Hook, HookedDisk};
 use crate::common::{Outcome, check, content, encrypted, open, put, run, small, workload};
 use clock::disk::SimDisk;
 use source::{Error, ObjectSource};
 use store::{Mode, OpenError, Options};
 
-/// How many steps the workload takes on a good disk.
-async fn steps(options: &Options) -> u64 {
+/// Returns the number of disk steps of the workload without faults.
+async fn count_steps(options: &Options) -> u64 {
     let disk = SimDisk::new(0);
     let store = open(&disk, options.clone(), Mode::Inline).unwrap();
     let mut outcome = Outcome::default();
@@ -21,7 +21,7 @@ async fn steps(options: &Options) -> u64 {
     disk.steps()
 }
 
-/// Crashes at a step, opens again (crashing now and then while it opens), writes on, opens once more.
+/// Crashes at a step, reopens (sometimes crashing again), writes more and reopens.
 async fn crash_at(step: u64, seed: u64, mode: Mode, options: &Options) {
     let disk = SimDisk::new(seed);
     disk.crash_at(step);
@@ -60,7 +60,7 @@ async fn crash_at(step: u64, seed: u64, mode: Mode, options: &Options) {
 
 #[tokio::test]
 async fn a_crash_at_any_step_loses_nothing_acknowledged() {
-    let steps = steps(&small()).await;
+    let steps = count_steps(&small()).await;
     for step in 1..=steps {
         for seed in 0..6 {
             crash_at(step, seed * 1_000_003 + step, Mode::Inline, &small()).await;
@@ -71,7 +71,7 @@ async fn a_crash_at_any_step_loses_nothing_acknowledged() {
 #[tokio::test]
 async fn a_crash_at_any_step_of_an_encrypted_store_loses_nothing_acknowledged() {
     let options = encrypted("key=1");
-    for step in 1..=steps(&options).await {
+    for step in 1..=count_steps(&options).await {
         for mode in [Mode::Inline, Mode::Thread] {
             crash_at(step, step, mode, &options).await;
         }
@@ -79,8 +79,8 @@ async fn a_crash_at_any_step_of_an_encrypted_store_loses_nothing_acknowledged() 
 }
 
 #[tokio::test]
-async fn a_crash_at_any_step_of_the_recovery_from_any_crash_loses_nothing_acknowledged() {
-    for first in 1..=steps(&small()).await {
+async fn a_crash_during_recovery_loses_nothing_acknowledged() {
+    for first in 1..=count_steps(&small()).await {
         let disk = SimDisk::new(first);
         disk.crash_at(first);
         let mut outcome = Outcome::default();
@@ -91,25 +91,25 @@ async fn a_crash_at_any_step_of_the_recovery_from_any_crash_loses_nothing_acknow
             let context = format!("steps {first} and {second}");
             let copy = disk.after_crash(first);
             copy.crash_at(copy.steps() + second);
-            let is_through = open(&copy, small(), Mode::Inline).is_ok() && !copy.is_crashed();
+            let is_recovered = open(&copy, small(), Mode::Inline).is_ok() && !copy.is_crashed();
             let store = open(&copy.after_crash(second), small(), Mode::Inline).expect(&context);
             check(&store, &mut outcome.clone(), &context).await;
-            if is_through {
+            if is_recovered {
                 break;
             }
         }
     }
 }
 
-/// With a thread of its own a snapshot's steps fall between those of later writes, each time otherwise.
+/// A background snapshot's steps interleave with later writes differently in each run.
 #[tokio::test]
-async fn a_crash_while_a_snapshot_is_made_beside_writes_loses_nothing_acknowledged() {
-    for step in 1..=steps(&small()).await {
+async fn a_crash_during_a_background_snapshot_loses_nothing_acknowledged() {
+    for step in 1..=count_steps(&small()).await {
         crash_at(step, step, Mode::Thread, &small()).await;
     }
 }
 
-/// The process ends, the machine does not: its cache shows more than the disk holds.
+/// Kills the process but not the machine, so the page cache has more than the disk.
 async fn check_killed(disk: &SimDisk, outcome: &mut Outcome, context: &str) {
     disk.kill();
     disk.fail_sync_at(u64::MAX);
@@ -117,7 +117,7 @@ async fn check_killed(disk: &SimDisk, outcome: &mut Outcome, context: &str) {
         let store = open(disk, small(), Mode::Inline).unwrap_or_else(|error| panic!("{context}: {error}"));
         check(&store, outcome, context).await;
         drop(store);
-        // What was read once stays, even if the machine ends now.
+        // Data that was read once must survive a power loss.
         disk.restart();
     }
 }
@@ -129,13 +129,13 @@ async fn sync_fails_at(step: u64, mode: Mode) {
     let mut outcome = Outcome::default();
     if let Ok(store) = open(&disk, small(), mode) {
         run(&store, &workload(), &mut outcome).await;
-        // Else no sync came after this step, or it was a snapshot's beside the last writes.
+        // Otherwise no sync followed this step, or only a background snapshot's.
         if outcome.error.is_some() {
             assert!(store.closed().is_some(), "{context}");
             let before = disk.steps();
             let error = store.write(put("later", "x")).await.unwrap_err();
             assert!(matches!(error, Error::Closed(_)), "{context}: {error}");
-            // A snapshot being made beside the writes is ended.
+            // In thread mode a background snapshot may still be finishing.
             if mode == Mode::Inline {
                 assert_eq!(disk.steps(), before, "{context}: nothing is tried again");
             }
@@ -145,25 +145,25 @@ async fn sync_fails_at(step: u64, mode: Mode) {
 }
 
 #[tokio::test]
-async fn a_sync_that_fails_at_any_step_closes_the_store_for_good() {
-    for step in 1..steps(&small()).await {
+async fn a_failed_sync_at_any_step_closes_the_store() {
+    for step in 1..count_steps(&small()).await {
         for mode in [Mode::Inline, Mode::Thread] {
             sync_fails_at(step, mode).await;
         }
     }
 }
 
-/// Lets one of the changes fail that are made beside the writes.
+/// Fails one disk operation of the snapshot thread.
 #[derive(Debug)]
-struct FailsBeside {
+struct FailSnapshotAt {
     at: u64,
     changes: AtomicU64,
 }
 
-impl Ask for FailsBeside {
-    fn ask(&self, _: Change, file: &str) -> io::Result<()> {
-        let is_beside = std::thread::current().name() == Some("store-snapshot");
-        if is_beside && self.changes.fetch_add(1, Ordering::Relaxed) == self.at {
+impl Hook for FailSnapshotAt {
+    fn before(&self, _: DiskOp, file: &str) -> io::Result<()> {
+        let is_snapshot = std::thread::current().name() == Some("store-snapshot");
+        if is_snapshot && self.changes.fetch_add(1, Ordering::Relaxed) == self.at {
             return Err(io::Error::other(format!("no luck with \"{file}\"")));
         }
         Ok(())
@@ -171,19 +171,19 @@ impl Ask for FailsBeside {
 }
 
 #[tokio::test]
-async fn a_snapshot_beside_the_writes_that_fails_at_any_step_closes_the_store_for_good() {
+async fn a_failed_background_snapshot_closes_the_store() {
     for at in 0.. {
         let context = format!("change {at}");
         let disk = SimDisk::new(at);
         let changes = AtomicU64::new(0);
-        let asking = AskingDisk::new(&disk, FailsBeside { at, changes });
-        let store = open(&asking, small(), Mode::Thread).unwrap();
+        let hooked = HookedDisk::new(&disk, FailSnapshotAt { at, changes });
+        let store = open(&hooked, small(), Mode::Thread).unwrap();
         let mut outcome = Outcome::default();
         run(&store, &workload(), &mut outcome).await;
-        // One that nobody has noticed yet is noticed now.
+        // Closing surfaces a failure that has not been noticed yet.
         store.close().await;
         let reason = store.closed().unwrap();
-        let changes = asking.asked.changes.load(Ordering::Relaxed);
+        let changes = hooked.hook.changes.load(Ordering::Relaxed);
         if changes <= at {
             assert!(outcome.error.is_none() && changes >= 10, "{context}: {reason}");
             return;
@@ -191,8 +191,8 @@ async fn a_snapshot_beside_the_writes_that_fails_at_any_step_closes_the_store_fo
         assert_eq!(changes, at + 1, "{context}: nothing is tried again");
         assert!(reason.contains("no luck"), "{context}: {reason}");
         if let Some(error) = &outcome.error {
-            let is_it = matches!(error, Error::Closed(told) if *told == reason);
-            assert!(is_it, "{context}: {error}");
+            let is_same = matches!(error, Error::Closed(actual) if *actual == reason);
+            assert!(is_same, "{context}: {error}");
         }
         drop(store);
         check_killed(&disk, &mut outcome, &context).await;
@@ -200,7 +200,7 @@ async fn a_snapshot_beside_the_writes_that_fails_at_any_step_closes_the_store_fo
 }
 
 #[tokio::test]
-async fn every_acknowledgement_has_its_sync() {
+async fn syncs_before_every_acknowledgement() {
     let disk = SimDisk::new(7);
     let store = open(&disk, small(), Mode::Inline).unwrap();
     let mut outcome = Outcome::default();
@@ -220,7 +220,7 @@ async fn every_acknowledgement_has_its_sync() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_until_there_is_room() {
+async fn a_full_disk_rejects_writes_until_space_is_freed() {
     let disk = SimDisk::new(3);
     let store = open(&disk, small(), Mode::Inline).unwrap();
     disk.set_capacity(Some(6_000));
@@ -238,7 +238,7 @@ async fn a_full_disk_refuses_writes_until_there_is_room() {
     }
     assert!(store.closed().is_none());
     assert!(store.stats().full >= 4);
-    // What was refused never comes back, and a crash while full is harmless.
+    // Rejected writes never reappear, and a crash on a full disk is harmless.
     let copy = disk.after_crash(9);
     let reopened = open(&copy, small(), Mode::Inline).unwrap();
     assert_eq!(content(&reopened).await, outcome.expected);
@@ -274,10 +274,10 @@ async fn any_capacity_and_a_crash_lose_nothing() {
     }
 }
 
-/// Some file systems need room even to overwrite what was reserved.
+/// Some file systems need space even to overwrite preallocated bytes.
 #[tokio::test]
-async fn a_write_that_finds_no_room_at_any_step_leaves_nothing_behind() {
-    let steps = steps(&small()).await;
+async fn running_out_of_space_at_any_step_leaves_no_partial_write() {
+    let steps = count_steps(&small()).await;
     for step in 1..steps {
         for seed in 0..6 {
             let context = format!("step {step}, seed {seed}");
@@ -294,7 +294,7 @@ async fn a_write_that_finds_no_room_at_any_step_leaves_nothing_behind() {
                     if (step + seed) % 3 == 0 {
                         break;
                     }
-                    // A small one goes where the large one did not fit.
+                    // A small write takes the place of the large one that did not fit.
                     run(&store, &[crate::common::Op::Put(0, 1)], &mut outcome).await;
                     if (step + seed) % 3 == 1 {
                         break;

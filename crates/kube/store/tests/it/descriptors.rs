@@ -3,45 +3,45 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::common::asking::{Ask, AskingDisk, Change};
+use crate::common::hooks::{DiskOp, Hook, HookedDisk};
 use crate::common::{Outcome, check, open, run, small, workload};
 use clock::disk::SimDisk;
 use source::Error;
 use store::{Mode, Options};
 
-/// Gives so many descriptors, then none: `ENFILE` and `EMFILE` in turn.
+/// Allows a number of descriptors, then fails with `ENFILE` and `EMFILE` in turn.
 #[derive(Debug)]
-struct Scarce {
-    given: AtomicU64,
-    asked: AtomicU64,
+struct DescriptorLimit {
+    allowed: AtomicU64,
+    requested: AtomicU64,
 }
 
-impl Ask for Scarce {
-    fn ask(&self, _: Change, _: &str) -> io::Result<()> {
+impl Hook for DescriptorLimit {
+    fn before(&self, _: DiskOp, _: &str) -> io::Result<()> {
         Ok(())
     }
 
-    fn descriptor(&self) -> io::Result<()> {
-        let asked = self.asked.fetch_add(1, Ordering::SeqCst);
-        if asked < self.given.load(Ordering::SeqCst) {
+    fn before_open(&self) -> io::Result<()> {
+        let requested = self.requested.fetch_add(1, Ordering::SeqCst);
+        if requested < self.allowed.load(Ordering::SeqCst) {
             return Ok(());
         }
-        Err(io::Error::from_raw_os_error(23 + i32::from(asked % 2 == 1)))
+        Err(io::Error::from_raw_os_error(23 + i32::from(requested % 2 == 1)))
     }
 }
 
-/// Lets descriptors run out at each step of the workload that takes one, and come back after it.
+/// Exhausts descriptors at each step of the workload that needs one, and restores them afterwards.
 async fn run_out_at_any_step(options: Options, mode: Mode, capacity: Option<u64>) {
     for step in 0.. {
         let context = format!("descriptor {step}, {mode:?}");
         let disk = SimDisk::new(step);
         disk.set_capacity(capacity);
-        let (given, asked) = (AtomicU64::new(u64::MAX), AtomicU64::new(0));
-        let asking = AskingDisk::new(&disk, Scarce { given, asked });
-        let store = open(&asking, options.clone(), mode).unwrap();
-        let Scarce { given, asked } = &*asking.asked;
-        asked.store(0, Ordering::SeqCst);
-        given.store(step, Ordering::SeqCst);
+        let (allowed, requested) = (AtomicU64::new(u64::MAX), AtomicU64::new(0));
+        let hooked = HookedDisk::new(&disk, DescriptorLimit { allowed, requested });
+        let store = open(&hooked, options.clone(), mode).unwrap();
+        let DescriptorLimit { allowed, requested } = &*hooked.hook;
+        requested.store(0, Ordering::SeqCst);
+        allowed.store(step, Ordering::SeqCst);
         let mut outcome = Outcome::default();
         for op in [workload(), workload()].concat() {
             run(&store, &[op], &mut outcome).await;
@@ -52,14 +52,14 @@ async fn run_out_at_any_step(options: Options, mode: Mode, capacity: Option<u64>
                 );
             }
         }
-        if asked.load(Ordering::SeqCst) <= step {
+        if requested.load(Ordering::SeqCst) <= step {
             assert!(step >= 3, "{context}: a segment, a listing, a snapshot");
             return;
         }
         let crashed = open(&disk.after_crash(step), options.clone(), Mode::Inline).unwrap();
         check(&crashed, &mut outcome, &context).await;
 
-        given.store(u64::MAX, Ordering::SeqCst);
+        allowed.store(u64::MAX, Ordering::SeqCst);
         let snapshots = store.stats().snapshots;
         while store.stats().snapshots == snapshots {
             run(&store, &workload(), &mut outcome).await;
@@ -74,14 +74,14 @@ async fn run_out_at_any_step(options: Options, mode: Mode, capacity: Option<u64>
 }
 
 #[tokio::test]
-async fn no_write_is_refused_for_lack_of_descriptors() {
+async fn no_write_fails_for_lack_of_descriptors() {
     for mode in [Mode::Inline, Mode::Thread] {
         run_out_at_any_step(small(), mode, None).await;
     }
 }
 
 #[tokio::test]
-async fn room_is_made_on_a_full_disk_once_descriptors_are_back() {
+async fn compacts_a_full_disk_once_descriptors_are_available() {
     let options = Options {
         segment_bytes: 1 << 20,
         snapshot_bytes: 1 << 20,

@@ -1,4 +1,4 @@
-//! Encryption at rest: what the files give away, changes of keys, and keys that do not fit.
+//! Encryption at rest: leaks, key rotation and wrong keys.
 
 use crate::common::{Op, Outcome, check, content, encrypted, open, run, workload};
 use clock::disk::{Disk as _, SimDisk};
@@ -12,11 +12,11 @@ fn files(disk: &SimDisk) -> Vec<Vec<u8>> {
     names.iter().map(|name| disk.read(name).unwrap()).collect()
 }
 
-fn shows(disk: &SimDisk, text: &str) -> bool {
+fn contains_text(disk: &SimDisk, text: &str) -> bool {
     memchr::memmem::find(&files(disk).concat(), text.as_bytes()).is_some()
 }
 
-/// Stores with snapshot and log, with a log of one write, and with nothing but what was deleted.
+/// Returns stores with a snapshot and a log, with a single write, and with only a deleted object.
 async fn stores(providers: &str) -> Vec<(SimDisk, Outcome)> {
     let mut stores = Vec::new();
     for ops in [
@@ -37,9 +37,9 @@ async fn stores(providers: &str) -> Vec<(SimDisk, Outcome)> {
 }
 
 #[tokio::test]
-async fn neither_files_nor_backups_show_objects_and_backups_open_with_the_key() {
+async fn files_and_backups_hold_no_plain_text() {
     for (disk, outcome) in stores("key=1").await {
-        assert!(!shows(&disk, PLAIN));
+        assert!(!contains_text(&disk, PLAIN));
         let (at_rest, running) = (SimDisk::new(2), SimDisk::new(3));
         let options = encrypted("key=1");
         Store::backup_closed(&disk, &at_rest, &options.encryption).unwrap();
@@ -48,7 +48,7 @@ async fn neither_files_nor_backups_show_objects_and_backups_open_with_the_key() 
             .backup(&running)
             .unwrap();
         for copy in [at_rest, running] {
-            assert!(!shows(&copy, PLAIN));
+            assert!(!contains_text(&copy, PLAIN));
             let restore = Options {
                 new_incarnation: true,
                 ..encrypted("next=2 key=1")
@@ -61,8 +61,8 @@ async fn neither_files_nor_backups_show_objects_and_backups_open_with_the_key() 
 }
 
 #[tokio::test]
-async fn keys_that_do_not_fit_are_named_and_no_byte_is_changed() {
-    for (written, given, told) in [
+async fn reports_wrong_keys_without_changing_files() {
+    for (written, given, message) in [
         ("key=1", "identity", "is encrypted with the key \"key\""),
         ("key=1", "other=1 identity", "is encrypted with the key \"key\""),
         ("key=1", "key=2", "cannot be decrypted with the key \"key\""),
@@ -72,7 +72,7 @@ async fn keys_that_do_not_fit_are_named_and_no_byte_is_changed() {
             let before = files(&disk);
             let error = open(&disk, encrypted(given), Mode::Inline).unwrap_err();
             assert!(
-                matches!(error, OpenError::Key(_)) && error.to_string().contains(told),
+                matches!(error, OpenError::Key(_)) && error.to_string().contains(message),
                 "{error}"
             );
             assert_eq!(files(&disk), before);
@@ -87,7 +87,7 @@ async fn keys_that_do_not_fit_are_named_and_no_byte_is_changed() {
 }
 
 #[tokio::test]
-async fn a_change_of_keys_leaves_nothing_old_behind_whatever_fails_at_whichever_step() {
+async fn key_rotation_leaves_no_old_data_under_any_fault() {
     let faults: [fn(&SimDisk, u64); 3] = [SimDisk::crash_at, SimDisk::fail_sync_at, SimDisk::fill_at];
     for (old, new, trace) in [
         ("identity", "new-key=2", PLAIN),
@@ -96,11 +96,11 @@ async fn a_change_of_keys_leaves_nothing_old_behind_whatever_fails_at_whichever_
     ] {
         let both = encrypted(&format!("{new} {old}"));
         for (disk, mut outcome) in stores(old).await {
-            assert!(shows(&disk, trace));
-            let unharmed = disk.after_crash(0);
-            let first = unharmed.steps();
-            drop(open(&unharmed, both.clone(), Mode::Inline).unwrap());
-            for step in first + 1..=unharmed.steps() + 1 {
+            assert!(contains_text(&disk, trace));
+            let reference = disk.after_crash(0);
+            let first = reference.steps();
+            drop(open(&reference, both.clone(), Mode::Inline).unwrap());
+            for step in first + 1..=reference.steps() + 1 {
                 for (seed, fault) in (0..12).zip(faults.iter().cycle()) {
                     let context = format!("{old} to {new}, step {step}, seed {seed}");
                     let mut copy = disk.after_crash(0);
@@ -110,7 +110,7 @@ async fn a_change_of_keys_leaves_nothing_old_behind_whatever_fails_at_whichever_
                         open(&copy, both.clone(), Mode::Inline).expect(&context);
                     }
                     let copy = copy.after_crash(seed);
-                    assert!(!shows(&copy, trace), "{context}");
+                    assert!(!contains_text(&copy, trace), "{context}");
                     let store = open(&copy, encrypted(new), Mode::Inline).expect(&context);
                     check(&store, &mut outcome, &context).await;
                 }

@@ -1,4 +1,4 @@
-//! Store files of every released format open; any bytes in their place are refused without harm.
+//! Files of every released format open, and arbitrary bytes are rejected safely.
 
 use std::path::{Path, PathBuf};
 
@@ -81,7 +81,7 @@ impl clock::Random for Counting {
     }
 }
 
-/// Changes bytes as a fuzzer would, always in the same way.
+/// Mutates bytes deterministically, as a fuzzer would.
 fn mutate(bytes: &[u8], round: u64) -> Vec<u8> {
     let mut state = round.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut random = |bound: usize| {
@@ -110,8 +110,8 @@ fn mutate(bytes: &[u8], round: u64) -> Vec<u8> {
     bytes
 }
 
-/// Makes header and frame checksums right again, so that mutations get behind them.
-fn mend(bytes: &mut [u8]) {
+/// Recomputes header and frame checksums, so that mutations reach the decoder.
+fn fix_checksums(bytes: &mut [u8]) {
     if bytes.len() < 64 {
         return;
     }
@@ -138,7 +138,7 @@ fn replay(corpus: &str, body: fn(&[u8])) {
         for round in 0..2_000 {
             let mut mutated = mutate(&bytes, round);
             body(&mutated);
-            mend(&mut mutated);
+            fix_checksums(&mut mutated);
             body(&mutated);
         }
     }

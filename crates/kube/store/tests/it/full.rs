@@ -1,4 +1,4 @@
-//! Full disks: removals go through, room comes back by itself, and no crash on the way loses anything.
+//! Full disks: deletes succeed, space is reclaimed automatically, and crashes lose nothing.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use clock::disk::SimDisk;
 use source::{Error, ObjectSource};
 use store::{Mode, OpenError, Options, Store};
 
-/// The room on the disk: fits a good ten of the [`LARGE`] objects.
+/// Fits a little over ten [`LARGE`] objects.
 const CAPACITY: u64 = 60_000;
 const LARGE: usize = 2_500;
 
-/// Files so large that the log is never replaced because of its length.
+/// Limits so high that the log's length never triggers a snapshot.
 fn options() -> Options {
     Options {
         segment_bytes: 1 << 20,
@@ -27,7 +27,7 @@ fn reopen(disk: &SimDisk, store: Arc<Store>) -> Arc<Store> {
     open(disk, options(), Mode::Inline).unwrap()
 }
 
-/// Creates objects until there is no room; how many there are.
+/// Creates objects until the disk is full, and returns their number.
 async fn fill(store: &Store, outcome: &mut Outcome) -> usize {
     for index in 0.. {
         run(store, &[Op::Put(index, LARGE)], outcome).await;
@@ -40,7 +40,7 @@ async fn fill(store: &Store, outcome: &mut Outcome) -> usize {
 }
 
 #[tokio::test]
-async fn room_comes_back_once_objects_are_removed() {
+async fn deleting_objects_frees_space() {
     for restarts in 0..8 {
         for part in [1, 2, 4] {
             let context = format!("restarts {restarts:03b}, 1/{part} removed");
@@ -55,8 +55,8 @@ async fn room_comes_back_once_objects_are_removed() {
                 if restarts & 1 != 0 {
                     store = reopen(&disk, store);
                 }
-                let removals: Vec<_> = (0..count).step_by(part).map(Op::Delete).collect();
-                run(&store, &removals, &mut outcome).await;
+                let deletes: Vec<_> = (0..count).step_by(part).map(Op::Delete).collect();
+                run(&store, &deletes, &mut outcome).await;
                 assert!(outcome.error.is_none(), "{context}, round {round}: a removal");
                 if restarts & 2 != 0 {
                     store = reopen(&disk, store);
@@ -85,7 +85,7 @@ async fn room_comes_back_once_objects_are_removed() {
 }
 
 #[tokio::test]
-async fn overwriting_never_finds_the_disk_full() {
+async fn overwriting_never_fills_the_disk() {
     let disk = SimDisk::new(1);
     disk.set_capacity(Some(CAPACITY));
     let store = open(&disk, options(), Mode::Inline).unwrap();
@@ -99,7 +99,7 @@ async fn overwriting_never_finds_the_disk_full() {
 }
 
 #[tokio::test]
-async fn removals_and_small_updates_go_through_while_others_are_refused() {
+async fn deletes_and_small_updates_succeed_on_a_full_disk() {
     let disk = SimDisk::new(1);
     disk.set_capacity(Some(CAPACITY));
     let store = open(&disk, options(), Mode::Inline).unwrap();
@@ -111,7 +111,7 @@ async fn removals_and_small_updates_go_through_while_others_are_refused() {
         ..Outcome::default()
     };
     fill(&store, &mut outcome).await;
-    // Whoever else uses the disk takes the rest.
+    // Another user of the disk takes the remaining space.
     disk.set_capacity(Some(disk.used()));
     while store.write(put("another", "x")).await.is_ok() {
         store.write(delete("another")).await.unwrap();
@@ -134,7 +134,7 @@ async fn removals_and_small_updates_go_through_while_others_are_refused() {
 }
 
 #[tokio::test]
-async fn everything_can_be_removed_however_little_is_kept_back() {
+async fn a_small_reserve_suffices_to_delete_everything() {
     for reserve_bytes in [0, 50, 100, 400, 2_000] {
         let options = || Options {
             reserve_bytes,
@@ -160,7 +160,7 @@ async fn everything_can_be_removed_however_little_is_kept_back() {
     }
 }
 
-/// Fills the disk, removes, writes again, twice.
+/// Fills the disk, deletes and writes again, twice.
 async fn fill_and_remove(store: &Store, outcome: &mut Outcome) {
     for _ in 0..2 {
         for index in 0..25 {
@@ -189,7 +189,7 @@ async fn fill_and_remove(store: &Store, outcome: &mut Outcome) {
 }
 
 #[tokio::test]
-async fn a_crash_at_any_step_on_a_full_disk_loses_nothing_and_room_comes_back() {
+async fn a_crash_on_a_full_disk_loses_neither_data_nor_space() {
     let steps = {
         let disk = SimDisk::new(0);
         disk.set_capacity(Some(CAPACITY));
@@ -211,11 +211,11 @@ async fn a_crash_at_any_step_on_a_full_disk_loses_nothing_and_room_comes_back() 
             if let Ok(store) = open(&disk, options(), Mode::Inline) {
                 fill_and_remove(&store, &mut outcome).await;
             }
-            // Crashes again and again while it opens, each time a step later.
+            // Crashes repeatedly while opening, one step later each time.
             let store = opened_after_crashes(&disk, if seed % 2 == 0 { 1 } else { 60 }, &context);
             check(&store, &mut outcome, &context).await;
-            let removals: Vec<_> = (0..25).map(Op::Delete).collect();
-            run(&store, &removals, &mut outcome).await;
+            let deletes: Vec<_> = (0..25).map(Op::Delete).collect();
+            run(&store, &deletes, &mut outcome).await;
             assert!(outcome.error.is_none(), "{context}: {:?}", outcome.error);
             let again: Vec<_> = (0..8).map(|index| Op::Put(index, LARGE)).collect();
             run(&store, &again, &mut outcome).await;
@@ -244,7 +244,7 @@ fn opened_after_crashes(disk: &SimDisk, first: u64, context: &str) -> Arc<Store>
 }
 
 #[tokio::test]
-async fn a_log_much_longer_than_what_is_alive_is_replaced_when_the_store_opens() {
+async fn compacts_a_long_log_on_open() {
     for mode in [Mode::Inline, Mode::Thread] {
         let disk = SimDisk::new(1);
         let store = open(&disk, options(), mode).unwrap();

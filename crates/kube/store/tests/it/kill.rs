@@ -1,4 +1,4 @@
-//! A real process that is killed in the middle of its writes loses nothing that it has acknowledged.
+//! A real process that is killed while writing loses nothing that it acknowledged.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write as _};
@@ -22,12 +22,12 @@ fn options() -> Options {
     }
 }
 
-/// Writers that work side by side, each on objects of its own.
+/// Concurrent writers, each with its own objects.
 const WRITERS: usize = 8;
-/// Objects of each.
+/// Objects per writer.
 const OBJECTS: usize = 50;
 
-/// What a writer does in its n-th step: each object is created, updated, removed, and so on.
+/// Returns a writer's n-th write. Objects cycle through create, update and delete.
 fn step(writer: usize, index: usize) -> (String, Write) {
     let name = format!("x{writer}-{}", index % OBJECTS);
     let write = if index / OBJECTS % 3 == 2 {
@@ -38,7 +38,7 @@ fn step(writer: usize, index: usize) -> (String, Write) {
     (name, write)
 }
 
-/// Not a test of its own: the process that the test below starts and kills.
+/// Not a test: the process that the test below spawns and kills.
 #[test]
 fn writes_until_it_is_killed() {
     let Some(directory) = std::env::var_os(DIRECTORY) else {
@@ -70,12 +70,12 @@ fn writes_until_it_is_killed() {
     });
 }
 
-/// What is known of the objects: the revision of each that is there.
-type Known = BTreeMap<String, u64>;
+/// The revision of each existing object.
+type Revisions = BTreeMap<String, u64>;
 
-/// Starts the process, takes in `wanted` of its acknowledgements, kills it and takes in the rest. Answers the first
-/// step of each writer that was not acknowledged, and the newest revision that was.
-fn write_and_kill(directory: &Path, wanted: usize, known: &mut Known) -> ([usize; WRITERS], u64) {
+/// Spawns the process, kills it after `acks` acknowledgements and reads the rest. Returns each writer's first
+/// unacknowledged step, and the newest acknowledged revision.
+fn write_and_kill(directory: &Path, acks: usize, expected: &mut Revisions) -> ([usize; WRITERS], u64) {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "kill::writes_until_it_is_killed", "--nocapture"])
         .env(DIRECTORY, directory)
@@ -99,56 +99,56 @@ fn write_and_kill(directory: &Path, wanted: usize, known: &mut Known) -> ([usize
         let (name, write) = step(writer, index);
         match write.change {
             Change::Put(_) => {
-                let before = known.insert(name, numbers[2]);
+                let before = expected.insert(name, numbers[2]);
                 assert!(before.is_none_or(|before| before < numbers[2]), "revisions grow");
             }
             Change::Delete => {
-                let before = known.remove(&name);
+                let before = expected.remove(&name);
                 assert_eq!(before.is_some(), numbers[2] > 0, "{name}");
             }
         }
         newest = newest.max(numbers[2]);
         count += 1;
-        if count == wanted {
+        if count == acks {
             child.kill().unwrap();
         }
     }
     child.wait().unwrap();
-    assert!(count >= wanted, "only {count} writes");
+    assert!(count >= acks, "only {count} writes");
     (next, newest)
 }
 
 #[tokio::test]
 async fn a_killed_process_loses_nothing_acknowledged() {
-    let _alone = crate::common::DIRECTORY_LOCKS.lock().await;
+    let _lock = crate::common::DIRECTORY_LOCKS.lock().await;
     let directory = tempfile::tempdir().unwrap();
-    let mut known = Known::new();
+    let mut expected = Revisions::new();
     for round in 0..4 {
-        // Where it is killed each writer updates, removes or creates.
-        let wanted = WRITERS * OBJECTS * 3 + 200 + round * 433;
-        let (next, newest) = write_and_kill(directory.path(), wanted, &mut known);
+        // The rounds kill it in different phases of the cycle.
+        let acks = WRITERS * OBJECTS * 3 + 200 + round * 433;
+        let (next, newest) = write_and_kill(directory.path(), acks, &mut expected);
         let disk = Arc::new(SystemDisk::open(directory.path()).unwrap());
         let store = Store::open(disk, options(), Mode::Thread).unwrap();
         assert!(store.revision().0 >= newest);
-        let found: Known = content(&store)
+        let found: Revisions = content(&store)
             .await
             .into_iter()
             .map(|(name, (revision, _))| (name, revision.0))
             .collect();
-        // The one write of each writer that was begun may have happened.
+        // Each writer's pending write may have been committed.
         for (writer, index) in next.into_iter().enumerate() {
             let (name, write) = step(writer, index);
-            let (before, now) = (known.get(&name).copied(), found.get(&name).copied());
+            let (before, now) = (expected.get(&name).copied(), found.get(&name).copied());
             let is_done = match write.change {
                 Change::Put(_) => now > before,
                 Change::Delete => now.is_none(),
             };
             assert!(now == before || is_done, "{name}: {before:?} became {now:?}");
             match now {
-                Some(revision) => known.insert(name, revision),
-                None => known.remove(&name),
+                Some(revision) => expected.insert(name, revision),
+                None => expected.remove(&name),
             };
         }
-        assert_eq!(found, known, "round {round}");
+        assert_eq!(found, expected, "round {round}");
     }
 }

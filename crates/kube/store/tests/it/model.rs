@@ -1,4 +1,4 @@
-//! Random operations against a naive model that remembers every state there ever was.
+//! Random operations against a naive model that keeps every past state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ enum Step {
         delete: bool,
         length: usize,
     },
-    /// The machine ends and starts again.
+    /// A power loss and restart.
     Crash,
     /// The store is closed and opened.
     Reopen,
@@ -56,7 +56,7 @@ struct Entry {
     content: String,
 }
 
-/// Every state there ever was, by revision.
+/// All past states by revision.
 #[derive(Debug)]
 struct Model {
     states: BTreeMap<Revision, State>,
@@ -97,7 +97,9 @@ impl Model {
         match (expect, found) {
             (Expect::Absent, Some(_)) => return Err("AlreadyExists"),
             (Expect::Present | Expect::Revision(_), None) => return Err("NotFound"),
-            (Expect::Revision(wanted), Some(found)) if found.revision != wanted => return Err("Conflict"),
+            (Expect::Revision(required), Some(found)) if found.revision != required => {
+                return Err("Conflict");
+            }
             (Expect::Absent | Expect::Present | Expect::Any | Expect::Revision(_), _) => {}
         }
         let next = Revision(revision.0 + 1);
@@ -179,7 +181,7 @@ struct Run {
 fn open(disk: &SimDisk) -> Arc<Store> {
     let options = Options {
         window_events: WINDOW,
-        // About as many: either limit may be the one that is reached.
+        // Sized so that either limit may be reached first.
         window_bytes: WINDOW * 700,
         ..small()
     };
@@ -295,8 +297,8 @@ impl Run {
         assert_eq!(found.as_deref().map(|object| entry(object).1).as_ref(), now);
     }
 
-    /// The oldest revision that must be known: the window's, unless a restart has forgotten it.
-    fn oldest_surely_known(&self) -> Revision {
+    /// Returns the oldest revision that must be readable.
+    fn oldest_retained(&self) -> Revision {
         self.store.oldest()
     }
 
@@ -323,7 +325,7 @@ impl Run {
                 Ok(page) => page,
                 Err(error) => {
                     assert_eq!(describe(&error), "Expired");
-                    assert!(at < self.oldest_surely_known());
+                    assert!(at < self.oldest_retained());
                     return;
                 }
             };
@@ -359,7 +361,7 @@ impl Run {
             Ok(watch) => watch,
             Err(error) => {
                 assert_eq!(describe(&error), "Expired");
-                assert!(after < self.oldest_surely_known());
+                assert!(after < self.oldest_retained());
                 return;
             }
         };
@@ -403,7 +405,7 @@ proptest! {
             let mut run = Run { disk, store, model: Model::new() };
             for step in &steps {
                 run.step(step).await;
-                // Now and then a flood, whose events leave the window before older ones.
+                // An occasional flood, whose events are evicted before older ones.
                 if matches!(step, Step::Write { length, .. } if length % 4 == 0) {
                     for _ in 0..WINDOW {
                         run.step(step).await;

@@ -1,25 +1,25 @@
-//! The store with its writer thread: grouped syncs, readers that never wait for the disk, ends.
+//! The store with its writer thread: group commit, non-blocking reads and shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::asking::{AskingDisk, Gate};
+use crate::common::hooks::{Gate, HookedDisk};
 use crate::common::{content, key, open, put, small};
 use clock::disk::{SimDisk, SystemDisk};
 use source::conformance::draft;
 use source::{Change, Error, Expect, ListRequest, ObjectSource, Resource, Revision, WatchRequest, Write};
 use store::{Mode, Options, Store};
 
-fn gated() -> (AskingDisk<Gate>, Arc<Store>) {
-    let disk = AskingDisk::new(&SimDisk::new(1), Gate::default());
+fn gated() -> (HookedDisk<Gate>, Arc<Store>) {
+    let disk = HookedDisk::new(&SimDisk::new(1), Gate::default());
     let store = open(&disk, Options::default(), Mode::Thread).unwrap();
     (disk, store)
 }
 
 #[tokio::test]
-async fn many_writers_share_a_sync_and_none_is_answered_before_it() {
+async fn writers_share_a_sync_and_wait_for_it() {
     let (disk, store) = gated();
-    disk.asked.set(true);
+    disk.hook.set_closed(true);
     let before = disk.disk.syncs();
     let mut writers = Vec::new();
     for index in 0..200 {
@@ -43,7 +43,7 @@ async fn many_writers_share_a_sync_and_none_is_answered_before_it() {
         None
     );
     assert_eq!(disk.disk.syncs(), before);
-    disk.asked.set(false);
+    disk.hook.set_closed(false);
     for writer in writers {
         writer.await.unwrap().unwrap();
     }
@@ -56,9 +56,9 @@ async fn many_writers_share_a_sync_and_none_is_answered_before_it() {
 }
 
 #[tokio::test]
-async fn a_batch_decides_by_what_it_has_staged() {
+async fn writes_in_a_batch_see_earlier_ones() {
     let (disk, store) = gated();
-    disk.asked.set(true);
+    disk.hook.set_closed(true);
     let first = {
         let store = store.clone();
         tokio::spawn(async move { store.write(put("first", "1")).await })
@@ -83,11 +83,11 @@ async fn a_batch_decides_by_what_it_has_staged() {
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
-    disk.asked.set(false);
+    disk.hook.set_closed(false);
     first.await.unwrap().unwrap();
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for writer in writers {
-        answers.push(match writer.await.unwrap() {
+        results.push(match writer.await.unwrap() {
             Ok(object) => object.revision.to_string(),
             Err(error) => error.to_string(),
         });
@@ -98,26 +98,26 @@ async fn a_batch_decides_by_what_it_has_staged() {
         "4",
         r#"pods "default/same" was changed: it is at revision 4"#,
     ];
-    assert_eq!(answers, expected);
+    assert_eq!(results, expected);
 }
 
 #[tokio::test]
 async fn an_abandoned_write_still_happens() {
     let (disk, store) = gated();
-    disk.asked.set(true);
+    disk.hook.set_closed(true);
     let writer = {
         let store = store.clone();
         tokio::spawn(async move { store.write(put("x", "1")).await })
     };
     tokio::task::yield_now().await;
     writer.abort();
-    disk.asked.set(false);
+    disk.hook.set_closed(false);
     store.write(put("y", "1")).await.unwrap();
     assert_eq!(content(&store).await.len(), 2);
 }
 
 #[tokio::test]
-async fn closing_finishes_what_was_begun_and_ends_watches() {
+async fn closing_completes_pending_writes_and_ends_watches() {
     let disk = SimDisk::new(1);
     let store = open(&disk, small(), Mode::Thread).unwrap();
     let resource = Resource::new("", "pods");
@@ -181,7 +181,7 @@ async fn a_failed_sync_closes_the_store_for_all_waiting() {
 }
 
 #[tokio::test]
-async fn too_large_objects_are_refused() {
+async fn rejects_oversized_objects() {
     let options = Options {
         object_limit: 200,
         ..Options::default()
@@ -194,8 +194,8 @@ async fn too_large_objects_are_refused() {
 }
 
 #[tokio::test]
-async fn snapshots_are_made_beside_the_writes() {
-    let _alone = crate::common::DIRECTORY_LOCKS.lock().await;
+async fn takes_snapshots_in_the_background() {
+    let _lock = crate::common::DIRECTORY_LOCKS.lock().await;
     let directory = tempfile::tempdir().unwrap();
     let options = Options {
         segment_bytes: 20_000,
@@ -225,7 +225,7 @@ async fn snapshots_are_made_beside_the_writes() {
 }
 
 #[tokio::test]
-async fn long_lists_are_whole_while_writers_write() {
+async fn long_lists_are_consistent_under_writes() {
     let store = open(&SimDisk::new(1), Options::default(), Mode::Thread).unwrap();
     let mut writers = tokio::task::JoinSet::new();
     for index in 0..6_000 {
@@ -303,7 +303,7 @@ async fn a_thousand_watchers_see_a_thousand_creations() {
 
 #[tokio::test]
 async fn a_flood_expires_only_its_own_history() {
-    for (flooded, read, namespace, holds) in [
+    for (flooded, read, namespace, is_retained) in [
         (1, "leases", None, true),
         (1, "pods", Some("quiet"), true),
         (1, "pods", Some("idle"), true),
@@ -329,7 +329,7 @@ async fn a_flood_expires_only_its_own_history() {
         for index in 0..100 {
             write("pods", &format!("loud-{}", index % flooded)).await.unwrap();
         }
-        // Others go on writing, a little.
+        // Other resources keep writing a little.
         for _ in 0..2 {
             write("leases", "quiet").await.unwrap();
         }
@@ -351,7 +351,7 @@ async fn a_flood_expires_only_its_own_history() {
             let expired = error.map(|error| matches!(error, Error::Expired { .. }));
             assert_eq!(
                 expired,
-                (!holds).then_some(true),
+                (!is_retained).then_some(true),
                 "{read} in {namespace:?} beside {flooded}"
             );
         }

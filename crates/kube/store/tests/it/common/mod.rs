@@ -1,6 +1,6 @@
-//! What the store's tests share: a workload, and the naive model that it is checked against.
+//! A workload and a naive model that the store's tests share.
 
-pub(crate) mod asking;
+pub(crate) mod hooks;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -13,13 +13,13 @@ use source::{Change, Error, Expect, Key, ListRequest, Object, ObjectSource, Reso
 use store::encryption::{Encryption, NamedKey, Provider, Resources, Rule};
 use store::{Mode, OpenError, Options, Store};
 
-use asking::Gate;
+use hooks::Gate;
 
-/// Held by each test that starts a process or reopens a real directory. Until it executes its program, a child process
-/// shares every open file of this one, and so keeps the lock of a directory that was just closed.
+/// Held by each test that spawns a process or reopens a real directory. Until `exec`, a child process shares all open
+/// files, and so keeps the lock of a directory that was just closed.
 pub(crate) static DIRECTORY_LOCKS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// Small files, so that a short workload rotates and makes snapshots.
+/// Small files, so that a short workload rotates segments and takes snapshots.
 pub(crate) fn small() -> Options {
     Options {
         segment_bytes: 1_500,
@@ -29,7 +29,7 @@ pub(crate) fn small() -> Options {
     }
 }
 
-/// The same with these providers for everything: `identity`, or `NAME=SECRET`.
+/// Like [`small`], with these providers (`identity` or `NAME=SECRET`) for all resources.
 pub(crate) fn encrypted(providers: &str) -> Options {
     let provider = |word: &str| match word.split_once('=') {
         Some((name, secret)) => Provider::Key(NamedKey::new(name, secret.as_bytes())),
@@ -73,7 +73,6 @@ pub(crate) fn delete(name: &str) -> Write {
     }
 }
 
-/// One operation of a workload.
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
     Put(usize, usize),
@@ -88,7 +87,7 @@ impl Op {
         }
     }
 
-    /// Applies it to the objects at a revision; false if it is refused.
+    /// Applies it to the model at a revision. Returns `false` if it is rejected.
     fn apply(&self, objects: &mut Expected, revision: Revision) -> bool {
         match self {
             Self::Put(index, length) => {
@@ -107,7 +106,7 @@ pub(crate) fn name(index: usize) -> String {
     format!("object-{index}")
 }
 
-/// A fixed workload that rotates several segments and makes several snapshots.
+/// Returns a fixed workload that rotates several segments and takes several snapshots.
 pub(crate) fn workload() -> Vec<Op> {
     let mut ops = Vec::new();
     for round in 0..70 {
@@ -119,10 +118,9 @@ pub(crate) fn workload() -> Vec<Op> {
     ops
 }
 
-/// What must be there: name to (revision, JSON).
+/// Maps names to revision and JSON.
 pub(crate) type Expected = BTreeMap<String, (Revision, Vec<u8>)>;
 
-/// Everything that is there.
 pub(crate) async fn content(store: &Store) -> Expected {
     let resource = Resource::new("", "pods");
     let request = ListRequest {
@@ -143,20 +141,19 @@ pub(crate) async fn content(store: &Store) -> Expected {
     page.objects.iter().map(entry).collect()
 }
 
-/// What a run of a workload came to.
+/// The result of running a workload.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Outcome {
     pub(crate) expected: Expected,
     pub(crate) revision: Revision,
-    /// The writes that were begun but not acknowledged, in their order.
+    /// The writes that were started but not acknowledged, in order.
     pub(crate) pending: Vec<Op>,
     pub(crate) error: Option<Error>,
 }
 
 impl Outcome {
-    /// Takes in the answer to a write.
-    fn note(&mut self, op: &Op, answer: Result<Arc<Object>, Error>) {
-        match answer {
+    fn record(&mut self, op: &Op, result: Result<Arc<Object>, Error>) {
+        match result {
             Ok(object) => {
                 assert!(self.pending.is_empty(), "acknowledged behind one that was not");
                 assert!(object.revision > self.revision, "revisions grow");
@@ -168,7 +165,7 @@ impl Outcome {
                     matches!(op, Op::Delete(index) if !self.expected.contains_key(&name(*index)));
                 assert!(is_missing, "{op:?} is refused");
             }
-            // What found no room must never come back.
+            // A write rejected as `Full` must never reappear.
             Err(error @ Error::Full) => self.error = Some(error),
             Err(error) => {
                 self.pending.push(op.clone());
@@ -178,47 +175,47 @@ impl Outcome {
     }
 }
 
-/// Writes until the end or the first failure of the disk.
+/// Writes until the first disk failure.
 pub(crate) async fn run(store: &Store, ops: &[Op], outcome: &mut Outcome) {
     for op in ops {
-        outcome.note(op, store.write(op.write()).await);
+        outcome.record(op, store.write(op.write()).await);
         if outcome.error.is_some() {
             return;
         }
     }
 }
 
-/// Writes in batches: while the writer is held up at the sync of the first write of each, the others come to wait.
-/// Ends when the disk fails; a full disk is noted in `error` and gone on with.
+/// Forms each batch by blocking the sync of its first write while the others queue. Stops when the disk fails; a full
+/// disk is only recorded in `error`.
 pub(crate) async fn run_batches(store: &Store, gate: &Gate, batches: &[Vec<Op>], outcome: &mut Outcome) {
     for batch in batches {
         let (first, others) = batch.split_first().expect("a batch has writes");
-        gate.set(true);
+        gate.set_closed(true);
         let mut head = maybe_done(store.write(first.write()));
-        // Or it is refused before there is anything to sync.
+        // It may also be rejected before any sync.
         tokio::select! {
             biased;
             () = &mut head => {}
             () = gate.arrived() => {}
         }
         let mut rest = maybe_done(join_all(others.iter().map(|op| store.write(op.write()))));
-        // All of them are in the queue once they were polled.
+        // One poll enqueues them all.
         tokio::select! {
             biased;
             () = &mut rest => {}
             () = std::future::ready(()) => {}
         }
-        gate.set(false);
+        gate.set_closed(false);
         join(&mut head, &mut rest).await;
         let (head, rest) = (
             Pin::new(&mut head).take_output(),
             Pin::new(&mut rest).take_output(),
         );
-        for (op, answer) in batch
+        for (op, result) in batch
             .iter()
             .zip(head.into_iter().chain(rest.into_iter().flatten()))
         {
-            outcome.note(op, answer);
+            outcome.record(op, result);
         }
         if !outcome.pending.is_empty() {
             return;
@@ -226,27 +223,27 @@ pub(crate) async fn run_batches(store: &Store, gate: &Gate, batches: &[Vec<Op>],
     }
 }
 
-/// Whether some of the pending writes, in their order and each whole, make what is found of what was there.
-fn explains(there: (&Expected, Revision), pending: &[Op], found: (&Expected, Revision)) -> bool {
-    let (objects, revision) = there;
+/// Returns whether applying some of the pending writes, in order, turns `start` into `found`.
+fn is_reachable(start: (&Expected, Revision), pending: &[Op], found: (&Expected, Revision)) -> bool {
+    let (objects, revision) = start;
     if revision >= found.1 {
-        return there == found;
+        return start == found;
     }
     let Some((op, rest)) = pending.split_first() else {
         return false;
     };
     let next = Revision(revision.0 + 1);
-    let mut with = objects.clone();
-    (op.apply(&mut with, next) && explains((&with, next), rest, found)) || explains(there, rest, found)
+    let mut applied = objects.clone();
+    (op.apply(&mut applied, next) && is_reachable((&applied, next), rest, found))
+        || is_reachable(start, rest, found)
 }
 
-/// Checks a reopened store: it holds what was acknowledged, and of the writes that were begun each whole or not at
-/// all.
+/// Checks that a reopened store has all acknowledged writes, and each pending one completely or not at all.
 pub(crate) async fn check(store: &Store, outcome: &mut Outcome, context: &str) {
     let (found, revision) = (content(store).await, store.revision());
     let acknowledged = Revision(outcome.revision.0.max(1));
     assert!(
-        explains(
+        is_reachable(
             (&outcome.expected, acknowledged),
             &outcome.pending,
             (&found, revision)

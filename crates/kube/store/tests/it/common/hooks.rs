@@ -1,4 +1,4 @@
-//! A simulated disk that asks before each change: whoever is asked holds it up, or makes it fail.
+//! A simulated disk that calls a hook before each modification, which can block or fail it.
 
 use std::fmt::Debug;
 use std::io;
@@ -7,114 +7,113 @@ use std::sync::{Arc, Condvar, Mutex};
 use clock::disk::{Disk, DiskFile, SimDisk};
 use tokio::sync::Notify;
 
-/// What a disk is asked to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum DiskOp {
     Sync,
     Other,
 }
 
-/// Who is asked before a change of a file (or of the directory, which has no name). It runs on the thread that asks.
-pub(crate) trait Ask: Debug + Send + Sync + 'static {
-    fn ask(&self, change: Change, file: &str) -> io::Result<()>;
+/// Runs on the calling thread before a file, or the directory (empty name), is modified.
+pub(crate) trait Hook: Debug + Send + Sync + 'static {
+    fn before(&self, op: DiskOp, file: &str) -> io::Result<()>;
 
-    /// Before whatever takes a file descriptor.
-    fn descriptor(&self) -> io::Result<()> {
+    /// Runs before any operation that needs a file descriptor.
+    fn before_open(&self) -> io::Result<()> {
         Ok(())
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct AskingDisk<A> {
+pub(crate) struct HookedDisk<A> {
     pub(crate) disk: SimDisk,
-    pub(crate) asked: Arc<A>,
+    pub(crate) hook: Arc<A>,
 }
 
-impl<A> Clone for AskingDisk<A> {
+impl<A> Clone for HookedDisk<A> {
     fn clone(&self) -> Self {
         Self {
             disk: self.disk.clone(),
-            asked: self.asked.clone(),
+            hook: self.hook.clone(),
         }
     }
 }
 
 #[derive(Debug)]
-struct AskingFile<A> {
+struct HookedFile<A> {
     file: Box<dyn DiskFile>,
     name: String,
-    asked: Arc<A>,
+    hook: Arc<A>,
 }
 
-impl<A: Ask> AskingDisk<A> {
-    pub(crate) fn new(disk: &SimDisk, asked: A) -> Self {
+impl<A: Hook> HookedDisk<A> {
+    pub(crate) fn new(disk: &SimDisk, hook: A) -> Self {
         Self {
             disk: disk.clone(),
-            asked: Arc::new(asked),
+            hook: Arc::new(hook),
         }
     }
 
     fn file(&self, name: &str, file: Box<dyn DiskFile>) -> Box<dyn DiskFile> {
-        Box::new(AskingFile {
+        Box::new(HookedFile {
             file,
             name: name.to_owned(),
-            asked: self.asked.clone(),
+            hook: self.hook.clone(),
         })
     }
 }
 
-impl<A: Ask> Disk for AskingDisk<A> {
+impl<A: Hook> Disk for HookedDisk<A> {
     fn list(&self) -> io::Result<Vec<String>> {
-        self.asked.descriptor()?;
+        self.hook.before_open()?;
         self.disk.list()
     }
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        self.asked.descriptor()?;
+        self.hook.before_open()?;
         self.disk.read(name)
     }
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.asked.ask(Change::Other, name)?;
-        self.asked.descriptor()?;
+        self.hook.before(DiskOp::Other, name)?;
+        self.hook.before_open()?;
         Ok(self.file(name, self.disk.create(name)?))
     }
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.asked.descriptor()?;
+        self.hook.before_open()?;
         Ok(self.file(name, Disk::open(&self.disk, name)?))
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.asked.ask(Change::Other, to)?;
+        self.hook.before(DiskOp::Other, to)?;
         self.disk.rename(from, to)
     }
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.asked.ask(Change::Other, name)?;
+        self.hook.before(DiskOp::Other, name)?;
         self.disk.remove(name)
     }
     fn sync_directory(&self) -> io::Result<()> {
-        self.asked.ask(Change::Sync, "")?;
+        self.hook.before(DiskOp::Sync, "")?;
         self.disk.sync_directory()
     }
 }
 
-impl<A: Ask> DiskFile for AskingFile<A> {
+impl<A: Hook> DiskFile for HookedFile<A> {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.asked.ask(Change::Other, &self.name)?;
+        self.hook.before(DiskOp::Other, &self.name)?;
         self.file.write_at(offset, bytes)
     }
     fn reserve(&mut self, size: u64) -> io::Result<()> {
-        self.asked.ask(Change::Other, &self.name)?;
+        self.hook.before(DiskOp::Other, &self.name)?;
         self.file.reserve(size)
     }
     fn truncate(&mut self, size: u64) -> io::Result<()> {
-        self.asked.ask(Change::Other, &self.name)?;
+        self.hook.before(DiskOp::Other, &self.name)?;
         self.file.truncate(size)
     }
     fn sync(&mut self) -> io::Result<()> {
-        self.asked.ask(Change::Sync, &self.name)?;
+        self.hook.before(DiskOp::Sync, &self.name)?;
         self.file.sync()
     }
 }
 
-/// Holds up syncs of the log while it is closed.
+/// Blocks log syncs while closed.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     closed: Mutex<bool>,
@@ -123,20 +122,20 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    pub(crate) fn set(&self, closed: bool) {
+    pub(crate) fn set_closed(&self, closed: bool) {
         *self.closed.lock().unwrap() = closed;
         self.changed.notify_all();
     }
 
-    /// Waits until the writer is held up.
+    /// Waits until the writer is blocked.
     pub(crate) async fn arrived(&self) {
         self.arrived.notified().await;
     }
 }
 
-impl Ask for Gate {
-    fn ask(&self, change: Change, file: &str) -> io::Result<()> {
-        if change == Change::Sync && file.ends_with(".log") {
+impl Hook for Gate {
+    fn before(&self, op: DiskOp, file: &str) -> io::Result<()> {
+        if op == DiskOp::Sync && file.ends_with(".log") {
             let closed = self.closed.lock().unwrap();
             if *closed {
                 self.arrived.notify_one();

@@ -1,11 +1,11 @@
-//! Durable bytes that change: the store opens with everything, or says what is wrong.
+//! Corrupt files: the store opens with all its data, or reports the corruption.
 
 use crate::common::{Expected, Outcome, content, open, run, small, workload};
 use clock::disk::Disk;
 use clock::disk::SimDisk;
 use store::{Mode, OpenError, Options};
 
-/// A store's files after a workload.
+/// Returns a store's files after a workload.
 async fn files(options: &Options) -> (Vec<(String, Vec<u8>)>, Expected) {
     let disk = SimDisk::new(0);
     let store = open(&disk, options.clone(), Mode::Inline).unwrap();
@@ -37,18 +37,18 @@ async fn flip(files: &[(String, Vec<u8>)], file: usize, byte: usize) -> Result<E
 }
 
 #[tokio::test]
-async fn a_changed_byte_is_noticed_wherever_it_is() {
+async fn detects_any_changed_byte() {
     let (files, expected) = files(&small()).await;
     let last = files
         .iter()
         .rposition(|(name, _)| name.ends_with(".log"))
         .unwrap();
-    let mut refused = 0;
+    let mut rejected = 0;
     for file in 0..files.len() {
         for byte in (0..files[file].1.len()).step_by(3) {
             match flip(&files, file, byte).await {
                 Ok(found) if found == expected => {}
-                // The last frame of all cannot be told from one that a crash tore.
+                // A corrupt final frame is indistinguishable from a torn one.
                 Ok(found) => {
                     let lost = found
                         .iter()
@@ -56,35 +56,35 @@ async fn a_changed_byte_is_noticed_wherever_it_is() {
                         .count();
                     assert!(file == last && lost <= 1, "\"{}\" byte {byte}", files[file].0);
                 }
-                Err(OpenError::Damaged { .. } | OpenError::Format { .. }) => refused += 1,
+                Err(OpenError::Corrupt { .. } | OpenError::Format { .. }) => rejected += 1,
                 Err(error @ (OpenError::Disk { .. } | OpenError::Missing | OpenError::Key(_))) => {
                     panic!("{error}")
                 }
             }
         }
     }
-    assert!(refused > 100, "{refused} refused");
+    assert!(rejected > 100, "{rejected} refused");
 }
 
 #[tokio::test]
-async fn a_missing_file_is_noticed() {
+async fn detects_a_missing_file() {
     let options = Options {
         snapshot_bytes: u64::MAX,
         ..small()
     };
     let (files, _) = files(&options).await;
     assert!(files.len() > 4);
-    // Of the newest segment nothing else knows; of every other one the next does.
+    // Only the next segment reveals a missing one, so the newest cannot be missed.
     for missing in 0..files.len() - 1 {
         let mut files = files.clone();
         let (name, _) = files.remove(missing);
         let error = open(&plant(&files), small(), Mode::Inline).expect_err(&name);
-        assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+        assert!(matches!(error, OpenError::Corrupt { .. }), "{error}");
     }
 }
 
 #[tokio::test]
-async fn damage_says_which_file_and_where() {
+async fn the_error_names_file_and_offset() {
     let (files, _) = files(&small()).await;
     let snapshot = files
         .iter()
@@ -112,7 +112,7 @@ async fn foreign_files_are_left_alone() {
 }
 
 #[tokio::test]
-async fn a_newer_format_is_refused_by_name() {
+async fn reports_a_newer_format() {
     let (mut files, _) = files(&small()).await;
     let snapshot = files
         .iter()

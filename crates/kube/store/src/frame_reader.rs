@@ -1,4 +1,4 @@
-//! A file while it is read: one frame after the other, so that opening a store takes little memory besides its objects.
+//! Reads a file frame by frame, so that opening a store takes little memory besides its objects.
 
 use std::io::{BufReader, Read};
 
@@ -8,76 +8,75 @@ use crate::error::OpenError;
 use crate::frame::{self, FRAME, HEADER};
 use crate::recover::disk_error;
 
-/// So much is read at once.
 const BLOCK: usize = 64 << 10;
 
-/// See the module.
-pub(crate) struct Input<'a> {
+pub(crate) struct FrameReader<'a> {
     name: String,
     source: BufReader<Box<dyn Read + 'a>>,
-    /// The last whole frame; at first the header, or as much as there is of it.
+    /// The last valid frame; initially the header, which may be truncated.
     pub(crate) last: Vec<u8>,
-    /// Where that ends.
+    /// The offset at which `last` ends.
     pub(crate) end: usize,
-    /// What was read behind it.
-    behind: Vec<u8>,
+    /// The bytes read after `last`.
+    pending: Vec<u8>,
 }
 
-impl<'a> Input<'a> {
-    /// Reads a file's header.
+impl<'a> FrameReader<'a> {
+    /// Opens a file and reads its header.
     pub(crate) fn open(disk: &dyn Disk, name: &str) -> Result<Self, OpenError> {
         Self::new(name, disk.reader(name).map_err(disk_error("read", name))?)
     }
 
-    /// The same of any bytes.
     pub(crate) fn new(name: &str, source: Box<dyn Read + 'a>) -> Result<Self, OpenError> {
-        let mut input = Self {
+        let mut reader = Self {
             name: name.to_owned(),
             source: BufReader::with_capacity(BLOCK, source),
             last: Vec::new(),
             end: 0,
-            behind: Vec::new(),
+            pending: Vec::new(),
         };
-        input.read(HEADER as u64)?;
-        input.advance();
-        Ok(input)
+        reader.read(HEADER as u64)?;
+        reader.advance();
+        Ok(reader)
     }
 
-    /// The next frame's payload. After `None`, for no whole frame, only [`Input::rest`] is left.
+    /// Returns the next frame's payload, or `None` if there is no valid one. After that only [`FrameReader::rest`] may
+    /// be called.
     pub(crate) fn frame(&mut self, salt: u32) -> Result<Option<&[u8]>, OpenError> {
         self.read(FRAME as u64)?;
-        self.read(frame::length(&self.behind).unwrap_or(0).into())?;
-        if frame::read(&self.behind, 0, salt).is_none() {
+        self.read(frame::length(&self.pending).unwrap_or(0).into())?;
+        if frame::read(&self.pending, 0, salt).is_none() {
             return Ok(None);
         }
         self.advance();
         Ok(Some(&self.last[FRAME..]))
     }
 
-    /// All behind the last frame: so many zeros, then these bytes, of which there are none if all is reserved room.
+    /// Returns what follows the last frame: a count of zeros, then the other bytes. Those are empty if it is all
+    /// preallocated space.
     pub(crate) fn rest(&mut self) -> Result<(usize, &[u8]), OpenError> {
         let (mut zeros, blank) = (0, vec![0; BLOCK]);
-        while blank.starts_with(&self.behind) {
-            zeros += self.behind.len();
-            self.behind.clear();
+        while blank.starts_with(&self.pending) {
+            zeros += self.pending.len();
+            self.pending.clear();
             self.read(BLOCK as u64)?;
-            if self.behind.is_empty() {
+            if self.pending.is_empty() {
                 break;
             }
         }
         self.read(u64::MAX)?;
-        Ok((zeros, &self.behind))
+        Ok((zeros, &self.pending))
     }
 
-    /// At most so many bytes more; a damaged length takes no more memory than the file has bytes.
+    /// Reads up to `count` bytes. A corrupt length allocates no more than the file's size.
     fn read(&mut self, count: u64) -> Result<(), OpenError> {
-        let read = self.source.by_ref().take(count).read_to_end(&mut self.behind);
+        let read = self.source.by_ref().take(count).read_to_end(&mut self.pending);
         read.map(drop).map_err(disk_error("read", &self.name))
     }
 
     fn advance(&mut self) {
-        std::mem::swap(&mut self.last, &mut self.behind);
-        self.behind.clear();
+        std::mem::swap(&mut self.last, &mut self.pending);
+        self.pending.clear();
         self.end += self.last.len();
     }
 }

@@ -8,7 +8,7 @@ use super::*;
 use crate::encryption::Encryption;
 use crate::options::Mode;
 use crate::state::{Limits, State};
-use crate::writer::{Parts, Shared};
+use crate::writer::{Shared, WriterParts};
 
 fn key(name: &str) -> Key {
     Key::new(&Resource::new("", "pods"), "default", name)
@@ -30,8 +30,8 @@ fn delete(name: &str) -> Write {
     }
 }
 
-/// A writer on a disk that is full of these objects.
-fn full(names: &[&str]) -> (SimDisk, Writer) {
+/// Returns a writer whose disk is full after storing these objects.
+fn full_writer(names: &[&str]) -> (SimDisk, Writer) {
     let disk = SimDisk::new(1);
     let header = Header {
         kind: Kind::Segment,
@@ -41,7 +41,7 @@ fn full(names: &[&str]) -> (SimDisk, Writer) {
         count: 0,
     };
     let limits = Limits { events: 1, bytes: 1 };
-    let mut writer = Writer::new(Parts {
+    let mut writer = Writer::new(WriterParts {
         shared: Arc::new(Shared::new(State::new(Revision(1), limits))),
         disk: Arc::new(disk.clone()),
         mode: Mode::Inline,
@@ -54,62 +54,61 @@ fn full(names: &[&str]) -> (SimDisk, Writer) {
         snapshot_size: 0,
         reserve_bytes: 2_000,
     });
-    writer.begin().unwrap();
+    writer.prepare().unwrap();
     disk.set_capacity(Some(30_000));
     for name in names {
         let committed = writer.commit(vec![put(name, 2_000)]);
-        assert!(committed.answers[0].is_ok(), "{name}");
+        assert!(committed.results[0].is_ok(), "{name}");
     }
-    // Everything ahead of what is kept back is given back.
+    // Release the space preallocated beyond the reserve.
     writer.segment.release().unwrap();
-    assert!(writer.segment.keep_back(writer.room(0).all()).unwrap());
+    assert!(writer.segment.reserve_up_to(writer.reserve(0).total()).unwrap());
     disk.set_capacity(Some(disk.used()));
     (disk, writer)
 }
 
-/// The answers, shortly.
-fn answers(committed: &Committed) -> Vec<&'static str> {
-    let answer = |answer: &Result<_, Error>| match answer {
+fn outcomes(committed: &Committed) -> Vec<&'static str> {
+    let outcome = |outcome: &Result<_, Error>| match outcome {
         Ok(_) => "ok",
         Err(Error::Full) => "full",
         Err(Error::NotFound(_)) => "not found",
         Err(_) => "other",
     };
-    committed.answers.iter().map(answer).collect()
+    committed.results.iter().map(outcome).collect()
 }
 
 #[test]
-fn a_batch_that_finds_no_room_still_removes() {
-    let (_, mut writer) = full(&["a", "b", "c"]);
+fn a_batch_that_does_not_fit_still_deletes() {
+    let (_, mut writer) = full_writer(&["a", "b", "c"]);
     let batch = vec![put("x", 2_500), delete("a"), delete("x"), put("b", 2_500)];
     let committed = writer.commit(batch);
-    assert_eq!(answers(&committed), ["full", "ok", "not found", "full"]);
+    assert_eq!(outcomes(&committed), ["full", "ok", "not found", "full"]);
     let state = writer.shared.read();
     assert!(state.get(&key("a")).is_none() && state.get(&key("x")).is_none());
     assert_eq!(state.revision(), Revision(5));
-    assert!(writer.shortage.is_short() && writer.shared.counters.read_only.get());
+    assert!(writer.disk_full.is_read_only() && writer.shared.counters.read_only.get());
 }
 
 #[test]
-fn while_there_is_no_room_no_write_takes_another_with_it() {
-    let (_, mut writer) = full(&["a", "b", "c"]);
-    assert_eq!(answers(&writer.commit(vec![put("x", 2_500)])), ["full"]);
+fn writes_fail_independently_on_a_full_disk() {
+    let (_, mut writer) = full_writer(&["a", "b", "c"]);
+    assert_eq!(outcomes(&writer.commit(vec![put("x", 2_500)])), ["full"]);
     let batch = vec![put("x", 2_500), put("a", 100), put("y", 2_500), delete("nothing")];
     assert_eq!(
-        answers(&writer.commit(batch)),
+        outcomes(&writer.commit(batch)),
         ["full", "ok", "full", "not found"]
     );
 }
 
 #[test]
-fn it_is_read_only_until_what_found_no_room_fits() {
-    let (disk, mut writer) = full(&["a", "b", "c"]);
-    assert_eq!(answers(&writer.commit(vec![put("x", 2_500)])), ["full"]);
+fn stays_read_only_until_the_failed_write_fits() {
+    let (disk, mut writer) = full_writer(&["a", "b", "c"]);
+    assert_eq!(outcomes(&writer.commit(vec![put("x", 2_500)])), ["full"]);
     disk.set_capacity(Some(disk.used() + 1_000));
-    assert_eq!(answers(&writer.commit(vec![put("small", 100)])), ["ok"]);
-    assert!(writer.shortage.is_short(), "there is room for a little only");
+    assert_eq!(outcomes(&writer.commit(vec![put("small", 100)])), ["ok"]);
+    assert!(writer.disk_full.is_read_only(), "there is room for a little only");
     disk.set_capacity(Some(disk.used() + 6_000));
-    assert_eq!(answers(&writer.commit(vec![put("small", 100)])), ["ok"]);
-    assert_eq!(answers(&writer.commit(vec![put("another", 100)])), ["ok"]);
-    assert!(!writer.shortage.is_short() && !writer.shared.counters.read_only.get());
+    assert_eq!(outcomes(&writer.commit(vec![put("small", 100)])), ["ok"]);
+    assert_eq!(outcomes(&writer.commit(vec![put("another", 100)])), ["ok"]);
+    assert!(!writer.disk_full.is_read_only() && !writer.shared.counters.read_only.get());
 }

@@ -1,0 +1,196 @@
+//! How the writer handles a full disk: which writes it still accepts, and how it recovers.
+
+use source::{Error, Write};
+
+use crate::frame::{Header, Kind};
+use crate::reserve::{self, Reserve, WriteClass};
+use crate::segment::{Failure, Segment};
+use crate::writer::{Committed, Writer, write_snapshot};
+
+#[derive(Debug, Default)]
+pub(crate) struct DiskFull {
+    /// The size of the write that did not fit. Set while the store is read-only.
+    failed_write_bytes: Option<u64>,
+    /// The size of a snapshot that did not fit.
+    failed_snapshot_bytes: Option<u64>,
+}
+
+impl DiskFull {
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.failed_write_bytes.is_some()
+    }
+}
+
+impl Writer {
+    /// Reserves space after opening, and takes a snapshot if the log is much larger than the live objects.
+    pub(crate) fn prepare(&mut self) -> Result<(), Failure> {
+        let estimate = self.snapshot_estimate();
+        if !self.segment.reserve_up_to(self.reserve(0).total())? {
+            self.reclaim()?;
+        } else if reserve::is_log_long(self.snapshot_bytes, estimate, self.log_bytes) {
+            match self.rotate(true) {
+                Ok(()) | Err(Failure::Full | Failure::NoDescriptor) => {}
+                Err(error @ Failure::Fatal(_)) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an estimate of a snapshot's size that errs on the high side.
+    fn snapshot_estimate(&self) -> u64 {
+        let state = self.shared.read();
+        state.snapshot_estimate() + state.size().0 as u64 * self.encryption.overhead()
+    }
+
+    /// Returns the reserve needed once `more` bytes are stored.
+    pub(crate) fn reserve(&self, more: u64) -> Reserve {
+        Reserve::new(self.reserve_bytes, self.snapshot_estimate() + more)
+    }
+
+    /// Makes the buffered frame durable, reclaiming space if necessary.
+    pub(crate) fn persist_or_reclaim(&mut self, class: WriteClass) -> Result<(), Failure> {
+        let length = self.buffer.len() as u64;
+        let reserve = self.reserve(length);
+        let minimum = reserve.minimum_after(class);
+        // Trying for the full reserve on every write would be slow while the disk is full.
+        let preferred = match class {
+            WriteClass::Delete | WriteClass::Finalizing | WriteClass::SmallUpdate
+                if self.disk_full.is_read_only() =>
+            {
+                minimum
+            }
+            WriteClass::Delete | WriteClass::Finalizing | WriteClass::SmallUpdate | WriteClass::Ordinary => {
+                reserve.total()
+            }
+        };
+        let mut result = self.append(preferred, minimum);
+        if matches!(result, Err(Failure::Full)) && self.reclaim()? {
+            result = self.append(preferred, minimum);
+        }
+        if matches!(result, Err(Failure::Full)) && class == WriteClass::Delete {
+            result = self.append(0, 0);
+        }
+        match &result {
+            Ok(()) if class == WriteClass::Ordinary => self.try_leave_read_only(length, reserve)?,
+            Err(Failure::Full) => self.enter_read_only(length, reserve)?,
+            Ok(()) | Err(Failure::NoDescriptor | Failure::Fatal(_)) => {}
+        }
+        result
+    }
+
+    fn enter_read_only(&mut self, length: u64, reserve: Reserve) -> Result<(), Failure> {
+        if !self.segment.has_reserve() {
+            self.segment.reserve_up_to(reserve.total())?;
+        }
+        if self.disk_full.failed_write_bytes.is_none() {
+            tracing::warn!(
+                "no space left on the object store's disk: accepting only deletions and small updates until \
+                 space is freed"
+            );
+        }
+        self.disk_full.failed_write_bytes.get_or_insert(length);
+        self.shared.counters.read_only.set(true);
+        Ok(())
+    }
+
+    /// Leaves the read-only state only once the write that caused it would fit, to avoid flapping.
+    fn try_leave_read_only(&mut self, length: u64, reserve: Reserve) -> Result<(), Failure> {
+        let Some(failed_write_bytes) = self.disk_full.failed_write_bytes else {
+            return Ok(());
+        };
+        if length >= failed_write_bytes || self.segment.try_reserve(failed_write_bytes + reserve.total())? {
+            self.disk_full = DiskFull::default();
+            self.shared.counters.read_only.set(false);
+            tracing::info!("the object store's disk has space again: accepting all writes");
+        }
+        Ok(())
+    }
+
+    /// Compacts the log if that frees enough space. Returns whether to retry the write.
+    fn reclaim(&mut self) -> Result<bool, Failure> {
+        let waited = self.is_snapshotting();
+        // A running snapshot may be about to delete the files that it replaces.
+        self.join_snapshot()?;
+        let estimate = self.snapshot_estimate();
+        let replaced = self.log_bytes + self.snapshot_size;
+        let would_fail = self
+            .disk_full
+            .failed_snapshot_bytes
+            .is_some_and(|tried| estimate > tried / 4 * 3);
+        if would_fail || !reserve::is_worth_compacting(self.reserve_bytes, estimate, replaced) {
+            return Ok(waited);
+        }
+        let compacted = match self.compact() {
+            Ok(compacted) => {
+                self.disk_full.failed_snapshot_bytes = (!compacted).then_some(estimate);
+                compacted
+            }
+            // This says nothing about space, so the next write tries again.
+            Err(Failure::NoDescriptor) => false,
+            Err(error @ (Failure::Full | Failure::Fatal(_))) => return Err(error),
+        };
+        self.segment.reserve_up_to(self.reserve(0).total())?;
+        Ok(waited || compacted)
+    }
+
+    /// Writes a snapshot into the reserved space, and on success deletes the log before it.
+    fn compact(&mut self) -> Result<bool, Failure> {
+        self.segment.release()?;
+        let revision = self.shared.read().revision();
+        let mut header = Header {
+            kind: Kind::Segment,
+            incarnation: self.incarnation,
+            segment: self.segment.number(),
+            revision: revision.0,
+            count: 0,
+        };
+        if !self.segment.is_empty() {
+            header.segment += 1;
+            match Segment::create(self.disk.as_ref(), &header, self.segment_bytes, 0) {
+                Ok(next) => self.segment = next,
+                Err(Failure::Full) => return Ok(false),
+                Err(error @ (Failure::NoDescriptor | Failure::Fatal(_))) => return Err(error),
+            }
+        }
+        let objects = self.shared.read().all();
+        header.kind = Kind::Snapshot;
+        header.count = objects.len() as u64;
+        match write_snapshot(self.disk.as_ref(), &header, &objects, &self.encryption) {
+            Ok(bytes) => {
+                tracing::debug!(bytes, "made a snapshot of the object store to free room");
+                self.shared.counters.snapshots.add(1);
+                self.log_bytes = 0;
+                self.snapshot_size = bytes;
+                Ok(true)
+            }
+            Err(Failure::Full) => {
+                self.shared.counters.snapshots_full.add(1);
+                Ok(false)
+            }
+            Err(error @ (Failure::NoDescriptor | Failure::Fatal(_))) => Err(error),
+        }
+    }
+
+    /// Commits each write alone, so that one that does not fit cannot fail the others.
+    pub(crate) fn commit_individually(&mut self, writes: Vec<Write>) -> Committed {
+        let mut all = Committed::default();
+        for write in writes {
+            all.append(self.commit(vec![write]));
+        }
+        all
+    }
+
+    /// Commits the deletes of a batch that did not fit, and rejects its other writes.
+    pub(crate) fn commit_deletes(&mut self, count: usize, deletes: Vec<(usize, Write)>) -> Committed {
+        let mut all = Committed::rejected(count, &Error::Full);
+        if deletes.len() < count {
+            for (index, write) in deletes {
+                all.replace(index, self.commit(vec![write]));
+            }
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,197 @@
+//! The pure rules for the disk space reserved after the log.
+//!
+//! Deletes and compaction free space but also need some. The current segment therefore keeps a reserve that ordinary
+//! writes may not use:
+//!
+//! - the size of a snapshot, up to [`SNAPSHOT_FACTOR`] times [`crate::Options::reserve_bytes`];
+//! - [`crate::Options::reserve_bytes`]: small updates (heartbeats, status) may use half, updates that advance a
+//!   deletion three quarters, and deletes all of it.
+
+use source::Object;
+
+/// Caps the snapshot reserve at 16 MiB by default.
+const SNAPSHOT_FACTOR: u64 = 32;
+
+/// A generous allowance for snapshot and segment headers and frames.
+const OVERHEAD: u64 = 512;
+
+const SMALL_UPDATE_BYTES: usize = 16 << 10;
+
+/// A log of this size may be compacted when the store opens.
+const LONG_LOG_BYTES: u64 = 4 << 20;
+
+/// How much of the reserve a write may use. A batch has the greatest class of its writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WriteClass {
+    /// May use all of it.
+    Delete,
+    /// A small update that sets the deletion timestamp or removes a finalizer.
+    Finalizing,
+    SmallUpdate,
+    /// May use none of it.
+    Ordinary,
+}
+
+impl WriteClass {
+    pub(crate) fn for_put(object: &Object, previous: Option<&Object>) -> Self {
+        let Some(previous) = previous.filter(|_| object.json.len() <= SMALL_UPDATE_BYTES) else {
+            return Self::Ordinary;
+        };
+        if object.head.deleting && (!previous.head.deleting || object.json.len() < previous.json.len()) {
+            Self::Finalizing
+        } else {
+            Self::SmallUpdate
+        }
+    }
+}
+
+/// The reserved disk space in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Reserve {
+    /// For deletes and small updates.
+    writes: u64,
+    snapshot: u64,
+}
+
+impl Reserve {
+    /// `stored` is the size of the objects in a snapshot.
+    pub(crate) fn new(reserve_bytes: u64, stored: u64) -> Self {
+        let snapshot = stored + stored / 16 + OVERHEAD;
+        Self {
+            writes: reserve_bytes,
+            snapshot: snapshot.min(reserve_bytes.saturating_mul(SNAPSHOT_FACTOR)),
+        }
+    }
+
+    pub(crate) fn total(self) -> u64 {
+        self.writes + self.snapshot
+    }
+
+    /// Returns the bytes that must stay reserved after a batch of this class.
+    pub(crate) fn minimum_after(self, class: WriteClass) -> u64 {
+        match class {
+            WriteClass::Delete => self.snapshot,
+            WriteClass::Finalizing => self.snapshot + self.writes / 4,
+            WriteClass::SmallUpdate => self.snapshot + self.writes / 2,
+            WriteClass::Ordinary => self.total(),
+        }
+    }
+}
+
+/// Returns whether a snapshot of `stored` bytes frees enough by replacing `replaced` bytes of log and snapshot.
+pub(crate) fn is_worth_compacting(reserve_bytes: u64, stored: u64, replaced: u64) -> bool {
+    replaced.saturating_sub(stored) > (stored / 4).max(reserve_bytes / 8)
+}
+
+/// Returns whether the log is so much larger than the live objects that opening should compact it.
+pub(crate) fn is_log_long(snapshot_bytes: u64, stored: u64, log_bytes: u64) -> bool {
+    log_bytes >= snapshot_bytes.min(LONG_LOG_BYTES) && log_bytes / 4 >= stored
+}
+
+#[cfg(test)]
+mod tests {
+    use source::{Draft, Head, Key, Resource, Revision};
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_reserve_always_fits_a_snapshot() {
+        for stored in [0, 1, 1_000, 100_000, MIB, 15 * MIB] {
+            let reserve = Reserve::new(MIB / 2, stored);
+            assert!(
+                reserve.minimum_after(WriteClass::Delete) >= stored + OVERHEAD,
+                "{stored}"
+            );
+            assert!(
+                reserve.minimum_after(WriteClass::Delete) < reserve.minimum_after(WriteClass::Finalizing)
+            );
+            assert!(
+                reserve.minimum_after(WriteClass::Finalizing)
+                    < reserve.minimum_after(WriteClass::SmallUpdate)
+            );
+            assert!(
+                reserve.minimum_after(WriteClass::SmallUpdate) < reserve.minimum_after(WriteClass::Ordinary)
+            );
+            assert_eq!(reserve.minimum_after(WriteClass::Ordinary), reserve.total());
+        }
+        assert!(Reserve::new(MIB / 2, 0).total() < MIB, "a new store takes little");
+        assert_eq!(
+            Reserve::new(MIB / 2, 1 << 40).total(),
+            16 * MIB + MIB / 2,
+            "at most"
+        );
+    }
+
+    #[test]
+    fn classifies_puts() {
+        let version = |(size, deleting): (usize, bool)| {
+            let draft = Draft {
+                json: vec![b' '; size - 1].into(),
+                splice: 0,
+                head: Head {
+                    deleting,
+                    ..Head::default()
+                },
+            };
+            Object::new(Key::new(&Resource::new("", "pods"), "", "a"), Revision(1), &draft)
+        };
+        for (previous, object, class) in [
+            (None, (300, false), WriteClass::Ordinary),
+            (Some((300, false)), (300, false), WriteClass::SmallUpdate),
+            (
+                Some((300, false)),
+                (SMALL_UPDATE_BYTES + 1, false),
+                WriteClass::Ordinary,
+            ),
+            (Some((300, false)), (350, true), WriteClass::Finalizing),
+            (Some((350, true)), (320, true), WriteClass::Finalizing),
+            (Some((350, true)), (350, true), WriteClass::SmallUpdate),
+        ] {
+            let found = WriteClass::for_put(&version(object), previous.map(version).as_ref());
+            assert_eq!(found, class, "{previous:?} becomes {object:?}");
+        }
+        assert_eq!(
+            WriteClass::SmallUpdate.max(WriteClass::Delete),
+            WriteClass::SmallUpdate
+        );
+        assert_eq!(
+            WriteClass::Ordinary.max(WriteClass::SmallUpdate),
+            WriteClass::Ordinary
+        );
+    }
+
+    #[test]
+    fn compacts_only_if_that_frees_enough() {
+        for (stored, replaced, expected) in [
+            (0, 0, false),
+            (0, 10 * MIB, true),
+            (0, 1_000, false),
+            (4 * MIB, 4 * MIB, false),
+            (4 * MIB, 5 * MIB, false),
+            (4 * MIB, 6 * MIB, true),
+            (4 * MIB, 2 * MIB, false),
+        ] {
+            let found = is_worth_compacting(MIB / 2, stored, replaced);
+            assert_eq!(found, expected, "{replaced} become {stored}");
+        }
+    }
+
+    #[test]
+    fn log_length_is_relative_to_live_data() {
+        for (stored, log, expected) in [
+            (0, 0, false),
+            (0, 3 * MIB, false),
+            (0, 4 * MIB, true),
+            (MIB, 4 * MIB, true),
+            (2 * MIB, 7 * MIB, false),
+        ] {
+            assert_eq!(is_log_long(64 * MIB, stored, log), expected, "{log} for {stored}");
+        }
+        assert!(
+            is_log_long(4_000, 0, 4_000),
+            "earlier where snapshots are made earlier"
+        );
+    }
+}
