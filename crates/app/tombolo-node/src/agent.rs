@@ -1,4 +1,4 @@
-//! `agent`: its flags, which are those of Clusternet's agent, and running it.
+//! The `agent` command, whose flags are those of Clusternet's agent.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,9 +16,9 @@ use runtime::CancellationToken;
 use crate::flags::{ClusterArgs, LeaseArgs, LogArgs, StatusArgs, client, duration, identity, lease};
 use crate::join_file::JoinFile;
 use crate::process::Failure;
-use crate::status::Status;
+use crate::status::StatusServer;
 
-/// Who applies in a cluster.
+/// Which side applies objects in a member cluster.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum SyncModeArg {
     /// The agent applies objects.
@@ -42,7 +42,7 @@ impl From<SyncModeArg> for SyncMode {
     }
 }
 
-/// Runs the agent in a child cluster.
+/// Runs the agent in a member cluster.
 #[derive(Debug, Args)]
 pub struct AgentArgs {
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub struct AgentArgs {
     /// in the member cluster, and the agent impersonates its ServiceAccount. Other flags override the file.
     #[arg(long, value_name = "FILE")]
     join_file: Option<PathBuf>,
-    /// Its log.
+    /// Logging flags.
     #[command(flatten)]
     pub log: LogArgs,
     #[command(flatten)]
@@ -176,30 +176,30 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
         args.fill_from(file);
     }
     let mut config = agent_config(&args, &env).map_err(Failure::Usage)?;
-    let mut authority_pem = args.cluster_reg_parent_ca.as_deref().map(read).transpose()?;
+    let mut ca_pem = args.cluster_reg_parent_ca.as_deref().map(read).transpose()?;
     let mut client = member_client(&args).await?;
     if let Some(file) = file {
         client = file.install(&client).await?;
-        authority_pem = authority_pem.or(file.ca);
+        ca_pem = ca_pem.or(file.ca);
     }
     client.server().clone_into(&mut config.member_url);
-    let parent = HttpsHub {
+    let hub = HttpsHub {
         url: config.hub_url.clone(),
-        ca_pem: authority_pem,
+        ca_pem,
     };
-    let counted = config.metrics.clone();
-    let status = Status {
+    let metrics = config.metrics.clone();
+    let status = StatusServer {
         name: names::AGENT,
-        usual_port: 10_650,
+        default_port: 10_650,
         client: client.clone(),
-        metrics: Box::new(move || counted.render()),
+        metrics: Box::new(move || metrics.render()),
     };
-    let child = MemberCluster {
+    let member = MemberCluster {
         client,
         dialer: Arc::new(tunnel::TcpDialer),
     };
-    let work = ::agent::run(config, child, Arc::new(parent), env, shutdown.clone());
-    Ok(status.beside(&args.status, work, shutdown).await?)
+    let work = ::agent::run(config, member, Arc::new(hub), env, shutdown.clone());
+    Ok(status.serve_during(&args.status, work, shutdown).await?)
 }
 
 impl AgentArgs {
@@ -209,7 +209,7 @@ impl AgentArgs {
         self.cluster_reg_token.get_or_insert_with(|| file.token.clone());
         self.cluster_reg_name = self.cluster_reg_name.take().or_else(|| file.name.clone());
         self.cluster_labels = format!("{},{}", file.labels, self.cluster_labels);
-        // Several may run on one machine, and nothing probes them.
+        // Disable the status port: several agents may run on one machine, and nothing probes them.
         self.status.secure_port.get_or_insert(0);
     }
 }
@@ -232,7 +232,7 @@ async fn member_client(args: &AgentArgs) -> anyhow::Result<Client> {
         .client)
 }
 
-/// What the flags say, checked.
+/// Builds and validates the agent's configuration from its flags.
 pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Config> {
     if !args.leader_elect {
         bail!(
@@ -257,7 +257,7 @@ pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Conf
     config.cluster_namespace.clone_from(&args.cluster_reg_namespace);
     config.cluster_type.clone_from(&args.cluster_reg_type);
     config.sync_mode = args.cluster_sync_mode.into();
-    let (labels, problems) = labels(&args.cluster_labels);
+    let (labels, problems) = parse_labels(&args.cluster_labels);
     for problem in problems {
         tracing::warn!(problem, "skipping an invalid label in --cluster-labels");
     }
@@ -279,11 +279,11 @@ pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Conf
         .prefixes
         .clone_from(&args.labels_aggregate_prefix);
     config.use_metrics_server = args.use_metrics_server;
-    // An empty variable says nothing.
-    let said = |text: &&String| !text.is_empty();
-    config.tunnel_targets = args.tunnel_targets.iter().filter(said).cloned().collect();
-    config.service_cidr = args.service_cidr.iter().find(said).cloned();
-    config.cluster_cidr = args.cluster_cidr.iter().find(said).cloned();
+    // An empty environment variable counts as unset.
+    let is_set = |text: &&String| !text.is_empty();
+    config.tunnel_targets = args.tunnel_targets.iter().filter(is_set).cloned().collect();
+    config.service_cidr = args.service_cidr.iter().find(is_set).cloned();
+    config.cluster_cidr = args.cluster_cidr.iter().find(is_set).cloned();
     config.predictor = ::agent::PredictorConfig {
         address: args.predictor_addr.clone(),
         direct_access: args.predictor_direct_access,
@@ -298,8 +298,8 @@ fn read(path: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| path.display().to_string())
 }
 
-/// `KEY=VALUE` pairs separated by commas, and what is wrong with the others: a cluster joins without them.
-fn labels(text: &str) -> (BTreeMap<String, String>, Vec<String>) {
+/// Parses comma-separated `KEY=VALUE` pairs. Invalid pairs are skipped, each with a returned message.
+fn parse_labels(text: &str) -> (BTreeMap<String, String>, Vec<String>) {
     let (mut labels, mut problems) = (BTreeMap::new(), Vec::new());
     for pair in text.split(',').filter(|pair| !pair.trim().is_empty()) {
         let Some((key, value)) = pair.split_once('=') else {
@@ -307,9 +307,9 @@ fn labels(text: &str) -> (BTreeMap<String, String>, Vec<String>) {
             continue;
         };
         let (key, value) = (key.trim(), value.trim());
-        let fits = machinery::names::validate_label_key(key)
+        let validated = machinery::names::validate_label_key(key)
             .and_then(|()| machinery::names::validate_label_value(value));
-        match fits {
+        match validated {
             Ok(()) => {
                 labels.insert(key.to_owned(), value.to_owned());
             }
@@ -324,22 +324,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn malformed_labels_are_left_out_and_named() {
-        for (text, expected, bad) in [
+    fn skips_and_reports_malformed_labels() {
+        for (text, expected, invalid) in [
             ("", "", &[][..]),
             ("a=1, b=2,", "a=1 b=2", &[]),
             ("a=", "a=", &[]),
             ("a,b=2", "b=2", &["\"a\""]),
             ("a=b c,-=1,d=4", "d=4", &["\"a=b c\"", "\"-=1\""]),
         ] {
-            let (labels, problems) = labels(text);
+            let (labels, problems) = parse_labels(text);
             let labels: Vec<String> = labels
                 .iter()
                 .map(|(key, value)| format!("{key}={value}"))
                 .collect();
             assert_eq!(labels.join(" "), expected, "{text}");
-            assert_eq!(problems.len(), bad.len(), "{text}: {problems:?}");
-            for (problem, pair) in problems.iter().zip(bad) {
+            assert_eq!(problems.len(), invalid.len(), "{text}: {problems:?}");
+            for (problem, pair) in problems.iter().zip(invalid) {
                 assert!(problem.starts_with(pair), "{text}: {problem}");
             }
         }

@@ -1,10 +1,10 @@
-//! The command lines of the daemons that our roles replace, so that a Deployment's or a unit's keeps working. Flags that
-//! mean something here are flags of our roles; the others are known to [`read`], which takes them out and says why.
+//! Compatibility with the command lines of the daemons that Tombolo replaces, so that existing Deployments and systemd
+//! units keep working. Meaningful flags are defined by each role. [`filter_args`] removes the others and reports why.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// Our commands, and the programs that they replace.
+/// Tombolo's commands, and the programs that they replace.
 pub const ROLES: &[(&str, &str)] = &[
     ("agent", "clusternet-agent"),
     ("controllers", "clusternet-controller-manager"),
@@ -17,37 +17,33 @@ pub const ROLES: &[(&str, &str)] = &[
     ("search", "binding-apiserver"),
 ];
 
-/// Whether a flag stands alone, or has a value that may be the next word.
+/// Whether a flag takes a value, which may be the next argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Takes {
-    /// It stands alone.
-    Nothing,
-    /// It has a value.
+pub enum Arity {
+    Switch,
     Value,
 }
-use Takes::{Nothing, Value};
+use Arity::{Switch, Value};
 
-/// Flags for which there is nothing to do here, and why.
-pub struct Idle {
-    /// Their names, without dashes.
-    pub flags: &'static [(&'static str, Takes)],
-    /// The roles that they are idle in, all if it is empty.
+/// A group of flags that have no effect for the same reason.
+pub struct IgnoredFlags {
+    /// The flag names, without dashes.
+    pub flags: &'static [(&'static str, Arity)],
+    /// The roles that ignore them. Empty means all roles.
     pub roles: &'static [&'static str],
-    /// Why they do nothing.
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
-const fn everywhere(flags: &'static [(&'static str, Takes)], why: &'static str) -> Idle {
-    Idle {
+const fn for_all_roles(flags: &'static [(&'static str, Arity)], reason: &'static str) -> IgnoredFlags {
+    IgnoredFlags {
         flags,
         roles: &[],
-        why,
+        reason,
     }
 }
 
-/// All such flags.
-pub const IDLE: &[Idle] = &[
-    everywhere(
+pub const IGNORED: &[IgnoredFlags] = &[
+    for_all_roles(
         &[
             ("cert-dir", Value),
             ("tls-cert-file", Value),
@@ -56,24 +52,24 @@ pub const IDLE: &[Idle] = &[
         ],
         "it generates its own serving certificate",
     ),
-    everywhere(
+    for_all_roles(
         &[("tls-cipher-suites", Value), ("tls-min-version", Value)],
         "it serves TLS 1.2 and 1.3 with a fixed set of ciphers",
     ),
-    everywhere(
+    for_all_roles(
         &[
-            ("disable-http2-serving", Nothing),
+            ("disable-http2-serving", Switch),
             ("http2-max-streams-per-connection", Value),
-            ("permit-address-sharing", Nothing),
-            ("permit-port-sharing", Nothing),
+            ("permit-address-sharing", Switch),
+            ("permit-port-sharing", Switch),
         ],
         "the listener's settings are fixed",
     ),
-    everywhere(
-        &[("contention-profiling", Nothing), ("profiling", Nothing)],
+    for_all_roles(
+        &[("contention-profiling", Switch), ("profiling", Switch)],
         "it has no profiling endpoints",
     ),
-    everywhere(
+    for_all_roles(
         &[
             ("allow-metric-labels", Value),
             ("allow-metric-labels-manifest", Value),
@@ -82,29 +78,29 @@ pub const IDLE: &[Idle] = &[
         ],
         "all metrics are shown",
     ),
-    everywhere(
+    for_all_roles(
         &[
             ("log-flush-frequency", Value),
             ("log-json-info-buffer-size", Value),
-            ("log-json-split-stream", Nothing),
+            ("log-json-split-stream", Switch),
             ("log-text-info-buffer-size", Value),
-            ("log-text-split-stream", Nothing),
+            ("log-text-split-stream", Switch),
         ],
         "logs go to standard error, unbuffered",
     ),
-    everywhere(&[("vmodule", Value)], "use --log to filter by module"),
-    everywhere(
+    for_all_roles(&[("vmodule", Value)], "use --log to filter by module"),
+    for_all_roles(
         &[("leader-elect-resource-lock", Value)],
         "the lock is always a Lease",
     ),
-    Idle {
+    IgnoredFlags {
         flags: &[("kube-api-burst", Value), ("kube-api-qps", Value)],
         roles: &["controllers", "hub", "scheduler", "search"],
-        why: "the API server limits its request rate (API Priority and Fairness)",
+        reason: "the API server limits its request rate (API Priority and Fairness)",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[
-            ("leader-elect", Nothing),
+            ("leader-elect", Switch),
             ("leader-elect-lease-duration", Value),
             ("leader-elect-renew-deadline", Value),
             ("leader-elect-resource-name", Value),
@@ -112,19 +108,19 @@ pub const IDLE: &[Idle] = &[
             ("leader-elect-retry-period", Value),
         ],
         roles: &["hub"],
-        why: "all hub replicas serve requests, without leader election",
+        reason: "all hub replicas serve requests, without leader election",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[("peer-token", Value)],
         roles: &["hub"],
-        why: "hub replicas authenticate each other with certificates",
+        reason: "hub replicas authenticate each other with certificates",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[
             ("authentication-kubeconfig", Value),
-            ("authentication-skip-lookup", Nothing),
+            ("authentication-skip-lookup", Switch),
             ("authentication-token-webhook-cache-ttl", Value),
-            ("authentication-tolerate-lookup-failure", Nothing),
+            ("authentication-tolerate-lookup-failure", Switch),
             ("authorization-always-allow-paths", Value),
             ("authorization-kubeconfig", Value),
             ("authorization-webhook-cache-authorized-ttl", Value),
@@ -138,11 +134,11 @@ pub const IDLE: &[Idle] = &[
             ("requestheader-username-headers", Value),
         ],
         roles: &["hub", "search"],
-        why: "authentication and authorization are delegated to the API server of --kubeconfig",
+        reason: "authentication and authorization are delegated to the API server of --kubeconfig",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[
-            ("audit-log-compress", Nothing),
+            ("audit-log-compress", Switch),
             ("audit-log-format", Value),
             ("audit-log-maxage", Value),
             ("audit-log-maxbackup", Value),
@@ -150,74 +146,74 @@ pub const IDLE: &[Idle] = &[
             ("audit-log-path", Value),
             ("audit-log-version", Value),
             ("debug-socket-path", Value),
-            ("enable-priority-and-fairness", Nothing),
+            ("enable-priority-and-fairness", Switch),
         ],
         roles: &["hub", "search"],
-        why: "it has no audit log; that of the hub cluster's API server records every request",
+        reason: "it has no audit log; that of the hub cluster's API server records every request",
     },
-    Idle {
-        flags: &[("enable-tunnel-logging", Nothing)],
+    IgnoredFlags {
+        flags: &[("enable-tunnel-logging", Switch)],
         roles: &["agent", "hub"],
-        why: "use --log info,tunnel=debug for tunnel logs",
+        reason: "use --log info,tunnel=debug for tunnel logs",
     },
-    Idle {
-        flags: &[("anonymous-auth-supported", Nothing)],
+    IgnoredFlags {
+        flags: &[("anonymous-auth-supported", Switch)],
         roles: &["controllers"],
-        why: "clients authenticate to the hub's proxy with their own service account",
+        reason: "clients authenticate to the hub's proxy with their own service account",
     },
-    Idle {
-        flags: &[("enable-iptables", Nothing), ("max-requests-in-flight", Value)],
+    IgnoredFlags {
+        flags: &[("enable-iptables", Switch), ("max-requests-in-flight", Value)],
         roles: &["edge"],
-        why: "they do nothing in YurtHub either",
+        reason: "they do nothing in YurtHub either",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[("host-control-plane-address", Value)],
         roles: &["edge"],
-        why: "there is no --working-mode local",
+        reason: "there is no --working-mode local",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[
-            ("add-dir-header", Nothing),
-            ("alsologtostderr", Nothing),
+            ("add-dir-header", Switch),
+            ("alsologtostderr", Switch),
             ("log-backtrace-at", Value),
             ("log-dir", Value),
             ("log-file", Value),
             ("log-file-max-size", Value),
-            ("logtostderr", Nothing),
-            ("one-output", Nothing),
-            ("skip-headers", Nothing),
-            ("skip-log-headers", Nothing),
+            ("logtostderr", Switch),
+            ("one-output", Switch),
+            ("skip-headers", Switch),
+            ("skip-log-headers", Switch),
             ("stderrthreshold", Value),
         ],
         roles: &["edge", "iot", "pools", "raven"],
-        why: "log lines are written to standard error",
+        reason: "log lines are written to standard error",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[("rest-config-burst", Value), ("rest-config-qps", Value)],
         roles: &["pools"],
-        why: "the workers bound its requests, and the API server's Priority and Fairness their rate",
+        reason: "the workers bound its requests, and the API server's Priority and Fairness their rate",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[("feature-gates", Value)],
         roles: &["pools", "raven"],
-        why: "it has no feature gates",
+        reason: "it has no feature gates",
     },
-    Idle {
-        flags: &[("sync-raven-rules", Nothing), ("sync-raven-rules-period", Value)],
+    IgnoredFlags {
+        flags: &[("sync-raven-rules", Switch), ("sync-raven-rules-period", Value)],
         roles: &["raven"],
-        why: "links, routes and rules are checked every 10 s",
+        reason: "links, routes and rules are checked every 10 s",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[("core-data-address", Value)],
         roles: &["iot"],
-        why: "values are read through core-command",
+        reason: "values are read through core-command",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[("storage-name", Value)],
         roles: &["search"],
-        why: "storage is always SQL, and serves watches too",
+        reason: "storage is always SQL, and serves watches too",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[
             ("kube-api-content-type", Value),
             ("max-mutating-requests-inflight", Value),
@@ -225,103 +221,108 @@ pub const IDLE: &[Idle] = &[
             ("worker-number", Value),
         ],
         roles: &["search"],
-        why: "concurrency and encoding are fixed",
+        reason: "concurrency and encoding are fixed",
     },
-    Idle {
+    IgnoredFlags {
         flags: &[
-            ("metrics-disable-gzip-encoding", Nothing),
+            ("metrics-disable-gzip-encoding", Switch),
             ("metrics-host", Value),
             ("metrics-port", Value),
             ("metrics-tls-config", Value),
             ("resource-synchro-metrics-labels", Value),
         ],
         roles: &["search"],
-        why: "metrics are served on --secure-port, without labels for clusters and resources",
+        reason: "metrics are served on --secure-port, without labels for clusters and resources",
     },
 ];
 
-/// A flag that was given and does nothing.
+/// A flag that was given and has no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Passed {
-    /// Its name, without dashes.
+pub struct IgnoredFlag {
+    /// The flag name, without dashes.
     pub flag: &'static str,
-    /// Why it does nothing.
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
-/// Reads a whole command line: what is left for our own flags, and what was passed over. A program that is called by a
-/// name in [`ROLES`] is that role; words of other commands are left alone.
-pub fn read(words: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
-    let mut words = named_by_program(words);
-    let Some((index, role)) = role(&words) else {
-        return (words, Vec::new());
+/// Splits a command line into the arguments to parse and the ignored flags. A program invoked by a name in [`ROLES`]
+/// runs that role. The arguments of other commands are unchanged.
+pub fn filter_args(args: Vec<OsString>) -> (Vec<OsString>, Vec<IgnoredFlag>) {
+    let mut args = insert_role(args);
+    let Some((index, role)) = find_role(&args) else {
+        return (args, Vec::new());
     };
-    let mut given = words.split_off(index + 1).into_iter();
-    let mut passed = Vec::new();
-    while let Some(word) = given.next() {
-        let (name, has_value) = match word.to_str().and_then(|word| word.strip_prefix("--")) {
-            // Go's programs take both spellings.
+    let mut remaining = args.split_off(index + 1).into_iter();
+    let mut ignored_flags = Vec::new();
+    while let Some(arg) = remaining.next() {
+        let (name, has_value) = match arg.to_str().and_then(|arg| arg.strip_prefix("--")) {
+            // Go programs accept both `_` and `-`.
             Some(flag) => flag.split_once('=').map_or_else(
                 || (flag.replace('_', "-"), false),
                 |(name, _)| (name.replace('_', "-"), true),
             ),
             None => {
-                words.push(word);
+                args.push(arg);
                 continue;
             }
         };
-        if let Some((takes, idle)) = find(role, &name) {
-            if takes == Value && !has_value {
-                given.next();
+        if let Some((arity, ignored)) = find(role, &name) {
+            if arity == Value && !has_value {
+                remaining.next();
             }
-            passed.push(idle);
+            ignored_flags.push(ignored);
         } else if name == "version" && role != "iot" {
-            // In whatever form it was asked for. That of `iot` names EdgeX's.
-            words.push("--version".into());
+            // Any value is dropped. For `iot`, `--version` names the EdgeX release instead.
+            args.push("--version".into());
         } else if name.is_empty() {
-            words.push(word);
+            args.push(arg);
         } else {
-            let value = word.to_str().and_then(|word| word.split_once('='));
-            words.push(value.map_or_else(
+            let value = arg.to_str().and_then(|arg| arg.split_once('='));
+            args.push(value.map_or_else(
                 || format!("--{name}").into(),
                 |(_, value)| format!("--{name}={value}").into(),
             ));
         }
     }
-    (words, passed)
+    (args, ignored_flags)
 }
 
-/// A flag of a role, if it does nothing.
-pub fn find(role: &str, name: &str) -> Option<(Takes, Passed)> {
-    IDLE.iter().find_map(|idle| {
-        let here = idle.roles.is_empty() || idle.roles.contains(&role);
-        let (flag, takes) = idle.flags.iter().find(|(flag, _)| here && *flag == name)?;
-        Some((*takes, Passed { flag, why: idle.why }))
+/// Looks up a flag that `role` ignores.
+pub fn find(role: &str, name: &str) -> Option<(Arity, IgnoredFlag)> {
+    IGNORED.iter().find_map(|ignored| {
+        let applies = ignored.roles.is_empty() || ignored.roles.contains(&role);
+        let (flag, arity) = ignored.flags.iter().find(|(flag, _)| applies && *flag == name)?;
+        Some((
+            *arity,
+            IgnoredFlag {
+                flag,
+                reason: ignored.reason,
+            },
+        ))
     })
 }
 
-fn named_by_program(mut words: Vec<OsString>) -> Vec<OsString> {
-    let program = words
+fn insert_role(mut args: Vec<OsString>) -> Vec<OsString> {
+    let program = args
         .first()
-        .and_then(|word| Path::new(word).file_name())
+        .and_then(|arg| Path::new(arg).file_name())
         .and_then(OsStr::to_str);
     let role = ROLES.iter().find(|(_, name)| program == Some(name));
     if let Some((role, _)) = role {
-        words.insert(1, role.into());
+        args.insert(1, role.into());
     }
-    words
+    args
 }
 
-/// The role that a command line names, and where.
-fn role(words: &[OsString]) -> Option<(usize, &'static str)> {
-    let mut words = words.iter().enumerate().skip(1);
-    while let Some((index, word)) = words.next() {
-        let word = word.to_str()?;
-        if word == "--log" {
-            words.next();
-        } else if !word.starts_with('-') {
-            let (role, _) = ROLES.iter().find(|(role, _)| *role == word)?;
-            return Some((index, role));
+/// Returns the position and name of the role in a command line.
+fn find_role(args: &[OsString]) -> Option<(usize, &'static str)> {
+    let mut args = args.iter().enumerate().skip(1);
+    while let Some((index, arg)) = args.next() {
+        let arg = arg.to_str()?;
+        if arg == "--log" {
+            args.next();
+        } else if !arg.starts_with('-') {
+            let (find_role, _) = ROLES.iter().find(|(find_role, _)| *find_role == arg)?;
+            return Some((index, find_role));
         }
     }
     None
@@ -331,15 +332,15 @@ fn role(words: &[OsString]) -> Option<(usize, &'static str)> {
 mod tests {
     use super::*;
 
-    fn read_line(line: &str) -> (String, Vec<&'static str>) {
-        let (words, passed) = read(line.split(' ').map(OsString::from).collect());
-        let words: Vec<&str> = words.iter().map(|word| word.to_str().unwrap()).collect();
-        (words.join(" "), passed.iter().map(|it| it.flag).collect())
+    fn filter_line(line: &str) -> (String, Vec<&'static str>) {
+        let (args, ignored_flags) = filter_args(line.split(' ').map(OsString::from).collect());
+        let args: Vec<&str> = args.iter().map(|arg| arg.to_str().unwrap()).collect();
+        (args.join(" "), ignored_flags.iter().map(|it| it.flag).collect())
     }
 
     #[test]
-    fn takes_out_what_does_nothing() {
-        for (line, left, passed) in [
+    fn removes_ignored_flags() {
+        for (line, remaining, ignored_flags) in [
             ("tombolo scheduler", "tombolo scheduler", &[][..]),
             (
                 "tombolo scheduler --profiling --v 2",
@@ -356,7 +357,7 @@ mod tests {
                 "tombolo --log debug scheduler",
                 &["cert-dir", "kube-api-qps"],
             ),
-            // Of another role, or none.
+            // Flags of another role, or commands that are not roles.
             (
                 "tombolo agent --kube-api-qps=5 --peer-token x",
                 "tombolo agent --kube-api-qps=5 --peer-token x",
@@ -382,7 +383,11 @@ mod tests {
             ),
             ("tombolo", "tombolo", &[]),
         ] {
-            assert_eq!(read_line(line), (left.to_owned(), passed.to_vec()), "{line}");
+            assert_eq!(
+                filter_line(line),
+                (remaining.to_owned(), ignored_flags.to_vec()),
+                "{line}"
+            );
         }
     }
 }

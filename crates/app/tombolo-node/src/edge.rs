@@ -1,4 +1,4 @@
-//! `edge`: its flags, which are those of YurtHub, and running it.
+//! The `edge` command, whose flags are those of YurtHub.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -63,7 +63,7 @@ pub struct EdgeArgs {
     /// on another node can then lead at the same time.
     #[arg(long, value_name = "LEASE", value_delimiter = ',')]
     offline_leases: Vec<String>,
-    /// Its log.
+    /// Logging flags.
     #[command(flatten)]
     pub log: LogArgs,
     #[command(flatten, next_help_heading = "API servers")]
@@ -243,7 +243,7 @@ pub async fn run(args: EdgeArgs, shutdown: CancellationToken) -> Result<(), Fail
         .map_err(anyhow::Error::from)?)
 }
 
-/// What the flags say, checked.
+/// Builds and validates the proxy's configuration from its flags.
 fn config(args: EdgeArgs) -> anyhow::Result<Config> {
     let EdgeArgs {
         servers,
@@ -289,9 +289,9 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
                 &servers.kubelet_health_grace_period,
             )?,
         },
-        organizations: given(&credential.hub_cert_organizations).collect(),
+        organizations: non_empty(&credential.hub_cert_organizations).collect(),
         client_ca_pem: credential.client_ca_file.as_deref().map(client_ca).transpose()?,
-        offline_leases: given(&args.offline_leases).collect(),
+        offline_leases: non_empty(&args.offline_leases).collect(),
         bootstrap: bootstrap(credential),
         root_dir: args.root_dir,
         cache_dir: args.disk_cache_path,
@@ -312,7 +312,7 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
                 args.gc_frequency
             }),
         disabled_filters: match filters.enable_resource_filter {
-            true => given(&filters.disabled_resource_filters).collect(),
+            true => non_empty(&filters.disabled_resource_filters).collect(),
             false => vec!["*".to_owned()],
         },
         node_pool_topology: filters.enable_node_pool,
@@ -335,16 +335,16 @@ fn bootstrap(args: CredentialArgs) -> Bootstrap {
             certificate_file: args.kubelet_certificate_file,
         },
         (None, BootstrapMode::Token) => Bootstrap::Token(TokenBootstrap {
-            file: given(&args.bootstrap_file).next().map(PathBuf::from),
-            join_token: given(&args.join_token).next().map(Secret::new),
-            ca_hashes: given(&args.discovery_token_ca_cert_hash).collect(),
+            file: non_empty(&args.bootstrap_file).next().map(PathBuf::from),
+            join_token: non_empty(&args.join_token).next().map(Secret::new),
+            ca_hashes: non_empty(&args.discovery_token_ca_cert_hash).collect(),
             skip_ca_verification: args.discovery_token_unsafe_skip_ca_verification,
         }),
     }
 }
 
-/// The values that are not empty: templates of units and static pods leave `--flag=` behind.
-fn given<'a>(values: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = String> {
+/// Skips empty values, which templates of systemd units and static pods leave behind as `--flag=`.
+fn non_empty<'a>(values: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = String> {
     let trimmed = values.into_iter().map(|value| value.trim().to_owned());
     trimmed.filter(|value| !value.is_empty())
 }
@@ -354,7 +354,7 @@ fn address(flag: &str, text: Option<String>) -> anyhow::Result<Option<IpAddr>> {
         text.parse()
             .map_err(|_| anyhow!("{flag} {text:?} is not an IP address"))
     };
-    given(&text).next().map(parse).transpose()
+    non_empty(&text).next().map(parse).transpose()
 }
 
 #[cfg(test)]
@@ -370,24 +370,24 @@ mod tests {
     }
 
     const NODE: &str = "--node-name foo --nodepool-name a";
-    const GOOD: &str =
+    const VALID: &str =
         "--node-name foo --nodepool-name a --server-addr api:6443 --bootstrap-mode kubeletcertificate";
 
-    fn read(line: &str) -> Result<Config, String> {
-        let words = format!("yurthub {line}")
+    fn parse(line: &str) -> Result<Config, String> {
+        let args = format!("yurthub {line}")
             .split_whitespace()
             .map(Into::into)
             .collect();
-        let (words, _) = crate::compat::read(words);
-        let cli = Cli::try_parse_from(&words[1..]).map_err(|error| error.to_string())?;
+        let (args, _) = crate::compat::filter_args(args);
+        let cli = Cli::try_parse_from(&args[1..]).map_err(|error| error.to_string())?;
         config(cli.edge).map_err(|error| format!("{error:#}"))
     }
 
     #[test]
-    fn a_flag_that_cannot_be_used_is_named() {
+    fn errors_name_the_invalid_flag() {
         let token = format!("{NODE} --server-addr api --join-token abcdef.0123456789abcdef");
         let hash = format!("--discovery-token-ca-cert-hash sha256:{}", "0f".repeat(32));
-        for (base, more, named) in [
+        for (base, more, expected) in [
             ("", "", "--node-name"),
             ("--node-name foo", "--kubeconfig k", "--nodepool-name"),
             (
@@ -413,58 +413,62 @@ mod tests {
             ),
             (&token, "--discovery-token-unsafe-skip-ca-verification", ""),
             (&token, &hash, ""),
-            (GOOD, "--working-mode cloud", ""),
+            (VALID, "--working-mode cloud", ""),
             (
-                GOOD,
+                VALID,
                 "--working-mode local --host-control-plane-address a:1",
                 "local is not supported",
             ),
-            (GOOD, "--lb-mode round-robin", "--lb-mode"),
-            (GOOD, "--dummy-if-ip 169.250.0.0", "--dummy-if-ip"),
-            (GOOD, "--dummy-if-ip 169.254.31.1", "--dummy-if-ip"),
-            (GOOD, "--dummy-if-ip 169.254.1.1", "--dummy-if-ip"),
-            (GOOD, "--dummy-if-ip invalid", "--dummy-if-ip"),
-            (GOOD, "--dummy-if-ip fd00::2:1", ""),
-            (GOOD, "--dummy-if-name 0123456789abcdef", "--dummy-if-name"),
-            (GOOD, "--pool-scope-resources group1/v1", "--pool-scope-resources"),
-            (GOOD, "--pool-scope-resources=", "--pool-scope-resources"),
+            (VALID, "--lb-mode round-robin", "--lb-mode"),
+            (VALID, "--dummy-if-ip 169.250.0.0", "--dummy-if-ip"),
+            (VALID, "--dummy-if-ip 169.254.31.1", "--dummy-if-ip"),
+            (VALID, "--dummy-if-ip 169.254.1.1", "--dummy-if-ip"),
+            (VALID, "--dummy-if-ip invalid", "--dummy-if-ip"),
+            (VALID, "--dummy-if-ip fd00::2:1", ""),
+            (VALID, "--dummy-if-name 0123456789abcdef", "--dummy-if-name"),
             (
-                GOOD,
+                VALID,
+                "--pool-scope-resources group1/v1",
+                "--pool-scope-resources",
+            ),
+            (VALID, "--pool-scope-resources=", "--pool-scope-resources"),
+            (
+                VALID,
                 "--disabled-resource-filters nonsense",
                 "--disabled-resource-filters",
             ),
             (
-                GOOD,
+                VALID,
                 "--heartbeat-interval-seconds 0",
                 "--heartbeat-interval-seconds",
             ),
             (
-                GOOD,
+                VALID,
                 "--node-ip= --dummy-if-ip= --hub-cert-organizations= --join-token= --bootstrap-file=",
                 "",
             ),
             (
-                GOOD,
+                VALID,
                 "--v=2 --profiling=false --max-requests-in-flight 9 --enable-iptables --add_dir_header",
                 "",
             ),
         ] {
-            let problem = read(&format!("{base} {more}")).err().unwrap_or_default();
+            let problem = parse(&format!("{base} {more}")).err().unwrap_or_default();
             assert!(
-                problem.contains(named) && problem.is_empty() == named.is_empty(),
+                problem.contains(expected) && problem.is_empty() == expected.is_empty(),
                 "{base} {more}: {problem}"
             );
         }
     }
 
     #[test]
-    fn the_flags_defaults_are_those_of_the_configuration() {
-        let mut read = read(GOOD).unwrap();
-        assert_eq!(std::mem::take(&mut read.servers), ["https://api:6443"]);
+    fn flag_defaults_match_config_defaults() {
+        let mut parsed = parse(VALID).unwrap();
+        assert_eq!(std::mem::take(&mut parsed.servers), ["https://api:6443"]);
         let defaults = Config::for_node("foo", "a");
-        assert_eq!(read.cache_dir, defaults.cache_dir);
-        (read.bootstrap, read.cache_dir) = (defaults.bootstrap.clone(), defaults.cache_dir.clone());
-        assert_eq!(format!("{read:#?}"), format!("{defaults:#?}"));
+        assert_eq!(parsed.cache_dir, defaults.cache_dir);
+        (parsed.bootstrap, parsed.cache_dir) = (defaults.bootstrap.clone(), defaults.cache_dir.clone());
+        assert_eq!(format!("{parsed:#?}"), format!("{defaults:#?}"));
     }
 
     #[test]
@@ -473,18 +477,18 @@ mod tests {
         let (_, flags) = unit.split_once("tombolo-node edge").unwrap();
         let (flags, _) = flags.split_once("$EXTRA_ARGS").unwrap();
         let flags = flags.replace('\\', "").replace("${NODE_NAME}", "n");
-        read(&flags.replace("${NODEPOOL_NAME}", "p")).unwrap();
+        parse(&flags.replace("${NODEPOOL_NAME}", "p")).unwrap();
 
         let pod = codec::yaml::parse_one(include_str!("../../../../deploy/edge/static-pod.yaml")).unwrap();
         let command = pod["spec"]["containers"][0]["command"].as_array().unwrap();
         let flags: Vec<&str> = command[2..].iter().map(|word| word.as_str().unwrap()).collect();
-        read(&flags.join(" ").to_lowercase()).unwrap();
+        parse(&flags.join(" ").to_lowercase()).unwrap();
     }
 
     #[test]
     fn pool_scope_resources_add_to_the_defaults() {
-        let config = read(&format!(
-            "{GOOD} --pool-scope-resources g/v2/r,/v1/services,/v1/nodes"
+        let config = parse(&format!(
+            "{VALID} --pool-scope-resources g/v2/r,/v1/services,/v1/nodes"
         ))
         .unwrap();
         let names = config

@@ -36,9 +36,9 @@ pub(crate) async fn run(args: &EdgeResyncArgs) -> anyhow::Result<()> {
         response.status() != http::StatusCode::NOT_FOUND,
         "the edge proxy at {address} is of an older release, which cannot resync"
     );
-    let answer = String::from_utf8_lossy(response.body());
-    ensure!(response.status().is_success(), "cannot resync: {}", answer.trim());
-    let postponed: Vec<_> = answer.lines().skip(1).collect();
+    let body = String::from_utf8_lossy(response.body());
+    ensure!(response.status().is_success(), "cannot resync: {}", body.trim());
+    let postponed: Vec<_> = body.lines().skip(1).collect();
     crate::edge_status::write_stdout(&if postponed.is_empty() {
         "The mirror was read from the cloud again.\n".to_owned()
     } else {

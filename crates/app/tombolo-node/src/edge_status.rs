@@ -1,4 +1,4 @@
-//! `edge status` and `edge check`: ask the proxy on this machine, and print what it says.
+//! `edge status` and `edge check`: query the proxy on this machine and print its response.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, SocketAddr};
@@ -32,10 +32,10 @@ pub(crate) enum Format {
 }
 
 impl EdgeStatusArgs {
-    /// Prints what the proxy answers at `/v1/WHAT`, and returns it.
+    /// Fetches, prints and returns `/v1/ENDPOINT`.
     async fn print<T: DeserializeOwned>(
         &self,
-        what: &str,
+        endpoint: &str,
         table: impl Fn(&T) -> String,
     ) -> anyhow::Result<T> {
         let address = SocketAddr::new(self.bind_address, self.serve_port);
@@ -44,15 +44,16 @@ impl EdgeStatusArgs {
             trust: Trust::System,
             token: String::new(),
         })?;
-        let value = client.get_path(&format!("/v1/{what}")).await;
-        let value = value.with_context(|| format!("cannot get the {what} of the edge proxy at {address}"))?;
-        let answer = T::deserialize(&value)?;
+        let value = client.get_path(&format!("/v1/{endpoint}")).await;
+        let value =
+            value.with_context(|| format!("cannot get the {endpoint} of the edge proxy at {address}"))?;
+        let response = T::deserialize(&value)?;
         write_stdout(&match self.output {
-            Format::Table => table(&answer),
+            Format::Table => table(&response),
             Format::Json => format!("{value:#}\n"),
             Format::Yaml => codec::yaml::to_string(&value),
         })?;
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -118,7 +119,7 @@ fn describe(status: &Status, now: Timestamp) -> String {
         "Ready:",
         not_ready
             .as_ref()
-            .map_or("yes".to_owned(), |why| format!("no: {why}")),
+            .map_or("yes".to_owned(), |reason| format!("no: {reason}")),
     ));
     facts.extend(proxy.storage_error.clone().map(|error| ("Disk:", error)));
     facts.push(("Queued writes:", proxy.queued_writes.to_string()));
@@ -182,7 +183,7 @@ pub(crate) fn age(seconds: u64) -> String {
     }
 }
 
-/// Pods choose selectors, so control characters are left out.
+/// Formats a table. Control characters are removed, because pods choose the selectors.
 pub(crate) fn columns<const N: usize>(mut rows: Vec<[String; N]>) -> String {
     for cell in rows.iter_mut().flatten() {
         cell.retain(|letter| !letter.is_control());
@@ -211,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shows_the_link_the_queue_the_leader_and_each_stream() {
+    fn shows_connection_queue_leader_and_streams() {
         let status = serde_json::json!({
             "node": "n1", "pool": "a", "online": false, "since": "2026-01-01T00:00:00Z", "queuedWrites": 3, "leader": "n2",
             "peers": {"n2": "reached"},

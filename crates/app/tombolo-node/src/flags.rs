@@ -1,4 +1,4 @@
-//! The flags that roles share, and what is made of them.
+//! Flags that several roles share, and their parsing.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use clock::Env;
 use kubeio::{Client, ElectorConfig};
 use runtime::LogFormat;
 
-/// How the log is written, for every command.
+/// Logging flags of every command.
 #[derive(Debug, Args)]
 pub struct GlobalArgs {
     /// The log filter, such as `info` or `warn,tunnel=debug` [default: warnings, and clusters that join].
@@ -22,10 +22,11 @@ pub struct GlobalArgs {
 }
 
 impl GlobalArgs {
-    /// Which log lines are written, and in which form. These flags win over those of a role.
+    /// Returns the log filter and format. These flags override those of a role.
     pub fn logging(&self, role: Option<&LogArgs>) -> (&str, LogFormat) {
         let by_level = match role.and_then(|role| role.v) {
-            // Each side logs that a cluster has joined. `up` is no role, and the hub's line covers its simulated agents.
+            // Both hub and agent log that a cluster has joined. `up` is not a role, and the hub's line covers its
+            // simulated agents.
             None if role.is_some() => "warn,joined=info",
             None => "warn,joined::hub=info",
             Some(0..=3) => "info",
@@ -38,7 +39,7 @@ impl GlobalArgs {
     }
 }
 
-/// Where a role works.
+/// The cluster that a role connects to.
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
     /// The cluster's kubeconfig [default: the files of $KUBECONFIG merged, else the pod's service account].
@@ -49,7 +50,7 @@ pub struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// The kubeconfig's files; none means the pod's service account.
+    /// Returns the kubeconfig files. An empty list means the pod's service account.
     pub fn files(&self) -> Vec<PathBuf> {
         if let Some(file) = &self.kubeconfig {
             return vec![file.clone()];
@@ -59,7 +60,7 @@ impl ClusterArgs {
     }
 }
 
-/// How a role's log is written, in the words of Clusternet's daemons.
+/// A role's logging flags, named as in Clusternet's daemons.
 #[derive(Debug, Args)]
 pub struct LogArgs {
     /// The log level, unless --log is set: info up to 3, debug from 4.
@@ -70,7 +71,7 @@ pub struct LogArgs {
     pub logging_format: LoggingFormat,
 }
 
-/// A form of log lines.
+/// A log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LoggingFormat {
     /// Plain text.
@@ -79,7 +80,7 @@ pub enum LoggingFormat {
     Json,
 }
 
-/// The Lease under which one of several replicas works.
+/// Leader election flags.
 #[derive(Debug, Args)]
 pub struct LeaseArgs {
     /// The namespace of the leader election Lease.
@@ -100,7 +101,7 @@ pub struct LeaseArgs {
     pub leader_elect_retry_period: String,
 }
 
-/// What a role serves about itself.
+/// Flags for a role's health and metrics endpoints.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
     /// The HTTPS port of /healthz, /livez, /readyz and /metrics; 0 disables it [default: 10650 for the agent, 10659 for
@@ -112,7 +113,7 @@ pub struct StatusArgs {
     pub bind_address: IpAddr,
 }
 
-/// The cluster that a role works on.
+/// Returns a client for the role's cluster.
 pub async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {
     let files = cluster.files();
     if files.is_empty() {
@@ -125,13 +126,13 @@ pub async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {
         .context(names.join(":"))
 }
 
-/// Who this replica is, as client-go says it: host and a random part.
+/// Returns the leader election identity as client-go forms it: the host name and a random suffix.
 pub fn identity(env: &Env) -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("{}_{}", host.trim(), env.uuid())
 }
 
-/// What the flags say about a Lease, checked; `name` if they give it no other.
+/// Builds and validates the leader election configuration. `name` is the default Lease name.
 pub fn lease(args: &LeaseArgs, name: &str, identity: String) -> anyhow::Result<ElectorConfig> {
     let name = args.leader_elect_resource_name.as_deref().unwrap_or(name);
     let mut config = ElectorConfig::new(&args.leader_elect_resource_namespace, name, identity);
@@ -144,11 +145,11 @@ pub fn lease(args: &LeaseArgs, name: &str, identity: String) -> anyhow::Result<E
     Ok(config)
 }
 
-/// Where to listen, if anywhere.
+/// A listen address, or `None` if disabled.
 #[derive(Debug, Clone, Copy)]
 pub struct Address(pub Option<SocketAddr>);
 
-/// As Go reads it: without a host, it means all addresses.
+/// Parses an address as Go does: an empty host means all interfaces.
 pub fn address(text: &str) -> Result<Address, String> {
     if ["", "0"].contains(&text) {
         return Ok(Address(None));
@@ -169,10 +170,10 @@ pub fn address(text: &str) -> Result<Address, String> {
         .ok_or_else(|| "expected :PORT, HOST:PORT or 0".to_owned())
 }
 
-/// A duration as Go's programs take it: `90s`, `1m30s`, `1.5h`; none is less than nothing.
+/// Parses a non-negative Go duration, such as `90s`, `1m30s` or `1.5h`.
 pub fn duration(flag: &str, text: &str) -> anyhow::Result<Duration> {
     machinery::cel::duration(text)
-        .and_then(|read| Duration::try_from(read).ok())
+        .and_then(|parsed| Duration::try_from(parsed).ok())
         .ok_or_else(|| anyhow!("{flag} {text:?} is not a duration such as 90s, 3m or 1m30s"))
 }
 
@@ -181,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_flag_wins_over_the_files_of_kubeconfig() {
+    fn flag_overrides_the_kubeconfig_variable() {
         for (flag, variable, expected) in [
             (None, None, &[][..]),
             (None, Some(""), &[]),
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_durations() {
+    fn parses_durations() {
         for (text, seconds) in [
             ("90s", 90.0),
             ("3m", 180.0),
@@ -216,8 +217,8 @@ mod tests {
                 "{text}"
             );
         }
-        for bad in ["", "5", "s", "-1s", "1.5", "1d"] {
-            assert!(duration("--x", bad).is_err(), "{bad}");
+        for invalid in ["", "5", "s", "-1s", "1.5", "1d"] {
+            assert!(duration("--x", invalid).is_err(), "{invalid}");
         }
     }
 }

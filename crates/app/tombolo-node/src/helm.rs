@@ -7,7 +7,7 @@ use clap::{ArgAction, Args};
 use machinery::quantity::Quantity;
 
 /// Helm needs about this much for the smallest chart.
-const LEAST_MEMORY: u64 = 64 << 20;
+const MIN_MEMORY: u64 = 64 << 20;
 
 /// How Helm is run.
 #[derive(Debug, Args)]
@@ -24,7 +24,7 @@ pub struct HelmArgs {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     helm_concurrency: u16,
     /// A Helm process that uses more memory than this is killed (on Linux).
-    #[arg(long, value_name = "QUANTITY", default_value = "1Gi", value_parser = memory)]
+    #[arg(long, value_name = "QUANTITY", default_value = "1Gi", value_parser = parse_memory)]
     helm_memory_limit: u64,
     /// Accept any certificate of a chart repository whose pull secret has no ca.crt.
     #[arg(long)]
@@ -65,8 +65,8 @@ impl HelmArgs {
     }
 }
 
-fn memory(text: &str) -> Result<u64, String> {
+fn parse_memory(text: &str) -> Result<u64, String> {
     let bytes = Quantity::parse(text).map_err(|error| error.to_string())?.value();
-    let bytes = u64::try_from(bytes).ok().filter(|bytes| *bytes >= LEAST_MEMORY);
-    bytes.ok_or_else(|| format!("must be at least {}Mi", LEAST_MEMORY >> 20))
+    let bytes = u64::try_from(bytes).ok().filter(|bytes| *bytes >= MIN_MEMORY);
+    bytes.ok_or_else(|| format!("must be at least {}Mi", MIN_MEMORY >> 20))
 }

@@ -1,4 +1,4 @@
-//! `iot`: its flags, which are YurtIoTDock's, and running it.
+//! The `iot` command, whose flags are those of YurtIoTDock.
 
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
@@ -25,14 +25,14 @@ const POD_NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/
 /// The releases of EdgeX before API v3.
 const OLD_VERSIONS: [&str; 5] = ["hanoi", "ireland", "jakarta", "kamakura", "levski"];
 /// How long the check of the namespace may delay the start.
-const PREFLIGHT: Duration = Duration::from_secs(5);
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flags of `iot`.
 #[derive(Debug, Args)]
 pub struct IotArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// How the log is written.
+    /// Logging flags.
     #[command(flatten)]
     pub log: LogArgs,
     /// The pool whose objects are synchronized [default: the pool of this pod's node].
@@ -149,7 +149,7 @@ impl IotArgs {
         let invalid =
             || anyhow!("--message-bus-address {url:?}: expected tcp://HOST[:PORT] or ssl://HOST[:PORT]");
         let (scheme, rest) = url.split_once("://").unwrap_or(("tcp", url));
-        let (usual_port, ca) = match scheme {
+        let (default_port, ca) = match scheme {
             "tcp" | "mqtt" => (1883, None),
             "ssl" | "tls" | "mqtts" => (
                 8883,
@@ -160,7 +160,7 @@ impl IotArgs {
         let rest = rest.trim_end_matches('/');
         let (host, port) = match rest.rsplit_once(':').filter(|_| !rest.ends_with(']')) {
             Some((host, port)) => (host, port.parse().map_err(|_| invalid())?),
-            None => (rest, usual_port),
+            None => (rest, default_port),
         };
         ensure!(!host.is_empty() && !host.contains('/'), invalid());
         let topic = self.message_bus_topic.trim_end_matches('/');
@@ -186,13 +186,15 @@ impl IotArgs {
         }))
     }
 
-    /// With an empty pool if that is to be discovered.
+    /// Builds the configuration. The pool is empty if it must be discovered.
     fn config(&self) -> anyhow::Result<Config> {
         let (pool, namespace) = (self.nodepool.clone().unwrap_or_default(), self.namespace.clone());
         if !pool.is_empty() {
-            names::is_dns1123_subdomain(&pool).map_err(|why| anyhow!("--nodepool {pool:?}: {why}"))?;
+            names::is_dns1123_subdomain(&pool)
+                .map_err(|problem| anyhow!("--nodepool {pool:?}: {problem}"))?;
         }
-        names::is_dns1123_label(&namespace).map_err(|why| anyhow!("--namespace {namespace:?}: {why}"))?;
+        names::is_dns1123_label(&namespace)
+            .map_err(|problem| anyhow!("--namespace {namespace:?}: {problem}"))?;
         Ok(Config {
             pool,
             namespace,
@@ -210,7 +212,7 @@ impl IotArgs {
 /// Runs the dock until `shutdown`.
 ///
 /// # Errors
-/// For bad flags, a namespace that does not exist, a pool that cannot be discovered and a port that is taken.
+/// Fails for invalid flags, a missing namespace, a pool that cannot be discovered, or a port in use.
 pub async fn run(args: IotArgs, shutdown: CancellationToken) -> Result<(), Failure> {
     let mut config = args.config().map_err(Failure::Usage)?;
     let edgex = args.edgex().map_err(Failure::Usage)?;
@@ -219,9 +221,12 @@ pub async fn run(args: IotArgs, shutdown: CancellationToken) -> Result<(), Failu
         let pool = iot::discover_pool(&client, POD_NAME_FILE.as_ref(), POD_NAMESPACE_FILE.as_ref()).await;
         config.pool = pool.context("no --nodepool is given, and the pool cannot be discovered")?;
     }
-    // Any other failure is no reason to stop: the dock needs no permission to read namespaces, and may start offline.
-    if let Ok(Ok(None)) =
-        tokio::time::timeout(PREFLIGHT, client.get_opt(&NAMESPACES, None, &config.namespace)).await
+    // Other failures are ignored: the dock needs no permission to read namespaces, and may start offline.
+    if let Ok(Ok(None)) = tokio::time::timeout(
+        PREFLIGHT_TIMEOUT,
+        client.get_opt(&NAMESPACES, None, &config.namespace),
+    )
+    .await
     {
         return Err(anyhow!("--namespace {:?}: it does not exist", config.namespace).into());
     }
@@ -239,7 +244,7 @@ pub async fn run(args: IotArgs, shutdown: CancellationToken) -> Result<(), Failu
     };
     let dock = Dock::new(config, edgex, manager);
     let running = dock.clone().run(shutdown);
-    // Dropping it ends them.
+    // Dropping the set stops the servers.
     let mut servers = JoinSet::new();
     for (flag, address, has_metrics) in [
         (
@@ -263,7 +268,7 @@ pub async fn run(args: IotArgs, shutdown: CancellationToken) -> Result<(), Failu
             }));
         }
     }
-    // On a worker thread, beside the connections that it talks through.
+    // Run on a worker thread, together with its connections.
     Ok(tokio::spawn(running).await.context("the dock has failed")?)
 }
 
@@ -279,14 +284,14 @@ mod tests {
     }
 
     fn check(line: &str) -> anyhow::Result<Config> {
-        let (words, _) = crate::compat::read(line.split_whitespace().map(Into::into).collect());
-        let Cli::Iot(args) = Cli::try_parse_from(words)?;
+        let (argv, _) = crate::compat::filter_args(line.split_whitespace().map(Into::into).collect());
+        let Cli::Iot(args) = Cli::try_parse_from(argv)?;
         args.edgex()?;
         args.config()
     }
 
     #[test]
-    fn takes_the_command_line_of_yurt_iot_dock() {
+    fn accepts_the_command_line_of_yurt_iot_dock() {
         let config = check(
             "/usr/local/bin/yurt-iot-dock --health-probe-bind-address=:8081 --metrics-bind-address=127.0.0.1:8080 \
              --leader-elect=false --namespace=plant --version=napa --nodepool hz --core-data-address=edgex-core-data:59880 \
@@ -300,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_address_of_the_bus() {
+    fn parses_the_message_bus_address() {
         for (url, host, port) in [
             ("tcp://broker", "broker", 1883),
             ("broker:1", "broker", 1),
@@ -315,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn names_the_flag_that_cannot_work() {
+    fn errors_name_the_invalid_flag() {
         for flag in [
             "--version=levski",
             "--edge-sync-period=0",

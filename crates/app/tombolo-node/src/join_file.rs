@@ -54,12 +54,12 @@ impl JoinFile {
         };
         let deployment = objects.remove(deployment);
         let arguments = items(&deployment["spec"]["template"]["spec"]["containers"][0]["args"]);
-        let mut words = arguments.skip(1).filter_map(Value::as_str);
-        while let Some(word) = words.next() {
-            let (flag, inline) = word
+        let mut args = arguments.skip(1).filter_map(Value::as_str);
+        while let Some(arg) = args.next() {
+            let (flag, inline) = arg
                 .split_once('=')
-                .map_or((word, None), |(flag, value)| (flag, Some(value)));
-            let mut value = || inline.or_else(|| words.next()).unwrap_or_default().to_owned();
+                .map_or((arg, None), |(flag, value)| (flag, Some(value)));
+            let mut value = || inline.or_else(|| args.next()).unwrap_or_default().to_owned();
             match flag {
                 "--cluster-reg-parent-url" => file.parent_url = value(),
                 "--cluster-reg-name" => file.name = Some(value()),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_settings_are_read_also_after_an_editor_has_saved_the_file() {
+    fn parses_files_with_bom_comments_and_crlf() {
         for text in [
             printed(),
             format!("\u{feff}# west\n{}---\n", printed()).replace('\n', "\r\n"),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn other_files_are_refused_with_the_cause() {
+    fn rejects_other_files_with_the_cause() {
         for (text, expected) in [
             (String::new(), "has no Secret clusternet-agent-bootstrap"),
             (

@@ -1,5 +1,5 @@
-//! The roles that run on small machines, from their flags to running them. `tombolo` has them too; `tombolo-node` has
-//! nothing else, and so links no control plane and no database.
+//! The flags and entry points of the components that run on small machines. `tombolo` includes them too. `tombolo-node`
+//! has only these, so it links no control plane and no database.
 
 pub mod agent;
 pub mod compat;

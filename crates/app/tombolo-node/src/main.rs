@@ -1,4 +1,4 @@
-//! The program for small machines: parses, starts what it names, maps the outcome to an exit code.
+//! The binary for small machines: parses the command line, runs the component, and maps the result to an exit code.
 
 use std::process::ExitCode;
 
@@ -7,14 +7,14 @@ use tombolo_node::agent::{self, AgentArgs};
 use tombolo_node::edge::{self, EdgeArgs};
 use tombolo_node::flags::GlobalArgs;
 use tombolo_node::iot::{self, IotArgs};
-use tombolo_node::process::{Failure, complain, on_signal, prepare};
+use tombolo_node::process::{Failure, prepare, report_error, shutdown_on_signal};
 use tombolo_node::raven::{self, RavenArgs};
 use tombolo_node::{compat, conversion, memory};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Each thread has a heap of its own, so more would cost memory on a machine with many cores.
+/// Each thread has its own heap, so more workers would cost memory on a machine with many cores.
 const WORKERS: usize = 2;
 
 /// The Tombolo components for small machines. They take the same flags as in `tombolo`.
@@ -50,20 +50,20 @@ enum Command {
 
 fn main() -> ExitCode {
     memory::shorten_purge_delay();
-    let (words, passed_over) = compat::read(std::env::args_os().collect());
-    let cli = Cli::parse_from(words);
-    let role = match &cli.command {
+    let (argv, ignored) = compat::filter_args(std::env::args_os().collect());
+    let cli = Cli::parse_from(argv);
+    let log_args = match &cli.command {
         Command::Edge(args) => Some(&args.log),
         Command::Raven(args) => Some(&args.log),
         Command::Agent(args) => Some(&args.log),
         Command::Iot(args) => Some(&args.log),
         Command::Join(_) | Command::Leave(_) => None,
     };
-    let prepared = prepare(cli.global.logging(role), &passed_over).map_err(Failure::Usage);
+    let prepared = prepare(cli.global.logging(log_args), &ignored).map_err(Failure::Usage);
     match prepared.and_then(|()| run(cli.command)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Usage(error)) => complain(&error, 2),
-        Err(Failure::Failed(error)) => complain(&error, 1),
+        Err(Failure::Usage(error)) => report_error(&error, 2),
+        Err(Failure::Failed(error)) => report_error(&error, 1),
     }
 }
 
@@ -73,10 +73,10 @@ fn run(command: Command) -> Result<(), Failure> {
     runtime.map_err(anyhow::Error::from)?.block_on(async {
         tokio::spawn(memory::purge_while_idle());
         match command {
-            Command::Edge(args) => edge::run(*args, on_signal()?).await,
-            Command::Raven(args) => raven::run(*args, on_signal()?).await,
-            Command::Agent(args) => agent::run(*args, on_signal()?).await,
-            Command::Iot(args) => iot::run(*args, on_signal()?).await,
+            Command::Edge(args) => edge::run(*args, shutdown_on_signal()?).await,
+            Command::Raven(args) => raven::run(*args, shutdown_on_signal()?).await,
+            Command::Agent(args) => agent::run(*args, shutdown_on_signal()?).await,
+            Command::Iot(args) => iot::run(*args, shutdown_on_signal()?).await,
             Command::Join(args) => Ok(conversion::join(&args, &mut std::io::stdout()).await?),
             Command::Leave(args) => Ok(conversion::leave(&args, &mut std::io::stdout()).await?),
         }

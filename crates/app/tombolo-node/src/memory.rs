@@ -8,8 +8,8 @@ const PURGE_DELAY: &str = "MIMALLOC_PURGE_DELAY";
 /// none, every request takes page faults.
 const PURGE_DELAY_MS: &str = "20";
 
-/// Executes this program anew with the delay in its environment, which mimalloc reads before `main`. Returns if the
-/// variable is set already, or if that fails.
+/// Re-executes this program with the delay in its environment, which mimalloc reads before `main`. Returns if the
+/// variable is already set or the exec fails.
 pub fn shorten_purge_delay() {
     if std::env::var_os(PURGE_DELAY).is_none()
         && let Ok(program) = std::env::current_exe()
@@ -21,8 +21,8 @@ pub fn shorten_purge_delay() {
     }
 }
 
-/// mimalloc purges only when it frees a page, which an idle process never does. A block of this size is a page of its
-/// own, and is not touched.
+/// Triggers a purge every second. mimalloc purges only when it frees a page, which an idle process never does. A block
+/// of this size gets its own page and is never touched.
 pub async fn purge_while_idle() {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-//! What `main` does in both programs: the log, the limit of open files, signals and the last error.
+//! Process setup shared by both binaries: logging, the open file limit, signals and error reporting.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use runtime::{CancellationToken, LogFormat};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::compat::Passed;
+use crate::compat::IgnoredFlag;
 
-/// Why a role ended.
+/// A fatal error of a role.
 #[derive(Debug)]
 pub enum Failure {
-    /// Its flags make no sense; exit code 2.
+    /// Invalid flags; exit code 2.
     Usage(anyhow::Error),
     /// Anything else; exit code 1.
     Failed(anyhow::Error),
@@ -23,21 +23,21 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-/// Starts the log, says which flags do nothing, and raises the limit of open files.
+/// Initializes logging, warns about ignored flags, and raises the open file limit.
 ///
 /// # Errors
-/// For a log filter that cannot be read.
-pub fn prepare((filter, format): (&str, LogFormat), passed_over: &[Passed]) -> anyhow::Result<()> {
+/// Fails for an invalid log filter.
+pub fn prepare((filter, format): (&str, LogFormat), ignored: &[IgnoredFlag]) -> anyhow::Result<()> {
     runtime::init_tracing(filter, format).map_err(|error| anyhow::anyhow!("--log {filter:?}: {error}"))?;
-    for Passed { flag, why } in passed_over {
-        tracing::warn!(flag, why, "ignoring a flag that has no effect");
+    for IgnoredFlag { flag, reason } in ignored {
+        tracing::warn!(flag, why = reason, "ignoring a flag that has no effect");
     }
-    allow_all_descriptors();
+    raise_open_file_limit();
     Ok(())
 }
 
-/// Raises the soft limit of open files to the hard one: it is often 1,024, and each connection is a file.
-fn allow_all_descriptors() {
+/// Raises the soft open file limit, often 1,024, to the hard limit, because each connection needs a descriptor.
+fn raise_open_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
@@ -45,15 +45,15 @@ fn allow_all_descriptors() {
     }
 }
 
-/// Says what failed and why, once.
-pub fn complain(error: &anyhow::Error, code: u8) -> ExitCode {
-    // Where standard error is gone there is nobody to tell.
-    let _unheard = writeln!(std::io::stderr(), "error: {error:#}");
+/// Prints an error with its causes and returns the exit code.
+pub fn report_error(error: &anyhow::Error, code: u8) -> ExitCode {
+    // A failure to write to standard error cannot be reported.
+    let _ignored = writeln!(std::io::stderr(), "error: {error:#}");
     ExitCode::from(code)
 }
 
-/// Cancelled by Ctrl-C and SIGTERM.
-pub fn on_signal() -> anyhow::Result<CancellationToken> {
+/// Returns a token that Ctrl-C and SIGTERM cancel.
+pub fn shutdown_on_signal() -> anyhow::Result<CancellationToken> {
     use tokio::signal::unix::{SignalKind, signal};
     let shutdown = CancellationToken::new();
     let mut interrupt = signal(SignalKind::interrupt())?;

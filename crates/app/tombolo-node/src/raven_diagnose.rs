@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::edge_status::{Format, age, columns, write_stdout};
 use crate::flags::{ClusterArgs, client};
-use crate::raven::{given, metrics_address};
+use crate::raven::{metrics_address, non_empty};
 
 #[derive(Debug, Args)]
 pub(crate) struct DiagnoseArgs {
@@ -52,19 +52,19 @@ pub(crate) async fn print(args: &DiagnoseArgs) -> anyhow::Result<()> {
         Format::Json => format!("{:#}\n", json!(reports)),
         Format::Yaml => codec::yaml::to_string(&json!(reports)),
     })?;
-    let broken: Vec<&str> = reports
+    let impaired: Vec<&str> = reports
         .iter()
         .filter(|it| it.is_impaired())
         .map(|it| it.node.as_str())
         .collect();
-    if !broken.is_empty() {
-        bail!("the pod network is impaired on {}", broken.join(", "));
+    if !impaired.is_empty() {
+        bail!("the pod network is impaired on {}", impaired.join(", "));
     }
     Ok(())
 }
 
 async fn local_report(args: &DiagnoseArgs) -> anyhow::Result<Report> {
-    let address = metrics_address(given(&args.metric_bind_addr))?;
+    let address = metrics_address(non_empty(&args.metric_bind_addr))?;
     let client = Client::from_token(&Connection {
         server: format!("http://{address}"),
         trust: Trust::System,

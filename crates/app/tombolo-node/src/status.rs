@@ -1,5 +1,5 @@
-//! What a role that runs in a process of its own serves about itself: health for everybody, metrics for whoever may
-//! `get` the path `/metrics` of the cluster that the role works on.
+//! The health and metrics endpoints of a role that runs in its own process. Health is public. Metrics require
+//! permission to `get` the path `/metrics` in the role's cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,48 +17,45 @@ use tokio::net::TcpListener;
 
 use crate::flags::StatusArgs;
 
-/// How long the certificate is valid. Nobody verifies it: it is made anew by each process, for itself.
+/// The certificate's lifetime. Each process self-signs a new one, and no client verifies it.
 const LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
 
-/// What a role serves about itself.
-pub struct Status {
-    /// The role.
+pub struct StatusServer {
+    /// The role's name.
     pub name: &'static str,
-    /// The port, unless a flag names another.
-    pub usual_port: u16,
-    /// Asked whose tokens are and who may read metrics.
+    pub default_port: u16,
+    /// Sends the token and access reviews.
     pub client: Client,
-    /// Renders the metrics.
     pub metrics: Box<dyn Fn() -> String + Send + Sync>,
 }
 
-impl Status {
-    /// Serves it while the role works, as its flags say.
-    pub async fn beside<E: std::error::Error + Send + Sync + 'static>(
+impl StatusServer {
+    /// Runs `work`, serving the endpoints meanwhile unless the port is 0.
+    pub async fn serve_during<E: std::error::Error + Send + Sync + 'static>(
         self,
         args: &StatusArgs,
         work: impl Future<Output = Result<(), E>>,
         shutdown: CancellationToken,
     ) -> anyhow::Result<()> {
-        let port = args.secure_port.unwrap_or(self.usual_port);
+        let port = args.secure_port.unwrap_or(self.default_port);
         if port == 0 {
             return Ok(work.await?);
         }
         let listener = listen(SocketAddr::from((args.bind_address, port))).await?;
-        // It serves to the role's very end, and ends with it.
-        let ended = CancellationToken::new();
-        let _end = ended.clone().drop_guard();
+        // Keep serving until the role has fully stopped, even after `shutdown`.
+        let stop = CancellationToken::new();
+        let _guard = stop.clone().drop_guard();
         let serving = serve_status(
             self.name,
             listener,
             self.client,
             self.metrics,
             Env::system(),
-            ended,
+            stop,
         );
         tokio::select! {
             biased;
-            done = work => Ok(done?),
+            result = work => Ok(result?),
             served = serving => {
                 shutdown.cancel();
                 Ok(served?)
@@ -74,11 +71,11 @@ pub async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
         .with_context(|| format!("cannot listen on {address} (--bind-address, --secure-port)"))
 }
 
-/// Serves `/healthz`, `/livez`, `/readyz` and `/metrics` over TLS until `shutdown`. `client` has the role's rights, and
-/// needs that of creating TokenReviews and SubjectAccessReviews for the last.
+/// Serves `/healthz`, `/livez`, `/readyz` and `/metrics` over TLS until `shutdown`. For `/metrics`, `client` needs RBAC
+/// permission to create TokenReviews and SubjectAccessReviews.
 ///
 /// # Errors
-/// [`PkiError`] if no certificate can be made.
+/// [`PkiError`] if no certificate can be issued.
 async fn serve_status(
     name: &str,
     listener: TcpListener,
@@ -87,8 +84,8 @@ async fn serve_status(
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<(), PkiError> {
-    let authority = Authority::create(name, env.now(), &env)?;
-    let identity = authority.issue_server(name, &["localhost".to_owned()], LIFETIME, &env)?;
+    let ca = Authority::create(name, env.now(), &env)?;
+    let identity = ca.issue_server(name, &["localhost".to_owned()], LIFETIME, &env)?;
     let delegated = Delegated::new(delegated::Config {
         groups: Vec::new(),
         tokens: Arc::new(Reviews::of(client.clone())),

@@ -10,7 +10,7 @@ use assembly::{CONSOLE_FILE, ConsoleAccess};
 use clock::Env;
 use commands::HubLocation;
 use tokio::net::TcpListener;
-use tombolo_node::process::on_signal;
+use tombolo_node::process::shutdown_on_signal;
 
 use crate::cli::{ConsoleArgs, RoleName, UpArgs};
 use crate::roles::placement_config;
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Resu
     let listener = bind(args.listen).await?;
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
     let console = Console::new(location, placement, address, Env::system());
-    let (server, shutdown) = (console.check().await?, on_signal()?);
+    let (server, shutdown) = (console.check().await?, shutdown_on_signal()?);
     let url = console.login_url();
     let printed = writeln!(
         out,

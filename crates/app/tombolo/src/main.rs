@@ -14,7 +14,7 @@ mod status;
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
-use tombolo_node::process::{complain, prepare};
+use tombolo_node::process::{prepare, report_error};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     let matches = cli::command().get_matches_from(args);
     let cli = cli::Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Err(error) = prepare(cli.logging(), &ignored_flags) {
-        return complain(&error, 2);
+        return report_error(&error, 2);
     }
     match run::run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -32,6 +32,6 @@ fn main() -> ExitCode {
         Err(run::Failure {
             error: Some(error),
             code,
-        }) => complain(&error, code),
+        }) => report_error(&error, code),
     }
 }

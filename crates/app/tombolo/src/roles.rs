@@ -9,7 +9,7 @@ use clock::Env;
 use kubeio::{Client, ElectorConfig};
 use runtime::CancellationToken;
 use tombolo_node::flags::{client, identity, lease};
-use tombolo_node::status::{Status, listen};
+use tombolo_node::status::{StatusServer, listen};
 
 use crate::cli::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 use crate::run::Failure;
@@ -92,14 +92,14 @@ pub(crate) async fn scheduler(args: SchedulerArgs, shutdown: CancellationToken) 
     let config = scheduler_config(&args, &env).map_err(Failure::usage)?;
     let client = client(&args.role.cluster).await?;
     let metrics = config.metrics.clone();
-    let status = Status {
+    let status = StatusServer {
         name: names::SCHEDULER,
-        usual_port: 10_659,
+        default_port: 10_659,
         client: client.clone(),
         metrics: Box::new(move || metrics.render()),
     };
     let running = ::scheduler::run(config, client, env, shutdown.clone());
-    Ok(status.beside(&args.status, running, shutdown).await?)
+    Ok(status.serve_during(&args.status, running, shutdown).await?)
 }
 
 /// Reads and validates a scheduler configuration file, or returns the default configuration.
@@ -135,9 +135,9 @@ pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationTok
         None => None,
     };
     let (metrics, queues) = (config.metrics.clone(), config.queue_metrics.clone());
-    let status = Status {
+    let status = StatusServer {
         name: names::CONTROLLERS,
-        usual_port: 10_660,
+        default_port: 10_660,
         client: client.clone(),
         metrics: Box::new(move || metrics.render() + &queues.render()),
     };
@@ -146,7 +146,7 @@ pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationTok
         cluster_api,
     };
     let running = ::controllers::run(config, clients, env, shutdown.clone());
-    Ok(status.beside(&args.status, running, shutdown).await?)
+    Ok(status.serve_during(&args.status, running, shutdown).await?)
 }
 
 /// Converts the flags to a validated configuration.

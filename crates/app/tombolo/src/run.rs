@@ -14,7 +14,7 @@ use commands::{
 };
 use jiff::SignedDuration;
 use tombolo_node::conversion;
-use tombolo_node::process::{self, on_signal};
+use tombolo_node::process::{self, shutdown_on_signal};
 
 use crate::cli::{
     ClientCommand, Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs,
@@ -112,7 +112,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
                 console,
                 ..up_config(*args).map_err(Failure::usage)?
             };
-            let result = assembly::up(config, Env::system(), on_signal()?, &mut out).await;
+            let result = assembly::up(config, Env::system(), shutdown_on_signal()?, &mut out).await;
             out.finish(result.map_err(Failure::from))
         }
         Command::Console(args) => {
@@ -123,16 +123,19 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Sim(_) => unreachable!("it was run before there was a runtime"),
         Command::UpgradeStaticPod(args) => {
             let upgrade = args.upgrade().map_err(Failure::usage)?;
-            Ok(upgrade.run(&on_signal()?).await.map_err(anyhow::Error::from)?)
+            Ok(upgrade
+                .run(&shutdown_on_signal()?)
+                .await
+                .map_err(anyhow::Error::from)?)
         }
-        Command::SimulateEdgex(args) => Ok(crate::edgex::run(args, on_signal()?).await?),
+        Command::SimulateEdgex(args) => Ok(crate::edgex::run(args, shutdown_on_signal()?).await?),
         Command::Person(command) => {
             let mut out = CommandOutput::new(std::io::stdout(), on_write_error(&command));
             let outcome = run_client_command(command, &mut out).await;
             out.finish(outcome)
         }
         Command::Role(command) => {
-            let shutdown = on_signal()?;
+            let shutdown = shutdown_on_signal()?;
             match command {
                 RoleCommand::Hub(args) => roles::hub(args, shutdown).await,
                 RoleCommand::Scheduler(args) => roles::scheduler(args, shutdown).await,
@@ -397,7 +400,7 @@ async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Fail
 async fn run_in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
     let kubectl_args = KubectlArgs::parse(verb, args.words)?;
     // Survive Ctrl-C, which ends kubectl, so that its temporary kubeconfig is deleted.
-    let _signal_guard = on_signal()?;
+    let _signal_guard = shutdown_on_signal()?;
     let hub = hub(&args.hub).await?;
     match commands::run_in_member(&hub, &args.cluster, &args.kubectl.kubectl, verb, &kubectl_args).await? {
         0 => Ok(()),

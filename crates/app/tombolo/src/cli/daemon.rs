@@ -2,11 +2,11 @@
 
 use std::ffi::OsString;
 
-use tombolo_node::compat::{self, Passed};
+use tombolo_node::compat::{self, IgnoredFlag};
 
 /// Returns the arguments for clap, and the compatibility flags that were ignored.
-pub(crate) fn preprocess_args(args: Vec<OsString>) -> (Vec<OsString>, Vec<Passed>) {
-    let (mut args, ignored) = compat::read(args);
+pub(crate) fn preprocess_args(args: Vec<OsString>) -> (Vec<OsString>, Vec<IgnoredFlag>) {
+    let (mut args, ignored) = compat::filter_args(args);
     super::leading::move_after_command(&mut args);
     super::search::protect_terms(&mut args);
     (args, ignored)

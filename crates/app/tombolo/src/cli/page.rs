@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use clap::{CommandFactory as _, Parser as _};
-use tombolo_node::compat::{IDLE, Idle};
+use tombolo_node::compat::{IGNORED, IgnoredFlags};
 
 use super::{Cli, ClientCommand, Command};
 
@@ -38,7 +38,12 @@ fn page() -> String {
         "\n## Flags of the daemons that the roles replace\n\nThe roles take these too, so that a command line goes on working; they do \
          nothing, and the log says so.\n\n| flags | of | because |\n|---|---|---|\n",
     );
-    for Idle { flags, roles, why } in IDLE {
+    for IgnoredFlags {
+        flags,
+        roles,
+        reason: why,
+    } in IGNORED
+    {
         let flags: Vec<String> = flags.iter().map(|(flag, _)| format!("`--{flag}`")).collect();
         let roles = if roles.is_empty() {
             "all roles".to_owned()
