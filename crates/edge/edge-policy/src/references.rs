@@ -7,7 +7,6 @@ use serde_json::Value;
 
 /// A resource that pods refer to, or that the kubelet reads only when it starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "Kubernetes' kinds")]
 pub enum Kind {
     Secret,
     ConfigMap,

@@ -5,7 +5,6 @@ use crate::{FieldPath, time};
 
 /// A column of Clusterpedia's table `resources`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each is the column of its name")]
 pub enum Column {
     Id,
     Group,

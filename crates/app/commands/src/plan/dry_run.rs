@@ -569,5 +569,5 @@ fn divided(after: &Value, inventory: Option<&Value>) -> Vec<(Feed, String)> {
 }
 
 #[cfg(test)]
-#[path = "foresee_tests.rs"]
+#[path = "dry_run_tests.rs"]
 mod tests;
