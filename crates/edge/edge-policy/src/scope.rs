@@ -83,7 +83,7 @@ impl Scope {
 /// The part of an object's JSON that [`Scope::matches`] reads for a selector that is [evaluable](Scope::is_evaluable).
 #[must_use]
 pub fn selectable(group: &str, resource: &str, json: &[u8]) -> Box<[u8]> {
-    let (object, mut kept) = (Fields::of(json).unwrap_or_default(), json!({}));
+    let (object, mut kept) = (Fields::from_json(json).unwrap_or_default(), json!({}));
     for path in ["metadata.labels"]
         .iter()
         .chain(selectable_fields(group, resource))
@@ -91,7 +91,7 @@ pub fn selectable(group: &str, resource: &str, json: &[u8]) -> Box<[u8]> {
         match path.split_once('.') {
             None => kept[path] = object.parse(path).unwrap_or_default(),
             Some((outer, inner)) => {
-                let value = Fields::of(object.text(outer)).and_then(|fields| fields.parse(inner));
+                let value = Fields::from_json(object.text(outer)).and_then(|fields| fields.parse(inner));
                 kept[outer][inner] = value.unwrap_or_default();
             }
         }

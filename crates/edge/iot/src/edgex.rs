@@ -269,7 +269,7 @@ impl EdgeX {
                 Err(Error::Refused { code: 416, .. }) if offset > 0 => return Ok(listing),
                 other => other?,
             };
-            let page = Fields::of(&bytes).and_then(|page| {
+            let page = Fields::from_json(&bytes).and_then(|page| {
                 let items = raw::items(page.text(&format!("{}s", kind.field())))?;
                 Ok((items, page.parse::<usize>("totalCount")?))
             });

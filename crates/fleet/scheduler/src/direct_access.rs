@@ -65,7 +65,7 @@ impl DirectAccess {
         if !self.networks.is_empty() {
             return self.networks.iter().any(|network| network.contains(address));
         }
-        address::is_common(address)
+        address::is_routable(address)
     }
 }
 

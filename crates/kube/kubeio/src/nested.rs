@@ -16,14 +16,14 @@ pub(crate) fn response(bytes: &[u8]) -> serde_json::Result<Value> {
 
 /// The metadata of a list, and its items, which are parsed as they are taken.
 pub(crate) fn page(bytes: &[u8]) -> serde_json::Result<(Value, impl Iterator<Item = Value>)> {
-    let fields = Fields::of(bytes)?;
+    let fields = Fields::from_json(bytes)?;
     let metadata = fields.parse("metadata")?;
     let items = raw::items(fields.text("items"))?.into_iter();
     Ok((metadata, items.filter_map(|item| object(item).ok())))
 }
 
 fn list(bytes: &[u8]) -> Option<Value> {
-    let mut fields = Fields::of(bytes).ok()?;
+    let mut fields = Fields::from_json(bytes).ok()?;
     let items = raw::items(fields.0.remove("items")?).ok()?;
     let mut list = parsable(fields);
     // Search answers with a list whose kind is `CollectionResource`.
@@ -37,7 +37,7 @@ fn list(bytes: &[u8]) -> Option<Value> {
 
 /// The event of a line that could not be parsed whole.
 pub(crate) fn event(line: &[u8]) -> Option<Decoded> {
-    let fields = Fields::of(line).ok()?;
+    let fields = Fields::from_json(line).ok()?;
     let kind: String = fields.parse("type").ok()?;
     let object = object(fields.0.get("object")?);
     let skipped = object
@@ -61,7 +61,7 @@ pub(crate) fn event(line: &[u8]) -> Option<Decoded> {
 /// For one that nests too deep, its `apiVersion`, `kind` and `metadata`.
 pub fn object(text: &str) -> Result<Value, Value> {
     serde_json::from_str(text).map_err(|error| {
-        let fields = |text| Fields::of(text).unwrap_or_default();
+        let fields = |text| Fields::from_json(text).unwrap_or_default();
         let mut outer = fields(text);
         // Managed fields are as deep as what they describe.
         let metadata = parsable(outer.0.remove("metadata").map(fields).unwrap_or_default());

@@ -1,17 +1,17 @@
-//! Which addresses mean the same to more than one machine.
+//! Decides whether an IP address is meaningful beyond its own host or link.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Whether an address can mean the same to machines in two networks: it is not unspecified, loopback, link-local,
 /// multicast or broadcast, nor an IPv4 address written as one of IPv6.
-pub fn is_common(address: IpAddr) -> bool {
+pub fn is_routable(address: IpAddr) -> bool {
     match address {
-        IpAddr::V4(address) => is_common_v4(address),
-        IpAddr::V6(address) => is_common_v6(address),
+        IpAddr::V4(address) => is_routable_v4(address),
+        IpAddr::V6(address) => is_routable_v6(address),
     }
 }
 
-fn is_common_v4(address: Ipv4Addr) -> bool {
+fn is_routable_v4(address: Ipv4Addr) -> bool {
     let this_network = address.octets()[0] == 0;
     !(this_network
         || address.is_loopback()
@@ -20,7 +20,7 @@ fn is_common_v4(address: Ipv4Addr) -> bool {
         || address.is_broadcast())
 }
 
-fn is_common_v6(address: Ipv6Addr) -> bool {
+fn is_routable_v6(address: Ipv6Addr) -> bool {
     // An IPv4 address in disguise belongs to the other family, `::` and `::1` among them.
     let disguised = address.to_ipv4().is_some();
     !(disguised || address.is_unicast_link_local() || address.is_multicast())
@@ -28,10 +28,10 @@ fn is_common_v6(address: Ipv6Addr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_common;
+    use super::is_routable;
 
     #[test]
-    fn tells_what_means_the_same_elsewhere() {
+    fn classifies_routable_addresses() {
         for (address, expected) in [
             ("10.0.0.1", true),
             ("203.0.113.7", true),
@@ -47,7 +47,7 @@ mod tests {
             ("fe80::1", false),
             ("ff02::1", false),
         ] {
-            assert_eq!(is_common(address.parse().unwrap()), expected, "{address}");
+            assert_eq!(is_routable(address.parse().unwrap()), expected, "{address}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Conditions as `metav1.Condition` has them: several writers share one list, each minds its own types.
+//! `metav1.Condition` lists, which several writers share by condition type.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_words_about_a_newer_generation_are_news() {
+    fn a_newer_generation_updates_the_condition() {
         let about = |generation: i64, time: &str| json!({"type": "Applied", "status": "True", "observedGeneration": generation, "lastTransitionTime": time});
         assert_eq!(merge(&[about(1, "then")], about(2, "now")), [about(2, "then")]);
     }

@@ -1,4 +1,4 @@
-//! Problems with fields, worded as `field.Error` of Kubernetes words them, as [`Cause`]s.
+//! Builds [`Cause`]s with the wording of Kubernetes' `field.Error`.
 
 use serde_json::Value;
 
@@ -31,7 +31,7 @@ pub fn quote(text: &str) -> String {
 }
 
 /// A value as a message shows it: a text quoted, anything else as JSON.
-pub fn shown(value: &Value) -> String {
+pub fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => quote(text),
         Value::Number(number) => match (number.as_i64(), number.as_u64(), number.as_f64()) {
@@ -69,7 +69,7 @@ fn with_detail(head: String, detail: &str) -> String {
 }
 
 impl Cause {
-    fn of(reason: &str, field: &str, message: String) -> Self {
+    fn with_reason(reason: &str, field: &str, message: String) -> Self {
         Self {
             reason: reason.to_owned(),
             message,
@@ -80,19 +80,19 @@ impl Cause {
     /// `Required value`
     pub fn required(field: &str, detail: &str) -> Self {
         let message = with_detail("Required value".to_owned(), detail);
-        Self::of("FieldValueRequired", field, message)
+        Self::with_reason("FieldValueRequired", field, message)
     }
 
     /// `Invalid value: "x": detail`
     pub fn invalid(field: &str, value: &Value, detail: &str) -> Self {
-        let message = with_detail(format!("Invalid value: {}", shown(value)), detail);
-        Self::of("FieldValueInvalid", field, message)
+        let message = with_detail(format!("Invalid value: {}", format_value(value)), detail);
+        Self::with_reason("FieldValueInvalid", field, message)
     }
 
     /// `Invalid value: "x": detail`, because the type is wrong.
     pub fn type_invalid(field: &str, value: &Value, detail: &str) -> Self {
-        let message = with_detail(format!("Invalid value: {}", shown(value)), detail);
-        Self::of("FieldValueTypeInvalid", field, message)
+        let message = with_detail(format!("Invalid value: {}", format_value(value)), detail);
+        Self::with_reason("FieldValueTypeInvalid", field, message)
     }
 
     /// `Unsupported value: "x": supported values: "a", "b"`
@@ -103,38 +103,38 @@ impl Cause {
         } else {
             format!("supported values: {}", list.join(", "))
         };
-        let message = with_detail(format!("Unsupported value: {}", shown(value)), &detail);
-        Self::of("FieldValueNotSupported", field, message)
+        let message = with_detail(format!("Unsupported value: {}", format_value(value)), &detail);
+        Self::with_reason("FieldValueNotSupported", field, message)
     }
 
     /// `Duplicate value: "x"`
     pub fn duplicate(field: &str, value: &Value) -> Self {
-        Self::of(
+        Self::with_reason(
             "FieldValueDuplicate",
             field,
-            format!("Duplicate value: {}", shown(value)),
+            format!("Duplicate value: {}", format_value(value)),
         )
     }
 
     /// `Not found: "x"`
     pub fn not_found(field: &str, value: &Value) -> Self {
-        Self::of(
+        Self::with_reason(
             "FieldValueNotFound",
             field,
-            format!("Not found: {}", shown(value)),
+            format!("Not found: {}", format_value(value)),
         )
     }
 
     /// `Forbidden: detail`
     pub fn forbidden(field: &str, detail: &str) -> Self {
         let message = with_detail("Forbidden".to_owned(), detail);
-        Self::of("FieldValueForbidden", field, message)
+        Self::with_reason("FieldValueForbidden", field, message)
     }
 
     /// `Too long: may not be more than 30 bytes`
     pub fn too_long(field: &str, limit: u64) -> Self {
         let unit = if limit == 1 { "byte" } else { "bytes" };
-        Self::of(
+        Self::with_reason(
             "FieldValueTooLong",
             field,
             format!("Too long: may not be more than {limit} {unit}"),
@@ -144,7 +144,7 @@ impl Cause {
     /// `Too many: 5: must have at most 3 items`
     pub fn too_many(field: &str, actual: u64, limit: u64) -> Self {
         let unit = if limit == 1 { "item" } else { "items" };
-        Self::of(
+        Self::with_reason(
             "FieldValueTooMany",
             field,
             format!("Too many: {actual}: must have at most {limit} {unit}"),
@@ -170,7 +170,7 @@ mod tests {
             (json!({"a": [1]}), r#"{"a":[1]}"#),
             (json!(null), "null"),
         ] {
-            assert_eq!(shown(&value), want);
+            assert_eq!(format_value(&value), want);
         }
         assert_eq!(
             Cause::not_supported("spec.a", &json!("x"), &["a", "b"]).message,

@@ -1,10 +1,10 @@
-//! Fuzz bodies: each takes any bytes and must return. They are run over the committed corpus and mutations of it by
-//! `tests/it/fuzz_replay.rs`, and by a fuzzer elsewhere.
+//! Fuzz target bodies. Each accepts any bytes and must return. `tests/it/fuzz_replay.rs` runs them over the committed
+//! corpus and its mutations.
 
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::cel::{Budget, Given, Program, Scope};
+use crate::cel::{Binding, Budget, Program, Scope};
 use crate::jsonpath::{JsonPath, Template};
 use crate::managed::{self, FieldSet, Writer};
 use crate::patch;
@@ -125,8 +125,8 @@ pub fn fuzz_cel(bytes: &[u8]) {
     let this = serde_json::json!({"a": 1, "b": "x", "list": [1, "y", {"c": 2.5}], "map": {"k": true}});
     if let Ok(program) = Program::parse(&text(bytes)) {
         let variables = [
-            ("self", Given::Value(&this)),
-            ("oldSelf", Given::Optional(Some(&this))),
+            ("self", Binding::Value(&this)),
+            ("oldSelf", Binding::Optional(Some(&this))),
         ];
         ignore(program.evaluate(&variables, None, &mut Budget::default()));
         let scope = Scope {
@@ -176,7 +176,7 @@ pub fn fuzz_schemas(bytes: &[u8]) {
 pub fn fuzz_apply(bytes: &[u8]) {
     let [schema, live, config] = documents(bytes);
     let schema = Schema::from_openapi(&schema).ok();
-    let reset = FieldSet::of(&["status"]);
+    let reset = FieldSet::from_paths(&["status"]);
     let writer = Writer {
         schema: schema.as_ref(),
         manager: "fuzz",

@@ -1,4 +1,4 @@
-//! Reading lists that may be missing, or of another type: those have no items.
+//! List accessors that treat a missing or mistyped value as empty.
 
 use serde_json::Value;
 

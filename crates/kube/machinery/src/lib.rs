@@ -1,5 +1,5 @@
-//! What Kubernetes does to objects, as pure functions over JSON values: names, selectors, quantities, patches,
-//! apply, schemas, CEL, JSONPath, tables, and the `Status` that says what went wrong. No I/O, no clock.
+//! Kubernetes API machinery as pure functions over JSON values: names, selectors, quantities, patches, server-side
+//! apply, schemas, CEL, JSONPath, tables and `Status` errors. No I/O and no clock.
 
 pub mod address;
 pub mod builtin;

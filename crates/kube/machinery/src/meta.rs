@@ -1,5 +1,4 @@
-//! Reading and writing an untyped object's `apiVersion`, `kind` and `metadata`. A field that is missing or of the
-//! wrong type reads as empty.
+//! Accessors for an untyped object's `apiVersion`, `kind` and `metadata`. A missing or mistyped field reads as empty.
 
 use serde_json::{Map, Value, json};
 
@@ -302,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_is_there_and_empty_what_is_not() {
+    fn missing_fields_read_as_empty() {
         let object = json!({
             "apiVersion": "apps/v1", "kind": "Deployment",
             "metadata": {"name": "web", "labels": {"a": "b"}, "finalizers": ["f"], "generation": 3},
@@ -318,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_say_whether_they_changed_something() {
+    fn setters_report_changes() {
         let mut object = json!({});
         assert!(set_label(&mut object, "a", "b") && !set_label(&mut object, "a", "b"));
         assert!(add_finalizer(&mut object, "f") && !add_finalizer(&mut object, "f"));

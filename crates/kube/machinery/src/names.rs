@@ -1,5 +1,5 @@
-//! Which texts may be names, label keys, label values and the like, with the words in which Kubernetes refuses
-//! them. Every rule comes in two forms: `NAME_problems` lists what is wrong, `is_NAME` joins that to one text.
+//! Validates names, label keys, label values and the like, with Kubernetes' messages. `NAME_problems` lists the
+//! violations, and `is_NAME` joins them into one error.
 
 const QUALIFIED: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
 const LABEL_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
@@ -342,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_and_refuses_each_form() {
+    fn accepts_and_rejects_each_form() {
         type Rule = fn(&str) -> Vec<String>;
         let long = "a".repeat(64);
         let table: &[(&str, Rule, &str, usize)] = &[
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn speaks_as_kubernetes_does() {
+    fn uses_kubernetes_messages() {
         assert_eq!(
             is_dns1123_label("a.b").expect_err("dots"),
             "must not contain dots"

@@ -1,4 +1,4 @@
-//! What `kubectl get` prints as STATUS for the kinds where that is more than a field.
+//! The STATUS column of `kubectl get`, for kinds where it is computed.
 
 use serde_json::Value;
 
@@ -75,7 +75,7 @@ pub fn pod_status(pod: &Value) -> String {
     }
 }
 
-fn ended(terminated: &Value) -> String {
+fn termination_reason(terminated: &Value) -> String {
     match (
         text(&terminated["reason"]),
         terminated["signal"].as_i64().unwrap_or(0),
@@ -105,7 +105,7 @@ fn init_reason(pod: &Value) -> Option<String> {
         }
         let waiting = text(&state["waiting"]["reason"]);
         return Some(if terminated.is_object() {
-            format!("Init:{}", ended(terminated))
+            format!("Init:{}", termination_reason(terminated))
         } else if !waiting.is_empty() && waiting != "PodInitializing" {
             format!("Init:{waiting}")
         } else {
@@ -123,7 +123,7 @@ fn main_reason(pod: &Value, reason: &mut String) {
         if !waiting.is_empty() {
             waiting.clone_into(reason);
         } else if state["terminated"].is_object() {
-            *reason = ended(&state["terminated"]);
+            *reason = termination_reason(&state["terminated"]);
         } else if status["ready"] == true && state["running"].is_object() {
             running = true;
         }

@@ -18,7 +18,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// If `json` is not one well-formed object.
-    pub fn of(json: &'a (impl AsRef<[u8]> + ?Sized)) -> Result<Self> {
+    pub fn from_json(json: &'a (impl AsRef<[u8]> + ?Sized)) -> Result<Self> {
         let text = str::from_utf8(json.as_ref()).map_err(Error::custom)?;
         let mut fields = BTreeMap::new();
         split(text, '{', '}', |rest| {
@@ -132,12 +132,12 @@ mod tests {
     fn slices_keep_their_text_at_any_depth() {
         let deep = "[".repeat(100_000) + &"]".repeat(100_000);
         let json = format!(r#" {{ "a\"é" : [ 1.50 , "]," ,{{"b": null}},true] , "deep":{deep},"n":-1}} "#);
-        let fields = Fields::of(&json).unwrap();
+        let fields = Fields::from_json(&json).unwrap();
         let expected = ["1.50", r#""],""#, r#"{"b": null}"#, "true"];
         assert_eq!(items(fields.text("a\"é")).unwrap(), expected);
         assert_eq!((fields.text("deep"), fields.text("n")), (&*deep, "-1"));
         assert!(items(fields.text("missing")).unwrap().is_empty());
-        assert_eq!(Fields::of(&fields.to_json()).unwrap().0, fields.0);
+        assert_eq!(Fields::from_json(&fields.to_json()).unwrap().0, fields.0);
     }
 
     #[test]
@@ -148,9 +148,9 @@ mod tests {
         });
         for text in cuts.chain(["{}", "[]", "[1,]", "[1 2]", "[,]", "{}{}", ""].map(String::from)) {
             let parsed = serde_json::from_str::<Value>(&text).unwrap_or_default();
-            assert_eq!(Fields::of(&text).is_ok(), parsed.is_object(), "{text}");
+            assert_eq!(Fields::from_json(&text).is_ok(), parsed.is_object(), "{text}");
             assert_eq!(items(&text).is_ok(), parsed.is_array(), "{text}");
         }
-        assert!(Fields::of(b"{\"a\":\"\xff\"}").is_err());
+        assert!(Fields::from_json(b"{\"a\":\"\xff\"}").is_err());
     }
 }

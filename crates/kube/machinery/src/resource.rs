@@ -1,4 +1,4 @@
-//! How kinds and resources are named.
+//! Identifiers of kinds and resources.
 
 use std::borrow::Cow;
 use std::fmt;

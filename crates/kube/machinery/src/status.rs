@@ -1,4 +1,4 @@
-//! The API's own form of an error: `metav1.Status`.
+//! API errors as `metav1.Status`.
 
 use std::fmt;
 
@@ -180,7 +180,7 @@ impl ApiError {
             Reason::NotFound,
             format!("{} \"{name}\" not found", qualified(plural, group)),
         )
-        .about(group, plural, name)
+        .with_details(group, plural, name)
     }
 
     /// 409 for a taken name, in Kubernetes' words.
@@ -189,7 +189,7 @@ impl ApiError {
             Reason::AlreadyExists,
             format!("{} \"{name}\" already exists", qualified(plural, group)),
         )
-        .about(group, plural, name)
+        .with_details(group, plural, name)
     }
 
     /// 409 for a changed object, in Kubernetes' words.
@@ -201,7 +201,7 @@ impl ApiError {
                 qualified(plural, group)
             ),
         )
-        .about(group, plural, name)
+        .with_details(group, plural, name)
     }
 
     /// 422 with its causes, in Kubernetes' words.
@@ -218,7 +218,7 @@ impl ApiError {
             Reason::Invalid,
             format!("{} \"{name}\" is invalid: {all}", qualified(kind, group)),
         )
-        .about(group, kind, name);
+        .with_details(group, kind, name);
         error.causes = causes;
         error
     }
@@ -235,7 +235,7 @@ impl ApiError {
 
     /// Names what the error is about.
     #[must_use]
-    pub fn about(mut self, group: &str, kind: &str, name: &str) -> Self {
+    pub fn with_details(mut self, group: &str, kind: &str, name: &str) -> Self {
         group.clone_into(&mut self.group);
         kind.clone_into(&mut self.kind);
         name.clone_into(&mut self.name);
@@ -269,8 +269,8 @@ impl ApiError {
                     ("message", &cause.message),
                     ("field", &cause.field),
                 ];
-                let said = fields.into_iter().filter(|(_, text)| !text.is_empty());
-                Value::from_iter(said.map(|(key, text)| (key, text.as_str())))
+                let non_empty = fields.into_iter().filter(|(_, text)| !text.is_empty());
+                Value::from_iter(non_empty.map(|(key, text)| (key, text.as_str())))
             });
             details.insert("causes".to_owned(), causes.collect());
         }
@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn survives_the_wire() {
+    fn round_trips_through_json() {
         let cause = Cause {
             reason: "FieldValueInvalid".into(),
             message: "Invalid value: -1: must be positive".into(),
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_a_body_that_is_no_status() {
+    fn accepts_a_non_status_body() {
         let error = ApiError::from_body(502, b"bad gateway");
         assert_eq!(
             (error.code, error.reason, error.message.as_str()),

@@ -1,5 +1,5 @@
-//! Objects as the rows of a `Table`, which is what `kubectl get` prints: columns by JSONPath (as in a
-//! CustomResourceDefinition) or computed, and ages as people read them. The time is an argument.
+//! Renders objects as the `Table` that `kubectl get` prints, with JSONPath (as in a CRD) or computed columns. The
+//! current time is an argument.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value, json};
@@ -157,7 +157,7 @@ impl Column {
 
     /// The columns of a custom resource: its name, then what its definition lists, else the age. Entries that cannot
     /// be used are left out.
-    pub fn of_crd(entries: &[Value]) -> Vec<Self> {
+    pub fn all_from_crd(entries: &[Value]) -> Vec<Self> {
         let mut columns = vec![Self::object_name()];
         if entries.is_empty() {
             columns.push(Self::age());
@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_durations_as_kubectl_does() {
+    fn formats_durations_like_kubectl() {
         for (seconds, want) in [
             (-2, "<invalid>"),
             (-1, "0s"),
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn makes_the_table_of_a_custom_resource() {
+    fn builds_a_custom_resource_table() {
         let entries = [
             json!({"name": "Ready", "type": "string", "jsonPath": ".status.conditions[?(@.type==\"Ready\")].status"}),
             json!({"name": "N", "type": "integer", "jsonPath": ".spec.n", "priority": 1}),
@@ -352,7 +352,7 @@ mod tests {
             json!({"name": "Bad", "type": "date", "jsonPath": ".metadata.name"}),
             json!({"name": "On", "type": "boolean", "jsonPath": ".spec.on"}),
         ];
-        let columns = Column::of_crd(&entries);
+        let columns = Column::all_from_crd(&entries);
         let object = json!({"metadata": {"name": "x", "labels": {"a": "b"}}, "spec": {"n": 3},
             "status": {"conditions": [{"type": "Ready", "status": "True"}], "seen": "2024-01-01T00:00:00Z"}});
         let now: Timestamp = "2024-01-01T00:05:00Z".parse().expect("a time");
@@ -369,7 +369,10 @@ mod tests {
             json!(["x", "True", 3, "5m", "{\"a\":\"b\"}", "<invalid>", null])
         );
         assert_eq!(made["columnDefinitions"][2]["priority"], json!(1));
-        assert_eq!(Column::of_crd(&[])[1].cell(&object, now), json!("<unknown>"));
+        assert_eq!(
+            Column::all_from_crd(&[])[1].cell(&object, now),
+            json!("<unknown>")
+        );
         let error = Column::from_crd(&json!({"type": "string", "jsonPath": ".a["})).expect_err("no path");
         assert_eq!(error.to_string(), "unrecognized column definition \".a[\"");
     }

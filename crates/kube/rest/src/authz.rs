@@ -158,7 +158,7 @@ pub fn forbidden(group: &str, resource: &str, name: &str, reason: &str) -> ApiEr
     } else {
         format!("{qualified} {name:?} is forbidden: {reason}")
     };
-    ApiError::new(Reason::Forbidden, message).about(group, resource, name)
+    ApiError::new(Reason::Forbidden, message).with_details(group, resource, name)
 }
 
 /// An authorizer's decision.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use machinery::openapi::{CustomKind, v3_shown};
+use machinery::openapi::{CustomKind, v3_mirrored};
 use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, builtin};
 use serde_json::{Value, json};
@@ -108,7 +108,7 @@ pub fn openapi(group: &str, version: &str, kinds: &[Kind]) -> Value {
             None => built_in.extend(builtin::resource(&served.group, &served.version, &served.plural)),
         }
     }
-    v3_shown(group, version, &built_in, &custom)
+    v3_mirrored(group, version, &built_in, &custom)
 }
 
 #[cfg(test)]

@@ -151,7 +151,7 @@ fn json_object(entry: Field) {
         return entry.missing("");
     }
     let bytes = STANDARD.decode(entry.text()).unwrap_or_default();
-    let is_object = machinery::raw::Fields::of(&bytes).is_ok() || bytes.trim_ascii() == b"null";
+    let is_object = machinery::raw::Fields::from_json(&bytes).is_ok() || bytes.trim_ascii() == b"null";
     entry
         .holding(&json!("<secret contents redacted>"))
         .must(is_object, "must be a JSON object");

@@ -64,6 +64,6 @@ impl Request<'_> {
             "{}{dot}{} {name:?} is forbidden: {why}",
             self.resource, self.group
         );
-        ApiError::new(Reason::Forbidden, message).about(self.group, self.resource, name)
+        ApiError::new(Reason::Forbidden, message).with_details(self.group, self.resource, name)
     }
 }

@@ -201,7 +201,7 @@ impl FilterSet {
         if self.is_empty() {
             return None;
         }
-        let fields = Fields::of(json).ok()?;
+        let fields = Fields::from_json(json).ok()?;
         let Some(items) = fields.0.get("items") else {
             return match apply(json) {
                 Outcome::Changed(json) => Some(json),

@@ -219,7 +219,7 @@ impl Proxy {
         let info = &call.info;
         if !self.cloud.is_online() {
             let message = "edge proxy: nothing can be deleted while the API server is unreachable";
-            return Err(ApiError::new(Reason::Forbidden, message).about(
+            return Err(ApiError::new(Reason::Forbidden, message).with_details(
                 &info.group,
                 &info.resource,
                 &info.name,

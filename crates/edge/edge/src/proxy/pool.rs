@@ -150,7 +150,7 @@ impl Proxy {
                 let message = format!(
                     "{resource} is forbidden: User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {place}"
                 );
-                Err(ApiError::new(Reason::Forbidden, message).about(group, resource, ""))
+                Err(ApiError::new(Reason::Forbidden, message).with_details(group, resource, ""))
             }
         }
     }

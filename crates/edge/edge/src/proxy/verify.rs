@@ -81,7 +81,7 @@ impl Default for Checks {
 
 /// Whether two objects are the same version. Two histories can give one resourceVersion to different states.
 pub(super) fn same_metadata(one: &Object, other: &Object) -> bool {
-    let [one, other] = [one, other].map(|it| Fields::of(&it.bytes).unwrap_or_default());
+    let [one, other] = [one, other].map(|it| Fields::from_json(&it.bytes).unwrap_or_default());
     one.text("metadata") == other.text("metadata")
         || one.parse::<Value>("metadata").ok() == other.parse::<Value>("metadata").ok()
 }

@@ -137,11 +137,11 @@ impl Page {
     /// Reads a list, or a Table whose rows hold whole objects. Every item gets its `kind` and `apiVersion`, which
     /// kube-apiserver leaves out in lists but not in watch events.
     pub(super) fn parse(body: &[u8]) -> Result<Self, serde_json::Error> {
-        let list = Fields::of(body)?;
+        let list = Fields::from_json(body)?;
         let (list_kind, api_version): (String, String) = (list.parse("kind")?, list.parse("apiVersion")?);
         let mut items = raw::items(list.text("items"))?;
         for row in raw::items(list.text("rows"))? {
-            items.push(Fields::of(row)?.text("object"));
+            items.push(Fields::from_json(row)?.text("object"));
         }
         let own_kind = items.first().and_then(|item| kind_of(item.as_bytes()));
         let kind = match (&own_kind, list_kind.strip_suffix("List")) {
@@ -234,7 +234,7 @@ impl EventDecoder {
 fn parse_event(line: &[u8]) -> Result<WatchEvent, Failure> {
     let malformed =
         |error: serde_json::Error| Failure::Unreachable(format!("malformed watch event: {error}"));
-    let event = Fields::of(line).map_err(malformed)?;
+    let event = Fields::from_json(line).map_err(malformed)?;
     let json = event.text("object").as_bytes();
     let value = || serde_json::from_slice::<Value>(json).map_err(malformed);
     match event.parse("type").map_err(malformed)? {

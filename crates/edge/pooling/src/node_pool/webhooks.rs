@@ -172,5 +172,5 @@ fn forbidden(name: &str, why: &str) -> ApiError {
         Reason::Forbidden,
         format!("{plural}.{group} {name:?} is forbidden: {why}"),
     )
-    .about(&group, &plural, name)
+    .with_details(&group, &plural, name)
 }

@@ -2,7 +2,7 @@
 
 use edge_api::builtin::NODES;
 use edge_api::keys::{DESIRED_NODE_POOL_LABEL, EDGE_WORKER_LABEL, HOST_NETWORK_LABEL, NODE_POOL_LABEL};
-use machinery::cel::{Budget, Given, Program};
+use machinery::cel::{Binding, Budget, Program};
 use pooling::admission::WEBHOOKS;
 use serde_json::{Value, json};
 
@@ -23,7 +23,10 @@ fn node_webhooks_are_called_when_one_of_their_labels_changes() {
     for webhook in WEBHOOKS.iter().filter(|it| it.resource == NODES) {
         let program = Program::parse(webhook.match_condition.unwrap()).unwrap();
         let is_called = |old: &Value, new: &Value| {
-            let variables = [("oldObject", Given::Value(old)), ("object", Given::Value(new))];
+            let variables = [
+                ("oldObject", Binding::Value(old)),
+                ("object", Binding::Value(new)),
+            ];
             program
                 .evaluate(&variables, None, &mut Budget::default())
                 .unwrap()

@@ -97,7 +97,7 @@ pub(super) fn items<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = 
 fn is_reachable(address: &str, address_type: &str) -> bool {
     match (address.parse::<IpAddr>(), address_type) {
         (Ok(address @ IpAddr::V4(_)), "IPv4") | (Ok(address @ IpAddr::V6(_)), "IPv6") => {
-            address::is_common(address)
+            address::is_routable(address)
         }
         (Ok(_) | Err(_), _) => false,
     }

@@ -273,7 +273,7 @@ pub(crate) fn not_connected(id: &str) -> ApiError {
         "cluster {id:?} is not connected: its agent has no tunnel to any hub replica; check that the agent is running, can \
          reach the hub, and can reach its own API server, where it holds a Lease"
     ))
-    .about(api::proxies::GROUP, "sockets", id)
+    .with_details(api::proxies::GROUP, "sockets", id)
 }
 
 /// A placeholder for [`Proxy`] in a server that listens before its hub runs. On a 404 an agent would assume that there

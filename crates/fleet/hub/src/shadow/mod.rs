@@ -160,7 +160,7 @@ impl RequestContext<'_> {
         } else if error.reason == Reason::Conflict {
             conflict(&self.mirror.resource, name)
         } else {
-            error.about(group, plural, name)
+            error.with_details(group, plural, name)
         }
     }
 

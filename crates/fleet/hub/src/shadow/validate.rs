@@ -228,5 +228,5 @@ fn explain_forbidden(mut error: ApiError, resource: &ApiResource, name: &str) ->
          {SKIP_VALIDATING}=\"true\" skips this check)",
         error.message
     );
-    error.about(&resource.group, &resource.plural, name)
+    error.with_details(&resource.group, &resource.plural, name)
 }

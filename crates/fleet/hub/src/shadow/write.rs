@@ -398,7 +398,7 @@ fn schema<'a>(kind: Option<&'a Kind>, object: &Value) -> Option<&'a Schema> {
 
 /// A template has no status, so nobody manages it.
 fn unmanaged_fields() -> FieldSet {
-    FieldSet::of(&["status"])
+    FieldSet::from_paths(&["status"])
 }
 
 /// Updates the object's `managedFields`, if they are tracked.
@@ -445,7 +445,7 @@ fn apply_config(
     };
     let ApiResource { group, plural, .. } = ctx.resource();
     let mut object = managed::apply(current, &config, ctx.options.force, &writer)
-        .map_err(|error| ApiError::from(error).about(group, plural, ctx.name()))?;
+        .map_err(|error| ApiError::from(error).with_details(group, plural, ctx.name()))?;
     managed::drop_new_nulls(&mut object, current);
     // A configuration without fields, such as a bare Namespace, starts no tracking: applying it again changes nothing.
     let managers = machinery::json::list(&object["metadata"]["managedFields"]);

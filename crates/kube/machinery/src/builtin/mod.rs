@@ -1,7 +1,7 @@
-//! What Kubernetes v1.34 has built in: its resources ([`resources()`]) and the types of their objects ([`schema`]).
+//! The built-in resources ([`resources()`]) and types ([`schema`]) of Kubernetes v1.34.
 //!
-//! Both are read out of small committed tables (`cargo xtask codegen`), resources at once, types one by one when they
-//! are first asked for. Nothing here knows what an object means.
+//! Both come from small committed tables (`cargo xtask codegen`). Resources are parsed together, and each type on first
+//! use.
 
 mod resources;
 mod types;

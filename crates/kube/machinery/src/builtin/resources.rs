@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 /// What `cargo xtask codegen resources` wrote; its head explains the form.
 const TEXT: &str = include_str!("resources.txt");
 
-static RESOURCES: LazyLock<Vec<Resource>> = LazyLock::new(|| read(TEXT));
+static RESOURCES: LazyLock<Vec<Resource>> = LazyLock::new(|| parse(TEXT));
 
 /// A built-in resource of one version.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub fn group_versions() -> Vec<(&'static str, &'static str)> {
     found
 }
 
-fn read(text: &'static str) -> Vec<Resource> {
+fn parse(text: &'static str) -> Vec<Resource> {
     let (mut group, mut version) = ("", "");
     let mut found = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -130,8 +130,8 @@ fn subresource(text: &'static str, group: &'static str, version: &'static str) -
     let mut part = || parts.next().unwrap_or_default();
     let (name, full, letters) = (part(), part(), part());
     let (group, version, kind) = match full.rsplit_once('/') {
-        Some((home, kind)) => {
-            let (group, version) = home.split_once('/').unwrap_or(("", home));
+        Some((api_version, kind)) => {
+            let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
             (group, version, kind)
         }
         None => (group, version, full),

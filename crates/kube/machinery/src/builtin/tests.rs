@@ -6,7 +6,7 @@ use super::*;
 use crate::Gvk;
 use crate::schema::{Kind, Link, ListType, PatchStrategy, Schema};
 
-fn of(api_version: &str, kind: &str) -> &'static Schema {
+fn schema_for(api_version: &str, kind: &str) -> &'static Schema {
     schema(&Gvk::new(api_version, kind)).unwrap_or_else(|| panic!("{api_version} {kind}"))
 }
 
@@ -19,11 +19,11 @@ fn every_resource_has_its_types() {
             Some(Kind::Object)
         );
         if found.verbs.contains(&"list") {
-            of(&found.api_version(), &format!("{}List", found.kind));
+            schema_for(&found.api_version(), &format!("{}List", found.kind));
         }
     }
     for kind in ["DeleteOptions", "WatchEvent"] {
-        of("apps/v1", kind);
+        schema_for("apps/v1", kind);
     }
     assert!(schema(&Gvk::new("apps/v1", "Pod")).is_none());
 }
@@ -53,8 +53,8 @@ fn every_type_can_be_built() {
 }
 
 #[test]
-fn facts_of_fields_are_kept() {
-    let pod = of("v1", "Pod");
+fn keeps_field_attributes() {
+    let pod = schema_for("v1", "Pod");
     let containers = pod.at(["spec", "containers"]).unwrap();
     assert_eq!(containers.list_type, Some(ListType::Map));
     assert_eq!(containers.list_map_keys, ["name"]);
@@ -75,20 +75,25 @@ fn facts_of_fields_are_kept() {
         Some(&json!("TCP"))
     );
     assert!(pod.at(["spec", "nodeSelector"]).unwrap().atomic_map);
-    let strategy = of("apps/v1", "Deployment").at(["spec", "strategy"]).unwrap();
+    let strategy = schema_for("apps/v1", "Deployment")
+        .at(["spec", "strategy"])
+        .unwrap();
     assert_eq!(strategy.patch_strategy, PatchStrategy::RetainKeys);
     assert_eq!(strategy.name, "io.k8s.api.apps.v1.DeploymentStrategy");
     assert!(
-        of("apps/v1", "Deployment")
+        schema_for("apps/v1", "Deployment")
             .at(["spec", "selector"])
             .unwrap()
             .atomic_map
     );
     assert_eq!(
-        of("v1", "Pod").at(["metadata", "finalizers"]).unwrap().list_type,
+        schema_for("v1", "Pod")
+            .at(["metadata", "finalizers"])
+            .unwrap()
+            .list_type,
         Some(ListType::Set)
     );
-    let usages = of("certificates.k8s.io/v1", "CertificateSigningRequest")
+    let usages = schema_for("certificates.k8s.io/v1", "CertificateSigningRequest")
         .at(["spec", "usages"])
         .unwrap();
     let allowed = usages
@@ -101,12 +106,16 @@ fn facts_of_fields_are_kept() {
         .as_ref()
         .unwrap();
     assert!(allowed.contains(&json!("digital signature")));
-    let service = of("v1", "Service").at(["spec", "ports"]).unwrap().item().unwrap();
+    let service = schema_for("v1", "Service")
+        .at(["spec", "ports"])
+        .unwrap()
+        .item()
+        .unwrap();
     assert_eq!(service.property("targetPort").unwrap().kind, Kind::IntOrString);
 }
 
 #[test]
-fn real_objects_are_taken_as_go_takes_them() {
+fn decodes_real_objects_like_go() {
     let mut deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a", "creationTimestamp": null},
         "spec": {"replicas": 1, "strategy": {}, "selector": {"matchLabels": {"a": "b"}}, "template": {
@@ -115,7 +124,7 @@ fn real_objects_are_taken_as_go_takes_them() {
                 "ports": [{"containerPort": 80}], "livenessProbe": {"httpGet": {"port": "http"}}, "wrong": 1}]}}},
         "status": {}, "else": true,
     });
-    let schema = of("apps/v1", "Deployment");
+    let schema = schema_for("apps/v1", "Deployment");
     assert_eq!(schema.validate(&deployment), []);
     assert_eq!(
         schema.prune(&mut deployment),
@@ -168,15 +177,15 @@ fn real_objects_are_taken_as_go_takes_them() {
         ),
     ] {
         let mut object = object.clone();
-        assert_eq!(of(api_version, kind).validate(&object), [], "{kind}");
+        assert_eq!(schema_for(api_version, kind).validate(&object), [], "{kind}");
         assert_eq!(
-            of(api_version, kind).prune(&mut object),
+            schema_for(api_version, kind).prune(&mut object),
             [] as [&str; 0],
             "{kind}"
         );
     }
     let bad = json!({"spec": {"containers": [{"image": 1}]}});
-    let causes: Vec<String> = of("v1", "Pod")
+    let causes: Vec<String> = schema_for("v1", "Pod")
         .validate(&bad)
         .into_iter()
         .map(|cause| cause.field)
@@ -185,7 +194,7 @@ fn real_objects_are_taken_as_go_takes_them() {
 }
 
 #[test]
-fn resources_say_what_can_be_done() {
+fn resources_list_their_verbs() {
     let pods = resource("", "v1", "pods").unwrap();
     assert_eq!((pods.kind, pods.singular, pods.namespaced), ("Pod", "pod", true));
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The built-in types, and schemas made of them on demand.
+//! The built-in types, with schemas built on demand.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -16,7 +16,7 @@ const TEXT: &str = include_str!("types.txt");
 static LIBRARY: LazyLock<Library> = LazyLock::new(|| Library::read(TEXT));
 
 /// Types of what servers report, whose required fields are not asked of whoever writes them.
-const REPORTED: [&str; 9] = [
+const STATUS_TYPES: [&str; 9] = [
     "AttachedVolume",
     "ContainerStateTerminated",
     "DaemonEndpoint",
@@ -100,7 +100,7 @@ pub(crate) enum Plain {
     Base64,
     Time,
     Object,
-    Anything,
+    Any,
     Quantity,
     IntOrString,
 }
@@ -186,13 +186,13 @@ impl Library {
     }
 
     /// Reads a type's line.
-    pub(crate) fn define(&self, index: u32) -> TypeDef {
+    pub(crate) fn type_def(&self, index: u32) -> TypeDef {
         let line = self.line(index);
         let (head, rest) = line.text.split_once(' ').unwrap_or((line.text, ""));
         let body = match rest.strip_prefix('=') {
             Some(code) => match self.shape(line.alias, code) {
                 Shape::Plain(plain) => Body::Plain(plain),
-                Shape::List(_) | Shape::Map(_) | Shape::Type(_) => Body::Plain(Plain::Anything),
+                Shape::List(_) | Shape::Map(_) | Shape::Type(_) => Body::Plain(Plain::Any),
             },
             None => Body::Fields(
                 rest.split(' ')
@@ -223,8 +223,8 @@ impl Library {
             patch_strategy: None,
             patch_merge_key: None,
         };
-        for fact in parts {
-            match fact.split_once('=') {
+        for attribute in parts {
+            match attribute.split_once('=') {
                 Some(("E", values)) => {
                     field.allowed = values.split(',').map(|value| value.replace('~', " ")).collect()
                 }
@@ -258,7 +258,7 @@ impl Library {
             "b" => Plain::Base64,
             "time" => Plain::Time,
             "o" => Plain::Object,
-            "a" => Plain::Anything,
+            "a" => Plain::Any,
             "q" => Plain::Quantity,
             "n" => Plain::IntOrString,
             name => {
@@ -267,13 +267,13 @@ impl Library {
                 return self
                     .by_alias
                     .get(&key)
-                    .map_or(Shape::Plain(Plain::Anything), |index| Shape::Type(*index));
+                    .map_or(Shape::Plain(Plain::Any), |index| Shape::Type(*index));
             }
         })
     }
 
     fn build(&self, index: u32) -> Schema {
-        let define = self.define(index);
+        let define = self.type_def(index);
         let mut node = match define.body {
             Body::Plain(plain) => plain_schema(plain),
             Body::Fields(fields) => {
@@ -285,7 +285,7 @@ impl Library {
                 let type_name = name_of(self.line(index).text);
                 let required: Vec<SmolStr> = fields
                     .iter()
-                    .filter(|field| is_asked(type_name, field))
+                    .filter(|field| is_enforced(type_name, field))
                     .map(|field| field.name.into())
                     .collect();
                 if !required.is_empty() {
@@ -307,13 +307,13 @@ impl Library {
 }
 
 /// Whether a server refuses an object without the field.
-fn is_asked(type_name: &str, field: &Field) -> bool {
+fn is_enforced(type_name: &str, field: &Field) -> bool {
     let reported = ["Status", "Condition", "List"]
         .iter()
         .any(|end| type_name.ends_with(end));
     if !field.required
         || reported
-        || REPORTED.contains(&type_name) && field.name != "kind" && field.name != "name"
+        || STATUS_TYPES.contains(&type_name) && field.name != "kind" && field.name != "name"
     {
         return false;
     }
@@ -338,13 +338,13 @@ fn plain_schema(plain: Plain) -> Schema {
         Plain::Base64 => (Kind::String, formats::BYTES),
         Plain::Time => (Kind::String, "date-time"),
         Plain::Object => (Kind::Object, ""),
-        Plain::Anything | Plain::Quantity => (Kind::Any, ""),
+        Plain::Any | Plain::Quantity => (Kind::Any, ""),
         Plain::IntOrString => (Kind::IntOrString, ""),
     };
     let mut node = Schema {
         kind,
         nullable: true,
-        preserve_unknown: matches!(plain, Plain::Object | Plain::Anything),
+        preserve_unknown: matches!(plain, Plain::Object | Plain::Any),
         ..Schema::default()
     };
     if !format.is_empty() {
@@ -356,7 +356,7 @@ fn plain_schema(plain: Plain) -> Schema {
 fn shape_link(shape: &Shape, allowed: &[String]) -> Link {
     match shape {
         Shape::Type(index) => Link::named(resolve, *index),
-        Shape::Plain(_) | Shape::List(_) | Shape::Map(_) => Link::of(shape_schema(shape, allowed)),
+        Shape::Plain(_) | Shape::List(_) | Shape::Map(_) => Link::inline(shape_schema(shape, allowed)),
     }
 }
 
@@ -395,13 +395,13 @@ fn field_link(field: &Field) -> Link {
         .into_iter()
         .find_map(|(plain, zero)| (field.required && field.shape == Shape::Plain(plain)).then_some(zero));
     let default = field.default.or(zero);
-    let has_facts = is_granular
+    let has_attributes = is_granular
         || field.list_type.is_some()
         || default.is_some()
         || field.atomic_map
         || field.patch_strategy.is_some()
         || field.patch_merge_key.is_some();
-    if !has_facts {
+    if !has_attributes {
         return shape_link(&field.shape, &field.allowed);
     }
     let mut node = shape_schema(&field.shape, &field.allowed);
@@ -422,7 +422,7 @@ fn field_link(field: &Field) -> Link {
         .patch_strategy
         .map_or(PatchStrategy::Unset, PatchStrategy::parse);
     node.patch_merge_key = field.patch_merge_key.map(SmolStr::new_static);
-    Link::of(node)
+    Link::inline(node)
 }
 
 /// A default as the field's type has it.
@@ -441,8 +441,8 @@ fn name_of(line: &'static str) -> &'static str {
 fn kinds_of(line: &'static str) -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     let head = line.split(' ').next().unwrap_or_default();
     head.split('@').skip(1).filter_map(|kind| {
-        let (home, kind) = kind.rsplit_once('/')?;
-        let (group, version) = home.split_once('/')?;
+        let (api_version, kind) = kind.rsplit_once('/')?;
+        let (group, version) = api_version.split_once('/')?;
         Some((group, version, kind))
     })
 }

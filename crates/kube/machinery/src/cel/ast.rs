@@ -1,4 +1,4 @@
-//! The tree of an expression, and how something is said about a place in its text.
+//! The CEL syntax tree, and issues with their source positions.
 
 /// A node. Each has a token of its own, so its place also tells it from all others.
 #[derive(Debug, Clone, PartialEq)]
@@ -123,7 +123,7 @@ impl Issue {
     }
 
     /// With its line and column, and the line itself unless that is long.
-    pub(super) fn told(&self, source: &str) -> String {
+    pub(super) fn render(&self, source: &str) -> String {
         let before = &source[..self.at];
         let start = before.rfind('\n').map_or(0, |end| end + 1);
         let (row, column) = (before.matches('\n').count() + 1, before[start..].chars().count());

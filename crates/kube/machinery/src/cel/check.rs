@@ -1,5 +1,4 @@
-//! The type of every part of an expression, given those of its variables. What is wrong counts as `dyn` from there on,
-//! so that one mistake is told once.
+//! The CEL type checker. An ill-typed expression counts as `dyn` afterwards, so that each mistake is reported once.
 
 use std::collections::BTreeMap;
 
@@ -32,27 +31,27 @@ pub(super) fn types<'a>(program: &'a Program, names: Vec<(&'a str, Type<'a>)>) -
         issues = literals::issues(&program.root, &types);
     }
     issues.sort_by_key(|issue| issue.at);
-    let told: Vec<String> = issues
+    let messages: Vec<String> = issues
         .iter()
         .take(MAX_ISSUES)
-        .map(|issue| issue.told(&program.source))
+        .map(|issue| issue.render(&program.source))
         .collect();
-    if told.is_empty() {
+    if messages.is_empty() {
         Ok(types)
     } else {
-        Err(told.join("\n"))
+        Err(messages.join("\n"))
     }
 }
 
-pub(super) fn mismatch(at: usize, wanted: &Type<'_>, found: &Type<'_>) -> Issue {
-    Issue::new(at, format!("expected type '{wanted}' but found '{found}'"))
+pub(super) fn mismatch(at: usize, expected: &Type<'_>, found: &Type<'_>) -> Issue {
+    Issue::new(at, format!("expected type '{expected}' but found '{found}'"))
 }
 
 fn undeclared(name: &str) -> String {
     format!("undeclared reference to '{name}' (in container '')")
 }
 
-type Found<'a> = Result<Type<'a>, String>;
+type TypeResult<'a> = Result<Type<'a>, String>;
 
 struct Checker<'a> {
     names: Vec<(&'a str, Type<'a>)>,
@@ -64,7 +63,7 @@ impl<'a> Checker<'a> {
     /// Goes down; all else is done in functions of their own, so that deep trees take little stack.
     fn expr(&mut self, expr: &'a Expr) -> Type<'a> {
         let (outer, mut parts) = (self.names.len(), Vec::new());
-        let bound = self.bound(expr);
+        let bound = self.bind_name(expr);
         for part in expr.parts.iter().skip(bound.map_or(0, |_| 2)) {
             parts.push(self.expr(part));
             if let (Form::Macro(which, variables), [range]) = (&expr.form, parts.as_slice()) {
@@ -75,7 +74,7 @@ impl<'a> Checker<'a> {
             }
         }
         let found = bound.map_or_else(|| self.node(expr, &parts), |_| Ok(parts[1].clone()));
-        let found = self.noted(expr.at, found);
+        let found = self.record(expr.at, found);
         self.names.truncate(outer);
         self.types.insert(expr.at, found.clone());
         found
@@ -83,7 +82,7 @@ impl<'a> Checker<'a> {
 
     /// The name of `cel.bind(NAME, VALUE, BODY)`, where `cel` is declared. That is in selectors of devices, which are
     /// checked here and evaluated elsewhere.
-    fn bound(&self, expr: &'a Expr) -> Option<&'a str> {
+    fn bind_name(&self, expr: &'a Expr) -> Option<&'a str> {
         let [on, name, _, _] = &expr.parts[..] else {
             return None;
         };
@@ -95,7 +94,7 @@ impl<'a> Checker<'a> {
         (on == "cel" && function == "bind" && self.names.iter().any(|(known, _)| known == on)).then_some(name)
     }
 
-    fn noted(&mut self, at: usize, found: Found<'a>) -> Type<'a> {
+    fn record(&mut self, at: usize, found: TypeResult<'a>) -> Type<'a> {
         let found = found.map_err(|message| self.issues.push(Issue { at, message }));
         found
             .ok()
@@ -103,18 +102,18 @@ impl<'a> Checker<'a> {
             .unwrap_or(Type::Dyn)
     }
 
-    fn expect(&mut self, expr: &Expr, wanted: &Type<'a>) {
+    fn expect(&mut self, expr: &Expr, expected: &Type<'a>) {
         let found = &self.types[&expr.at];
-        if wanted.join(found).is_none() {
-            self.issues.push(mismatch(expr.at, wanted, found));
+        if expected.join(found).is_none() {
+            self.issues.push(mismatch(expr.at, expected, found));
         }
     }
 
-    fn node(&mut self, expr: &'a Expr, parts: &[Type<'a>]) -> Found<'a> {
+    fn node(&mut self, expr: &'a Expr, parts: &[Type<'a>]) -> TypeResult<'a> {
         let common = |skip, step| {
             let mut types = parts.iter().skip(skip).step_by(step);
             types
-                .try_fold(Type::Open, |all, one| all.join(one))
+                .try_fold(Type::Unbound, |all, one| all.join(one))
                 .unwrap_or(Type::Dyn)
         };
         match &expr.form {
@@ -128,18 +127,21 @@ impl<'a> Checker<'a> {
                     vec![Type::plain(type_named(name).ok_or_else(|| undeclared(name))?)],
                 )),
             },
-            Form::Select(access, field) => selected(&parts[0], *access, field),
+            Form::Select(access, field) => select_type(&parts[0], *access, field),
             Form::Call(_, name) if name == "_&&_" || name == "_||_" => {
                 expr.parts.iter().for_each(|part| self.expect(part, &BOOL));
                 Ok(BOOL)
             }
-            Form::Call(style, name) => called(name, *style, parts),
-            Form::Macro(which, variables) => self.gathered(expr, *which, variables.len(), parts),
+            Form::Call(style, name) => call_type(name, *style, parts),
+            Form::Macro(which, variables) => self.macro_type(expr, *which, variables.len(), parts),
             Form::List => Ok(Type::list(common(0, 1))),
             Form::Map => Ok(Type::map(common(0, 2), common(1, 2))),
             Form::IfPresent => {
-                self.expect(&expr.parts[0], &Type::optional(parts[0].opened().clone()));
-                Ok(parts[0].opened().clone())
+                self.expect(
+                    &expr.parts[0],
+                    &Type::optional(parts[0].unwrap_optional().clone()),
+                );
+                Ok(parts[0].unwrap_optional().clone())
             }
         }
     }
@@ -148,7 +150,7 @@ impl<'a> Checker<'a> {
     fn declare(&mut self, which: Macro, variables: &'a [String], range: &Type<'a>, at: usize) {
         let first = match (range.parts(), variables) {
             _ if matches!(which, Macro::OptMap | Macro::OptFlatMap) => {
-                called("value", Style::Method, std::slice::from_ref(range))
+                call_type("value", Style::Method, std::slice::from_ref(range))
             }
             (("list", [first]), [_]) | (("map", [first, _]), _) => Ok(first.clone()),
             (("list", _), _) => Ok(INT),
@@ -158,47 +160,59 @@ impl<'a> Checker<'a> {
             )),
         };
         let types = [
-            self.noted(at, first),
+            self.record(at, first),
             range.parts().1.last().cloned().unwrap_or(Type::Dyn),
         ];
         self.names.extend(variables.iter().map(String::as_str).zip(types));
     }
 
     /// What a macro makes. A condition in it is told of as that of the choice which the macro stands for.
-    fn gathered(&mut self, expr: &Expr, which: Macro, variables: usize, parts: &[Type<'a>]) -> Found<'a> {
+    fn macro_type(
+        &mut self,
+        expr: &Expr,
+        which: Macro,
+        variables: usize,
+        parts: &[Type<'a>],
+    ) -> TypeResult<'a> {
         let first = self.names[self.names.len() - variables].1.clone();
         let (body, last) = (parts[parts.len() - 1].clone(), expr.comprehension().2);
-        let chosen = |test: &Type<'a>, made: Type<'a>| {
-            called("_?_:_", Style::Function, &[test.clone(), made.clone(), made])
+        let chosen = |test: &Type<'a>, result_type: Type<'a>| {
+            call_type(
+                "_?_:_",
+                Style::Function,
+                &[test.clone(), result_type.clone(), result_type],
+            )
         };
-        let mut shaped = |wanted: Type<'a>| {
-            self.expect(last, &wanted);
-            wanted
+        let mut shaped = |expected: Type<'a>| {
+            self.expect(last, &expected);
+            expected
                 .join(&body)
                 .filter(|found| found.name() != "dyn")
-                .unwrap_or(wanted)
+                .unwrap_or(expected)
         };
-        let made = match which {
+        let result_type = match which {
             Macro::All | Macro::Exists => shaped(BOOL),
             Macro::ExistsOne => chosen(&body, INT).map(|_| BOOL)?,
             Macro::Filter => chosen(&body, Type::list(first))?,
             Macro::Map => Type::list(body),
             Macro::TransformMap => Type::map(first, body),
-            Macro::TransformMapEntry => shaped(Type::map(Type::Open, Type::Open)),
-            Macro::SortBy => called("sort", Style::Method, &[Type::list(body)]).map(|_| Type::list(first))?,
+            Macro::TransformMapEntry => shaped(Type::map(Type::Unbound, Type::Unbound)),
+            Macro::SortBy => {
+                call_type("sort", Style::Method, &[Type::list(body)]).map(|_| Type::list(first))?
+            }
             Macro::OptMap => Type::optional(body),
-            Macro::OptFlatMap => shaped(Type::optional(Type::Open)),
+            Macro::OptFlatMap => shaped(Type::optional(Type::Unbound)),
         };
         if let [_, filter, _] = parts {
-            chosen(filter, made)
+            chosen(filter, result_type)
         } else {
-            Ok(made)
+            Ok(result_type)
         }
     }
 }
 
-fn selected<'a>(of: &Type<'a>, access: Access, field: &str) -> Found<'a> {
-    let holder = of.opened();
+fn select_type<'a>(operand: &Type<'a>, access: Access, field: &str) -> TypeResult<'a> {
+    let holder = operand.unwrap_optional();
     let found = match (holder, holder.parts()) {
         (Type::Object(node), _) => {
             let found = node.field(field).and_then(|field| field.declared());
@@ -213,16 +227,18 @@ fn selected<'a>(of: &Type<'a>, access: Access, field: &str) -> Found<'a> {
     };
     Ok(match access {
         Access::Test => BOOL,
-        Access::Plain if of.name() != OPTIONAL => found,
+        Access::Plain if operand.name() != OPTIONAL => found,
         Access::Plain | Access::Optional => Type::optional(found),
     })
 }
 
 /// What a function gives for values of these types: `dyn` where several forms fit and give different ones.
-fn called<'a>(name: &str, style: Style, types: &[Type<'a>]) -> Found<'a> {
-    signatures::of(name).next().ok_or_else(|| undeclared(name))?;
-    let results = signatures::of(name).filter_map(|signature| signature.result(style, types));
-    let is_same = |all: &Type<'a>, one: &Type<'a>| all.name() == one.name() && all.is_like(one);
+fn call_type<'a>(name: &str, style: Style, types: &[Type<'a>]) -> TypeResult<'a> {
+    signatures::overloads(name)
+        .next()
+        .ok_or_else(|| undeclared(name))?;
+    let results = signatures::overloads(name).filter_map(|signature| signature.result(style, types));
+    let is_same = |all: &Type<'a>, one: &Type<'a>| all.name() == one.name() && all.is_homogeneous_with(one);
     results
         .reduce(|all, one| if is_same(&all, &one) { all } else { Type::Dyn })
         .ok_or_else(|| {

@@ -1,5 +1,5 @@
-//! Expressions over variables that no one schema describes, as admission control has them: any values by name,
-//! `variables.NAME` that are computed when they are first used, and an authorizer. The entry type is [`Environment`].
+//! Evaluates CEL for admission control, where no single schema describes the variables: named values, lazily computed
+//! `variables.NAME`, and an authorizer. The entry type is [`Environment`].
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -36,7 +36,7 @@ pub struct Environment<'a> {
     authorize: Authorize<'a>,
     computed: BTreeMap<usize, Result<Val<'a>, CelError>>,
     /// The variables that are waited for, each by the one before it.
-    wanted: Vec<usize>,
+    pending: Vec<usize>,
 }
 
 impl<'a> Environment<'a> {
@@ -51,7 +51,7 @@ impl<'a> Environment<'a> {
             variables,
             authorize,
             computed: BTreeMap::new(),
-            wanted: Vec::new(),
+            pending: Vec::new(),
         }
     }
 
@@ -61,21 +61,21 @@ impl<'a> Environment<'a> {
     /// # Errors
     /// Those of [`Program::evaluate`], and [`CelError::Pending`] if the authorizer's answer is not at hand.
     pub fn evaluate(&mut self, program: &'a Program, budget: &mut Budget) -> Result<Value, CelError> {
-        self.wanted.clear();
+        self.pending.clear();
         loop {
-            let (variables, turn) = (self.variables, self.wanted.last().copied());
+            let (variables, turn) = (self.variables, self.pending.last().copied());
             let next = turn.map_or(Ok(program), |index| variables[index].1.as_ref());
             let outcome = next.map_err(Clone::clone).and_then(|next| {
                 let names = self
                     .values
                     .iter()
-                    .map(|(name, value)| (*name, Val::of(value, None)));
-                budget.apart(|budget| eval::run(next, names.collect(), Some(self), budget))
+                    .map(|(name, value)| (*name, Val::from_json(value, None)));
+                budget.isolated(|budget| eval::run(next, names.collect(), Some(self), budget))
             });
-            if self.wanted.last().copied() != turn {
+            if self.pending.last().copied() != turn {
                 continue;
             }
-            match (self.wanted.pop(), outcome) {
+            match (self.pending.pop(), outcome) {
                 (None, outcome) => return outcome.map(Val::into_json),
                 (Some(_), Err(error)) if error.is_final() => return Err(error),
                 (Some(index), outcome) => self.computed.insert(index, outcome),
@@ -85,7 +85,7 @@ impl<'a> Environment<'a> {
 
     /// `variables`, as far as one field of it goes.
     pub(super) fn variables_with(&mut self, name: &str) -> Result<Val<'a>, CelError> {
-        let visible = self.wanted.last().copied().unwrap_or(self.variables.len());
+        let visible = self.pending.last().copied().unwrap_or(self.variables.len());
         let Some(index) = self.variables[..visible]
             .iter()
             .rposition(|(known, _)| known == name)
@@ -99,7 +99,7 @@ impl<'a> Environment<'a> {
                 error.to_string()
             ))),
             None => {
-                self.wanted.push(index);
+                self.pending.push(index);
                 Err(CelError::Pending)
             }
         }
@@ -116,7 +116,7 @@ impl<'a> Environment<'a> {
             return Ok(None);
         };
         let is_blank = |text: &Val<'_>| text.as_text().is_some_and(|text| text.trim().is_empty());
-        let question = || {
+        let check_request = || {
             let this = (Val::text(name), Val::list(arguments.to_vec()));
             Val::Map(Rc::new(on.each().into_iter().flatten().chain([this]).collect()))
         };
@@ -126,11 +126,11 @@ impl<'a> Environment<'a> {
                 return Err(CelError::Evaluate(format!("{name} must not be empty")));
             }
             "serviceAccount" | "path" | "group" | "resource" | "subresource" | "namespace" | "name"
-            | "fieldSelector" | "labelSelector" => Some(question()),
+            | "fieldSelector" | "labelSelector" => Some(check_request()),
             "check" => {
                 meter.charge(CHECK_COST)?;
-                let answer = (self.authorize)(&question().into_json()).ok_or(CelError::Pending)?;
-                Some(Val::of(answer, None))
+                let decision = (self.authorize)(&check_request().into_json()).ok_or(CelError::Pending)?;
+                Some(Val::from_json(decision, None))
             }
             "allowed" | "reason" | "error" => on.field(name),
             "errored" => on.field("error").map(|error| Val::Bool(!is_blank(&error))),

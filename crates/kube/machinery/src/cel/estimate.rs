@@ -1,14 +1,14 @@
-//! The most that a rule can cost, from how large its schema lets values be. The figure is Kubernetes' own, also where
-//! that is no true bound: a definition is to be accepted here exactly if it is accepted there.
+//! Estimates a rule's worst-case cost from its schema's size limits. It reproduces Kubernetes' estimate even where that
+//! is not a true bound, so that exactly the same CRDs are accepted.
 
 use super::ast::{Access, Expr, Form, Literal, Macro, Style};
 use super::check::Types;
-use super::prices::{self, Operand};
+use super::costs::{self, Operand};
 use super::types::{Node, Type};
 use crate::schema::Kind;
 
 /// The largest body of a request, in bytes: it bounds what a schema does not.
-pub(super) const REQUEST: u64 = 3 << 20;
+pub(super) const MAX_REQUEST_BYTES: u64 = 3 << 20;
 const UNBOUNDED: u64 = u64::MAX;
 
 /// Where a value is taken to come from.
@@ -18,7 +18,7 @@ enum Origin<'a> {
     /// It is the key of a map, which counts as empty.
     Key,
     /// An expression made it. Kubernetes sizes what is right inside of such a value as it sizes `self`.
-    Made,
+    Computed,
     Unknown,
 }
 
@@ -42,7 +42,7 @@ pub(super) fn cost<'a>(root: &'a Expr, this: Node<'a>, types: &'a Types<'a>) -> 
 }
 
 /// The fewest bytes of JSON that a value takes.
-pub(super) fn least_bytes(node: Node<'_>) -> u64 {
+pub(super) fn min_bytes(node: Node<'_>) -> u64 {
     match (node.schema.kind, node.format()) {
         (Kind::Any | Kind::IntOrString | Kind::Integer | Kind::Number, _) => 1,
         (Kind::Boolean, _) => 4,
@@ -50,7 +50,7 @@ pub(super) fn least_bytes(node: Node<'_>) -> u64 {
         (Kind::String, "date") => 12,
         (Kind::String, "date-time") => 21,
         (Kind::String | Kind::Array, _) => 2,
-        (Kind::Object, _) => *node.schema.holds.least_bytes.get_or_init(|| {
+        (Kind::Object, _) => *node.schema.derived.min_bytes.get_or_init(|| {
             let required = node.schema.rules.iter().flat_map(|rules| &rules.required);
             let sent = std::collections::BTreeSet::from_iter(required)
                 .into_iter()
@@ -58,7 +58,7 @@ pub(super) fn least_bytes(node: Node<'_>) -> u64 {
                     let field = node
                         .field(name)
                         .filter(|it| it.schema.default.is_none() && it.declared().is_some())?;
-                    Some(name.len() as u64 + least_bytes(field) + 4)
+                    Some(name.len() as u64 + min_bytes(field) + 4)
                 });
             2 + sent.sum::<u64>()
         }),
@@ -66,12 +66,12 @@ pub(super) fn least_bytes(node: Node<'_>) -> u64 {
 }
 
 /// The most bytes, items or entries that a value has.
-fn largest(node: Node<'_>) -> u64 {
-    let (rules, room) = (node.schema.rules.as_deref(), REQUEST - 2);
+fn max_size(node: Node<'_>) -> u64 {
+    let (rules, available) = (node.schema.rules.as_deref(), MAX_REQUEST_BYTES - 2);
     let length = rules.and_then(|rules| rules.max_length);
     let fitting = |around: u64| {
         node.element()
-            .map_or(0, |element| room / (least_bytes(element) + around))
+            .map_or(0, |element| available / (min_bytes(element) + around))
     };
     let longest_allowed = || {
         let allowed = rules?.allowed.iter().flatten();
@@ -80,13 +80,13 @@ fn largest(node: Node<'_>) -> u64 {
             .max()
     };
     match (node.schema.kind, node.format()) {
-        (Kind::String, "byte") => length.unwrap_or(room),
+        (Kind::String, "byte") => length.unwrap_or(available),
         (Kind::String, "date") => 12,
         (Kind::String, "date-time" | "duration") => 32,
         (Kind::String | Kind::IntOrString, _) => length
             .map(|length| length.saturating_mul(4))
             .or_else(longest_allowed)
-            .unwrap_or(room),
+            .unwrap_or(available),
         (Kind::Array, _) => rules
             .and_then(|rules| rules.max_items)
             .unwrap_or_else(|| fitting(1)),
@@ -100,19 +100,19 @@ fn largest(node: Node<'_>) -> u64 {
 }
 
 impl<'a> Origin<'a> {
-    fn size(self, of: &Type<'_>) -> u64 {
-        match (self, of.opened().name()) {
-            (Self::Schema(node), _) => largest(node),
+    fn size(self, ty: &Type<'_>) -> u64 {
+        match (self, ty.unwrap_optional().name()) {
+            (Self::Schema(node), _) => max_size(node),
             (Self::Key, _) => 0,
             (
-                Self::Made | Self::Unknown,
+                Self::Computed | Self::Unknown,
                 "bool" | "int" | "uint" | "double" | "duration" | "timestamp" | "null",
             ) => 1,
-            (Self::Made | Self::Unknown, _) => UNBOUNDED,
+            (Self::Computed | Self::Unknown, _) => UNBOUNDED,
         }
     }
 
-    fn of(node: Option<Node<'a>>) -> Self {
+    fn from_node(node: Option<Node<'a>>) -> Self {
         node.map_or(Self::Unknown, Self::Schema)
     }
 }
@@ -141,23 +141,23 @@ impl<'a> Estimator<'a> {
         self.node(expr, &parts)
     }
 
-    fn inside(&self, of: &Bound<'a>, step: impl FnOnce(Node<'a>) -> Origin<'a>) -> Origin<'a> {
-        match of.origin {
+    fn inside(&self, bound: &Bound<'a>, step: impl FnOnce(Node<'a>) -> Origin<'a>) -> Origin<'a> {
+        match bound.origin {
             Origin::Schema(node) => step(node),
-            Origin::Made => Origin::Schema(self.this),
+            Origin::Computed => Origin::Schema(self.this),
             Origin::Key | Origin::Unknown => Origin::Unknown,
         }
     }
 
-    fn element(&self, of: &Bound<'a>) -> Origin<'a> {
-        self.inside(of, |node| Origin::of(node.element()))
+    fn element(&self, bound: &Bound<'a>) -> Origin<'a> {
+        self.inside(bound, |node| Origin::from_node(node.element()))
     }
 
-    fn declare(&mut self, variables: &'a [String], range: &Bound<'a>, of: &Type<'_>) {
-        let first = match (of.name(), variables) {
+    fn declare(&mut self, variables: &'a [String], range: &Bound<'a>, ty: &Type<'_>) {
+        let first = match (ty.name(), variables) {
             ("list", [_]) => self.element(range),
             ("list", _) => self.inside(range, |_| Origin::Unknown),
-            (super::types::OPTIONAL, _) => Origin::Made,
+            (super::types::OPTIONAL, _) => Origin::Computed,
             _ => self.inside(range, |_| Origin::Key),
         };
         let origins = [first, self.element(range)];
@@ -174,7 +174,7 @@ impl<'a> Estimator<'a> {
         };
         let sized = |price, size: usize| Bound {
             size: size as u64,
-            ..from(Origin::Made, price)
+            ..from(Origin::Computed, price)
         };
         let collection = |price, step: usize| Bound {
             element: Some(
@@ -191,7 +191,7 @@ impl<'a> Estimator<'a> {
         match &expr.form {
             Form::Literal(Literal::Text(text)) => sized(0, text.chars().count()),
             Form::Literal(Literal::Bytes(bytes)) => sized(0, bytes.len()),
-            Form::Literal(_) | Form::Select(Access::Test, _) | Form::IfPresent => from(Origin::Made, 0),
+            Form::Literal(_) | Form::Select(Access::Test, _) | Form::IfPresent => from(Origin::Computed, 0),
             Form::Ident(name) => {
                 let variable = self.names.iter().rfind(|(known, _)| known == name);
                 from(
@@ -199,15 +199,15 @@ impl<'a> Estimator<'a> {
                     1,
                 )
             }
-            Form::Select(Access::Optional, _) => from(Origin::Made, 1),
+            Form::Select(Access::Optional, _) => from(Origin::Computed, 1),
             Form::Select(Access::Plain, field) => {
-                let origin = self.inside(&parts[0], |node| Origin::of(node.field(field)));
+                let origin = self.inside(&parts[0], |node| Origin::from_node(node.field(field)));
                 from(origin, matches!(holder(), "object" | "map").into())
             }
-            Form::List => collection(prices::LIST, 1),
-            Form::Map => collection(prices::MAP, 2),
+            Form::List => collection(costs::LIST, 1),
+            Form::Map => collection(costs::MAP, 2),
             Form::Macro(which, _) => {
-                self.repeated(*which, parts, from(Origin::Made, 0), &self.types[&expr.at])
+                self.comprehension(*which, parts, from(Origin::Computed, 0), &self.types[&expr.at])
             }
             Form::Call(_, name) if name == "_[_]" && holder() != super::types::OPTIONAL => {
                 let found = from(self.element(&parts[0]), 1);
@@ -217,29 +217,35 @@ impl<'a> Estimator<'a> {
                 }
             }
             // Only the method has a price.
-            Form::Call(Style::Function, name) if name == "matches" => from(Origin::Made, 1),
-            Form::Call(_, name) => self.called(name, expr, parts, from(Origin::Made, 0)),
+            Form::Call(Style::Function, name) if name == "matches" => from(Origin::Computed, 1),
+            Form::Call(_, name) => self.call(name, expr, parts, from(Origin::Computed, 0)),
         }
     }
 
-    fn repeated(&self, which: Macro, parts: &[Bound<'a>], made: Bound<'a>, of: &Type<'_>) -> Bound<'a> {
-        let (range, price) = (&parts[0], prices::of_macro(which));
-        let turn = total(&parts[1..]).saturating_add(price.each + price.kept);
-        let turns = turn.saturating_mul(range.size);
-        let item = || of.parts().1.first().map(|item| self.element(range).size(item));
-        let (turns, size, element) = match which {
-            Macro::All | Macro::Exists | Macro::ExistsOne => (turns, 1, None),
-            Macro::Filter | Macro::SortBy => (turns, range.size, item()),
-            Macro::Map => (turns, range.size, parts.last().map(|body| body.size)),
-            Macro::TransformMap | Macro::TransformMapEntry => (turns, range.size, None),
+    fn comprehension(
+        &self,
+        which: Macro,
+        parts: &[Bound<'a>],
+        result: Bound<'a>,
+        ty: &Type<'_>,
+    ) -> Bound<'a> {
+        let (range, price) = (&parts[0], costs::for_macro(which));
+        let iteration = total(&parts[1..]).saturating_add(price.each + price.kept);
+        let iterations = iteration.saturating_mul(range.size);
+        let item = || ty.parts().1.first().map(|item| self.element(range).size(item));
+        let (iterations, size, element) = match which {
+            Macro::All | Macro::Exists | Macro::ExistsOne => (iterations, 1, None),
+            Macro::Filter | Macro::SortBy => (iterations, range.size, item()),
+            Macro::Map => (iterations, range.size, parts.last().map(|body| body.size)),
+            Macro::TransformMap | Macro::TransformMapEntry => (iterations, range.size, None),
             // The optional value counts twice: once to see whether it is there.
-            Macro::OptMap | Macro::OptFlatMap => (turn.saturating_add(range.cost), made.size, None),
+            Macro::OptMap | Macro::OptFlatMap => (iteration.saturating_add(range.cost), result.size, None),
         };
         Bound {
-            cost: turns.saturating_add(range.cost).saturating_add(price.once),
+            cost: iterations.saturating_add(range.cost).saturating_add(price.once),
             size,
             element,
-            ..made
+            ..result
         }
     }
 
@@ -248,7 +254,7 @@ impl<'a> Estimator<'a> {
         let text = parameters
             .first()
             .filter(|item| matches!(item.name(), "string" | "bytes"));
-        let origin = if let Origin::Made = bound.origin {
+        let origin = if let Origin::Computed = bound.origin {
             Origin::Unknown
         } else {
             self.element(bound)
@@ -260,22 +266,22 @@ impl<'a> Estimator<'a> {
         }
     }
 
-    fn called(&self, name: &str, expr: &Expr, parts: &[Bound<'a>], mut made: Bound<'a>) -> Bound<'a> {
+    fn call(&self, name: &str, expr: &Expr, parts: &[Bound<'a>], mut result: Bound<'a>) -> Bound<'a> {
         let operands = Vec::from_iter(
             expr.parts
                 .iter()
                 .zip(parts)
                 .map(|(part, bound)| self.operand(part, bound)),
         );
-        made.cost = made.cost.saturating_add(prices::call(name, &operands));
-        made.size = result_size(name, &operands, &expr.parts).unwrap_or(made.size);
+        result.cost = result.cost.saturating_add(costs::call(name, &operands));
+        result.size = result_size(name, &operands, &expr.parts).unwrap_or(result.size);
         if let ("_?_:_", [test, then, otherwise]) = (name, parts) {
-            made.cost = test.cost.saturating_add(then.cost.max(otherwise.cost));
+            result.cost = test.cost.saturating_add(then.cost.max(otherwise.cost));
         }
         if let ("_?_:_" | "_+_", [.., a, b]) | ("dyn", [a @ b]) = (name, parts) {
-            made.element = a.element.zip(b.element).map(|(a, b)| a.max(b));
+            result.element = a.element.zip(b.element).map(|(a, b)| a.max(b));
         }
-        made
+        result
     }
 }
 
@@ -293,7 +299,7 @@ fn result_size(name: &str, operands: &[Operand], arguments: &[Expr]) -> Option<u
             &[a, ..],
         )
         | ("sort" | "slice" | "reverse" | "distinct" | "flatten", &[a, ..]) => a.size,
-        ("join", [list, separator @ ..]) => prices::joined(*list, separator),
+        ("join", [list, separator @ ..]) => costs::joined(*list, separator),
         ("split" | "lists.range", &[a, ..]) => match arguments.last()?.literal() {
             Some(Literal::Int(limit)) => limit.cast_unsigned(),
             Some(_) | None => a.size,

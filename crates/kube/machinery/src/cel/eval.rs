@@ -1,4 +1,4 @@
-//! Evaluating expressions: variables, macros, and what does not need all of its operands.
+//! The CEL evaluator: variables, macros and short-circuiting operators.
 
 use std::rc::Rc;
 
@@ -8,8 +8,8 @@ use super::ast::{Access, Expr, Form, Macro};
 use super::functions::{self, fail, operate};
 use super::meter::{Budget, Meter};
 use super::parse::MAX_DEPTH;
-use super::value::{Val, same, type_named};
-use super::{CelError, Environment, Given, Program, prices};
+use super::value::{Val, type_named, values_equal};
+use super::{Binding, CelError, Environment, Program, costs};
 use crate::schema::Schema;
 
 /// Functions that do not look into lists and maps.
@@ -29,15 +29,15 @@ type Outcome<'a> = Result<Val<'a>, CelError>;
 
 pub(super) fn evaluate(
     program: &Program,
-    variables: &[(&str, Given<'_>)],
+    variables: &[(&str, Binding<'_>)],
     schema: Option<&Schema>,
     budget: &mut Budget,
 ) -> Result<Value, CelError> {
     let names = variables.iter().map(|(name, given)| {
         let value = match given {
-            Given::Value(value) => Val::of(value, schema),
-            Given::Optional(None) => Val::Optional(None),
-            Given::Optional(Some(value)) => Val::some(Val::of(value, schema)),
+            Binding::Value(value) => Val::from_json(value, schema),
+            Binding::Optional(None) => Val::Optional(None),
+            Binding::Optional(Some(value)) => Val::some(Val::from_json(value, schema)),
         };
         (*name, value)
     });
@@ -51,21 +51,21 @@ pub(super) fn run<'a>(
     environment: Option<&mut Environment<'a>>,
     budget: &mut Budget,
 ) -> Outcome<'a> {
-    let mut machine = Machine {
+    let mut evaluator = Evaluator {
         names,
         environment,
         meter: Meter::new(budget, &program.patterns),
     };
-    let made = machine.eval(&program.root)?;
-    machine.meter.weigh(&made)?;
+    let output = evaluator.eval(&program.root)?;
+    evaluator.meter.weigh(&output)?;
     // It may become a variable, which the next expression wraps again.
-    if made.is_deeper_than(MAX_DEPTH) {
+    if output.is_deeper_than(MAX_DEPTH) {
         return fail(format!("a value may not nest deeper than {MAX_DEPTH} levels"));
     }
-    Ok(made)
+    Ok(output)
 }
 
-struct Machine<'a, 'b> {
+struct Evaluator<'a, 'b> {
     names: Vec<(&'a str, Val<'a>)>,
     environment: Option<&'b mut Environment<'a>>,
     meter: Meter<'b>,
@@ -73,18 +73,18 @@ struct Machine<'a, 'b> {
 
 /// What a macro has made of the elements so far.
 #[derive(Default)]
-struct Gathered<'a> {
+struct Accumulator<'a> {
     /// Each with its key, if the result is a map or is sorted.
     kept: Vec<(Val<'a>, Val<'a>)>,
     /// Whether an element has decided `all` or `exists`.
     is_decided: bool,
     /// The first error, for which such an element makes up.
-    trouble: Option<CelError>,
+    first_error: Option<CelError>,
 }
 
-fn truth(value: Val<'_>) -> Result<bool, CelError> {
-    if let Val::Bool(truth) = value {
-        Ok(truth)
+fn as_bool(value: Val<'_>) -> Result<bool, CelError> {
+    if let Val::Bool(as_bool) = value {
+        Ok(as_bool)
     } else {
         Err(CelError::NoOverload)
     }
@@ -97,18 +97,18 @@ fn content(value: Val<'_>) -> Result<Option<Val<'_>>, CelError> {
     Ok(inner.map(Rc::unwrap_or_clone))
 }
 
-impl<'a> Machine<'a, '_> {
+impl<'a> Evaluator<'a, '_> {
     /// Evaluates an expression. Every way to go deeper is a function of its own, so that deep ones take little stack.
     fn eval(&mut self, expr: &'a Expr) -> Outcome<'a> {
         let parts = expr.parts.as_slice();
-        let made = match &expr.form {
+        let output = match &expr.form {
             Form::Literal(literal) => Ok(Val::literal(literal)),
             Form::Ident(name) => self.named(name),
             Form::Select(access, field) => self.select(&parts[0], *access, field),
             Form::Call(_, name) => match (name.as_str(), parts) {
-                ("_&&_" | "_||_", _) => self.junction(name, parts),
+                ("_&&_" | "_||_", _) => self.logical(name, parts),
                 ("_?_:_", [test, then, otherwise]) => self
-                    .truth(test)
+                    .eval_bool(test)
                     .and_then(|holds| self.eval(if holds { then } else { otherwise })),
                 ("or" | "orValue", [first, other]) => self.fall_back(name, first, other),
                 _ => self.call(name, parts),
@@ -120,11 +120,11 @@ impl<'a> Machine<'a, '_> {
             Form::Map => self.map(expr),
             Form::IfPresent => self.eval(&parts[0]),
         };
-        self.meter.touch(made.as_ref().ok()).and(made)
+        self.meter.touch(output.as_ref().ok()).and(output)
     }
 
-    fn truth(&mut self, expr: &'a Expr) -> Result<bool, CelError> {
-        self.eval(expr).and_then(truth)
+    fn eval_bool(&mut self, expr: &'a Expr) -> Result<bool, CelError> {
+        self.eval(expr).and_then(as_bool)
     }
 
     fn named(&mut self, name: &str) -> Outcome<'a> {
@@ -138,27 +138,27 @@ impl<'a> Machine<'a, '_> {
     }
 
     /// A value of which a field will be selected.
-    fn holder(&mut self, of: &'a Expr, field: &str) -> Outcome<'a> {
-        if let (Some(environment), Form::Ident(name)) = (&mut self.environment, &of.form)
+    fn select_operand(&mut self, operand: &'a Expr, field: &str) -> Outcome<'a> {
+        if let (Some(environment), Form::Ident(name)) = (&mut self.environment, &operand.form)
             && name == "variables"
             && self.names.iter().all(|(known, _)| known != name)
         {
             return environment.variables_with(field);
         }
-        self.eval(of)
+        self.eval(operand)
     }
 
-    fn select(&mut self, of: &'a Expr, access: Access, field: &str) -> Outcome<'a> {
-        let of = self.holder(of, field)?;
-        let holder = if let Val::Optional(inner) = &of {
+    fn select(&mut self, operand: &'a Expr, access: Access, field: &str) -> Outcome<'a> {
+        let operand = self.select_operand(operand, field)?;
+        let holder = if let Val::Optional(inner) = &operand {
             inner.as_deref()
         } else {
-            Some(&of)
+            Some(&operand)
         };
-        self.meter.step(holder.map_or(0, Val::span))?;
+        self.meter.step(holder.map_or(0, Val::lookup_cost))?;
         self.meter.charge((access != Access::Test).into())?;
         let found = holder.and_then(|holder| holder.field(field));
-        match (access, of) {
+        match (access, operand) {
             (Access::Test, _) => Ok(Val::Bool(found.is_some())),
             (Access::Optional, _) | (Access::Plain, Val::Optional(_)) => Ok(Val::optional(found)),
             (Access::Plain, _) => found.map_or_else(|| fail(format!("no such key: {field}")), Ok),
@@ -166,11 +166,11 @@ impl<'a> Machine<'a, '_> {
     }
 
     /// `&&` and `||`: a side that decides makes up for an error on the other.
-    fn junction(&mut self, name: &str, sides: &'a [Expr]) -> Outcome<'a> {
+    fn logical(&mut self, name: &str, sides: &'a [Expr]) -> Outcome<'a> {
         let decides = name == "_||_";
         let mut undecided = Ok(!decides);
         for side in sides {
-            let found = self.truth(side);
+            let found = self.eval_bool(side);
             if found == Ok(decides) || found.as_ref().is_err_and(CelError::is_final) {
                 return found.map(Val::Bool);
             }
@@ -201,7 +201,7 @@ impl<'a> Machine<'a, '_> {
 
     fn list(&mut self, expr: &'a Expr) -> Outcome<'a> {
         self.meter
-            .charge(if expr.is_constant() { 0 } else { prices::LIST })?;
+            .charge(if expr.is_constant() { 0 } else { costs::LIST })?;
         let mut list = Vec::with_capacity(expr.parts.len());
         for item in &expr.parts {
             list.extend(self.element(item)?);
@@ -211,7 +211,7 @@ impl<'a> Machine<'a, '_> {
 
     fn map(&mut self, expr: &'a Expr) -> Outcome<'a> {
         self.meter
-            .charge(if expr.is_constant() { 0 } else { prices::MAP })?;
+            .charge(if expr.is_constant() { 0 } else { costs::MAP })?;
         let mut map = Vec::new();
         for [key, value] in expr.parts.as_chunks().0 {
             if let (key, Some(value)) = (self.eval(key)?, self.element(value)?) {
@@ -230,7 +230,7 @@ impl<'a> Machine<'a, '_> {
     ) -> Result<bool, CelError> {
         let (weight, before) = (self.meter.weigh(&key)?, map.len());
         self.meter.step(weight * before / 16)?;
-        map.retain(|(known, _)| !same(known, &key));
+        map.retain(|(known, _)| !values_equal(known, &key));
         map.push((key, value));
         Ok(map.len() > before)
     }
@@ -245,7 +245,8 @@ impl<'a> Machine<'a, '_> {
         if matches!(which, Macro::OptMap | Macro::OptFlatMap) {
             range = Val::list(Vec::from_iter(content(range)?));
         }
-        let (price, outer, mut gathered) = (prices::of_macro(which), self.names.len(), Gathered::default());
+        let (price, outer, mut accumulator) =
+            (costs::for_macro(which), self.names.len(), Accumulator::default());
         self.meter.charge(1)?;
         for (key, value) in range.each().ok_or(CelError::NoOverload)? {
             self.meter.touch(Some(&value))?;
@@ -256,50 +257,52 @@ impl<'a> Machine<'a, '_> {
             };
             self.names
                 .extend(variables.iter().map(String::as_str).zip([first.clone(), value]));
-            let (found, before) = (self.body(expr), gathered.kept.len());
+            let (found, before) = (self.body(expr), accumulator.kept.len());
             self.names.truncate(outer);
             if let Some(found) = found {
-                self.gather(which, first, found, &mut gathered)?;
+                self.accumulate(which, first, found, &mut accumulator)?;
             }
             self.meter.charge(
                 price.each
-                    + if gathered.kept.len() > before {
+                    + if accumulator.kept.len() > before {
                         price.kept
                     } else {
                         0
                     },
             )?;
-            if gathered.is_decided {
+            if accumulator.is_decided {
                 break;
             }
         }
-        self.result(which, gathered)
+        self.result(which, accumulator)
     }
 
     /// What a macro's body gives; `None` if its filter leaves the element out.
     fn body(&mut self, expr: &'a Expr) -> Option<Outcome<'a>> {
         let (_, filter, body) = expr.comprehension();
-        match filter.map_or(Ok(true), |filter| self.truth(filter)) {
+        match filter.map_or(Ok(true), |filter| self.eval_bool(filter)) {
             Ok(keeps) => keeps.then(|| self.eval(body)),
             Err(error) => Some(Err(error)),
         }
     }
 
     /// Takes in what the body gave while the first variable had a value.
-    fn gather(
+    fn accumulate(
         &mut self,
         which: Macro,
         first: Val<'a>,
         found: Outcome<'a>,
-        all: &mut Gathered<'a>,
+        all: &mut Accumulator<'a>,
     ) -> Result<(), CelError> {
         match which {
-            Macro::All | Macro::Exists => match found.and_then(truth) {
+            Macro::All | Macro::Exists => match found.and_then(as_bool) {
                 Ok(holds) => all.is_decided = holds == (which == Macro::Exists),
                 Err(error) if error.is_final() => return Err(error),
-                Err(error) => all.trouble = all.trouble.take().or(Some(error)),
+                Err(error) => all.first_error = all.first_error.take().or(Some(error)),
             },
-            Macro::ExistsOne | Macro::Filter => all.kept.extend(truth(found?)?.then_some((Val::Null, first))),
+            Macro::ExistsOne | Macro::Filter => {
+                all.kept.extend(as_bool(found?)?.then_some((Val::Null, first)))
+            }
             Macro::Map | Macro::TransformMap | Macro::OptMap => all.kept.push((first, found?)),
             Macro::OptFlatMap => all.kept.extend(content(found?)?.map(|value| (first, value))),
             Macro::SortBy => all.kept.push((found?, first)),
@@ -319,13 +322,13 @@ impl<'a> Machine<'a, '_> {
         Ok(())
     }
 
-    fn result(&mut self, which: Macro, gathered: Gathered<'a>) -> Outcome<'a> {
-        let Gathered {
+    fn result(&mut self, which: Macro, accumulator: Accumulator<'a>) -> Outcome<'a> {
+        let Accumulator {
             mut kept,
             is_decided,
-            trouble,
-        } = gathered;
-        if let Some(error) = trouble.filter(|_| !is_decided) {
+            first_error,
+        } = accumulator;
+        if let Some(error) = first_error.filter(|_| !is_decided) {
             return Err(error);
         }
         Ok(match which {
@@ -352,21 +355,21 @@ impl<'a> Machine<'a, '_> {
 
     fn apply(&mut self, name: &str, values: &[Val<'a>]) -> Outcome<'a> {
         let operands: Vec<_> = values.iter().map(Val::operand).collect();
-        self.meter.charge(prices::call(name, &operands))?;
+        self.meter.charge(costs::call(name, &operands))?;
         if !name.starts_with(char::is_alphabetic) {
             return operate(name, values, &mut self.meter)?.ok_or(CelError::NoOverload);
         }
-        self.look_at(name, values)?;
+        self.charge_operands(name, values)?;
         if let Some(environment) = &self.environment
-            && let Some(made) = environment.call(name, values, &mut self.meter)?
+            && let Some(output) = environment.call(name, values, &mut self.meter)?
         {
-            return Ok(made);
+            return Ok(output);
         }
         functions::call(name, values, &mut self.meter)
     }
 
     /// Counts the work of going over what a function is given.
-    fn look_at(&mut self, name: &str, values: &[Val<'a>]) -> Result<(), CelError> {
+    fn charge_operands(&mut self, name: &str, values: &[Val<'a>]) -> Result<(), CelError> {
         if DIRECT.contains(&name) {
             let texts = values.iter().filter_map(Val::as_text);
             return self.meter.step(texts.map(|text| text.len() / 64).sum());

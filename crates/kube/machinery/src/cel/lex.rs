@@ -1,4 +1,4 @@
-//! Tokens of an expression.
+//! The CEL lexer.
 
 use super::ast::{Issue, Literal};
 
@@ -6,20 +6,20 @@ use super::ast::{Issue, Literal};
 pub(super) enum Token<'a> {
     Literal(Literal),
     /// Digits, whose sign is not known yet.
-    Whole(u64),
+    Integer(u64),
     Ident(&'a str),
     /// An operator or bracket.
-    Sign(&'static str),
+    Punct(&'static str),
     End,
 }
 
-const SIGNS: [&str; 24] = [
+const PUNCTUATION: [&str; 24] = [
     "&&", "||", "==", "!=", "<=", ">=", "<", ">", "!", "+", "-", "*", "/", "%", "?", ":", "(", ")", "[", "]",
     "{", "}", ",", ".",
 ];
 
 /// A token, and the text behind it.
-type Read<'a> = Option<(Token<'a>, &'a str)>;
+type Lexed<'a> = Option<(Token<'a>, &'a str)>;
 
 /// Each token with its place; the last is [`Token::End`].
 pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, Issue> {
@@ -40,11 +40,11 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, Issue> {
     Ok(tokens)
 }
 
-fn span(text: &str, of: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !of(c)).unwrap_or(text.len()))
+fn span(text: &str, matches: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !matches(c)).unwrap_or(text.len()))
 }
 
-fn token(text: &str) -> Read<'_> {
+fn token(text: &str) -> Lexed<'_> {
     if text
         .strip_prefix('.')
         .unwrap_or(text)
@@ -62,44 +62,44 @@ fn token(text: &str) -> Read<'_> {
     }
     let token = match word {
         "" => {
-            return SIGNS
+            return PUNCTUATION
                 .into_iter()
-                .find_map(|sign| Some((Token::Sign(sign), text.strip_prefix(sign)?)));
+                .find_map(|sign| Some((Token::Punct(sign), text.strip_prefix(sign)?)));
         }
         "true" | "false" => Token::Literal(Literal::Bool(word == "true")),
         "null" => Token::Literal(Literal::Null),
-        "in" => Token::Sign("in"),
+        "in" => Token::Punct("in"),
         _ => Token::Ident(word),
     };
     Some((token, rest))
 }
 
-fn number(text: &str) -> Read<'_> {
+fn number(text: &str) -> Lexed<'_> {
     /// What is behind one or more digits.
-    fn behind_digits(text: &str) -> Option<&str> {
+    fn skip_digits(text: &str) -> Option<&str> {
         let (digits, rest) = span(text, |c| c.is_ascii_digit());
         (!digits.is_empty()).then_some(rest)
     }
     let (radix, body) = text.strip_prefix("0x").map_or((10, text), |hex| (16, hex));
     let (digits, rest) = span(body, |c| c.is_digit(radix));
-    let fraction = rest.strip_prefix('.').and_then(behind_digits);
+    let fraction = rest.strip_prefix('.').and_then(skip_digits);
     let exponent = fraction.unwrap_or(rest).strip_prefix(['e', 'E']);
-    let exponent = exponent.and_then(|rest| behind_digits(rest.strip_prefix(['+', '-']).unwrap_or(rest)));
+    let exponent = exponent.and_then(|rest| skip_digits(rest.strip_prefix(['+', '-']).unwrap_or(rest)));
     if let Some(rest) = exponent.or(fraction) {
         let float: f64 = text[..text.len() - rest.len()].parse().ok()?;
         return float
             .is_finite()
             .then_some((Token::Literal(Literal::Double(float)), rest));
     }
-    let whole = u64::from_str_radix(digits, radix).ok()?;
+    let integer = u64::from_str_radix(digits, radix).ok()?;
     Some(match rest.strip_prefix(['u', 'U']) {
-        Some(rest) => (Token::Literal(Literal::Uint(whole)), rest),
-        None => (Token::Whole(whole), rest),
+        Some(rest) => (Token::Literal(Literal::Uint(integer)), rest),
+        None => (Token::Integer(integer), rest),
     })
 }
 
 /// A string or bytes, raw or not as the prefix says, in one or three quotes of either kind.
-fn quoted<'a>(prefix: &str, text: &'a str) -> Read<'a> {
+fn quoted<'a>(prefix: &str, text: &'a str) -> Lexed<'a> {
     let (is_bytes, is_raw) = (prefix.contains(['b', 'B']), prefix.contains(['r', 'R']));
     let quote = ["\"\"\"", "'''", "\"", "'"]
         .into_iter()

@@ -1,5 +1,5 @@
-//! What can be told of the literals of a well-typed expression before it runs: lists and maps of one type, and
-//! durations, times, patterns and templates that can be read.
+//! Static checks of the literals in a well-typed expression: homogeneous lists and maps, and valid durations,
+//! timestamps, patterns and format strings.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ pub(super) fn issues(root: &Expr, types: &Types<'_>) -> Vec<Issue> {
         let other = parts
             .iter()
             .step_by(step)
-            .find(|part| !types[&part.at].is_like(first))?;
+            .find(|part| !types[&part.at].is_homogeneous_with(first))?;
         Some(mismatch(other.at, first, &types[&other.at]))
     };
     for node in root.nodes() {
@@ -30,7 +30,7 @@ pub(super) fn issues(root: &Expr, types: &Types<'_>) -> Vec<Issue> {
             (Form::Call(_, name), [template, arguments]) if name == "format" => {
                 printed.extend(arguments.nodes().map(|node| node.at));
                 if let (Some(template), Form::List) = (template.text(), &arguments.form) {
-                    issues.extend(unfit_template(node.at, template, &arguments.parts, types));
+                    issues.extend(check_format_string(node.at, template, &arguments.parts, types));
                 }
             }
             (Form::Call(_, name), [.., last])
@@ -53,14 +53,14 @@ pub(super) fn failure(node: &Expr) -> Option<String> {
         ("matches" | "find" | "findAll", [_, pattern, ..]) => Pattern::syntax_error(pattern.text()?),
         ("bool" | "int" | "uint" | "double" | "string" | "duration" | "timestamp", [only]) => {
             let (value, mut budget) = (Val::literal(only.literal()?), Budget::default());
-            let made = functions::call(name, &[value], &mut Meter::new(&mut budget, &Patterns::new()));
-            made.err().map(|error| error.to_string())
+            let result = functions::call(name, &[value], &mut Meter::new(&mut budget, &Patterns::new()));
+            result.err().map(|error| error.to_string())
         }
         _ => None,
     }
 }
 
-fn unfit_template(at: usize, template: &str, arguments: &[Expr], types: &Types<'_>) -> Option<Issue> {
+fn check_format_string(at: usize, template: &str, arguments: &[Expr], types: &Types<'_>) -> Option<Issue> {
     let mut used = 0;
     for piece in printing::pieces(template) {
         let clause = match piece {
@@ -71,7 +71,7 @@ fn unfit_template(at: usize, template: &str, arguments: &[Expr], types: &Types<'
         let Some(argument) = arguments.get(used) else {
             return Some(Issue::new(at, format!("index {used} out of range")));
         };
-        if let Err(why) = clause.takes(types[&argument.at].name()) {
+        if let Err(why) = clause.check_type(types[&argument.at].name()) {
             return Some(Issue::new(argument.at, why));
         }
         used += 1;

@@ -1,5 +1,5 @@
-//! What evaluating may take. Two things are counted: the cost in Kubernetes' units (see `prices`), and the work that is
-//! done here, which bounds time and memory where a price does not, as for lists that hold each other many times.
+//! Limits for CEL evaluation. It counts the cost in Kubernetes' units (see `costs`) and the actual work, which bounds
+//! time and memory where the cost does not, as for lists that contain each other many times.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -12,19 +12,19 @@ use crate::schema::Pattern;
 /// The work of one step, which may make a value. Only to look at one is 1.
 const STEP: u64 = 8;
 /// What one evaluation may take.
-const EACH: Allowance = Allowance::of(1_000_000);
+const PER_EXPRESSION: Allowance = Allowance::new(1_000_000);
 /// What all evaluations for one object may take together.
-const IN_ALL: Allowance = Allowance::of(10_000_000);
+const PER_OBJECT: Allowance = Allowance::new(10_000_000);
 /// The longest text that an expression may make, in bytes.
 const MAX_TEXT: usize = 4 << 20;
 /// What compiling a pattern costs an evaluation, in steps. The object also pays a step for every 16 bytes that it takes.
-const COMPILING: usize = 5_000;
+const COMPILE_STEPS: usize = 5_000;
 /// How many patterns are kept for one object.
 const MAX_PATTERNS: usize = 32;
 /// How much memory a pattern may take that comes from the data: whoever writes an object may choose it.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 /// How much more memory the expressions of this process may keep in patterns. Others are compiled for each object.
-static PATTERN_ROOM: AtomicUsize = AtomicUsize::new(256 << 20);
+static PATTERN_CACHE_BYTES: AtomicUsize = AtomicUsize::new(256 << 20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Allowance {
@@ -33,16 +33,16 @@ struct Allowance {
 }
 
 impl Allowance {
-    const NONE: Self = Self::of(0);
+    const NONE: Self = Self::new(0);
 
-    const fn of(cost: u64) -> Self {
+    const fn new(cost: u64) -> Self {
         Self {
             cost,
             work: cost * STEP,
         }
     }
 
-    fn less(self, cost: u64, work: u64) -> Option<Self> {
+    fn checked_sub(self, cost: u64, work: u64) -> Option<Self> {
         Some(Self {
             cost: self.cost.checked_sub(cost)?,
             work: self.work.checked_sub(work)?,
@@ -54,26 +54,26 @@ impl Allowance {
 type Compiled = Result<Arc<Pattern>, String>;
 
 /// The patterns that an expression itself states, each compiled when it is first asked for.
-pub(super) type Patterns = BTreeMap<String, OnceLock<Kept>>;
+pub(super) type Patterns = BTreeMap<String, OnceLock<CachedPattern>>;
 
 /// A pattern that takes up some of a room as long as it is kept.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct CachedPattern {
     pattern: Arc<Pattern>,
-    room: &'static AtomicUsize,
+    capacity: &'static AtomicUsize,
 }
 
-impl Kept {
+impl CachedPattern {
     /// `None` if it does not fit.
-    pub(super) fn within(room: &'static AtomicUsize, pattern: Arc<Pattern>) -> Option<Self> {
-        let taken = room.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(pattern.bytes()));
-        taken.ok().map(|_| Self { pattern, room })
+    pub(super) fn within(capacity: &'static AtomicUsize, pattern: Arc<Pattern>) -> Option<Self> {
+        let taken = capacity.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(pattern.bytes()));
+        taken.ok().map(|_| Self { pattern, capacity })
     }
 }
 
-impl Drop for Kept {
+impl Drop for CachedPattern {
     fn drop(&mut self) {
-        self.room.fetch_add(self.pattern.bytes(), Relaxed);
+        self.capacity.fetch_add(self.pattern.bytes(), Relaxed);
     }
 }
 
@@ -89,7 +89,7 @@ pub struct Budget {
 impl Default for Budget {
     fn default() -> Self {
         Self {
-            left: IN_ALL,
+            left: PER_OBJECT,
             patterns: BTreeMap::new(),
             pattern_bytes: 0,
         }
@@ -104,14 +104,16 @@ impl Budget {
 
     /// Runs an evaluation that takes no more than its own share if it takes too long, so that others can follow it.
     /// One that has to wait will start anew and pay then; only its work counts each time.
-    pub(super) fn apart<T>(
+    pub(super) fn isolated<T>(
         &mut self,
         evaluation: impl FnOnce(&mut Self) -> Result<T, CelError>,
     ) -> Result<T, CelError> {
         let before = self.left;
         let outcome = evaluation(self);
         if matches!(outcome, Err(CelError::TooExpensive)) {
-            self.left = before.less(EACH.cost, EACH.work).unwrap_or(Allowance::NONE);
+            self.left = before
+                .checked_sub(PER_EXPRESSION.cost, PER_EXPRESSION.work)
+                .unwrap_or(Allowance::NONE);
         } else if matches!(outcome, Err(CelError::Pending)) {
             self.left.cost = before.cost;
         }
@@ -123,15 +125,15 @@ impl Budget {
 pub(super) struct Meter<'b> {
     left: Allowance,
     budget: &'b mut Budget,
-    stated: &'b Patterns,
+    literals: &'b Patterns,
 }
 
 impl<'b> Meter<'b> {
-    pub(super) fn new(budget: &'b mut Budget, stated: &'b Patterns) -> Self {
+    pub(super) fn new(budget: &'b mut Budget, literals: &'b Patterns) -> Self {
         Self {
-            left: EACH,
+            left: PER_EXPRESSION,
             budget,
-            stated,
+            literals,
         }
     }
 
@@ -164,15 +166,18 @@ impl<'b> Meter<'b> {
     }
 
     /// Counts that all of a value is compared.
-    pub(super) fn glance(&mut self, value: &Val<'_>) -> Result<(), CelError> {
+    pub(super) fn charge_comparison(&mut self, value: &Val<'_>) -> Result<(), CelError> {
         self.take(0, value.weight(self.left.work as usize) as u64)
     }
 
     fn take(&mut self, cost: u64, work: u64) -> Result<(), CelError> {
-        match (self.left.less(cost, work), self.budget.left.less(cost, work)) {
-            (Some(left), Some(in_all)) => {
+        match (
+            self.left.checked_sub(cost, work),
+            self.budget.left.checked_sub(cost, work),
+        ) {
+            (Some(left), Some(total)) => {
                 self.left = left;
-                self.budget.left = in_all;
+                self.budget.left = total;
                 Ok(())
             }
             (left, _) => {
@@ -196,13 +201,13 @@ impl<'b> Meter<'b> {
     }
 
     /// Charges for a text of so many bytes that is about to be made.
-    pub(super) fn room(&mut self, bytes: usize) -> Result<(), CelError> {
-        self.fits(bytes)?;
+    pub(super) fn charge_string(&mut self, bytes: usize) -> Result<(), CelError> {
+        self.check_length(bytes)?;
         self.step(bytes / 64)
     }
 
     /// Whether a text may be so many bytes long.
-    pub(super) fn fits(&self, bytes: usize) -> Result<(), CelError> {
+    pub(super) fn check_length(&self, bytes: usize) -> Result<(), CelError> {
         if bytes > MAX_TEXT {
             return Err(CelError::Evaluate(format!(
                 "a text may not be longer than {MAX_TEXT} bytes"
@@ -213,15 +218,15 @@ impl<'b> Meter<'b> {
 
     /// A value as text.
     pub(super) fn show(&mut self, value: &Val<'_>) -> Result<String, CelError> {
-        self.room(value.shown())?;
+        self.charge_string(value.max_show_bytes())?;
         Ok(value.show())
     }
 
     /// A pattern that will be looked for in a text.
     pub(super) fn pattern(&mut self, pattern: &str, text: &str) -> Result<Arc<Pattern>, CelError> {
         self.step((text.len() / 64 + 1).saturating_mul(pattern.len() / 4 + 1))?;
-        if let Some(kept) = self.stated.get(pattern).and_then(OnceLock::get) {
-            return Ok(kept.pattern.clone());
+        if let Some(cached) = self.literals.get(pattern).and_then(OnceLock::get) {
+            return Ok(cached.pattern.clone());
         }
         let compiled = match self.budget.patterns.get(pattern) {
             Some(known) => known.clone(),
@@ -232,18 +237,18 @@ impl<'b> Meter<'b> {
 
     /// Pays for a pattern and keeps it: with the expression that states it, else for this object.
     fn compile(&mut self, text: &str) -> Result<Compiled, CelError> {
-        self.step(COMPILING)?;
-        let stated = self.stated.get(text);
-        let limit = stated.map_or(MAX_PATTERN_BYTES, |_| Pattern::SIZE_LIMIT);
-        let compiled = Pattern::sized(text, limit).map(Arc::new);
+        self.step(COMPILE_STEPS)?;
+        let literals = self.literals.get(text);
+        let limit = literals.map_or(MAX_PATTERN_BYTES, |_| Pattern::SIZE_LIMIT);
+        let compiled = Pattern::with_size_limit(text, limit).map(Arc::new);
         let work = (compiled.as_deref().map_or(limit, Pattern::bytes) / 16) as u64 * STEP;
         // Not at this evaluation's expense: a single pattern can be more than all it has.
         self.left.work += work;
         self.take(0, work)?;
-        if let (Some(place), Ok(pattern)) = (stated, &compiled)
-            && let Some(kept) = Kept::within(&PATTERN_ROOM, pattern.clone())
+        if let (Some(place), Ok(pattern)) = (literals, &compiled)
+            && let Some(cached) = CachedPattern::within(&PATTERN_CACHE_BYTES, pattern.clone())
         {
-            place.get_or_init(|| kept);
+            place.get_or_init(|| cached);
             return Ok(compiled);
         }
         if self.budget.patterns.len() >= MAX_PATTERNS {

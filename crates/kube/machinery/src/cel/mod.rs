@@ -5,6 +5,7 @@
 
 mod ast;
 mod check;
+mod costs;
 mod environment;
 mod estimate;
 mod eval;
@@ -13,7 +14,6 @@ mod lex;
 mod literals;
 mod meter;
 mod parse;
-mod prices;
 mod signatures;
 #[cfg(test)]
 mod tests;
@@ -74,7 +74,7 @@ pub struct Program {
 
 /// What a variable is.
 #[derive(Debug, Clone, Copy)]
-pub enum Given<'a> {
+pub enum Binding<'a> {
     /// A value.
     Value(&'a Value),
     /// A value that may be missing: an optional one in expressions.
@@ -104,8 +104,8 @@ impl<'a> Scope<'a> {
     }
 
     /// How many values of its shape fit into one request.
-    pub fn most_values(&self) -> u64 {
-        estimate::REQUEST / (estimate::least_bytes(self.node()) + 1)
+    pub fn max_cardinality(&self) -> u64 {
+        estimate::MAX_REQUEST_BYTES / (estimate::min_bytes(self.node()) + 1)
     }
 }
 
@@ -113,7 +113,7 @@ impl<'a> Scope<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Compiled {
     /// The name of its type, such as `bool`.
-    pub gives: &'static str,
+    pub result_type: &'static str,
     /// The most that Kubernetes expects one evaluation to cost.
     pub cost: u64,
 }
@@ -124,7 +124,7 @@ impl Program {
     /// # Errors
     /// [`CelError::Syntax`]
     pub fn parse(text: &str) -> Result<Self, CelError> {
-        let root = parse::program(text).map_err(|issue| CelError::Syntax(issue.told(text)))?;
+        let root = parse::program(text).map_err(|issue| CelError::Syntax(issue.render(text)))?;
         let searches = |node: &&Expr| matches!(&node.form, Form::Call(_, name) if matches!(&**name, "matches" | "find" | "findAll"));
         let stated = root
             .nodes()
@@ -144,14 +144,14 @@ impl Program {
     /// What is wrong with it, in the words of a compiler.
     pub fn compile(&self, scope: &Scope<'_>) -> Result<Compiled, String> {
         let of = scope.node().declared().unwrap_or(Type::Dyn);
-        let sure = scope.variables.iter().map(|name| (*name, of.clone()));
+        let required = scope.variables.iter().map(|name| (*name, of.clone()));
         let optional = scope
             .optional
             .iter()
             .map(|name| (*name, Type::optional(of.clone())));
-        let types = check::types(self, sure.chain(optional).collect())?;
+        let types = check::types(self, required.chain(optional).collect())?;
         Ok(Compiled {
-            gives: types[&self.root.at].name(),
+            result_type: types[&self.root.at].name(),
             cost: estimate::cost(&self.root, scope.node(), &types),
         })
     }
@@ -165,7 +165,7 @@ impl Program {
     ///
     /// # Errors
     /// What is surely wrong with it, in the words of a compiler.
-    pub fn type_among(&self, variables: &[(&str, Declared<'_>)]) -> Result<String, String> {
+    pub fn result_type_in(&self, variables: &[(&str, Declared<'_>)]) -> Result<String, String> {
         let names = variables.iter().map(|(name, declared)| match *declared {
             Declared::Dyn => (*name, Type::Dyn),
             Declared::Shaped(schema) => {
@@ -187,7 +187,7 @@ impl Program {
     /// [`CelError::Evaluate`], [`CelError::NoOverload`], [`CelError::TooExpensive`] and [`CelError::OutOfBudget`]
     pub fn evaluate(
         &self,
-        variables: &[(&str, Given<'_>)],
+        variables: &[(&str, Binding<'_>)],
         schema: Option<&Schema>,
         budget: &mut Budget,
     ) -> Result<Value, CelError> {

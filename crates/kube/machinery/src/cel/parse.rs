@@ -1,4 +1,4 @@
-//! The grammar of expressions.
+//! The CEL parser.
 
 use super::ast::{Access, Expr, Form, Issue, Literal, Macro, Style};
 use super::lex::{Token, tokens};
@@ -77,14 +77,14 @@ fn operator(at: usize, name: impl Into<String>, operands: Vec<Tree>) -> Parsed {
 }
 
 /// Operands of an operator for which brackets make no difference, as a tree that is as flat as can be.
-fn balanced(sign: &str, places: &[usize], mut operands: Vec<Tree>) -> Parsed {
-    if places.is_empty() {
+fn balanced(sign: &str, positions: &[usize], mut operands: Vec<Tree>) -> Parsed {
+    if positions.is_empty() {
         return Ok(operands.remove(0));
     }
-    let middle = places.len() / 2;
-    let right = balanced(sign, &places[middle + 1..], operands.split_off(middle + 1))?;
-    let left = balanced(sign, &places[..middle], operands)?;
-    operator(places[middle], format!("_{sign}_"), vec![left, right])
+    let middle = positions.len() / 2;
+    let right = balanced(sign, &positions[middle + 1..], operands.split_off(middle + 1))?;
+    let left = balanced(sign, &positions[..middle], operands)?;
+    operator(positions[middle], format!("_{sign}_"), vec![left, right])
 }
 
 struct Parser<'a> {
@@ -98,23 +98,24 @@ impl<'a> Parser<'a> {
         &self.tokens[self.next].1
     }
 
-    fn place(&self) -> usize {
+    fn position(&self) -> usize {
         self.tokens[self.next].0
     }
 
     fn expected(&self, what: &str) -> Issue {
-        Issue::syntax(self.place(), format_args!("expected {what}"))
+        Issue::syntax(self.position(), format_args!("expected {what}"))
     }
 
     /// Takes a sign if it comes next, and tells where it stood.
-    fn sign(&mut self, sign: &'static str) -> Option<usize> {
-        let at = (self.peek() == &Token::Sign(sign)).then(|| self.place())?;
+    fn take_punct(&mut self, take_punct: &'static str) -> Option<usize> {
+        let at = (self.peek() == &Token::Punct(take_punct)).then(|| self.position())?;
         self.next += 1;
         Some(at)
     }
 
     fn expect(&mut self, sign: &'static str) -> Result<usize, Issue> {
-        self.sign(sign).ok_or_else(|| self.expected(&format!("'{sign}'")))
+        self.take_punct(sign)
+            .ok_or_else(|| self.expected(&format!("'{sign}'")))
     }
 
     fn word(&mut self, what: &str) -> Result<&'a str, Issue> {
@@ -129,34 +130,34 @@ impl<'a> Parser<'a> {
         self.nesting += 1;
         if self.nesting > MAX_NESTING {
             return Err(Issue::new(
-                self.place(),
+                self.position(),
                 format!("brackets may not nest deeper than {MAX_NESTING} levels"),
             ));
         }
         // A chain of choices is no nesting.
         let mut choices = Vec::new();
-        let mut last = self.junction("||")?;
-        while let Some(at) = self.sign("?") {
-            choices.push((at, last, self.junction("||")?));
+        let mut last = self.logical("||")?;
+        while let Some(at) = self.take_punct("?") {
+            choices.push((at, last, self.logical("||")?));
             self.expect(":")?;
-            last = self.junction("||")?;
+            last = self.logical("||")?;
         }
         self.nesting -= 1;
         let choice = |otherwise, (at, test, then)| operator(at, "_?_:_", vec![test, then, otherwise]);
         choices.into_iter().try_rfold(last, choice)
     }
 
-    fn junction(&mut self, sign: &'static str) -> Parsed {
-        let (mut places, mut operands) = (Vec::new(), Vec::new());
+    fn logical(&mut self, sign: &'static str) -> Parsed {
+        let (mut positions, mut operands) = (Vec::new(), Vec::new());
         loop {
             operands.push(if sign == "||" {
-                self.junction("&&")
+                self.logical("&&")
             } else {
                 self.chain(&LEVELS)
             }?);
-            match self.sign(sign) {
-                Some(at) => places.push(at),
-                None => return balanced(sign, &places, operands),
+            match self.take_punct(sign) {
+                Some(at) => positions.push(at),
+                None => return balanced(sign, &positions, operands),
             }
         }
     }
@@ -166,7 +167,10 @@ impl<'a> Parser<'a> {
             return self.unary();
         };
         let mut left = self.chain(tighter)?;
-        while let Some((at, sign)) = signs.iter().find_map(|sign| Some((self.sign(sign)?, *sign))) {
+        while let Some((at, sign)) = signs
+            .iter()
+            .find_map(|sign| Some((self.take_punct(sign)?, *sign)))
+        {
             let name = if sign == "in" {
                 "@in".to_owned()
             } else {
@@ -179,22 +183,25 @@ impl<'a> Parser<'a> {
 
     /// Two signs of a kind cancel out, and a minus before a number is part of it.
     fn unary(&mut self) -> Parsed {
-        let at = self.place();
-        let sign = if self.peek() == &Token::Sign("!") {
+        let at = self.position();
+        let sign = if self.peek() == &Token::Punct("!") {
             "!"
         } else {
             "-"
         };
-        let is_odd = std::iter::from_fn(|| self.sign(sign)).count() % 2 == 1;
-        let is_number = matches!(self.peek(), Token::Whole(_) | Token::Literal(Literal::Double(_)));
+        let is_odd = std::iter::from_fn(|| self.take_punct(sign)).count() % 2 == 1;
+        let is_number = matches!(
+            self.peek(),
+            Token::Integer(_) | Token::Literal(Literal::Double(_))
+        );
         let is_negative = is_odd && sign == "-" && is_number;
         let mut operand = if is_number {
             self.number(at, if is_negative { -1 } else { 1 })
         } else {
             self.primary()
         }?;
-        while matches!(self.peek(), Token::Sign("." | "[")) {
-            operand = match self.sign("[") {
+        while matches!(self.peek(), Token::Punct("." | "[")) {
+            operand = match self.take_punct("[") {
                 Some(at) => self.index(at, operand),
                 None => self.member(operand),
             }?;
@@ -208,41 +215,41 @@ impl<'a> Parser<'a> {
 
     fn number(&mut self, at: usize, sign: i8) -> Parsed {
         let literal = match *self.peek() {
-            Token::Whole(whole) => i64::try_from(i128::from(whole) * i128::from(sign))
+            Token::Integer(whole) => i64::try_from(i128::from(whole) * i128::from(sign))
                 .ok()
                 .map(Literal::Int),
             Token::Literal(Literal::Double(float)) => Some(Literal::Double(float * f64::from(sign))),
-            Token::Literal(_) | Token::Ident(_) | Token::Sign(_) | Token::End => None,
+            Token::Literal(_) | Token::Ident(_) | Token::Punct(_) | Token::End => None,
         };
         let literal = literal.ok_or_else(|| Issue::new(at, "invalid int literal"))?;
         self.next += 1;
         tree(at, Form::Literal(literal), Vec::new())
     }
 
-    fn index(&mut self, at: usize, of: Tree) -> Parsed {
-        let name = self.sign("?").map_or("_[_]", |_| "_[?_]");
+    fn index(&mut self, at: usize, target: Tree) -> Parsed {
+        let name = self.take_punct("?").map_or("_[_]", |_| "_[?_]");
         let index = self.expr()?;
         self.expect("]")?;
-        operator(at, name, vec![of, index])
+        operator(at, name, vec![target, index])
     }
 
-    fn member(&mut self, of: Tree) -> Parsed {
+    fn member(&mut self, target: Tree) -> Parsed {
         let at = self.expect(".")?;
-        let access = self.sign("?").map_or(Access::Plain, |_| Access::Optional);
+        let access = self.take_punct("?").map_or(Access::Plain, |_| Access::Optional);
         let name = self.word("a name")?;
         if access == Access::Plain
-            && let Some(at) = self.sign("(")
+            && let Some(at) = self.take_punct("(")
         {
-            return method(at, of, name, self.arguments()?);
+            return method(at, target, name, self.arguments()?);
         }
-        select(at, of, access, name)
+        select(at, target, access, name)
     }
 
     fn arguments(&mut self) -> Result<Vec<Tree>, Issue> {
         let mut arguments = Vec::new();
-        while self.sign(")").is_none() {
+        while self.take_punct(")").is_none() {
             if !arguments.is_empty() {
-                self.sign(",").ok_or_else(|| self.expected("',' or ')'"))?;
+                self.take_punct(",").ok_or_else(|| self.expected("',' or ')'"))?;
             }
             arguments.push(self.expr()?);
         }
@@ -251,28 +258,28 @@ impl<'a> Parser<'a> {
 
     fn primary(&mut self) -> Parsed {
         if let Token::Literal(literal) = self.peek() {
-            return tree(self.place(), Form::Literal(literal.clone()), Vec::new())
+            return tree(self.position(), Form::Literal(literal.clone()), Vec::new())
                 .inspect(|_| self.next += 1);
         }
-        if self.sign("(").is_some() {
+        if self.take_punct("(").is_some() {
             return self.expr().and_then(|inner| self.expect(")").map(|_| inner));
         }
-        if let Some(at) = self.sign("[") {
+        if let Some(at) = self.take_punct("[") {
             return self.collection(at, Form::List, "]");
         }
-        if let Some(at) = self.sign("{") {
+        if let Some(at) = self.take_punct("{") {
             return self.collection(at, Form::Map, "}");
         }
         self.named()
     }
 
     fn named(&mut self) -> Parsed {
-        self.sign(".");
-        let (at, name) = (self.place(), self.word("a value")?);
+        self.take_punct(".");
+        let (at, name) = (self.position(), self.word("a value")?);
         if is_reserved(name) {
             return Err(Issue::new(at, format!("reserved identifier: {name}")));
         }
-        match self.sign("(") {
+        match self.take_punct("(") {
             Some(at) => function(at, name, self.arguments()?),
             None => tree(at, Form::Ident(name.to_owned()), Vec::new()),
         }
@@ -280,8 +287,8 @@ impl<'a> Parser<'a> {
 
     fn collection(&mut self, at: usize, form: Form, close: &'static str) -> Parsed {
         let mut parts = Vec::new();
-        while self.sign(close).is_none() {
-            let optional = self.sign("?");
+        while self.take_punct(close).is_none() {
+            let optional = self.take_punct("?");
             if form == Form::Map {
                 parts.push(self.expr()?);
                 self.expect(":")?;
@@ -291,7 +298,7 @@ impl<'a> Parser<'a> {
                 Some(at) => tree(at, Form::IfPresent, vec![value])?,
                 None => value,
             });
-            if self.sign(",").is_none() {
+            if self.take_punct(",").is_none() {
                 self.expect(close)?;
                 break;
             }
@@ -301,7 +308,7 @@ impl<'a> Parser<'a> {
 }
 
 /// `a.b`: a field, or a type whose name has dots.
-fn select(at: usize, of: Tree, access: Access, name: &str) -> Parsed {
+fn select(at: usize, target: Tree, access: Access, name: &str) -> Parsed {
     fn dotted(expr: &Expr) -> Option<String> {
         if let Form::Select(Access::Plain, field) = &expr.form {
             return Some(format!("{}.{field}", dotted(&expr.parts[0])?));
@@ -311,12 +318,12 @@ fn select(at: usize, of: Tree, access: Access, name: &str) -> Parsed {
         };
         Some(name.clone())
     }
-    if of.depth <= 2
-        && let Some(known) = dotted(&of.expr).and_then(|of| type_named(&format!("{of}.{name}")))
+    if target.depth <= 2
+        && let Some(known) = dotted(&target.expr).and_then(|target| type_named(&format!("{target}.{name}")))
     {
         return tree(at, Form::Ident(known.to_owned()), Vec::new());
     }
-    tree(at, Form::Select(access, unescape(name)), vec![of])
+    tree(at, Form::Select(access, unescape(name)), vec![target])
 }
 
 fn function(at: usize, name: &str, mut arguments: Vec<Tree>) -> Parsed {
@@ -332,9 +339,9 @@ fn function(at: usize, name: &str, mut arguments: Vec<Tree>) -> Parsed {
 }
 
 /// `a.f(…)`: a method, a macro, or a function whose name has a dot.
-fn method(at: usize, on: Tree, name: &str, mut arguments: Vec<Tree>) -> Parsed {
-    if let Form::Ident(space) = &on.expr.form
-        && signatures::of(&format!("{space}.{name}")).next().is_some()
+fn method(at: usize, receiver: Tree, name: &str, mut arguments: Vec<Tree>) -> Parsed {
+    if let Form::Ident(space) = &receiver.expr.form
+        && signatures::overloads(&format!("{space}.{name}")).next().is_some()
     {
         return operator(at, format!("{space}.{name}"), arguments);
     }
@@ -342,7 +349,7 @@ fn method(at: usize, on: Tree, name: &str, mut arguments: Vec<Tree>) -> Parsed {
         Some((which, count)) => Form::Macro(which, variables(arguments.drain(..count))?),
         None => Form::Call(Style::Method, name.to_owned()),
     };
-    arguments.insert(0, on);
+    arguments.insert(0, receiver);
     tree(at, form, arguments)
 }
 

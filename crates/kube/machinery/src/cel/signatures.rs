@@ -1,4 +1,4 @@
-//! What functions and operators take and give: the table `signatures.txt`, and how types are matched against it.
+//! The signatures of CEL functions and operators (`signatures.txt`), and overload matching.
 
 use std::sync::LazyLock;
 
@@ -9,8 +9,8 @@ use super::types::{OPTIONAL, Type};
 pub(super) struct Signature {
     name: &'static str,
     style: Style,
-    takes: &'static str,
-    gives: &'static str,
+    parameter_types: &'static str,
+    result_type: &'static str,
     /// What `T` stands for.
     each: &'static str,
 }
@@ -21,7 +21,7 @@ static SIGNATURES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (line, each) = line.split_once(" for ").unwrap_or((line, ""));
         let (names, types) = line.split_once(" :").expect("each line has names");
-        let (takes, gives) = types.split_once("-> ").expect("each line has a result");
+        let (parameter_types, result_type) = types.split_once("-> ").expect("each line has a result");
         for name in names.split(' ') {
             let (style, name) = name
                 .strip_prefix('.')
@@ -29,8 +29,8 @@ static SIGNATURES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
             all.extend(each.split(' ').map(|each| Signature {
                 name,
                 style,
-                takes,
-                gives,
+                parameter_types,
+                result_type,
                 each,
             }));
         }
@@ -39,7 +39,7 @@ static SIGNATURES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
 });
 
 /// Every form of the functions of a name.
-pub(super) fn of(name: &str) -> impl Iterator<Item = &'static Signature> {
+pub(super) fn overloads(name: &str) -> impl Iterator<Item = &'static Signature> {
     SIGNATURES.iter().filter(move |signature| signature.name == name)
 }
 
@@ -49,15 +49,15 @@ type Bindings<'a> = [Type<'a>; 2];
 impl Signature {
     /// What it gives for values of these types, if it takes them.
     pub(super) fn result<'a>(&self, style: Style, types: &[Type<'a>]) -> Option<Type<'a>> {
-        let takes = self.takes.split_whitespace();
-        if style != self.style || takes.clone().count() != types.len() {
+        let parameter_types = self.parameter_types.split_whitespace();
+        if style != self.style || parameter_types.clone().count() != types.len() {
             return None;
         }
-        let mut bindings = [Type::Open, Type::Open];
-        for (word, found) in takes.zip(types) {
+        let mut bindings = [Type::Unbound, Type::Unbound];
+        for (word, found) in parameter_types.zip(types) {
             self.bind(word, found, &mut bindings)?;
         }
-        Some(self.build(self.gives, &bindings))
+        Some(self.build(self.result_type, &bindings))
     }
 
     /// The name in a word, and the words of its parameters.
@@ -78,7 +78,7 @@ impl Signature {
             *bound = bound.join(found)?;
             return Some(());
         }
-        self.build(word, &[Type::Open, Type::Open]).join(found)?;
+        self.build(word, &[Type::Unbound, Type::Unbound]).join(found)?;
         let mut parameters = words.into_iter().zip(found.parts().1);
         parameters.try_for_each(|(word, found)| self.bind(word, found, bindings))
     }

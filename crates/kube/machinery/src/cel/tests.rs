@@ -3,15 +3,15 @@ use serde_json::json;
 use super::*;
 
 fn run(text: &str) -> Result<Value, CelError> {
-    run_on(text, &usual(), &json!({"n": 2}))
+    run_on(text, &sample(), &json!({"n": 2}))
 }
 
 fn run_on(text: &str, this: &Value, old: &Value) -> Result<Value, CelError> {
-    let variables = [("self", Given::Value(this)), ("oldSelf", Given::Value(old))];
+    let variables = [("self", Binding::Value(this)), ("oldSelf", Binding::Value(old))];
     Program::parse(text)?.evaluate(&variables, None, &mut Budget::default())
 }
 
-fn usual() -> Value {
+fn sample() -> Value {
     json!({
         "n": 3, "f": 1.5, "name": "web-1", "list": [1, 2, 3], "empty": [], "map": {"a": 1, "b": 2},
         "items": [{"k": "a", "v": 1}, {"k": "b"}], "x-y": 1, "namespace": "ns"
@@ -19,7 +19,7 @@ fn usual() -> Value {
 }
 
 #[test]
-fn says_what_is_wrong() {
+fn reports_errors() {
     for text in [
         "",
         "1 +",
@@ -69,7 +69,7 @@ fn says_what_is_wrong() {
 }
 
 #[test]
-fn knows_kubernetes_functions() {
+fn supports_kubernetes_functions() {
     for text in [
         "duration('1h30m') > duration('5399s')",
         "duration('90m').getHours() == 1 && duration('90m').getMinutes() == 90",
@@ -144,14 +144,14 @@ fn cron() -> Schema {
 }
 
 #[test]
-fn reads_texts_of_a_format_as_what_they_stand_for() {
+fn converts_formatted_strings() {
     let schema = cron();
     let this = json!({"at": "2024-01-01T00:00:00Z", "every": "90s", "f": 1, "n": 2});
     for text in [
         "self.at < timestamp('2024-01-02T00:00:00Z') && self.at.getFullYear() == 2024",
         "self.every == duration('1m30s') && type(self.f) == double && type(self.n) == int",
     ] {
-        let variables = [("self", Given::Value(&this))];
+        let variables = [("self", Binding::Value(&this))];
         let answer = Program::parse(text)
             .and_then(|program| program.evaluate(&variables, Some(&schema), &mut Budget::default()));
         assert_eq!(answer, Ok(json!(true)), "{text}");
@@ -159,7 +159,7 @@ fn reads_texts_of_a_format_as_what_they_stand_for() {
 }
 
 /// Trees of an expression that are as deep as allowed, or `more` levels deeper, by every way there is.
-fn towers(more: usize) -> Vec<String> {
+fn deep_expressions(more: usize) -> Vec<String> {
     let deep = 249 + more;
     let end = |end: &str| format!("[1]{}", end.repeat(deep));
     // brackets may nest less deep
@@ -215,11 +215,11 @@ fn trees_of_any_depth_fit_a_small_stack() {
     // half of what a thread that serves requests has
     let small = std::thread::Builder::new().stack_size(1 << 20);
     let run = small.spawn(move || {
-        for text in towers(0) {
+        for text in deep_expressions(0) {
             assert!(Program::parse(&text).is_ok(), "{text}");
             exercise(&text);
         }
-        for text in towers(1).into_iter().take(10) {
+        for text in deep_expressions(1).into_iter().take(10) {
             assert!(Program::parse(&text).is_err(), "{text}");
         }
         for text in [hostile(46, 250), hostile(20, 150), hostile(20, 12)] {
@@ -235,7 +235,7 @@ fn trees_of_any_depth_fit_a_small_stack() {
 }
 
 #[test]
-fn long_chains_that_decide_are_no_deep_trees() {
+fn long_logical_chains_stay_shallow() {
     for (sign, last, want) in [
         ("||", "self.n == 3", true),
         ("&&", "self.n == 3", false),
@@ -260,7 +260,7 @@ fn long_chains_that_decide_are_no_deep_trees() {
 }
 
 #[test]
-fn pays_for_what_is_made_before_it_is_made() {
+fn charges_before_allocating() {
     let wide = "x".repeat(1_500_000);
     let empties = vec![""; 400_000];
     let this = json!({"wide": wide, "empties": empties, "verbs": "%f%f".repeat(20_000), "query": format!("/?{}", "a&".repeat(400_000))});
@@ -349,10 +349,10 @@ fn compiles_a_pattern_once() {
 }
 
 #[test]
-fn one_budget_is_for_all_evaluations() {
+fn evaluations_share_one_budget() {
     let this = json!({"wide": "x".repeat(3_000_000)});
     let program = Program::parse("self.wide == self.wide && self.wide == self.wide").unwrap();
-    let variables = [("self", Given::Value(&this))];
+    let variables = [("self", Binding::Value(&this))];
     let mut budget = Budget::default();
     let mut evaluate = || program.evaluate(&variables, None, &mut budget);
     let good = (0..100).take_while(|_| evaluate() == Ok(json!(true))).count();
@@ -362,7 +362,7 @@ fn one_budget_is_for_all_evaluations() {
 }
 
 #[test]
-fn checker_and_evaluation_know_the_same_types() {
+fn checker_and_evaluator_agree_on_types() {
     let schema = cron();
     let scope = Scope {
         schema: &schema,
@@ -430,7 +430,7 @@ fn a_long_key_weighs_as_much_as_a_long_value() {
 }
 
 #[test]
-fn pays_for_compiling_the_patterns_that_it_states() {
+fn charges_for_compiling_literal_patterns() {
     for (pattern, count, want) in [
         ("a", 190, Ok(json!(false))),
         ("a", 201, Err(CelError::TooExpensive)),
@@ -447,23 +447,26 @@ fn pays_for_compiling_the_patterns_that_it_states() {
 }
 
 #[test]
-fn keeps_patterns_as_far_as_there_is_room() {
-    static ROOM: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(40 << 10);
+fn caches_patterns_up_to_capacity() {
+    static CAPACITY: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(40 << 10);
     let pattern = Arc::new(crate::schema::Pattern::new("a").unwrap());
-    for _again_once_they_are_gone in 0..2 {
-        let kept = [(); 3].map(|()| meter::Kept::within(&ROOM, pattern.clone()));
+    for _after_release in 0..2 {
+        let kept = [(); 3].map(|()| meter::CachedPattern::within(&CAPACITY, pattern.clone()));
         assert_eq!(kept.map(|kept| kept.is_some()), [true, true, false]);
     }
 }
 
 #[test]
-fn a_very_long_duration_stays_a_text() {
+fn a_very_long_duration_stays_a_string() {
     let (schema, long) = (cron(), Value::from("1s".repeat(100)));
-    assert_eq!(value::Val::of(&long, schema.property("every")).kind(), "string");
+    assert_eq!(
+        value::Val::from_json(&long, schema.property("every")).kind(),
+        "string"
+    );
 }
 
 #[test]
-fn pays_once_for_what_comes_before_new_variables() {
+fn charges_once_for_work_before_a_lazy_variable() {
     let (authorizer, answer) = (json!({}), json!({"allowed": true}));
     let mut text = "authorizer.path('/').check('get').allowed()".to_owned();
     let mut variables = Vec::new();

@@ -1,4 +1,4 @@
-//! Texts that stand for something: durations, URLs, versions, addresses.
+//! Parses durations, URLs, semantic versions and IP addresses for CEL.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -198,7 +198,7 @@ pub(super) struct Semver {
     pub(super) text: String,
     /// Major, minor, patch.
     pub(super) numbers: [i64; 3],
-    before: Vec<String>,
+    prerelease: Vec<String>,
 }
 
 impl Semver {
@@ -231,13 +231,13 @@ impl Semver {
         good.then(|| Self {
             text: text.to_owned(),
             numbers,
-            before,
+            prerelease: before,
         })
     }
 
     /// The text of a version that may begin with a `v`, lack its last numbers and have zeros before them, as one that
     /// does not.
-    pub(super) fn completed(text: &str) -> Cow<'_, str> {
+    pub(super) fn normalize(text: &str) -> Cow<'_, str> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let mut parts: Vec<Cow<'_, str>> = text.splitn(3, '.').map(Cow::Borrowed).collect();
         for part in &mut parts {
@@ -264,7 +264,7 @@ impl Semver {
     /// Precedence: a version before a release comes before it, numbers before words.
     pub(super) fn order(&self, other: &Self) -> Ordering {
         self.numbers.cmp(&other.numbers).then_with(|| {
-            match (self.before.is_empty(), other.before.is_empty()) {
+            match (self.prerelease.is_empty(), other.prerelease.is_empty()) {
                 (true, true) => Ordering::Equal,
                 (true, false) => Ordering::Greater,
                 (false, true) => Ordering::Less,
@@ -273,7 +273,10 @@ impl Semver {
                         Ok(number) => (0, number, String::new()),
                         Err(_) => (1, 0, word.clone()),
                     };
-                    self.before.iter().map(key).cmp(other.before.iter().map(key))
+                    self.prerelease
+                        .iter()
+                        .map(key)
+                        .cmp(other.prerelease.iter().map(key))
                 }
             }
         })
@@ -317,7 +320,7 @@ pub(super) fn masked(address: IpAddr, bits: u8) -> IpAddr {
 }
 
 /// Whether an address lies in a net.
-pub(super) fn holds((net, bits): (IpAddr, u8), address: IpAddr) -> bool {
+pub(super) fn contains((net, bits): (IpAddr, u8), address: IpAddr) -> bool {
     net.is_ipv4() == address.is_ipv4() && masked(net, bits) == masked(address, bits)
 }
 

@@ -1,4 +1,4 @@
-//! The types of expressions, and those that schemas give to their values.
+//! CEL types, and their derivation from schemas.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -15,7 +15,7 @@ pub(super) enum Type<'a> {
     /// Known only when there is a value.
     Dyn,
     /// Whatever is needed: the type of the items of `[]`.
-    Open,
+    Unbound,
     /// With its parameters: `int`, `map(string, int)`.
     Named(&'static str, Vec<Type<'a>>),
     Object(Node<'a>),
@@ -35,9 +35,9 @@ pub(super) struct Node<'a> {
 static RESOURCE: LazyLock<Schema> = LazyLock::new(|| {
     let with_strings = |names: [&str; 2]| Schema {
         properties: names
-            .map(|name| (name.into(), Link::of(Schema::of(Kind::String))))
+            .map(|name| (name.into(), Link::inline(Schema::new(Kind::String))))
             .into(),
-        ..Schema::of(Kind::Object)
+        ..Schema::new(Kind::Object)
     };
     let mut resource = with_strings(["apiVersion", "kind"]);
     resource
@@ -47,7 +47,7 @@ static RESOURCE: LazyLock<Schema> = LazyLock::new(|| {
 });
 
 impl<'a> Node<'a> {
-    fn below(self, schema: &'a Schema) -> Self {
+    fn child(self, schema: &'a Schema) -> Self {
         Self {
             schema,
             is_resource: schema.embedded_resource,
@@ -64,15 +64,15 @@ impl<'a> Node<'a> {
             .properties
             .get(name)
             .filter(|_| self.is_resource && !states_all());
-        Some(self.below(given.or_else(|| self.schema.properties.get(name))?))
+        Some(self.child(given.or_else(|| self.schema.properties.get(name))?))
     }
 
     /// The items of a list, or the values of a map.
     pub(super) fn element(self) -> Option<Self> {
         match &self.schema.additional {
-            Additional::Values(values) => Some(self.below(values)),
+            Additional::Values(values) => Some(self.child(values)),
             Additional::Unset | Additional::Any | Additional::Forbidden => {
-                Some(self.below(self.schema.item()?))
+                Some(self.child(self.schema.item()?))
             }
         }
     }
@@ -129,7 +129,7 @@ impl<'a> Type<'a> {
     /// Its name and parameters.
     pub(super) fn parts(&self) -> (&'static str, &[Self]) {
         match self {
-            Self::Dyn | Self::Open => ("dyn", &[]),
+            Self::Dyn | Self::Unbound => ("dyn", &[]),
             Self::Named(name, parameters) => (name, parameters),
             Self::Object(_) => ("object", &[]),
         }
@@ -140,7 +140,7 @@ impl<'a> Type<'a> {
     }
 
     /// What is in an optional value, or the type itself.
-    pub(super) fn opened(&self) -> &Self {
+    pub(super) fn unwrap_optional(&self) -> &Self {
         if let (OPTIONAL, [inner]) = self.parts() {
             inner
         } else {
@@ -160,7 +160,7 @@ impl<'a> Type<'a> {
     /// The type that values of both have, if one may stand for the other.
     pub(super) fn join(&self, other: &Self) -> Option<Self> {
         match (self, other) {
-            (Self::Open, one) | (one, Self::Open) => Some(one.clone()),
+            (Self::Unbound, one) | (one, Self::Unbound) => Some(one.clone()),
             (Self::Dyn, _) | (_, Self::Dyn) => Some(Self::Dyn),
             (Self::Named("null", _), one) | (one, Self::Named("null", _)) if one.is_nullable() => {
                 Some(one.clone())
@@ -171,21 +171,21 @@ impl<'a> Type<'a> {
                 Some(Self::Named(name, parameters.collect::<Option<_>>()?))
             }
             (Self::Object(left), Self::Object(right)) => {
-                let is_namesake = !left.schema.name.is_empty() && left.schema.name == right.schema.name;
-                (is_namesake || std::ptr::eq(left.schema, right.schema)).then(|| self.clone())
+                let has_same_name = !left.schema.name.is_empty() && left.schema.name == right.schema.name;
+                (has_same_name || std::ptr::eq(left.schema, right.schema)).then(|| self.clone())
             }
             (Self::Named(..) | Self::Object(_), _) => None,
         }
     }
 
     /// Whether the two may be items of one list: `dyn` is a type like any other there.
-    pub(super) fn is_like(&self, other: &Self) -> bool {
+    pub(super) fn is_homogeneous_with(&self, other: &Self) -> bool {
         let ((name, left), (same, right)) = (self.parts(), other.parts());
-        let is_open = matches!(self, Self::Open) || matches!(other, Self::Open);
+        let is_open = matches!(self, Self::Unbound) || matches!(other, Self::Unbound);
         is_open
             || (name == same
                 && self.join(other).is_some()
-                && left.iter().zip(right).all(|(a, b)| a.is_like(b)))
+                && left.iter().zip(right).all(|(a, b)| a.is_homogeneous_with(b)))
     }
 }
 

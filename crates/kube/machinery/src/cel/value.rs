@@ -1,4 +1,4 @@
-//! What expressions compute with: the values of the data, which are borrowed, and those that functions make.
+//! CEL values: borrowed from the input, or created by functions.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Number, Value};
 
 use super::ast::Literal;
-use super::prices::Operand;
+use super::costs::Operand;
 use super::text::{Semver, Url, double_text, duration_text};
 use crate::quantity::Quantity;
 use crate::schema::{Kind, ListType, Schema, formats};
@@ -48,7 +48,7 @@ pub(super) fn type_named(name: &str) -> Option<&'static str> {
 #[derive(Debug, Clone)]
 pub(super) enum Text<'a> {
     Data(&'a str),
-    Made(Rc<str>),
+    Owned(Rc<str>),
 }
 
 impl Deref for Text<'_> {
@@ -57,7 +57,7 @@ impl Deref for Text<'_> {
     fn deref(&self) -> &str {
         match self {
             Self::Data(text) => text,
-            Self::Made(text) => text,
+            Self::Owned(text) => text,
         }
     }
 }
@@ -95,7 +95,7 @@ pub(super) enum Val<'a> {
 
 impl<'a> Val<'a> {
     /// A value of the data. Texts of some formats are what they stand for.
-    pub(super) fn of(value: &'a Value, schema: Option<&'a Schema>) -> Self {
+    pub(super) fn from_json(value: &'a Value, schema: Option<&'a Schema>) -> Self {
         let kind = schema.map(|schema| schema.kind);
         match value {
             Value::Null => Self::Null,
@@ -123,7 +123,7 @@ impl<'a> Val<'a> {
     }
 
     pub(super) fn text(text: impl Into<Rc<str>>) -> Self {
-        Self::Text(Text::Made(text.into()))
+        Self::Text(Text::Owned(text.into()))
     }
 
     pub(super) fn size(size: usize) -> Self {
@@ -242,13 +242,13 @@ impl<'a> Val<'a> {
             let schema = schema.and_then(Schema::item);
             let numbered = items.iter().enumerate();
             return Some(Box::new(
-                numbered.map(move |(at, item)| (Self::size(at), Self::of(item, schema))),
+                numbered.map(move |(at, item)| (Self::size(at), Self::from_json(item, schema))),
             ));
         }
         let Value::Object(map) = data else { return None };
         Some(Box::new(map.iter().map(move |(key, value)| {
             let schema = schema.and_then(|schema| schema.property(key));
-            (Self::Text(Text::Data(key)), Self::of(value, schema))
+            (Self::Text(Text::Data(key)), Self::from_json(value, schema))
         })))
     }
 
@@ -264,7 +264,10 @@ impl<'a> Val<'a> {
             // A field that is null is not set; an entry of a map is.
             let is_field = || schema.is_some_and(|schema| schema.properties.contains_key(name));
             let value = map.get(name).filter(|value| !(value.is_null() && is_field()))?;
-            return Some(Self::of(value, schema.and_then(|schema| schema.property(name))));
+            return Some(Self::from_json(
+                value,
+                schema.and_then(|schema| schema.property(name)),
+            ));
         }
         let Self::Map(entries) = self else { return None };
         entries
@@ -276,13 +279,13 @@ impl<'a> Val<'a> {
     /// What stands at an index or key.
     pub(super) fn at(&self, index: &Self) -> Option<Self> {
         if let Self::Map(entries) = self {
-            let found = entries.iter().find(|(key, _)| same(key, index));
+            let found = entries.iter().find(|(key, _)| values_equal(key, index));
             return found.map(|(_, value)| value.clone());
         }
         if let Some(name) = index.as_text() {
             return self.field(name);
         }
-        let index = usize::try_from(index.whole()?).ok()?;
+        let index = usize::try_from(index.as_i64()?).ok()?;
         if let Self::List(items, _) = self {
             return items.get(index).cloned();
         }
@@ -291,16 +294,16 @@ impl<'a> Val<'a> {
         };
         items
             .get(index)
-            .map(|item| Self::of(item, schema.and_then(Schema::item)))
+            .map(|item| Self::from_json(item, schema.and_then(Schema::item)))
     }
 
     /// A whole number, whatever its type.
-    pub(super) fn whole(&self) -> Option<i64> {
-        if let Self::Int(whole) = self {
-            return Some(*whole);
+    pub(super) fn as_i64(&self) -> Option<i64> {
+        if let Self::Int(as_i64) = self {
+            return Some(*as_i64);
         }
-        if let Self::Uint(whole) = self {
-            return i64::try_from(*whole).ok();
+        if let Self::Uint(as_i64) = self {
+            return i64::try_from(*as_i64).ok();
         }
         let Self::Double(float) = self else { return None };
         (float.fract() == 0.0 && float.abs() < 9e15).then_some(*float as i64)
@@ -337,7 +340,7 @@ impl<'a> Val<'a> {
             Self::Data(value, _) => weigh_data(value, sum, limit),
             Self::List(items, _) => items.iter().for_each(|item| item.weigh(sum, limit)),
             Self::Map(entries) => {
-                *sum += self.span() * entries.len();
+                *sum += self.lookup_cost() * entries.len();
                 for (key, value) in entries.iter() {
                     key.weigh(sum, limit);
                     value.weigh(sum, limit);
@@ -377,7 +380,7 @@ impl<'a> Val<'a> {
     }
 
     /// What it costs to find something in it: maps that expressions make are searched from end to end.
-    pub(super) fn span(&self) -> usize {
+    pub(super) fn lookup_cost(&self) -> usize {
         if let Self::Map(entries) = self {
             entries.len() / 16
         } else {
@@ -386,7 +389,7 @@ impl<'a> Val<'a> {
     }
 
     /// About how many bytes [`Val::show`] takes at most.
-    pub(super) fn shown(&self) -> usize {
+    pub(super) fn max_show_bytes(&self) -> usize {
         /// A node with every character of its 64 bytes escaped.
         const NODE: usize = 400;
         /// More are more than any text may be long.
@@ -401,7 +404,7 @@ impl<'a> Val<'a> {
             return version.text.len();
         }
         if let Self::Optional(Some(value)) = self {
-            return value.shown();
+            return value.max_show_bytes();
         }
         match self.len() {
             Some(_) => self.weight(MANY) * NODE,
@@ -411,7 +414,7 @@ impl<'a> Val<'a> {
 
     /// As messages tell it: the beginning of a text, of lists and maps only that they are.
     pub(super) fn brief(&self) -> String {
-        match (self.as_text(), self.shown()) {
+        match (self.as_text(), self.max_show_bytes()) {
             (Some(text), _) => text.chars().take(256).collect(),
             (None, 0..=256) => self.show(),
             (None, _) => self.kind().to_owned(),
@@ -517,13 +520,13 @@ fn weigh_data(value: &Value, sum: &mut usize, limit: usize) {
 /// A text of a format as what it stands for.
 fn formatted<'a>(text: &str, format: &str) -> Option<Val<'a>> {
     /// Times are read anew at each use, at no price: a longer text stays a text.
-    const LONGEST_TIME: usize = 128;
+    const MAX_TIME_LENGTH: usize = 128;
     match format {
         "byte" => BASE64_STANDARD
             .decode(text)
             .ok()
             .map(|bytes| Val::Bytes(bytes.into())),
-        _ if text.len() > LONGEST_TIME => None,
+        _ if text.len() > MAX_TIME_LENGTH => None,
         "date-time" => text.parse().ok().map(Val::Timestamp),
         "date" => format!("{text}T00:00:00Z").parse().ok().map(Val::Timestamp),
         "duration" => formats::duration(text).map(Val::Duration),
@@ -543,7 +546,7 @@ pub(super) fn identity(item: &Val<'_>, list: &Schema) -> Vec<Option<String>> {
 }
 
 /// Equal, where `1` and `1.0` are the same number. Whether the order of lists counts is up to the left one.
-pub(super) fn same(left: &Val<'_>, right: &Val<'_>) -> bool {
+pub(super) fn values_equal(left: &Val<'_>, right: &Val<'_>) -> bool {
     if let Some(list) = left.unordered()
         && let (Some(items), Some(others)) = (left.items(), right.items())
     {
@@ -551,7 +554,7 @@ pub(super) fn same(left: &Val<'_>, right: &Val<'_>) -> bool {
         let is_known = |other| {
             known
                 .get(&identity(other, list))
-                .is_some_and(|item| same(item, other))
+                .is_some_and(|item| values_equal(item, other))
         };
         return items.len() == others.len() && others.iter().all(is_known);
     }
@@ -560,13 +563,14 @@ pub(super) fn same(left: &Val<'_>, right: &Val<'_>) -> bool {
     {
         return left.len() == right.len()
             && if left.is_list() {
-                all.zip(others).all(|((_, left), (_, right))| same(&left, &right))
+                all.zip(others)
+                    .all(|((_, left), (_, right))| values_equal(&left, &right))
             } else if let (Val::Data(Value::Object(_), _), Val::Data(Value::Object(map), schema)) =
                 (left, right)
             {
                 // Here a field that is null is one.
                 let other = |key: &str| {
-                    Some(Val::of(
+                    Some(Val::from_json(
                         map.get(key)?,
                         schema.and_then(|schema| schema.property(key)),
                     ))
@@ -574,10 +578,10 @@ pub(super) fn same(left: &Val<'_>, right: &Val<'_>) -> bool {
                 all.all(|(key, left)| {
                     key.as_text()
                         .and_then(other)
-                        .is_some_and(|right| same(&left, &right))
+                        .is_some_and(|right| values_equal(&left, &right))
                 })
             } else {
-                all.all(|(key, left)| right.at(&key).is_some_and(|right| same(&left, &right)))
+                all.all(|(key, left)| right.at(&key).is_some_and(|right| values_equal(&left, &right)))
             };
     }
     match (left, right) {
@@ -593,7 +597,7 @@ pub(super) fn same(left: &Val<'_>, right: &Val<'_>) -> bool {
         (Val::Semver(left), Val::Semver(right)) => left.order(right) == Ordering::Equal,
         (Val::Type(left), Val::Type(right)) | (Val::Format(left), Val::Format(right)) => left == right,
         (Val::Optional(left), Val::Optional(right)) => match (left, right) {
-            (Some(left), Some(right)) => same(left, right),
+            (Some(left), Some(right)) => values_equal(left, right),
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,
         },

@@ -1,4 +1,4 @@
-//! Following a path through a value.
+//! Evaluates a JSONPath.
 
 use std::cmp::Ordering;
 
@@ -27,7 +27,7 @@ pub(super) fn walk<'a>(
     root: &'a Value,
 ) -> Result<Vec<&'a Value>, JsonPathError> {
     for step in steps {
-        values = one(values, step, root)?;
+        values = apply_step(values, step, root)?;
         if values.len() > MAX_RESULTS {
             return fail(format!("a path may not find more than {MAX_RESULTS} values"));
         }
@@ -35,7 +35,11 @@ pub(super) fn walk<'a>(
     Ok(values)
 }
 
-fn one<'a>(values: Vec<&'a Value>, step: &Step, root: &'a Value) -> Result<Vec<&'a Value>, JsonPathError> {
+fn apply_step<'a>(
+    values: Vec<&'a Value>,
+    step: &Step,
+    root: &'a Value,
+) -> Result<Vec<&'a Value>, JsonPathError> {
     let mut found = Vec::new();
     match step {
         Step::Field(name) => found.extend(
@@ -65,7 +69,7 @@ fn one<'a>(values: Vec<&'a Value>, step: &Step, root: &'a Value) -> Result<Vec<&
         Step::Slice(slice) => {
             for value in values {
                 match value {
-                    Value::Array(items) => cut(items, *slice, &mut found)?,
+                    Value::Array(items) => apply_slice(items, *slice, &mut found)?,
                     Value::Null => {}
                     Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
                         return fail(format!("{} is not array or slice", type_name(value)));
@@ -126,7 +130,11 @@ fn descend<'a>(value: &'a Value, found: &mut Vec<&'a Value>) -> Result<(), JsonP
     Ok(())
 }
 
-fn cut<'a>(items: &'a [Value], slice: Slice, found: &mut Vec<&'a Value>) -> Result<(), JsonPathError> {
+fn apply_slice<'a>(
+    items: &'a [Value],
+    slice: Slice,
+    found: &mut Vec<&'a Value>,
+) -> Result<(), JsonPathError> {
     let length = i64::try_from(items.len()).unwrap_or(i64::MAX);
     let from_end = |index: i64| if index < 0 { index + length } else { index };
     let start = from_end(slice.start.unwrap_or(0));

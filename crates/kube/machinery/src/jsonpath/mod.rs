@@ -9,7 +9,7 @@ mod tests;
 
 use serde_json::Value;
 
-pub use parse::check_words;
+pub use parse::check_action;
 pub use template::Template;
 
 /// How many values one path may find, and visit in between.

@@ -1,4 +1,4 @@
-//! Reading a path.
+//! The JSONPath parser.
 
 use serde_json::Value;
 
@@ -48,7 +48,7 @@ fn nested(text: &str, depth: usize) -> Result<Vec<Step>, JsonPathError> {
                     .strip_prefix("?(")
                     .and_then(|inner| inner.trim_end().strip_suffix(')'));
                 match filter {
-                    Some(conditions) => steps.push(Step::Filter(filter_of(conditions, depth)?)),
+                    Some(conditions) => steps.push(Step::Filter(parse_filter(conditions, depth)?)),
                     None => array(inner, depth, &mut steps)?,
                 }
                 rest = after;
@@ -71,7 +71,7 @@ fn nested(text: &str, depth: usize) -> Result<Vec<Step>, JsonPathError> {
 ///
 /// # Errors
 /// [`JsonPathError::Syntax`]
-pub fn check_words(mut rest: &str) -> Result<(), JsonPathError> {
+pub fn check_action(mut rest: &str) -> Result<(), JsonPathError> {
     while let Some(first) = rest.chars().next() {
         let after = &rest[first.len_utf8()..];
         rest = match first {
@@ -262,7 +262,7 @@ fn slice(text: &str) -> Result<Slice, JsonPathError> {
     }
 }
 
-fn filter_of(text: &str, depth: usize) -> Result<Vec<Condition>, JsonPathError> {
+fn parse_filter(text: &str, depth: usize) -> Result<Vec<Condition>, JsonPathError> {
     split_at(text, "&&")
         .into_iter()
         .map(|term| condition(term.trim(), depth))

@@ -1,4 +1,4 @@
-//! Templates: text with paths in braces, as `kubectl get -o jsonpath=…` takes them.
+//! JSONPath templates, as in `kubectl get -o jsonpath=…`.
 
 use serde_json::Value;
 

@@ -57,7 +57,7 @@ fn finds_what_kubectl_finds() {
 }
 
 #[test]
-fn says_what_is_wrong() {
+fn reports_errors() {
     for (path, want) in [
         (".a[", "unterminated array"),
         (".a[?(", "unterminated filter"),

@@ -1,4 +1,4 @@
-//! `metadata.managedFields`: who manages which fields, since when.
+//! Encodes and decodes `metadata.managedFields`.
 
 use std::collections::BTreeMap;
 
@@ -176,7 +176,7 @@ pub(super) fn is_reset(object: &Value) -> bool {
 /// Fits every set to a schema that may have changed.
 pub(super) fn reconcile(managers: &mut Managers, writer: &Writer<'_>) {
     for managed in managers.values_mut() {
-        walk::reconcile(&mut managed.set, writer.version(&managed.api_version).of());
+        walk::reconcile(&mut managed.set, writer.version(&managed.api_version).root_type());
     }
 }
 

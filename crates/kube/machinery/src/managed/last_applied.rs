@@ -1,5 +1,5 @@
-//! The way from client-side to server-side apply: `kubectl` may take over, without force, the fields that its own
-//! last-applied annotation shows to be its own.
+//! The upgrade from client-side to server-side apply: `kubectl` may take over the fields in its last-applied annotation
+//! without force.
 
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ pub(super) fn remaining(conflicts: Vec<Conflict>, live: &Value, writer: &Writer<
     let Some(applied) = applied else {
         return conflicts;
     };
-    let of = writer.of();
+    let of = writer.root_type();
     let found = walk::compare(&applied, live, of);
     let own = walk::field_set(&applied, of)
         .difference(&found.modified)

@@ -1,4 +1,4 @@
-//! Merging an applied configuration into an object, and taking fields out of it.
+//! Merges an apply configuration into an object, and removes field sets from it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,14 +13,14 @@ use super::walk::items_of;
 ///
 /// # Errors
 /// What keeps list items from being told apart.
-pub(super) fn merge(object: &Value, config: &Value, of: Type<'_>) -> Result<Value, String> {
-    let merged = visit(Some(object), Some(config), of)?;
+pub(super) fn merge(object: &Value, config: &Value, ty: Type<'_>) -> Result<Value, String> {
+    let merged = visit(Some(object), Some(config), ty)?;
     Ok(merged.unwrap_or_else(|| Value::Object(Map::new())))
 }
 
-fn visit(left: Option<&Value>, right: Option<&Value>, of: Type<'_>) -> Result<Option<Value>, String> {
+fn visit(left: Option<&Value>, right: Option<&Value>, ty: Type<'_>) -> Result<Option<Value>, String> {
     let leaf = || Ok(right.or(left).cloned());
-    let atom = of.atom().for_value(right.or(left));
+    let atom = ty.atom().for_value(right.or(left));
     if let Some(shape) = atom.map {
         let empty = Map::new();
         let map = |value: Option<&'_ Value>| {
@@ -55,8 +55,8 @@ fn maps(
     let keys: BTreeSet<&String> = left.keys().chain(right.keys()).collect();
     let mut out = Map::new();
     for key in keys {
-        let of = shape.field(key).unwrap_or(Type::Deduced);
-        if let Some(value) = visit(left.get(key), right.get(key), of)? {
+        let ty = shape.field(key).unwrap_or(Type::Deduced);
+        if let Some(value) = visit(left.get(key), right.get(key), ty)? {
             out.insert(key.clone(), value);
         }
     }
@@ -65,32 +65,33 @@ fn maps(
 
 /// The configuration's order for its own items; items that only the object has stay where they were in between.
 fn lists(left: &[Value], right: &[Value], shape: &ListShape<'_>) -> Result<Option<Value>, String> {
-    let mut wanted = BTreeMap::new();
+    let mut right_items = BTreeMap::new();
     let mut right_steps = Vec::with_capacity(right.len());
     for (index, item) in right.iter().enumerate() {
         let step = shape
             .step(item)
             .map_err(|problem| format!("element {index}: {problem}"))?;
-        if wanted.insert(step.clone(), item).is_some() {
+        if right_items.insert(step.clone(), item).is_some() {
             return Err(format!("duplicate entries for key {step}"));
         }
         right_steps.push(step);
     }
     // What comes more than once is not merged.
-    let mut have: BTreeMap<PathElement, &Value> = BTreeMap::new();
+    let mut left_items: BTreeMap<PathElement, &Value> = BTreeMap::new();
     let mut left_steps = Vec::with_capacity(left.len());
     for (index, item) in left.iter().enumerate() {
         let step = shape
             .step(item)
             .map_err(|problem| format!("element {index}: {problem}"))?;
-        have.entry(step.clone())
+        left_items
+            .entry(step.clone())
             .and_modify(|value| *value = &Value::Null)
             .or_insert(item);
         left_steps.push(step);
     }
     let mut shared: VecDeque<&PathElement> = right_steps
         .iter()
-        .filter(|step| have.contains_key(step))
+        .filter(|step| left_items.contains_key(step))
         .collect();
     let mut next_shared = shared.pop_front();
     let mut done: BTreeSet<&PathElement> = BTreeSet::new();
@@ -101,36 +102,44 @@ fn lists(left: &[Value], right: &[Value], shape: &ListShape<'_>) -> Result<Optio
         Ok(())
     };
     while at_left < left_steps.len() || at_right < right_steps.len() {
-        if let (Some(mine), Some(theirs)) = (left_steps.get(at_left), right_steps.get(at_right)) {
-            if mine == theirs {
-                done.insert(theirs);
-                take(&mut out, have.get(theirs).copied(), wanted.get(theirs).copied())?;
+        if let (Some(left_step), Some(right_step)) = (left_steps.get(at_left), right_steps.get(at_right)) {
+            if left_step == right_step {
+                done.insert(right_step);
+                take(
+                    &mut out,
+                    left_items.get(right_step).copied(),
+                    right_items.get(right_step).copied(),
+                )?;
                 at_left += 1;
                 at_right += 1;
                 next_shared = shared.pop_front();
                 continue;
             }
-            if wanted.contains_key(mine) && next_shared.is_some_and(|next| next != mine) {
+            if right_items.contains_key(left_step) && next_shared.is_some_and(|next| next != left_step) {
                 // Shared, but not the one whose turn it is.
                 at_left += 1;
                 continue;
             }
         }
-        if let Some(mine) = left_steps.get(at_left) {
-            if !wanted.contains_key(mine) {
+        if let Some(left_step) = left_steps.get(at_left) {
+            if !right_items.contains_key(left_step) {
                 take(&mut out, Some(&left[at_left]), None)?;
                 at_left += 1;
                 continue;
             }
-            if done.contains(mine) {
+            if done.contains(left_step) {
                 at_left += 1;
             }
         }
-        if let Some(theirs) = right_steps.get(at_right) {
-            done.insert(theirs);
-            take(&mut out, have.get(theirs).copied(), wanted.get(theirs).copied())?;
+        if let Some(right_step) = right_steps.get(at_right) {
+            done.insert(right_step);
+            take(
+                &mut out,
+                left_items.get(right_step).copied(),
+                right_items.get(right_step).copied(),
+            )?;
             at_right += 1;
-            if next_shared == Some(theirs) {
+            if next_shared == Some(right_step) {
                 next_shared = shared.pop_front();
             }
         }
@@ -139,8 +148,8 @@ fn lists(left: &[Value], right: &[Value], shape: &ListShape<'_>) -> Result<Optio
 }
 
 /// A value without the items and fields of a set; null where nothing is left of a map or list.
-pub(super) fn remove(value: &Value, set: &FieldSet, of: Type<'_>) -> Value {
-    let atom = of.atom().for_value(Some(value));
+pub(super) fn remove(value: &Value, set: &FieldSet, ty: Type<'_>) -> Value {
+    let atom = ty.atom().for_value(Some(value));
     if let Some(shape) = atom.map {
         let Value::Object(map) = value else {
             return Value::Null;
@@ -154,7 +163,7 @@ pub(super) fn remove(value: &Value, set: &FieldSet, of: Type<'_>) -> Value {
             if set.members.contains(&step) {
                 continue;
             }
-            let kept = match set.below(&step) {
+            let kept = match set.child(&step) {
                 Some(below) => remove(value, below, shape.field(key).unwrap_or(Type::Deduced)),
                 None => value.clone(),
             };
@@ -183,7 +192,7 @@ pub(super) fn remove(value: &Value, set: &FieldSet, of: Type<'_>) -> Value {
             if set.members.contains(&step) {
                 continue;
             }
-            out.push(match set.below(&step) {
+            out.push(match set.child(&step) {
                 Some(below) => remove(item, below, shape.item),
                 None => item.clone(),
             });
@@ -203,17 +212,17 @@ pub fn drop_new_nulls(value: &mut Value, before: &Value) {
     match (value, before) {
         (Value::Object(map), Value::Object(before)) => {
             map.retain(|key, value| {
-                let was = before.get(key).unwrap_or(&Value::Null);
+                let previous = before.get(key).unwrap_or(&Value::Null);
                 if value.is_null() {
-                    return was.is_null();
+                    return previous.is_null();
                 }
-                drop_new_nulls(value, was);
+                drop_new_nulls(value, previous);
                 true
             });
         }
         (Value::Array(items), Value::Array(before)) if items.len() == before.len() => {
-            for (value, was) in items.iter_mut().zip(before) {
-                drop_new_nulls(value, was);
+            for (value, previous) in items.iter_mut().zip(before) {
+                drop_new_nulls(value, previous);
             }
         }
         (_, _) => {}

@@ -1,15 +1,15 @@
-//! Server-side apply, and the tracking of who manages which fields (`metadata.managedFields`).
+//! Server-side apply and field ownership (`metadata.managedFields`).
 //!
-//! How an API server calls it, with `schema` the served version's (`None` where there is none), after conversion to
-//! that version and before defaulting of the result, validation and storage:
-//! - **create, update, patch** (all but apply), also of a subresource: [`update`] with the stored object (for a create
-//!   the kind's empty object) and the object that the client wants, before admission.
-//! - **apply**: [`apply`] with the stored object (or the same empty one) and the configuration as the client sent it;
-//!   the answer is the object about to be stored.
+//! An API server calls this with the served version's schema (or `None`), after conversion to that version and before
+//! defaulting of the result, validation and storage:
+//! - **create, update, patch**, also of a subresource: [`update`] with the stored object (on create, the kind's empty
+//!   object) and the client's object, before admission.
+//! - **apply**: [`apply`] with the stored (or empty) object and the client's configuration. It returns the object to
+//!   store.
 //!
-//! `reset` names the fields that a request on this resource or subresource cannot change (`status` for the main
-//! resource with a status subresource, `spec` for `/status`): they are not tracked for its manager. Sets recorded
-//! under other versions are read in those, as far as [`Writer::others`] knows them.
+//! `reset` names the fields that the request cannot change (`status` on a resource with a status subresource, `spec` on
+//! `/status`); they are not tracked for its manager. Sets recorded under other versions are read in those versions if
+//! [`Writer::others`] lists them.
 
 mod entries;
 mod last_applied;
@@ -66,7 +66,7 @@ pub struct Version<'a> {
     /// Its `apiVersion`.
     pub api_version: &'a str,
     /// Gives a converted object the fields that its type always has.
-    pub settle: fn(&mut Value),
+    pub normalize: fn(&mut Value),
     /// The type of its objects.
     pub schema: Option<&'a Schema>,
     /// Fields whose changes do not concern its managers.
@@ -88,7 +88,7 @@ impl Convert for fn(&mut Value, &str) {
 }
 
 impl<'a> Version<'a> {
-    fn of(&self) -> Type<'a> {
+    fn root_type(&self) -> Type<'a> {
         Type::root(self.schema)
     }
 
@@ -105,13 +105,13 @@ impl<'a> Version<'a> {
         if let Some(fields) = object.as_object_mut() {
             fields.insert("apiVersion".to_owned(), self.api_version.into());
         }
-        (self.settle)(&mut object);
+        (self.normalize)(&mut object);
         Cow::Owned(object)
     }
 
     /// What differs between two objects, as its managers see it.
     fn compare(&self, live: &Value, new: &Value) -> Comparison {
-        let found = walk::compare(&self.view(live), &self.view(new), self.of());
+        let found = walk::compare(&self.view(live), &self.view(new), self.root_type());
         if self.reset.is_empty() {
             found
         } else {
@@ -126,14 +126,14 @@ impl<'a> Writer<'a> {
         let other = self.others.iter().find(|other| other.api_version == api_version);
         other.copied().unwrap_or(Version {
             api_version: self.api_version,
-            settle: self.others.first().map_or(|_| {}, |other| other.settle),
+            normalize: self.others.first().map_or(|_| {}, |other| other.normalize),
             schema: self.schema,
             reset: self.reset,
             convert: self.others.iter().find_map(|other| other.convert),
         })
     }
 
-    fn of(&self) -> Type<'a> {
+    fn root_type(&self) -> Type<'a> {
         Type::root(self.schema)
     }
 }
@@ -163,11 +163,11 @@ pub struct Conflict {
 }
 
 /// So many conflicts or problems of one request are named.
-const SHOWN: usize = 100;
+const MAX_SHOWN: usize = 100;
 
 /// How many are only counted.
-fn more_than_shown(count: usize) -> Option<usize> {
-    count.checked_sub(SHOWN).filter(|more| *more > 0)
+fn omitted_count(count: usize) -> Option<usize> {
+    count.checked_sub(MAX_SHOWN).filter(|more| *more > 0)
 }
 
 fn conflict_message(conflicts: &[Conflict]) -> String {
@@ -179,14 +179,14 @@ fn conflict_message(conflicts: &[Conflict]) -> String {
     }
     let mut lines: Vec<String> = Vec::new();
     let mut last = None;
-    for conflict in conflicts.iter().take(SHOWN) {
+    for conflict in conflicts.iter().take(MAX_SHOWN) {
         if last != Some(&conflict.manager) {
             lines.push(format!("conflicts with {}:", conflict.manager));
             last = Some(&conflict.manager);
         }
         lines.push(format!("- {}", conflict.path));
     }
-    if let Some(more) = more_than_shown(conflicts.len()) {
+    if let Some(more) = omitted_count(conflicts.len()) {
         lines.push(format!("and {more} more"));
     }
     format!(
@@ -203,12 +203,12 @@ impl From<ApplyError> for ApiError {
             ApplyError::Conflict(conflicts) => {
                 let mut api = ApiError::new(Reason::Conflict, message);
                 let reason = "FieldManagerConflict";
-                let more = more_than_shown(conflicts.len()).map(|more| Cause {
+                let more = omitted_count(conflicts.len()).map(|more| Cause {
                     reason: reason.to_owned(),
                     message: format!("and {more} more"),
                     field: "…".to_owned(),
                 });
-                let named = conflicts.into_iter().take(SHOWN).map(|conflict| Cause {
+                let named = conflicts.into_iter().take(MAX_SHOWN).map(|conflict| Cause {
                     reason: reason.to_owned(),
                     message: format!("conflict with {}", conflict.manager),
                     field: conflict.path,
@@ -224,7 +224,7 @@ impl From<ApplyError> for ApiError {
 
 /// Fields that are nobody's.
 static NEVER_TRACKED: LazyLock<FieldSet> = LazyLock::new(|| {
-    FieldSet::of(&[
+    FieldSet::from_paths(&[
         "apiVersion",
         "kind",
         "metadata",
@@ -314,19 +314,22 @@ fn take_over(
     live: &Value,
     new: &Value,
     managers: &mut Managers,
-    but: Option<&Manager>,
+    except: Option<&Manager>,
     force: bool,
     writer: &Writer<'_>,
 ) -> Result<Comparison, ApplyError> {
     let own = writer.version(writer.api_version).compare(live, new);
-    let mut elsewhere = BTreeMap::new();
+    let mut by_version = BTreeMap::new();
     let mut conflicts = Vec::new();
-    for (manager, managed) in managers.iter_mut().filter(|(manager, _)| Some(*manager) != but) {
+    for (manager, managed) in managers
+        .iter_mut()
+        .filter(|(manager, _)| Some(*manager) != except)
+    {
         let version = writer.version(&managed.api_version);
         let found = if version.api_version == writer.api_version {
             &own
         } else {
-            &*elsewhere
+            &*by_version
                 .entry(version.api_version)
                 .or_insert_with(|| version.compare(live, new))
         };
@@ -405,7 +408,7 @@ fn apply_once(
     force: bool,
     writer: &Writer<'_>,
 ) -> Result<Value, ApplyError> {
-    let of = writer.of();
+    let of = writer.root_type();
     let mut managers = managers.clone();
     if managers.is_empty() {
         let before = Writer {
@@ -422,14 +425,14 @@ fn apply_once(
             meta::namespace(config),
             meta::name(config),
             meta::gvk(config),
-            listed(&problems)
+            join_problems(&problems)
         )));
     }
     // What has a list item twice cannot be shown to the managers of another version.
     if !writer.others.is_empty() {
         walk::validate(live, of, "", &mut problems);
         if !problems.is_empty() {
-            return Err(ApplyError::Typed(listed(&problems)));
+            return Err(ApplyError::Typed(join_problems(&problems)));
         }
     }
     entries::reconcile(&mut managers, writer);
@@ -457,7 +460,7 @@ fn apply_once(
         Some(_) | None => merged,
     };
     take_over(live, &object, &mut managers, Some(&manager), force, writer)?;
-    let changed = !walk::same(live, &object);
+    let changed = !walk::equal(live, &object);
     if let Some(managed) = managers.get_mut(&manager) {
         managed.set = managed.set.difference(&NEVER_TRACKED);
         if changed {
@@ -469,16 +472,16 @@ fn apply_once(
     Ok(object)
 }
 
-fn listed(problems: &[String]) -> String {
+fn join_problems(problems: &[String]) -> String {
     match problems {
         [one] => one.clone(),
         many => {
             let mut lines: Vec<String> = many
                 .iter()
-                .take(SHOWN)
+                .take(MAX_SHOWN)
                 .map(|problem| format!("  {problem}"))
                 .collect();
-            if let Some(more) = more_than_shown(many.len()) {
+            if let Some(more) = omitted_count(many.len()) {
                 lines.push(format!("  and {more} more"));
             }
             format!("errors:\n{}", lines.join("\n"))
@@ -488,12 +491,16 @@ fn listed(problems: &[String]) -> String {
 
 /// Takes out what was applied last time, is not applied now, and is managed by nobody else.
 fn prune(merged: &Value, managers: &Managers, last: &Managed, writer: &Writer<'_>) -> Value {
-    let named = |set: &FieldSet, version: Version<'_>| walk::with_named_fields(set, Some(version.of()));
+    let named =
+        |set: &FieldSet, version: Version<'_>| walk::with_named_fields(set, Some(version.root_type()));
     let fields = |value: &Value, version: Version<'_>| {
-        named(&walk::field_set(&version.view(value), version.of()), version)
+        named(
+            &walk::field_set(&version.view(value), version.root_type()),
+            version,
+        )
     };
     let without =
-        |set: &FieldSet, version: Version<'_>| merge::remove(&version.view(merged), set, version.of());
+        |set: &FieldSet, version: Version<'_>| merge::remove(&version.view(merged), set, version.root_type());
     let then = writer.version(&last.api_version);
     let (last, all) = (named(&last.set, then), fields(merged, then));
     let mut pruned = without(&last, then);

@@ -1,4 +1,4 @@
-//! One step of a field's path, in the form that `managedFields` has: `f:spec`, `k:{"name":"a"}`, `v:"x"`, `i:0`.
+//! Field path elements as `managedFields` encodes them: `f:spec`, `k:{"name":"a"}`, `v:"x"`, `i:0`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -150,11 +150,11 @@ impl fmt::Display for PathElement {
             Self::Key(fields) => {
                 let fields: Vec<String> = fields
                     .iter()
-                    .map(|(name, Scalar(value))| format!("{name}={}", field::shown(value)))
+                    .map(|(name, Scalar(value))| format!("{name}={}", field::format_value(value)))
                     .collect();
                 write!(f, "[{}]", fields.join(","))
             }
-            Self::Value(Scalar(value)) => write!(f, "[={}]", field::shown(value)),
+            Self::Value(Scalar(value)) => write!(f, "[={}]", field::format_value(value)),
             Self::Index(index) => write!(f, "[{index}]"),
         }
     }

@@ -1,5 +1,5 @@
-//! Who manages an object's replicas, as seen through its `scale` subresource: the managers are lent to the `Scale`,
-//! which is then updated or applied to like any object, and taken back from it.
+//! Ownership of an object's replicas through its `scale` subresource. The managers are copied to the `Scale`, which is
+//! updated or applied like any object, and then copied back.
 
 use serde_json::Value;
 
@@ -7,14 +7,14 @@ use super::entries::{self, Managed, Managers};
 use super::{FieldSet, PathElement};
 use crate::meta;
 
-fn in_scale() -> FieldSet {
-    FieldSet::of(&["spec.replicas"])
+fn scale_field() -> FieldSet {
+    FieldSet::from_paths(&["spec.replicas"])
 }
 
 /// Where the replicas are in an `apiVersion`, as field names from the root; `None` if it has no scale.
 pub type Replicas<'a> = &'a dyn Fn(&str) -> Option<Vec<String>>;
 
-fn in_object(replicas: Replicas<'_>, api_version: &str) -> FieldSet {
+fn object_field(replicas: Replicas<'_>, api_version: &str) -> FieldSet {
     let mut set = FieldSet::default();
     if let Some(path) = replicas(api_version) {
         set.insert(
@@ -42,20 +42,27 @@ fn moved(from: &Value, field: impl Fn(&str) -> FieldSet, to: &Value, set: &Field
 }
 
 /// Makes those who manage the field `replicas` of an object the managers of its `Scale`.
-pub fn lend(object: &Value, replicas: Replicas<'_>, scale: &mut Value) {
-    let managers = moved(object, |version| in_object(replicas, version), scale, &in_scale());
+pub fn copy_to_scale(object: &Value, replicas: Replicas<'_>, scale: &mut Value) {
+    let managers = moved(
+        object,
+        |version| object_field(replicas, version),
+        scale,
+        &scale_field(),
+    );
     entries::encode(scale, &managers);
 }
 
 /// Leaves the field `replicas` of an object to those who manage it in its `Scale`. As in Kubernetes, new entries have
 /// no time, and an updater who keeps the field keeps it in an entry of its own.
-pub fn take_back(object: &mut Value, replicas: Replicas<'_>, scale: &Value) {
-    let field = in_object(replicas, meta::api_version(object));
-    let mut holders = moved(scale, |_| in_scale(), object, &field);
+pub fn copy_from_scale(object: &mut Value, replicas: Replicas<'_>, scale: &Value) {
+    let field = object_field(replicas, meta::api_version(object));
+    let mut holders = moved(scale, |_| scale_field(), object, &field);
     let mut managers = entries::read(object);
     managers.retain(|manager, managed| {
         if holders.remove(manager).is_none() {
-            managed.set.subtract(&in_object(replicas, &managed.api_version));
+            managed
+                .set
+                .subtract(&object_field(replicas, &managed.api_version));
         }
         !managed.set.is_empty()
     });

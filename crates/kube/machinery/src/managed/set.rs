@@ -16,7 +16,7 @@ pub struct FieldSet {
 
 impl FieldSet {
     /// The set of these dotted paths of fields, such as `metadata.labels`.
-    pub fn of(paths: &[&str]) -> Self {
+    pub fn from_paths(paths: &[&str]) -> Self {
         let mut set = Self::default();
         for path in paths {
             let path: Vec<PathElement> = path.split('.').map(PathElement::field).collect();
@@ -54,7 +54,7 @@ impl FieldSet {
     }
 
     /// What lies below a first step.
-    pub fn below(&self, step: &PathElement) -> Option<&Self> {
+    pub fn child(&self, step: &PathElement) -> Option<&Self> {
         self.children.get(step)
     }
 
@@ -81,7 +81,7 @@ impl FieldSet {
         };
         for (step, set) in &self.children {
             if let Some(theirs) = other.children.get(step) {
-                result.keep(step, set.intersection(theirs));
+                result.insert_child(step, set.intersection(theirs));
             }
         }
         result
@@ -96,8 +96,8 @@ impl FieldSet {
         };
         for (step, set) in &self.children {
             match other.children.get(step) {
-                Some(theirs) => result.keep(step, set.difference(theirs)),
-                None => result.keep(step, set.clone()),
+                Some(theirs) => result.insert_child(step, set.difference(theirs)),
+                None => result.insert_child(step, set.clone()),
             }
         }
         result
@@ -126,14 +126,14 @@ impl FieldSet {
                 continue;
             }
             match other.children.get(step) {
-                Some(theirs) => result.keep(step, set.recursive_difference(theirs)),
-                None => result.keep(step, set.clone()),
+                Some(theirs) => result.insert_child(step, set.recursive_difference(theirs)),
+                None => result.insert_child(step, set.clone()),
             }
         }
         result
     }
 
-    fn keep(&mut self, step: &PathElement, set: Self) {
+    fn insert_child(&mut self, step: &PathElement, set: Self) {
         if !set.is_empty() {
             self.children.insert(step.clone(), set);
         }
@@ -183,7 +183,7 @@ impl FieldSet {
             if inner.is_empty() || below.get(".").is_some() {
                 set.members.insert(step.clone());
             }
-            set.keep(&step, inner);
+            set.insert_child(&step, inner);
         }
         Ok(set)
     }

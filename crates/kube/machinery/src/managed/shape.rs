@@ -1,5 +1,5 @@
-//! How a schema's nodes merge: scalars, lists that are one value, sets or maps, maps that are one value or not. What
-//! a schema does not describe is deduced from the value: maps are granular, lists are one value.
+//! The merge semantics of schema nodes: scalars; atomic, set or keyed lists; atomic or granular maps. Without a schema,
+//! maps are granular and lists are atomic.
 
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
@@ -11,10 +11,10 @@ use crate::schema::{self, Additional, Kind, Link, ListType, Schema};
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Type<'a> {
     /// As a schema says. `open`: some node above keeps unknown fields. `whole`: a whole object.
-    Of {
+    Declared {
         node: &'a Schema,
         open: bool,
-        whole: bool,
+        is_resource: bool,
     },
     /// As the value looks.
     Deduced,
@@ -33,7 +33,7 @@ pub(super) struct Atom<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MapShape<'a> {
     pub(super) atomic: bool,
-    of: Type<'a>,
+    ty: Type<'a>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -94,7 +94,7 @@ impl<'a> Atom<'a> {
     }
 
     /// Whether two atoms of one type were narrowed to the same.
-    pub(super) fn is_like(&self, other: &Self) -> bool {
+    pub(super) fn has_same_shape(&self, other: &Self) -> bool {
         (self.map.is_some(), self.scalar.is_some(), self.list.is_some())
             == (other.map.is_some(), other.scalar.is_some(), other.list.is_some())
     }
@@ -104,10 +104,10 @@ impl<'a> Type<'a> {
     /// The type of whole objects of a schema; deduced without one.
     pub(super) fn root(schema: Option<&'a Schema>) -> Self {
         match schema {
-            Some(node) => Self::Of {
+            Some(node) => Self::Declared {
                 node,
                 open: node.preserve_unknown,
-                whole: true,
+                is_resource: true,
             },
             None => Self::Deduced,
         }
@@ -122,19 +122,19 @@ impl<'a> Type<'a> {
         if node.name.ends_with("runtime.RawExtension") {
             return Self::Atomic;
         }
-        Self::Of {
+        Self::Declared {
             node,
             open: open || node.preserve_unknown,
-            whole: node.embedded_resource,
+            is_resource: node.embedded_resource,
         }
     }
 
     pub(super) fn atom(self) -> Atom<'a> {
         let map = MapShape {
             atomic: matches!(self, Self::Atomic),
-            of: self,
+            ty: self,
         };
-        let Self::Of { node, open, .. } = self else {
+        let Self::Declared { node, open, .. } = self else {
             return Atom {
                 map: Some(map),
                 scalar: Some(Kind::Any),
@@ -211,10 +211,12 @@ fn relation(node: &Schema) -> Relation<'_> {
 impl<'a> MapShape<'a> {
     /// Whether a field is one that the schema names (others are free keys).
     pub(super) fn declares(&self, key: &str) -> bool {
-        match self.of {
-            Type::Of { node, whole, .. } => {
+        match self.ty {
+            Type::Declared {
+                node, is_resource, ..
+            } => {
                 node.properties.contains_key(key)
-                    || (whole && matches!(key, "apiVersion" | "kind" | "metadata"))
+                    || (is_resource && matches!(key, "apiVersion" | "kind" | "metadata"))
             }
             Type::Deduced | Type::Atomic => false,
         }
@@ -222,18 +224,23 @@ impl<'a> MapShape<'a> {
 
     /// The type of a field; `None` if the schema has no such field.
     pub(super) fn field(&self, key: &str) -> Option<Type<'a>> {
-        let Type::Of { node, open, whole } = self.of else {
-            return Some(self.of);
+        let Type::Declared {
+            node,
+            open,
+            is_resource,
+        } = self.ty
+        else {
+            return Some(self.ty);
         };
         let declared = node.properties.get(key);
-        if whole
+        if is_resource
             && key == "metadata"
             && declared.is_none_or(|link| node.name.is_empty() || link.properties.is_empty())
         {
-            return Some(Type::Of {
+            return Some(Type::Declared {
                 node: schema::object_meta(),
                 open: false,
-                whole: false,
+                is_resource: false,
             });
         }
         match (declared, &node.additional) {
@@ -241,7 +248,9 @@ impl<'a> MapShape<'a> {
             (None, Additional::Any) => Some(Type::Deduced),
             (None, Additional::Forbidden) => None,
             (None, Additional::Unset) if open || node.properties.is_empty() => Some(Type::Deduced),
-            (None, Additional::Unset) if whole && matches!(key, "apiVersion" | "kind") => Some(Type::Deduced),
+            (None, Additional::Unset) if is_resource && matches!(key, "apiVersion" | "kind") => {
+                Some(Type::Deduced)
+            }
             (None, Additional::Unset) => None,
         }
     }
@@ -276,7 +285,7 @@ impl ListShape<'_> {
 
     fn keyed(&self, map: &Map<String, Value>, keys: Keys<'_>) -> Result<PathElement, String> {
         let node = match self.item {
-            Type::Of { node, .. } => Some(node),
+            Type::Declared { node, .. } => Some(node),
             Type::Deduced | Type::Atomic => None,
         };
         let mut fields = Vec::new();

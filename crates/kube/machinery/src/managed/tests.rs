@@ -27,13 +27,13 @@ fn deployment() -> Schema {
     .expect("a schema")
 }
 
-struct World {
+struct Fixture {
     schema: Schema,
     object: Value,
     clock: i64,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         Self {
             schema: deployment(),
@@ -45,8 +45,8 @@ impl World {
     fn with<T>(&mut self, manager: &str, subresource: &str, run: impl FnOnce(&Value, &Writer<'_>) -> T) -> T {
         self.clock += 10;
         let reset = match subresource {
-            "" => FieldSet::of(&["status"]),
-            _ => FieldSet::of(&["spec"]),
+            "" => FieldSet::from_paths(&["status"]),
+            _ => FieldSet::from_paths(&["spec"]),
         };
         let writer = Writer {
             schema: Some(&self.schema),
@@ -95,54 +95,54 @@ impl World {
 
 #[test]
 fn tracks_who_created_and_who_changed() {
-    let mut world = World::new();
-    world.update(
+    let mut fixture = Fixture::new();
+    fixture.update(
         "kubectl",
         json!({"metadata": {"name": "x", "labels": {"a": "b"}}, "spec": {"replicas": 1, "args": ["1"]}}),
     );
     assert_eq!(
-        world.fields("kubectl"),
+        fixture.fields("kubectl"),
         r#"{"f:metadata":{"f:labels":{".":{},"f:a":{}}},"f:spec":{".":{},"f:args":{},"f:replicas":{}}}"#
     );
-    let mut changed = world.object.clone();
+    let mut changed = fixture.object.clone();
     changed["spec"]["replicas"] = json!(2);
     changed["spec"].as_object_mut().expect("a map").remove("args");
-    world.update("other", changed);
+    fixture.update("other", changed);
     assert_eq!(
-        world.fields("kubectl"),
+        fixture.fields("kubectl"),
         r#"{"f:metadata":{"f:labels":{".":{},"f:a":{}}},"f:spec":{}}"#
     );
-    assert_eq!(world.fields("other"), r#"{"f:spec":{"f:replicas":{}}}"#);
+    assert_eq!(fixture.fields("other"), r#"{"f:spec":{"f:replicas":{}}}"#);
     assert_eq!(
-        world.object["metadata"]["managedFields"][1]["time"],
+        fixture.object["metadata"]["managedFields"][1]["time"],
         json!("2023-11-14T22:13:40Z")
     );
-    let before = world.object.clone();
-    world.update("third", before.clone());
-    assert_eq!(world.object, before, "no change, no manager");
+    let before = fixture.object.clone();
+    fixture.update("third", before.clone());
+    assert_eq!(fixture.object, before, "no change, no manager");
 }
 
 #[test]
 fn apply_sets_keeps_and_removes() {
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     let containers =
         json!([{"name": "a", "image": "1", "ports": [{"containerPort": 80}]}, {"name": "b", "image": "1"}]);
-    world
+    fixture
         .apply("one", json!({"metadata": {"name": "x"}, "spec": {"replicas": 1, "containers": containers, "free": {"k": "v"}}}), false)
         .expect("applies");
     assert_eq!(
-        world.fields("one"),
+        fixture.fields("one"),
         concat!(
             r#"{"f:spec":{"f:containers":{"k:{\"name\":\"a\"}":{".":{},"f:image":{},"f:name":{},"f:ports":{"k:{\"containerPort\":80,\"protocol\":\"TCP\"}":{".":{},"f:containerPort":{}}}},"#,
             r#""k:{\"name\":\"b\"}":{".":{},"f:image":{},"f:name":{}}},"f:free":{"f:k":{}},"f:replicas":{}}}"#
         )
     );
     // Another manager joins in, and shares a value.
-    world
+    fixture
         .apply("two", json!({"metadata": {"name": "x"}, "spec": {"containers": [{"name": "c", "image": "2"}, {"name": "b", "image": "1"}]}}), false)
         .expect("applies");
-    let names = |world: &World| -> Vec<String> {
-        world.object["spec"]["containers"]
+    let names = |fixture: &Fixture| -> Vec<String> {
+        fixture.object["spec"]["containers"]
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default()
@@ -150,34 +150,36 @@ fn apply_sets_keeps_and_removes() {
             .map(|item| item["name"].as_str().unwrap_or_default().to_owned())
             .collect()
     };
-    assert_eq!(names(&world), ["a", "c", "b"]);
+    assert_eq!(names(&fixture), ["a", "c", "b"]);
     // The first lets go of two containers: one is kept alive by the second.
-    world
+    fixture
         .apply(
             "one",
             json!({"metadata": {"name": "x"}, "spec": {"replicas": 1}}),
             false,
         )
         .expect("applies");
-    assert_eq!(names(&world), ["c", "b"]);
-    assert_eq!(world.fields("one"), r#"{"f:spec":{"f:replicas":{}}}"#);
-    assert_eq!(world.object["spec"].get("free"), None);
-    world
+    assert_eq!(names(&fixture), ["c", "b"]);
+    assert_eq!(fixture.fields("one"), r#"{"f:spec":{"f:replicas":{}}}"#);
+    assert_eq!(fixture.object["spec"].get("free"), None);
+    fixture
         .apply("two", json!({"metadata": {"name": "x"}}), false)
         .expect("applies");
-    assert_eq!(world.object["spec"], json!({"replicas": 1}));
-    assert_eq!(world.fields("two"), "");
+    assert_eq!(fixture.object["spec"], json!({"replicas": 1}));
+    assert_eq!(fixture.fields("two"), "");
 }
 
 #[test]
 fn conflicts_are_named_and_can_be_forced() {
-    let mut world = World::new();
-    world.update(
+    let mut fixture = Fixture::new();
+    fixture.update(
         "kubectl-client-side-apply",
         json!({"metadata": {"name": "x"}, "spec": {"replicas": 1, "paused": true}}),
     );
     let config = json!({"metadata": {"name": "x"}, "spec": {"replicas": 3}});
-    let error = world.apply("me", config.clone(), false).expect_err("a conflict");
+    let error = fixture
+        .apply("me", config.clone(), false)
+        .expect_err("a conflict");
     assert_eq!(
         error.to_string(),
         "Apply failed with 1 conflict: conflict with \"kubectl-client-side-apply\" using apps/v1: .spec.replicas"
@@ -190,55 +192,55 @@ fn conflicts_are_named_and_can_be_forced() {
     );
     let both = json!({"metadata": {"name": "x"}, "spec": {"replicas": 3, "paused": false}});
     assert_eq!(
-        world
+        fixture
             .apply("me", both, false)
             .expect_err("two conflicts")
             .to_string(),
         "Apply failed with 2 conflicts: conflicts with \"kubectl-client-side-apply\" using apps/v1:\n- .spec.paused\n- .spec.replicas"
     );
-    world.apply("me", config, true).expect("forced");
-    assert_eq!(world.object["spec"]["replicas"], json!(3));
+    fixture.apply("me", config, true).expect("forced");
+    assert_eq!(fixture.object["spec"]["replicas"], json!(3));
     assert_eq!(
-        world.fields("kubectl-client-side-apply"),
+        fixture.fields("kubectl-client-side-apply"),
         r#"{"f:spec":{".":{},"f:paused":{}}}"#
     );
-    assert_eq!(world.object["spec"]["paused"], json!(true));
+    assert_eq!(fixture.object["spec"]["paused"], json!(true));
 }
 
 #[test]
 fn applying_the_same_again_changes_nothing() {
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     let config = json!({"metadata": {"name": "x"}, "spec": {"set": ["b", "a"], "selector": {"matchLabels": {"a": "b"}}, "nested": {"a": "1"}}});
-    world.apply("me", config.clone(), false).expect("applies");
-    let before = world.object.clone();
-    world.apply("me", config, false).expect("applies");
-    assert_eq!(world.object, before);
+    fixture.apply("me", config.clone(), false).expect("applies");
+    let before = fixture.object.clone();
+    fixture.apply("me", config, false).expect("applies");
+    assert_eq!(fixture.object, before);
     assert_eq!(
-        world.fields("me"),
+        fixture.fields("me"),
         r#"{"f:spec":{"f:nested":{"f:a":{}},"f:selector":{},"f:set":{"v:\"a\"":{},"v:\"b\"":{}}}}"#
     );
-    world
+    fixture
         .apply(
             "me",
             json!({"metadata": {"name": "x"}, "spec": {"set": ["a"]}}),
             false,
         )
         .expect("applies");
-    assert_eq!(world.object["spec"], json!({"set": ["a"]}));
+    assert_eq!(fixture.object["spec"], json!({"set": ["a"]}));
 }
 
 #[test]
-fn first_apply_respects_what_was_there_before() {
-    let mut world = World::new();
-    world.object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "x", "uid": "u"}, "spec": {"replicas": 1, "args": ["a"]}});
-    let old = world.object.clone();
-    world.update("whoever", old);
+fn first_apply_respects_existing_fields() {
+    let mut fixture = Fixture::new();
+    fixture.object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "x", "uid": "u"}, "spec": {"replicas": 1, "args": ["a"]}});
+    let old = fixture.object.clone();
+    fixture.update("whoever", old);
     assert_eq!(
-        world.object["metadata"].get("managedFields"),
+        fixture.object["metadata"].get("managedFields"),
         None,
         "not tracked yet"
     );
-    let error = world
+    let error = fixture
         .apply(
             "me",
             json!({"metadata": {"name": "x"}, "spec": {"replicas": 2}}),
@@ -255,49 +257,55 @@ fn first_apply_respects_what_was_there_before() {
 
 #[test]
 fn kubectl_takes_over_from_its_client_side_apply() {
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     let applied = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "x"}, "spec": {"replicas": 1}});
-    world.update(
+    fixture.update(
         "kubectl-client-side-apply",
         json!({"metadata": {"name": "x", "annotations": {"kubectl.kubernetes.io/last-applied-configuration": applied.to_string()}}, "spec": {"replicas": 1}}),
     );
-    world
+    fixture
         .apply(
             "kubectl",
             json!({"metadata": {"name": "x"}, "spec": {"replicas": 5}}),
             false,
         )
         .expect("takes over");
-    assert_eq!(world.object["spec"]["replicas"], json!(5));
-    let text =
-        meta::annotation(&world.object, "kubectl.kubernetes.io/last-applied-configuration").expect("kept");
+    assert_eq!(fixture.object["spec"]["replicas"], json!(5));
+    let text = meta::annotation(
+        &fixture.object,
+        "kubectl.kubernetes.io/last-applied-configuration",
+    )
+    .expect("kept");
     assert!(text.contains("\"replicas\":5"), "{text}");
 }
 
 #[test]
-fn status_and_spec_are_tracked_apart() {
-    let mut world = World::new();
-    world.update(
+fn status_and_spec_are_tracked_separately() {
+    let mut fixture = Fixture::new();
+    fixture.update(
         "kubectl",
         json!({"metadata": {"name": "x"}, "spec": {"replicas": 1}, "status": {"ready": 9}}),
     );
-    assert_eq!(world.fields("kubectl"), r#"{"f:spec":{".":{},"f:replicas":{}}}"#);
-    let mut new = world.object.clone();
+    assert_eq!(
+        fixture.fields("kubectl"),
+        r#"{"f:spec":{".":{},"f:replicas":{}}}"#
+    );
+    let mut new = fixture.object.clone();
     new["status"] = json!({"ready": 1});
-    let object = world.with("controller", "status", |live, writer| {
+    let object = fixture.with("controller", "status", |live, writer| {
         update(live, new.clone(), writer)
     });
-    world.object = object;
-    assert_eq!(world.fields("controller"), r#"{"f:status":{"f:ready":{}}}"#);
+    fixture.object = object;
+    assert_eq!(fixture.fields("controller"), r#"{"f:status":{"f:ready":{}}}"#);
     assert_eq!(
-        world.object["metadata"]["managedFields"][1]["subresource"],
+        fixture.object["metadata"]["managedFields"][1]["subresource"],
         json!("status")
     );
 }
 
 #[test]
-fn refuses_configurations_that_do_not_fit() {
-    let mut world = World::new();
+fn rejects_mistyped_configurations() {
+    let mut fixture = Fixture::new();
     let named = |spec: Value| json!({"metadata": {"name": "x", "namespace": "n"}, "spec": spec});
     let head = "failed to create typed patch object (n/x; apps/v1, Kind=Deployment): ";
     for (spec, want) in [
@@ -316,39 +324,42 @@ fn refuses_configurations_that_do_not_fit() {
         ),
         (json!({"args": {}}), ".spec.args: expected list, got {}"),
     ] {
-        let error = world.apply("me", named(spec), false).expect_err("does not fit");
+        let error = fixture.apply("me", named(spec), false).expect_err("does not fit");
         assert_eq!(error.to_string(), format!("{head}{want}"));
     }
     let mut config = named(json!({}));
     config["metadata"]["managedFields"] = json!([]);
     assert_eq!(
-        world.apply("me", config, false).expect_err("managed").to_string(),
+        fixture
+            .apply("me", config, false)
+            .expect_err("managed")
+            .to_string(),
         "metadata.managedFields must be nil"
     );
 }
 
 #[test]
-fn old_updaters_are_put_together() {
-    let mut world = World::new();
-    world.update(
+fn merges_old_updaters() {
+    let mut fixture = Fixture::new();
+    fixture.update(
         "first",
         json!({"metadata": {"name": "x"}, "spec": {"free": {"k": "v"}}}),
     );
     for n in 0..15 {
-        let mut new = world.object.clone();
+        let mut new = fixture.object.clone();
         new["spec"]["free"][format!("k{n:02}")] = json!("v");
-        world.update(&format!("m{n:02}"), new);
+        fixture.update(&format!("m{n:02}"), new);
     }
-    let entries = world.object["metadata"]["managedFields"]
+    let entries = fixture.object["metadata"]["managedFields"]
         .as_array()
         .expect("a list");
     assert_eq!(entries.len(), 10);
     assert_eq!(entries[0]["manager"], json!("ancient-changes"));
-    assert_eq!(world.fields("m14"), r#"{"f:spec":{"f:free":{"f:k14":{}}}}"#);
+    assert_eq!(fixture.fields("m14"), r#"{"f:spec":{"f:free":{"f:k14":{}}}}"#);
 }
 
 #[test]
-fn sets_survive_their_text_and_are_ordered() {
+fn sets_round_trip_in_order() {
     let text = r#"{"f:a":{".":{},"f:b":{},"k:{\"port\":80}":{},"k:{\"port\":443}":{".":{},"f:x":{}},"v:\"<\"":{},"v:1":{},"i:0":{}},"f:z":{}}"#;
     let set = FieldSet::from_value(&serde_json::from_str(text).expect("JSON")).expect("a set");
     assert_eq!(
@@ -361,7 +372,7 @@ fn sets_survive_their_text_and_are_ordered() {
 }
 
 #[test]
-fn structs_of_built_in_kinds_are_nobodys() {
+fn built_in_structs_have_no_owner() {
     let schema = crate::builtin::schema(&crate::Gvk::new("apps/v1", "Deployment"));
     let empty = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {}, "spec": {
         "selector": null, "strategy": {}, "template": {"metadata": {}, "spec": {"containers": null}}
@@ -370,7 +381,7 @@ fn structs_of_built_in_kinds_are_nobodys() {
         "replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}},
         "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 80, "protocol": "TCP"}]}]}}
     }});
-    let reset = FieldSet::of(&["status"]);
+    let reset = FieldSet::from_paths(&["status"]);
     let writer = Writer {
         schema,
         manager: "kubectl-create",
@@ -394,17 +405,17 @@ fn structs_of_built_in_kinds_are_nobodys() {
 }
 
 #[test]
-fn names_some_of_very_many_conflicts() {
-    let mut world = World::new();
+fn truncates_long_conflict_lists() {
+    let mut fixture = Fixture::new();
     let with = |value: &str| {
         let keys = (0..20_000).map(|n| (format!("k{n}"), json!(value)));
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"free": Value::Object(keys.collect())}})
     };
-    let made = world.with("one", "", |live, writer| apply(live, &with("a"), false, writer));
-    world.object = made.expect("nobody else");
-    let refused = world.with("two", "", |live, writer| apply(live, &with("b"), false, writer));
-    let error = ApiError::from(refused.expect_err("a conflict"));
-    assert_eq!(error.causes.len(), SHOWN + 1);
+    let made = fixture.with("one", "", |live, writer| apply(live, &with("a"), false, writer));
+    fixture.object = made.expect("nobody else");
+    let rejected = fixture.with("two", "", |live, writer| apply(live, &with("b"), false, writer));
+    let error = ApiError::from(rejected.expect_err("a conflict"));
+    assert_eq!(error.causes.len(), MAX_SHOWN + 1);
     assert!(
         error.message.starts_with("Apply failed with 20000 conflicts: "),
         "{}",
@@ -414,14 +425,14 @@ fn names_some_of_very_many_conflicts() {
 
     let keys = (0..20_000).map(|n| (format!("k{n}"), json!(1)));
     let odd = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": Value::Object(keys.collect())});
-    let refused = world.with("two", "", |live, writer| apply(live, &odd, false, writer));
-    let message = refused.expect_err("unknown fields").to_string();
+    let rejected = fixture.with("two", "", |live, writer| apply(live, &odd, false, writer));
+    let message = rejected.expect_err("unknown fields").to_string();
     assert!(message.ends_with("and 19900 more") && message.len() < 10_000);
 }
 
 /// Older servers stored entries without a version. What cannot be read is passed over: the next apply must work.
 #[test]
-fn stored_entries_that_make_no_sense_are_passed_over() {
+fn skips_invalid_stored_entries() {
     let entry = |field: &str, value: Value| {
         let mut entry = json!({"manager": "old", "operation": "Apply", "apiVersion": "apps/v1",
             "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:replicas": {}}}});
@@ -436,27 +447,31 @@ fn stored_entries_that_make_no_sense_are_passed_over() {
         ("fieldsType", json!("")),
         ("fieldsV1", json!({"x": {}})),
     ] {
-        let mut world = World::new();
+        let mut fixture = Fixture::new();
         let named = |spec: Value| json!({"metadata": {"name": "x"}, "spec": spec});
-        world
+        fixture
             .apply("me", named(json!({"replicas": 1})), false)
             .expect("new");
-        let broken = |world: &mut World| {
-            let entries = world.object["metadata"]["managedFields"].as_array_mut();
+        let broken = |fixture: &mut Fixture| {
+            let entries = fixture.object["metadata"]["managedFields"].as_array_mut();
             entries.expect("a list").push(entry(field, value.clone()));
         };
-        broken(&mut world);
-        world
+        broken(&mut fixture);
+        fixture
             .apply("me", named(json!({"replicas": 2})), false)
             .expect("it is mine");
-        assert_eq!(world.object["spec"]["replicas"], 2, "{field} {value}");
-        let left = |world: &World| world.object["metadata"]["managedFields"].as_array().map(Vec::len);
-        assert_eq!(left(&world), Some(1), "{field} {value}");
+        assert_eq!(fixture.object["spec"]["replicas"], 2, "{field} {value}");
+        let left = |fixture: &Fixture| {
+            fixture.object["metadata"]["managedFields"]
+                .as_array()
+                .map(Vec::len)
+        };
+        assert_eq!(left(&fixture), Some(1), "{field} {value}");
         // Neither does an update lose the others for its sake.
-        broken(&mut world);
-        let mut new = world.object.clone();
+        broken(&mut fixture);
+        let mut new = fixture.object.clone();
         new["spec"]["free"] = json!({"k": "v"});
-        world.update("editor", new);
-        assert_eq!(left(&world), Some(2), "{field} {value}");
+        fixture.update("editor", new);
+        assert_eq!(left(&fixture), Some(2), "{field} {value}");
     }
 }

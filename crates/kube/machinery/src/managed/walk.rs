@@ -1,4 +1,4 @@
-//! Walking values along their types: validation, the set of all fields, what differs between two values.
+//! Typed traversal of values: validation, field sets and comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +11,24 @@ use crate::field;
 use crate::schema::Kind;
 
 /// Equal where `1` and `1.0` are the same number.
-pub(super) fn same(left: &Value, right: &Value) -> bool {
+pub(super) fn equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Number(left), Value::Number(right)) => left == right || left.as_f64() == right.as_f64(),
         (Value::Array(left), Value::Array(right)) => {
-            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| same(left, right))
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| equal(left, right))
         }
         (Value::Object(left), Value::Object(right)) => {
             left.len() == right.len()
                 && left
                     .iter()
-                    .all(|(key, left)| right.get(key).is_some_and(|right| same(left, right)))
+                    .all(|(key, left)| right.get(key).is_some_and(|right| equal(left, right)))
         }
         (left, right) => left == right,
     }
 }
 
 /// What keeps a value from being of a type.
-pub(super) fn validate(value: &Value, of: Type<'_>, path: &str, problems: &mut Vec<String>) {
+pub(super) fn validate(value: &Value, ty: Type<'_>, path: &str, problems: &mut Vec<String>) {
     let mut report = |text: String| {
         problems.push(if path.is_empty() {
             text
@@ -36,7 +36,7 @@ pub(super) fn validate(value: &Value, of: Type<'_>, path: &str, problems: &mut V
             format!("{path}: {text}")
         });
     };
-    let atom = of.atom().for_value(Some(value));
+    let atom = ty.atom().for_value(Some(value));
     if let Some(shape) = atom.map {
         match value {
             Value::Null => {}
@@ -44,13 +44,13 @@ pub(super) fn validate(value: &Value, of: Type<'_>, path: &str, problems: &mut V
                 for (key, value) in map {
                     let path = format!("{path}.{key}");
                     match shape.field(key) {
-                        Some(of) => validate(value, of, &path, problems),
+                        Some(ty) => validate(value, ty, &path, problems),
                         None => problems.push(format!("{path}: field not declared in schema")),
                     }
                 }
             }
             Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-                report(format!("expected map, got {}", field::shown(value)));
+                report(format!("expected map, got {}", field::format_value(value)));
             }
         }
     } else if let Some(kind) = atom.scalar {
@@ -63,20 +63,20 @@ pub(super) fn validate(value: &Value, of: Type<'_>, path: &str, problems: &mut V
             }
         };
         if !fits && !value.is_null() {
-            let wanted = match kind {
+            let expected = match kind {
                 Kind::Integer | Kind::Number => "numeric (int or float)",
                 Kind::String => "string",
                 Kind::Boolean => "boolean",
                 Kind::Any | Kind::IntOrString | Kind::Object | Kind::Array => "any scalar",
             };
-            report(format!("expected {wanted}, got {}", field::shown(value)));
+            report(format!("expected {expected}, got {}", field::format_value(value)));
         }
     } else if let Some(shape) = atom.list {
         match value {
             Value::Null => {}
             Value::Array(items) => validate_items(items, &shape, path, problems),
             Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
-                report(format!("expected list, got {}", field::shown(value)));
+                report(format!("expected list, got {}", field::format_value(value)));
             }
         }
     }
@@ -104,14 +104,14 @@ fn validate_items(items: &[Value], shape: &ListShape<'_>, path: &str, problems: 
 }
 
 /// Every leaf and every list item of a value.
-pub(super) fn field_set(value: &Value, of: Type<'_>) -> FieldSet {
+pub(super) fn field_set(value: &Value, ty: Type<'_>) -> FieldSet {
     let mut set = FieldSet::default();
-    collect(value, of, &mut Vec::new(), &mut set);
+    collect(value, ty, &mut Vec::new(), &mut set);
     set
 }
 
-fn collect(value: &Value, of: Type<'_>, path: &mut Vec<PathElement>, set: &mut FieldSet) {
-    let atom = of.atom().for_value(Some(value));
+fn collect(value: &Value, ty: Type<'_>, path: &mut Vec<PathElement>, set: &mut FieldSet) {
+    let atom = ty.atom().for_value(Some(value));
     if let Some(shape) = atom.map {
         if shape.atomic {
             set.insert(path);
@@ -186,12 +186,12 @@ impl Comparison {
 }
 
 /// What differs between two values of one type.
-pub(super) fn compare(left: &Value, right: &Value, of: Type<'_>) -> Comparison {
+pub(super) fn compare(left: &Value, right: &Value, ty: Type<'_>) -> Comparison {
     let mut walk = Compare {
         path: Vec::new(),
         found: Comparison::default(),
     };
-    walk.visit(Some(left), Some(right), of);
+    walk.visit(Some(left), Some(right), ty);
     walk.found
 }
 
@@ -211,13 +211,13 @@ pub(super) fn items_of(value: Option<&Value>) -> &[Value] {
 type Pair<'a> = (Option<&'a Value>, Option<&'a Value>);
 
 impl Compare {
-    fn visit(&mut self, left: Option<&Value>, right: Option<&Value>, of: Type<'_>) {
-        let atom = of.atom();
+    fn visit(&mut self, left: Option<&Value>, right: Option<&Value>, ty: Type<'_>) {
+        let atom = ty.atom();
         let (at_left, at_right) = (atom.for_value(left), atom.for_value(right));
         let leaf = if right.is_none() {
             self.handle((left, right), &at_left)
         } else {
-            if left.is_some() && !at_left.is_like(&at_right) {
+            if left.is_some() && !at_left.has_same_shape(&at_right) {
                 self.handle((left, right), &at_left);
             }
             self.handle((left, right), &at_right)
@@ -247,7 +247,7 @@ impl Compare {
         match (left, right) {
             (None, _) => self.found.added.insert(&self.path),
             (_, None) => self.found.removed.insert(&self.path),
-            (Some(left), Some(right)) if same(left, right) => {}
+            (Some(left), Some(right)) if equal(left, right) => {}
             (Some(_), Some(_)) => self.found.modified.insert(&self.path),
         }
     }
@@ -297,25 +297,25 @@ impl Compare {
     }
 
     /// Items of one key; several of them are taken as one value.
-    fn items(&mut self, left: &[&Value], right: &[&Value], of: Type<'_>) {
+    fn items(&mut self, left: &[&Value], right: &[&Value], ty: Type<'_>) {
         match (left, right) {
-            ([] | [_], [] | [_]) => self.visit(left.first().copied(), right.first().copied(), of),
+            ([] | [_], [] | [_]) => self.visit(left.first().copied(), right.first().copied(), ty),
             ([_, _, ..], [_, _, ..]) => {
                 let equal = left.len() == right.len()
-                    && left.iter().zip(right).all(|(left, right)| same(left, right));
+                    && left.iter().zip(right).all(|(left, right)| equal(left, right));
                 if !equal {
                     self.found.modified.insert(&self.path);
                 }
             }
             ([_, _, ..], _) => {
                 if let [one] = right {
-                    self.visit(None, Some(one), of);
+                    self.visit(None, Some(one), ty);
                 }
                 self.found.removed.insert(&self.path);
             }
             (_, [_, _, ..]) => {
                 if let [one] = left {
-                    self.visit(Some(one), None, of);
+                    self.visit(Some(one), None, ty);
                 }
                 self.found.added.insert(&self.path);
             }
@@ -324,8 +324,8 @@ impl Compare {
 }
 
 /// Adds the named fields on the way to each member: owning `a.b` is then owning `a` too, unless `a` is a free key.
-pub(super) fn with_named_fields(set: &FieldSet, of: Option<Type<'_>>) -> FieldSet {
-    let atom = of.map(Type::atom);
+pub(super) fn with_named_fields(set: &FieldSet, ty: Option<Type<'_>>) -> FieldSet {
+    let atom = ty.map(Type::atom);
     let mut result = FieldSet {
         members: set.members.clone(),
         children: BTreeMap::new(),
@@ -350,9 +350,9 @@ pub(super) fn with_named_fields(set: &FieldSet, of: Option<Type<'_>>) -> FieldSe
 }
 
 /// Turns fields below what has become one value into that one value.
-pub(super) fn reconcile(set: &mut FieldSet, of: Type<'_>) {
-    let atom = of.atom();
-    let mut wholes = Vec::new();
+pub(super) fn reconcile(set: &mut FieldSet, ty: Type<'_>) {
+    let atom = ty.atom();
+    let mut atomics = Vec::new();
     for (step, below) in &mut set.children {
         let next = match step {
             PathElement::Field(name) => atom.map.and_then(|shape| shape.field(name)),
@@ -361,19 +361,19 @@ pub(super) fn reconcile(set: &mut FieldSet, of: Type<'_>) {
         };
         let Some(next) = next else { continue };
         let inner = next.atom();
-        let known = matches!(next, Type::Of { .. });
+        let known = matches!(next, Type::Declared { .. });
         let whole = match (inner.map, inner.scalar, inner.list) {
             (Some(map), None, None) => map.atomic,
             (None, None, Some(list)) => matches!(list.relation, Relation::Atomic),
             (_, _, _) => false,
         };
         if known && whole {
-            wholes.push(step.clone());
+            atomics.push(step.clone());
         } else {
             reconcile(below, next);
         }
     }
-    for step in wholes {
+    for step in atomics {
         set.children.remove(&step);
         set.members.insert(step);
     }

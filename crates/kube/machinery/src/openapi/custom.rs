@@ -30,7 +30,7 @@ pub(super) fn schemas(kind: &CustomKind<'_>, dialect: Dialect, into: &mut Map<St
             ("type".to_owned(), json!("object")),
         ]),
     };
-    if dialect == Dialect::V2 && is(&schema, PRESERVE) {
+    if dialect == Dialect::V2 && is_true(&schema, PRESERVE) {
         // Readers of v2 take fields that are named for the only ones.
         schema.retain(|keyword, _| keyword == "x-kubernetes-selectable-fields");
         schema.insert("type".to_owned(), json!("object"));
@@ -90,7 +90,7 @@ fn add_object_fields(schema: &mut Map<String, Value>, dialect: Dialect, meta: &s
 }
 
 /// Calls back for each schema right below one.
-fn each_inner(schema: &mut Map<String, Value>, mut found: impl FnMut(&mut Map<String, Value>)) {
+fn for_each_child(schema: &mut Map<String, Value>, mut found: impl FnMut(&mut Map<String, Value>)) {
     for key in ["properties", "patternProperties", "definitions"] {
         if let Some(Value::Object(inner)) = schema.get_mut(key) {
             inner
@@ -118,7 +118,7 @@ fn each_inner(schema: &mut Map<String, Value>, mut found: impl FnMut(&mut Map<St
     }
 }
 
-fn is(schema: &Map<String, Value>, keyword: &str) -> bool {
+fn is_true(schema: &Map<String, Value>, keyword: &str) -> bool {
     schema.get(keyword) == Some(&Value::Bool(true))
 }
 
@@ -132,14 +132,16 @@ fn publish(schema: &mut Map<String, Value>, dialect: Dialect, depth: usize) {
         return schema.clear();
     };
     schema.retain(|keyword, _| !matches!(keyword.as_str(), "example" | "externalDocs"));
-    if is(schema, "x-kubernetes-int-or-string") {
+    if is_true(schema, "x-kubernetes-int-or-string") {
         int_or_string(schema);
     }
     if dialect == Dialect::V2 {
         simplify(schema);
     }
-    each_inner(schema, |inner| publish(inner, dialect, depth));
-    if is(schema, "x-kubernetes-embedded-resource") && !(dialect == Dialect::V2 && is(schema, PRESERVE)) {
+    for_each_child(schema, |inner| publish(inner, dialect, depth));
+    if is_true(schema, "x-kubernetes-embedded-resource")
+        && !(dialect == Dialect::V2 && is_true(schema, PRESERVE))
+    {
         add_object_fields(schema, dialect, OBJECT_META);
         for field in [json!("kind"), json!("apiVersion")] {
             if let Some(required) = list_mut(schema, "required").filter(|required| !required.contains(&field))
@@ -170,7 +172,7 @@ fn simplify(schema: &mut Map<String, Value>) {
             .or(schema.get("additionalProperties"))
             .is_some_and(|field| field["nullable"] == true)
     };
-    let (nullable, free) = (is(schema, "nullable"), is(schema, PRESERVE));
+    let (nullable, free) = (is_true(schema, "nullable"), is_true(schema, PRESERVE));
     let required = schema
         .get("required")
         .and_then(Value::as_array)

@@ -1,10 +1,9 @@
-//! OpenAPI documents as a kube-apiserver publishes them, for built-in and custom resources.
+//! OpenAPI documents as kube-apiserver publishes them, for built-in and custom resources.
 //!
-//! [`v3`] makes the document of one group version (`/openapi/v3/apis/GROUP/VERSION`), [`v3_shown`] that of one that shows
-//! what others serve, [`v3_index`] the list of them
-//! (`/openapi/v3`), [`v2`] the one document of everything (`/openapi/v2`). They hold what clients work with: paths
-//! with their kinds and query parameters, and schemas with the merge rules; no descriptions of built-in fields. A
-//! document is made anew at each call: keep it until a CustomResourceDefinition changes.
+//! [`v3`] builds the document of one group version (`/openapi/v3/apis/GROUP/VERSION`), [`v3_mirrored`] that of a group
+//! version that mirrors other groups' resources, [`v3_index`] their index (`/openapi/v3`), and [`v2`] the single
+//! `/openapi/v2` document. They have paths, kinds, query parameters and schemas with merge rules, but no descriptions
+//! of built-in fields. Each call builds a new document, so cache it until a CRD changes.
 
 mod custom;
 mod operations;
@@ -84,17 +83,17 @@ pub fn v3_index<'a>(documents: impl IntoIterator<Item = (&'a str, &'a str)>) -> 
 /// of this group version.
 #[must_use]
 pub fn v3(group: &str, version: &str, custom: &[CustomKind<'_>]) -> Value {
-    let is_wanted = |g: &str, v: &str| g == group && v == version;
-    let custom = custom.iter().filter(|kind| is_wanted(kind.group, kind.version));
+    let is_target = |g: &str, v: &str| g == group && v == version;
+    let custom = custom.iter().filter(|kind| is_target(kind.group, kind.version));
     let custom: Vec<CustomKind<'_>> = custom.copied().collect();
-    let found = served(&custom, is_wanted);
-    whole(document(&found, &custom, &[(group, version)], Dialect::V3))
+    let found = served(&custom, is_target);
+    v3_document(document(&found, &custom, &[(group, version)], Dialect::V3))
 }
 
 /// The OpenAPI v3 document of a group version that shows resources of other groups: the paths are its own, the kinds
 /// theirs. They have every verb, and of their subresources `scale`.
 #[must_use]
-pub fn v3_shown(
+pub fn v3_mirrored(
     group: &str,
     version: &str,
     builtin: &[&builtin::Resource],
@@ -102,12 +101,12 @@ pub fn v3_shown(
 ) -> Value {
     let builtin = builtin.iter().map(|found| Served::builtin(found));
     let found = builtin.chain(custom.iter().map(Served::custom));
-    let found: Vec<Served> = found.map(|it| it.shown_at(group, version)).collect();
-    whole(document(&found, custom, &[(group, version)], Dialect::V3))
+    let found: Vec<Served> = found.map(|it| it.mirrored_at(group, version)).collect();
+    v3_document(document(&found, custom, &[(group, version)], Dialect::V3))
 }
 
 /// A whole document of v3.
-fn whole((paths, schemas): (Map<String, Value>, Map<String, Value>)) -> Value {
+fn v3_document((paths, schemas): (Map<String, Value>, Map<String, Value>)) -> Value {
     json!({
         "openapi": "3.0.0",
         "info": {"title": "Kubernetes", "version": "1.34"},
@@ -137,10 +136,10 @@ pub fn v2(custom: &[CustomKind<'_>]) -> Value {
 }
 
 /// The built-in resources of the group versions that are wanted, and the custom ones.
-fn served(custom: &[CustomKind<'_>], wanted: impl Fn(&str, &str) -> bool) -> Vec<Served> {
+fn served(custom: &[CustomKind<'_>], is_selected: impl Fn(&str, &str) -> bool) -> Vec<Served> {
     let builtin = builtin::resources()
         .iter()
-        .filter(|found| wanted(found.group, found.version))
+        .filter(|found| is_selected(found.group, found.version))
         .map(Served::builtin);
     builtin.chain(custom.iter().map(Served::custom)).collect()
 }

@@ -1,4 +1,4 @@
-//! Paths and what can be done with them.
+//! OpenAPI paths and their operations.
 
 use serde_json::{Map, Value, json};
 
@@ -72,10 +72,10 @@ pub(super) struct Served {
     verbs: Vec<&'static str>,
     type_name: String,
     list_type_name: String,
-    subresources: Vec<Sub>,
+    subresources: Vec<ServedSubresource>,
 }
 
-struct Sub {
+struct ServedSubresource {
     name: String,
     gvk: (String, String, String),
     verbs: Vec<&'static str>,
@@ -93,7 +93,7 @@ impl Served {
                 .map(|index| library.full_name(index))
         };
         let own = |kind: &str| type_of(resource.group, resource.version, kind).unwrap_or_default();
-        let subresources = resource.subresources.iter().map(|sub| Sub {
+        let subresources = resource.subresources.iter().map(|sub| ServedSubresource {
             name: sub.name.to_owned(),
             gvk: (sub.group.to_owned(), sub.version.to_owned(), sub.kind.to_owned()),
             verbs: sub.verbs.clone(),
@@ -124,7 +124,7 @@ impl Served {
         if kind.scale {
             let name = "io.k8s.api.autoscaling.v1.Scale".to_owned();
             let gvk = gvk("autoscaling", "v1", "Scale");
-            subresources.push(Sub {
+            subresources.push(ServedSubresource {
                 name: "scale".to_owned(),
                 gvk,
                 verbs: verbs.clone(),
@@ -133,7 +133,7 @@ impl Served {
         }
         if kind.status {
             let gvk = gvk(kind.group, kind.version, kind.kind);
-            subresources.push(Sub {
+            subresources.push(ServedSubresource {
                 name: "status".to_owned(),
                 gvk,
                 verbs,
@@ -156,7 +156,7 @@ impl Served {
     }
 
     /// The same resource, shown by another group version.
-    pub(super) fn shown_at(mut self, group: &str, version: &str) -> Self {
+    pub(super) fn mirrored_at(mut self, group: &str, version: &str) -> Self {
         self.at = (group.to_owned(), version.to_owned());
         self.verbs = ALL_VERBS.to_vec();
         self.subresources.retain(|sub| sub.name == "scale");
@@ -209,7 +209,7 @@ pub(super) fn paths(resource: &Served, dialect: Dialect, into: &mut Map<String, 
         },
     };
     let base = format!("/{}", path_of(&resource.at.0, &resource.at.1));
-    let home = if resource.namespaced {
+    let prefix = if resource.namespaced {
         format!("{base}/namespaces/{{namespace}}")
     } else {
         base.clone()
@@ -225,11 +225,11 @@ pub(super) fn paths(resource: &Served, dialect: Dialect, into: &mut Map<String, 
         let list = Map::from_iter([("get".to_owned(), one.list(true))]);
         add(format!("{base}/{plural}"), list);
     }
-    add(format!("{home}/{plural}"), one.collection());
-    add(format!("{home}/{plural}/{{name}}"), one.item());
+    add(format!("{prefix}/{plural}"), one.collection());
+    add(format!("{prefix}/{plural}/{{name}}"), one.item());
     for sub in &resource.subresources {
         add(
-            format!("{home}/{plural}/{{name}}/{}", sub.name),
+            format!("{prefix}/{plural}/{{name}}/{}", sub.name),
             one.subresource(sub),
         );
     }
@@ -275,9 +275,9 @@ impl Item<'_> {
             self.id("list", "", "")
         };
         let list_type = Some(self.resource.list_type_name.as_str());
-        let operation = self
-            .writer
-            .operation(&id, &LIST, None, &["200"], list_type, &self.writer.watched());
+        let operation =
+            self.writer
+                .operation(&id, &LIST, None, &["200"], list_type, &self.writer.watch_types());
         Self::with_kind(operation, "list", self.gvk())
     }
 
@@ -401,9 +401,9 @@ impl Item<'_> {
         Self::with_kind(operation, "patch", gvk)
     }
 
-    fn subresource(&self, sub: &Sub) -> Map<String, Value> {
+    fn subresource(&self, sub: &ServedSubresource) -> Map<String, Value> {
         let gvk = (sub.gvk.0.as_str(), sub.gvk.1.as_str(), sub.gvk.2.as_str());
-        let end = capital(&sub.name);
+        let end = capitalize(&sub.name);
         let mut operations = Map::new();
         for verb in &sub.verbs {
             let (method, word) = match *verb {
@@ -416,7 +416,7 @@ impl Item<'_> {
             };
             let operation = match &sub.type_name {
                 None => {
-                    let id = self.id("connect", &capital(method), &end);
+                    let id = self.id("connect", &capitalize(method), &end);
                     Self::with_kind(
                         self.writer.operation(&id, &[], None, &["200"], None, &["*/*"]),
                         "connect",
@@ -457,7 +457,7 @@ impl Writer {
     }
 
     /// The media types of lists that can be watched.
-    fn watched(&self) -> Vec<&'static str> {
+    fn watch_types(&self) -> Vec<&'static str> {
         let mut types = self.types();
         types.push("application/json;stream=watch");
         if !self.custom {
@@ -495,7 +495,7 @@ impl Writer {
         parameters: &[Parameter],
         body: Option<(&str, bool)>,
         codes: &[&str],
-        answer: Option<&str>,
+        response_type: Option<&str>,
         types: &[&'static str],
     ) -> Map<String, Value> {
         let mut operation = Map::new();
@@ -510,7 +510,7 @@ impl Writer {
         } else {
             types.to_vec()
         };
-        let schema = answer.map(|name| self.dialect.reference(name));
+        let schema = response_type.map(|name| self.dialect.reference(name));
         let is_patch = body.is_some_and(|(name, _)| name == PATCH);
         match self.dialect {
             Dialect::V2 => {
@@ -588,8 +588,8 @@ fn camel(group: &str, version: &str) -> String {
     };
     group
         .split(['.', '-'])
-        .map(capital)
-        .chain([capital(version)])
+        .map(capitalize)
+        .chain([capitalize(version)])
         .collect()
 }
 
@@ -605,7 +605,7 @@ fn tag(group: &str, version: &str) -> String {
     )
 }
 
-fn capital(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let mut chars = word.chars();
     match chars.next() {
         Some(first) => first.to_ascii_uppercase().to_string() + chars.as_str(),

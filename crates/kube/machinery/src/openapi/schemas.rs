@@ -1,4 +1,4 @@
-//! Schemas of built-in types, with all that they refer to.
+//! OpenAPI schemas of built-in types and of all types that they reference.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::builtin::{Body, Field, Library, Plain, Shape, TypeDef, default_value}
 /// A growing set of types.
 pub(super) struct Schemas {
     dialect: Dialect,
-    wanted: Vec<u32>,
+    pending: Vec<u32>,
     seen: BTreeSet<u32>,
 }
 
@@ -18,7 +18,7 @@ impl Schemas {
     pub(super) fn new(dialect: Dialect) -> Self {
         Self {
             dialect,
-            wanted: Vec::new(),
+            pending: Vec::new(),
             seen: BTreeSet::new(),
         }
     }
@@ -26,20 +26,20 @@ impl Schemas {
     /// Adds a type by name; what is no built-in type is passed over.
     pub(super) fn add(&mut self, name: &str) {
         if let Some(index) = Library::get().named(name) {
-            self.want(index);
+            self.enqueue(index);
         }
     }
 
-    fn want(&mut self, index: u32) {
+    fn enqueue(&mut self, index: u32) {
         if self.seen.insert(index) {
-            self.wanted.push(index);
+            self.pending.push(index);
         }
     }
 
-    fn want_shape(&mut self, shape: &Shape) {
+    fn enqueue_shape(&mut self, shape: &Shape) {
         match shape {
-            Shape::Type(index) => self.want(*index),
-            Shape::List(inner) | Shape::Map(inner) => self.want_shape(inner),
+            Shape::Type(index) => self.enqueue(*index),
+            Shape::List(inner) | Shape::Map(inner) => self.enqueue_shape(inner),
             Shape::Plain(_) => {}
         }
     }
@@ -47,24 +47,24 @@ impl Schemas {
     /// The schemas of the types added and of those that they refer to.
     pub(super) fn finish(mut self) -> Map<String, Value> {
         let mut found = Map::new();
-        while let Some(index) = self.wanted.pop() {
-            let define = Library::get().define(index);
-            if let Body::Fields(fields) = &define.body {
+        while let Some(index) = self.pending.pop() {
+            let type_def = Library::get().type_def(index);
+            if let Body::Fields(fields) = &type_def.body {
                 for field in fields {
-                    self.want_shape(&field.shape);
+                    self.enqueue_shape(&field.shape);
                 }
             }
-            let schema = type_schema(&define, self.dialect);
-            found.insert(define.full_name, schema);
+            let schema = type_schema(&type_def, self.dialect);
+            found.insert(type_def.full_name, schema);
         }
         found
     }
 }
 
-fn type_schema(define: &TypeDef, dialect: Dialect) -> Value {
-    let mut schema = match &define.body {
+fn type_schema(type_def: &TypeDef, dialect: Dialect) -> Value {
+    let mut schema = match &type_def.body {
         // the type of free objects says so, though anything is taken
-        Body::Plain(Plain::Anything) if define.full_name.ends_with(".RawExtension") => {
+        Body::Plain(Plain::Any) if type_def.full_name.ends_with(".RawExtension") => {
             object([("type", json!("object"))])
         }
         Body::Plain(plain) => plain_schema(*plain, dialect),
@@ -88,11 +88,11 @@ fn type_schema(define: &TypeDef, dialect: Dialect) -> Value {
             schema
         }
     };
-    if define.atomic {
+    if type_def.atomic {
         schema.insert("x-kubernetes-map-type".to_owned(), json!("atomic"));
     }
-    if !define.kinds.is_empty() {
-        let kinds: Vec<Value> = define
+    if !type_def.kinds.is_empty() {
+        let kinds: Vec<Value> = type_def
             .kinds
             .iter()
             .map(|(group, version, kind)| json!({"group": group, "version": version, "kind": kind}))
@@ -119,7 +119,7 @@ fn plain_schema(plain: Plain, dialect: Dialect) -> Map<String, Value> {
         (Plain::Base64, _) => ("string", "byte"),
         (Plain::Time, _) => ("string", "date-time"),
         (Plain::Object, _) => ("object", ""),
-        (Plain::Anything, _) => return Map::new(),
+        (Plain::Any, _) => return Map::new(),
         (Plain::Quantity, Dialect::V2) => ("string", ""),
         (Plain::IntOrString, Dialect::V2) => ("string", "int-or-string"),
         (Plain::Quantity, Dialect::V3) => {
@@ -164,34 +164,34 @@ fn shape_schema(shape: &Shape, allowed: &[String], dialect: Dialect) -> Map<Stri
 
 fn field_schema(field: &Field, dialect: Dialect) -> Value {
     let mut schema = shape_schema(&field.shape, &field.allowed, dialect);
-    let mut facts = Map::new();
-    let mut fact = |name: &str, value: Option<Value>| {
+    let mut attributes = Map::new();
+    let mut attribute = |name: &str, value: Option<Value>| {
         if let Some(value) = value {
-            facts.insert(name.to_owned(), value);
+            attributes.insert(name.to_owned(), value);
         }
     };
     // v2 has no defaults: its readers would write them into objects
     let default = field.default.filter(|_| dialect == Dialect::V3);
-    fact("default", default.map(|text| default_value(&field.shape, text)));
-    fact("x-kubernetes-list-type", field.list_type.map(Value::from));
+    attribute("default", default.map(|text| default_value(&field.shape, text)));
+    attribute("x-kubernetes-list-type", field.list_type.map(Value::from));
     let keys = &field.list_map_keys;
-    fact(
+    attribute(
         "x-kubernetes-list-map-keys",
         (!keys.is_empty()).then(|| json!(keys)),
     );
-    fact("x-kubernetes-map-type", field.atomic_map.then(|| json!("atomic")));
-    fact(
+    attribute("x-kubernetes-map-type", field.atomic_map.then(|| json!("atomic")));
+    attribute(
         "x-kubernetes-patch-strategy",
         field.patch_strategy.map(Value::from),
     );
-    fact(
+    attribute(
         "x-kubernetes-patch-merge-key",
         field.patch_merge_key.map(Value::from),
     );
     // in v3 nothing may stand beside a reference
-    if dialect == Dialect::V3 && !facts.is_empty() && schema.contains_key("$ref") {
+    if dialect == Dialect::V3 && !attributes.is_empty() && schema.contains_key("$ref") {
         schema = object([("allOf", json!([schema]))]);
     }
-    schema.extend(facts);
+    schema.extend(attributes);
     Value::Object(schema)
 }

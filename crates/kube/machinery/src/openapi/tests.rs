@@ -17,7 +17,7 @@ fn subscription(schema: &Value) -> CustomKind<'_> {
 }
 
 /// Every reference of a document leads to a schema that it holds.
-fn assert_closed(document: &Value, schemas: &Value, prefix: &str) {
+fn assert_references_resolve(document: &Value, schemas: &Value, prefix: &str) {
     fn each<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
         match value {
             Value::Object(map) => {
@@ -42,10 +42,10 @@ fn assert_closed(document: &Value, schemas: &Value, prefix: &str) {
 }
 
 #[test]
-fn documents_hold_all_that_they_refer_to() {
+fn documents_contain_all_referenced_schemas() {
     for (group, version) in builtin::group_versions() {
         let document = v3(group, version, &[]);
-        assert_closed(
+        assert_references_resolve(
             &document,
             &document["components"]["schemas"],
             "#/components/schemas/",
@@ -53,11 +53,11 @@ fn documents_hold_all_that_they_refer_to() {
     }
     let schema = json!({"type": "object"});
     let document = v2(&[subscription(&schema)]);
-    assert_closed(&document, &document["definitions"], "#/definitions/");
+    assert_references_resolve(&document, &document["definitions"], "#/definitions/");
 }
 
 #[test]
-fn what_a_group_shows_of_others_has_its_paths_and_their_kinds() {
+fn mirrored_resources_keep_their_kinds() {
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object"}}});
     let widgets = CustomKind {
         group: "example.io",
@@ -69,8 +69,8 @@ fn what_a_group_shows_of_others_has_its_paths_and_their_kinds() {
     };
     let deployments = builtin::resource("apps", "v1", "deployments").unwrap();
     let nodes = builtin::resource("", "v1", "nodes").unwrap();
-    let document = v3_shown("shadow", "v1alpha1", &[deployments, nodes], &[widgets]);
-    assert_closed(
+    let document = v3_mirrored("shadow", "v1alpha1", &[deployments, nodes], &[widgets]);
+    assert_references_resolve(
         &document,
         &document["components"]["schemas"],
         "#/components/schemas/",
@@ -83,17 +83,21 @@ fn what_a_group_shows_of_others_has_its_paths_and_their_kinds() {
         .collect();
     let base = "/apis/shadow/v1alpha1/";
     assert!(paths.iter().all(|path| path.starts_with(base)), "{paths:?}");
-    let home = format!("{base}namespaces/{{namespace}}/");
+    let prefix_path = format!("{base}namespaces/{{namespace}}/");
     for (path, group, kind) in [
-        (format!("{home}deployments/{{name}}"), "apps", "Deployment"),
+        (format!("{prefix_path}deployments/{{name}}"), "apps", "Deployment"),
         (
-            format!("{home}deployments/{{name}}/scale"),
+            format!("{prefix_path}deployments/{{name}}/scale"),
             "autoscaling",
             "Scale",
         ),
         (format!("{base}nodes/{{name}}"), "", "Node"),
-        (format!("{home}widgets/{{name}}/scale"), "autoscaling", "Scale"),
-        (format!("{home}widgets/{{name}}"), "example.io", "Widget"),
+        (
+            format!("{prefix_path}widgets/{{name}}/scale"),
+            "autoscaling",
+            "Scale",
+        ),
+        (format!("{prefix_path}widgets/{{name}}"), "example.io", "Widget"),
     ] {
         let patch = &document["paths"][&path]["patch"];
         let found = &patch["x-kubernetes-group-version-kind"];
@@ -112,7 +116,7 @@ fn what_a_group_shows_of_others_has_its_paths_and_their_kinds() {
 }
 
 #[test]
-fn patches_can_ask_for_field_validation() {
+fn patches_offer_field_validation() {
     // this is what kubectl looks for before it lets the server validate
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object"}}});
     let custom = [subscription(&schema)];

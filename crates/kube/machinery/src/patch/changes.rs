@@ -1,4 +1,4 @@
-//! Where two objects differ, leaving some places out.
+//! Finds the paths at which two objects differ, ignoring some.
 
 use serde_json::Value;
 

@@ -11,32 +11,32 @@ pub const MAX_OPERATIONS: usize = 10_000;
 /// How much `copy` operations may add in all, in bytes of JSON.
 const MAX_COPIED: usize = 3 * 1024 * 1024;
 /// How much memory the values that are copied or moved may take in all, in bytes: small ones take many times their JSON.
-const MAX_CARRIED: usize = 64 << 20;
+const MAX_RELOCATED: usize = 64 << 20;
 /// How deep a path may be, and a value that is carried to one: all that walks over a value calls itself.
 const MAX_DEPTH: usize = 256;
 
-/// What the operations so far have used of [`MAX_COPIED`] and [`MAX_CARRIED`].
+/// What the operations so far have used of [`MAX_COPIED`] and [`MAX_RELOCATED`].
 #[derive(Default)]
 struct Used {
     copied: usize,
-    carried: usize,
+    relocated: usize,
 }
 
 impl Used {
     /// Counts a value that goes to another place, and may have so many levels.
-    fn carry(&mut self, value: &Value, levels: usize) -> Result<(), PatchError> {
+    fn relocate(&mut self, value: &Value, levels: usize) -> Result<(), PatchError> {
         let levels = levels.checked_sub(1).ok_or_else(too_deep)?;
-        self.carried += if value.is_object() { 640 } else { 64 };
-        if self.carried > MAX_CARRIED {
+        self.relocated += if value.is_object() { 640 } else { 64 };
+        if self.relocated > MAX_RELOCATED {
             return Err(PatchError::DoesNotApply(format!(
                 "the values that a patch copies and moves may take {} MiB of memory",
-                MAX_CARRIED >> 20
+                MAX_RELOCATED >> 20
             )));
         }
         let fields = value.as_object().into_iter().flat_map(Map::values);
         fields
             .chain(items(value))
-            .try_for_each(|inner| self.carry(inner, levels))
+            .try_for_each(|inner| self.relocate(inner, levels))
     }
 }
 
@@ -121,7 +121,7 @@ fn apply(doc: &mut Value, operation: &Map<String, Value>, used: &mut Used) -> Re
             };
             let moved = remove(container, &key)
                 .map_err(|cause| failed(format!("error in move for path: '{key}'"), &cause))?;
-            used.carry(&moved, MAX_DEPTH)?;
+            used.relocate(&moved, MAX_DEPTH)?;
             let Some((container, key)) = find(doc, path) else {
                 let text = format!("move operation does not apply: doc is missing destination path: {path}");
                 return Err(failed(text, MISSING));
@@ -176,7 +176,7 @@ fn copy(doc: &mut Value, from: &str, path: &str, used: &mut Used) -> Result<(), 
     let value = get(container, &key)
         .map_err(|cause| failed(format!("error in copy for from: '{from}'"), &cause))?
         .unwrap_or(&Value::Null);
-    used.carry(value, MAX_DEPTH)?;
+    used.relocate(value, MAX_DEPTH)?;
     used.copied += value.to_string().len();
     let (value, copied) = (value.clone(), used.copied);
     if copied > MAX_COPIED {
@@ -194,7 +194,7 @@ fn copy(doc: &mut Value, from: &str, path: &str, used: &mut Used) -> Result<(), 
 
 fn test(doc: &mut Value, path: &str, want: &Value) -> Result<(), PatchError> {
     let holds = if path.is_empty() {
-        same(doc, want)
+        equal(doc, want)
     } else {
         let Some((container, key)) = find(doc, path) else {
             let text = format!("test operation does not apply: is missing path: {path}");
@@ -202,7 +202,7 @@ fn test(doc: &mut Value, path: &str, want: &Value) -> Result<(), PatchError> {
         };
         let have = get(container, &key)
             .map_err(|cause| failed(format!("error in test for path: '{path}'"), &cause))?;
-        same(have.unwrap_or(&Value::Null), want)
+        equal(have.unwrap_or(&Value::Null), want)
     };
     if holds {
         Ok(())
@@ -214,17 +214,17 @@ fn test(doc: &mut Value, path: &str, want: &Value) -> Result<(), PatchError> {
 }
 
 /// Equal where `1` and `1.0` are the same number.
-fn same(left: &Value, right: &Value) -> bool {
+fn equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Number(left), Value::Number(right)) => left == right || left.as_f64() == right.as_f64(),
         (Value::Array(left), Value::Array(right)) => {
-            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| same(left, right))
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| equal(left, right))
         }
         (Value::Object(left), Value::Object(right)) => {
             left.len() == right.len()
                 && left
                     .iter()
-                    .all(|(key, left)| right.get(key).is_some_and(|right| same(left, right)))
+                    .all(|(key, left)| right.get(key).is_some_and(|right| equal(left, right)))
         }
         (left, right) => left == right,
     }

@@ -1,4 +1,4 @@
-//! JSON merge patch (RFC 7386): applying one, and making one from two or three versions.
+//! JSON merge patch (RFC 7386): applying one, and two-way and three-way diffs.
 
 use serde_json::{Map, Value};
 
@@ -23,14 +23,14 @@ pub fn merge_patch(doc: &mut Value, patch: &Value) {
 
 /// The smallest merge patch that turns one value into another; an empty object if they are equal objects. (A
 /// `null` in `wanted` cannot be expressed: there it means absence.)
-pub fn merge_diff(from: &Value, wanted: &Value) -> Value {
-    match (from, wanted) {
-        (Value::Object(from), Value::Object(wanted)) => {
+pub fn merge_diff(from: &Value, desired: &Value) -> Value {
+    match (from, desired) {
+        (Value::Object(from), Value::Object(desired)) => {
             let mut patch = Map::new();
-            for key in from.keys().filter(|key| !wanted.contains_key(*key)) {
+            for key in from.keys().filter(|key| !desired.contains_key(*key)) {
                 patch.insert(key.clone(), Value::Null);
             }
-            for (key, value) in wanted {
+            for (key, value) in desired {
                 match from.get(key) {
                     Some(have) if have == value => {}
                     Some(have @ Value::Object(_)) if value.is_object() => {
@@ -43,7 +43,7 @@ pub fn merge_diff(from: &Value, wanted: &Value) -> Value {
             }
             Value::Object(patch)
         }
-        (_, wanted) => wanted.clone(),
+        (_, desired) => desired.clone(),
     }
 }
 
@@ -72,19 +72,19 @@ fn three_way(
             patch.insert(key.clone(), Value::Null);
         }
     }
-    for (key, wanted) in modified {
-        match (wanted, current.get(key)) {
+    for (key, desired) in modified {
+        match (desired, current.get(key)) {
             (Value::Null, None) => {}
-            (Value::Object(wanted), Some(Value::Object(have))) => {
+            (Value::Object(desired), Some(Value::Object(have))) => {
                 let before = original.get(key).and_then(Value::as_object).unwrap_or(&empty);
-                let change = three_way(before, wanted, have);
+                let change = three_way(before, desired, have);
                 if !change.is_empty() {
                     patch.insert(key.clone(), Value::Object(change));
                 }
             }
-            (wanted, Some(have)) if wanted == have => {}
-            (wanted, _) => {
-                patch.insert(key.clone(), wanted.clone());
+            (desired, Some(have)) if desired == have => {}
+            (desired, _) => {
+                patch.insert(key.clone(), desired.clone());
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Changing objects by patches: JSON patch (RFC 6902), JSON merge patch (RFC 7386) and Kubernetes' strategic merge
-//! patch; and making the patches that take a live object to a wanted one, knowing what was applied before.
+//! JSON patch (RFC 6902), JSON merge patch (RFC 7386) and strategic merge patch: applying them, and computing three-way
+//! patches from the last-applied, desired and live objects.
 
 mod changes;
 mod json;

@@ -1,5 +1,5 @@
-//! The order of a merged list: what the patch names keeps the patch's order, what only the server has keeps the
-//! server's, and the two are interleaved as the server had them.
+//! Orders a merged list: patch items keep the patch's order, server-only items keep the server's, and the two are
+//! interleaved as on the server.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -23,21 +23,21 @@ pub(super) fn position(list: &[Value], item: &Value, merge_key: Option<&str>) ->
 }
 
 /// Where each item stands in a list; for lists in which many are looked up.
-pub(super) struct Places<'a> {
+pub(super) struct Positions<'a> {
     merge_key: Option<&'a str>,
     at: BTreeMap<String, usize>,
 }
 
-impl<'a> Places<'a> {
-    pub(super) fn of(list: &[Value], merge_key: Option<&'a str>) -> Self {
-        let mut places = Self {
+impl<'a> Positions<'a> {
+    pub(super) fn new(list: &[Value], merge_key: Option<&'a str>) -> Self {
+        let mut positions = Self {
             merge_key,
             at: BTreeMap::new(),
         };
         for (at, item) in list.iter().enumerate() {
-            places.add(item, at);
+            positions.add(item, at);
         }
-        places
+        positions
     }
 
     /// The first place counts. False if the item has one already, or can have none.
@@ -68,8 +68,8 @@ pub(super) fn arrange(
     server_order: &[Value],
     merge_key: Option<&str>,
 ) -> Vec<Value> {
-    let patch_order = Places::of(patch_order, merge_key);
-    let server_order = Places::of(server_order, merge_key);
+    let patch_order = Positions::new(patch_order, merge_key);
+    let server_order = Positions::new(server_order, merge_key);
     // With their places in the two orders.
     let mut named: Vec<(usize, Value)> = Vec::new();
     let mut server: Vec<(usize, Value)> = Vec::new();

@@ -1,9 +1,9 @@
-//! Applying a strategic merge patch: a merge patch in which lists may be merged too, and whose directives
-//! (`$patch`, `$retainKeys`, `$setElementOrder/…`, `$deleteFromPrimitiveList/…`) say what to take away.
+//! Applies strategic merge patches: merge patches that can also merge lists and have the directives `$patch`,
+//! `$retainKeys`, `$setElementOrder/…` and `$deleteFromPrimitiveList/…`.
 
 use serde_json::{Map, Value};
 
-use super::order::{Places, arrange, identity, position};
+use super::order::{Positions, arrange, identity, position};
 use super::{PatchError, TypeInfo};
 use crate::schema::PatchStrategy;
 
@@ -261,9 +261,9 @@ fn merge_list(
     let mut before = original.clone();
     let (merged, named) = if maps == 0 {
         let mut merged: Vec<Value> = Vec::with_capacity(original.len() + patch.len());
-        let mut places = Places::of(&[], None);
+        let mut positions = Positions::new(&[], None);
         for item in original.into_iter().chain(patch.iter().cloned()) {
-            if places.add(&item, merged.len()) {
+            if positions.add(&item, merged.len()) {
                 merged.push(item);
             }
         }
@@ -293,7 +293,7 @@ fn merge_maps(
 ) -> Result<(Vec<Value>, Vec<Value>), PatchError> {
     let mut named = Vec::new();
     let mut replace = false;
-    let mut deleted = Places::of(&[], Some(key));
+    let mut deleted = Positions::new(&[], Some(key));
     for item in patch {
         match item.get(PATCH).map(|word| word.as_str().unwrap_or_default()) {
             None => named.push(item.clone()),
@@ -320,12 +320,12 @@ fn merge_maps(
     if replace {
         original.clear();
     }
-    let mut places = Places::of(&original, Some(key));
+    let mut positions = Positions::new(&original, Some(key));
     for item in &named {
         if identity(item, Some(key)).is_none() {
             return Err(no_merge_key(item, key));
         }
-        match places.find(item) {
+        match positions.find(item) {
             Some(at) => {
                 if let (Value::Object(have), Value::Object(patch)) = (original[at].take(), item) {
                     original[at] = Value::Object(merge_map(have, patch, item_info)?);
@@ -334,7 +334,7 @@ fn merge_maps(
             None => {
                 let mut item = item.clone();
                 if without_directives(&mut item) {
-                    places.add(&item, original.len());
+                    positions.add(&item, original.len());
                     original.push(item);
                 }
             }

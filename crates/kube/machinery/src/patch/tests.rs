@@ -25,7 +25,7 @@ fn deployment() -> Schema {
 }
 
 #[test]
-fn json_patch_does_as_the_api_server_does() {
+fn json_patch_matches_kube_apiserver() {
     let doc = json!({"a": {"b": [1, 2, 3]}, "m~/n": 1});
     let good = [
         (
@@ -76,7 +76,7 @@ fn json_patch_does_as_the_api_server_does() {
 }
 
 #[test]
-fn json_patch_says_what_does_not_apply() {
+fn json_patch_reports_errors() {
     let doc = json!({"a": {"b": [1, 2, 3]}, "m~/n": 1});
     let bad = [
         (
@@ -196,7 +196,7 @@ fn merge_patch_follows_the_rfc() {
 }
 
 #[test]
-fn three_way_merge_diff_leaves_alone_what_others_set() {
+fn three_way_merge_diff_keeps_fields_of_others() {
     let patch = json_merge_diff(
         &json!({"a": 1, "b": 2, "gone": 3, "m": {"x": 1, "y": 1}}),
         &json!({"a": 9, "b": 2, "m": {"x": 1}, "list": [1]}),
@@ -221,7 +221,7 @@ fn live() -> Value {
 }
 
 #[test]
-fn strategic_merge_knows_lists_and_directives() {
+fn strategic_merge_handles_lists_and_directives() {
     let doc = live();
     let containers = |doc: &Value| -> Vec<String> {
         doc["spec"]["containers"]
@@ -276,7 +276,7 @@ fn strategic_merge_knows_lists_and_directives() {
 }
 
 #[test]
-fn strategic_merge_knows_directives_and_primitive_lists() {
+fn strategic_merge_handles_primitive_lists() {
     let doc = live();
     let apply = |patch: Value| strategic_merge(&doc, &patch, &deployment());
     let at = |patch: Value, pointer: &str| {
@@ -354,7 +354,7 @@ fn strategic_merge_knows_directives_and_primitive_lists() {
 }
 
 #[test]
-fn strategic_three_way_diff_makes_the_patch_of_kubectl() {
+fn strategic_three_way_diff_matches_kubectl() {
     let original = json!({"spec": {"replicas": 1, "containers": [{"name": "a", "image": "1"}, {"name": "gone"}]}, "metadata": {"finalizers": ["x", "y"]}});
     let modified = json!({"spec": {"strategy": {"type": "Recreate"}, "containers": [{"name": "a", "image": "2"}]}, "metadata": {"finalizers": ["y", "z"]}});
     let current = json!({"spec": {"replicas": 1, "strategy": {"type": "RollingUpdate", "rollingUpdate": {}},
@@ -387,7 +387,7 @@ fn strategic_three_way_diff_makes_the_patch_of_kubectl() {
 }
 
 #[test]
-fn finds_changes_except_where_told_not_to_look() {
+fn finds_changes_outside_ignored_paths() {
     let left = json!({"metadata": {"uid": "1", "labels": {"a": "b"}}, "spec": {"x": [1, 2], "y/z": 1}, "status": {}});
     let right = json!({"metadata": {"uid": "2", "labels": {"a": "c"}}, "spec": {"x": [1, 3]}});
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Making a strategic merge patch from what was applied before, what is wanted, and what is there.
+//! Computes a three-way strategic merge patch from the last-applied, desired and live objects.
 
 use serde_json::{Map, Value, json};
 
@@ -39,37 +39,37 @@ fn diff_maps(
             patch.insert(key.clone(), Value::Null);
         }
     }
-    for (key, wanted) in modified {
+    for (key, desired) in modified {
         let node = info.and_then(|info| info.property(key));
         let strategy = node.map_or(PatchStrategy::Unset, |node| node.patch_strategy);
         let before = original.get(key);
-        match (wanted, current.get(key)) {
+        match (desired, current.get(key)) {
             (Value::Null, None) => {}
-            (wanted, Some(have)) if wanted == have && before.is_none() => {}
-            (Value::Object(wanted), Some(Value::Object(have))) if strategy != PatchStrategy::Replace => {
+            (desired, Some(live)) if desired == live && before.is_none() => {}
+            (Value::Object(desired), Some(Value::Object(live))) if strategy != PatchStrategy::Replace => {
                 let empty = Map::new();
                 let before = before.and_then(Value::as_object).unwrap_or(&empty);
-                let mut change = diff_maps(before, wanted, have, node)?;
+                let mut change = diff_maps(before, desired, live, node)?;
                 if !change.is_empty() {
                     if strategy.retains_keys() {
-                        let keys: Vec<&String> = wanted.keys().collect();
+                        let keys: Vec<&String> = desired.keys().collect();
                         change.insert(RETAIN_KEYS.to_owned(), json!(keys));
                     }
                     patch.insert(key.clone(), Value::Object(change));
                 }
             }
-            (Value::Array(wanted), Some(Value::Array(have))) if strategy.merges() => {
+            (Value::Array(desired), Some(Value::Array(live))) if strategy.merges() => {
                 let before = before.and_then(Value::as_array).map(Vec::as_slice);
                 let lists = Lists {
                     before: before.unwrap_or_default(),
-                    wanted,
-                    have,
+                    desired,
+                    live,
                 };
                 diff_lists(key, &lists, node, &mut patch)?;
             }
-            (wanted, Some(have)) if wanted == have => {}
-            (wanted, _) => {
-                patch.insert(key.clone(), wanted.clone());
+            (desired, Some(live)) if desired == live => {}
+            (desired, _) => {
+                patch.insert(key.clone(), desired.clone());
             }
         }
     }
@@ -78,8 +78,8 @@ fn diff_maps(
 
 struct Lists<'a> {
     before: &'a [Value],
-    wanted: &'a [Value],
-    have: &'a [Value],
+    desired: &'a [Value],
+    live: &'a [Value],
 }
 
 fn diff_lists(
@@ -88,16 +88,20 @@ fn diff_lists(
     node: Option<&TypeInfo>,
     patch: &mut Map<String, Value>,
 ) -> Result<(), PatchError> {
-    let Lists { before, wanted, have } = lists;
-    let maps = before.iter().chain(*wanted).chain(*have).any(Value::is_object);
+    let Lists {
+        before,
+        desired,
+        live,
+    } = lists;
+    let maps = before.iter().chain(*desired).chain(*live).any(Value::is_object);
     let merge_key = if maps {
         node.and_then(|node| node.patch_merge_key.as_deref())
     } else {
         None
     };
-    let gone = || {
+    let removed = || {
         before.iter().filter(|item| {
-            position(wanted, item, merge_key).is_none() && position(have, item, merge_key).is_some()
+            position(desired, item, merge_key).is_none() && position(live, item, merge_key).is_some()
         })
     };
     let mut changes = Vec::new();
@@ -105,35 +109,35 @@ fn diff_lists(
     match merge_key {
         None if maps => {
             // Without a key the list is a whole.
-            if wanted != have {
-                patch.insert(key.to_owned(), json!(wanted));
+            if desired != live {
+                patch.insert(key.to_owned(), json!(desired));
             }
             return Ok(());
         }
         None => {
-            changes.extend(wanted.iter().filter(|item| !have.contains(item)).cloned());
-            deletions.extend(gone().cloned());
+            changes.extend(desired.iter().filter(|item| !live.contains(item)).cloned());
+            deletions.extend(removed().cloned());
         }
         Some(merge_key) => {
-            for item in *wanted {
+            for item in *desired {
                 changes.extend(diff_item(item, merge_key, lists, node)?);
             }
-            for item in gone() {
+            for item in removed() {
                 let value = identity(item, Some(merge_key)).cloned().unwrap_or_default();
                 changes.push(json!({PATCH: "delete", merge_key: value}));
             }
         }
     }
-    let places: Vec<usize> = wanted
+    let positions: Vec<usize> = desired
         .iter()
-        .filter_map(|item| position(have, item, merge_key))
+        .filter_map(|item| position(live, item, merge_key))
         .collect();
-    let in_order = places.windows(2).all(|pair| pair[0] <= pair[1]);
+    let in_order = positions.windows(2).all(|pair| pair[0] <= pair[1]);
     if changes.is_empty() && deletions.is_empty() && in_order {
         return Ok(());
     }
-    if !wanted.is_empty() {
-        let order: Vec<Value> = wanted
+    if !desired.is_empty() {
+        let order: Vec<Value> = desired
             .iter()
             .map(|item| match (merge_key, identity(item, merge_key)) {
                 (Some(merge_key), Some(value)) => json!({merge_key: value}),
@@ -158,7 +162,7 @@ fn diff_item(
     lists: &Lists<'_>,
     node: Option<&TypeInfo>,
 ) -> Result<Option<Value>, PatchError> {
-    let (Value::Object(wanted), Some(value)) = (item, identity(item, Some(merge_key))) else {
+    let (Value::Object(desired), Some(value)) = (item, identity(item, Some(merge_key))) else {
         let shown: String = item.to_string().chars().take(256).collect();
         return Err(PatchError::Malformed(format!(
             "map: {shown} does not contain declared merge key: {merge_key}"
@@ -169,17 +173,17 @@ fn diff_item(
             .and_then(|at| list[at].as_object())
             .cloned()
     };
-    let Some(have) = find(lists.have) else {
+    let Some(live) = find(lists.live) else {
         return Ok(Some(item.clone()));
     };
     let before = find(lists.before).unwrap_or_default();
-    let mut change = diff_maps(&before, wanted, &have, node.and_then(TypeInfo::item))?;
+    let mut change = diff_maps(&before, desired, &live, node.and_then(TypeInfo::item))?;
     if change.is_empty() {
         return Ok(None);
     }
     change.insert(merge_key.to_owned(), value.clone());
     if node.is_some_and(|node| node.patch_strategy.retains_keys()) {
-        let keys: Vec<&String> = wanted.keys().collect();
+        let keys: Vec<&String> = desired.keys().collect();
         change.insert(RETAIN_KEYS.to_owned(), json!(keys));
     }
     Ok(Some(Value::Object(change)))

@@ -1,5 +1,5 @@
-//! Amounts of resources as Kubernetes writes them: `100m`, `1.5Gi`, `12e6`. Exact: a decimal mantissa of up to 38
-//! digits and an exponent, never a float.
+//! Kubernetes quantities: `100m`, `1.5Gi`, `12e6`. They are exact: a decimal mantissa of up to 38 digits and an
+//! exponent, never a float.
 
 mod parse;
 #[cfg(test)]

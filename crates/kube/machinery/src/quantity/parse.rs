@@ -1,4 +1,4 @@
-//! Reading a quantity's text.
+//! Parses quantities.
 
 use smol_str::SmolStr;
 
@@ -6,7 +6,7 @@ use super::{BINARY_LIMIT, Format, MANTISSA_LIMIT, Quantity, QuantityError};
 
 /// How many decimal digits surely fit into 64 bits; Kubernetes keeps the text of such a number if it is already
 /// in canonical form.
-const SHORT: usize = 18;
+const FAST_PATH_DIGITS: usize = 18;
 
 struct Parts<'a> {
     negative: bool,
@@ -92,7 +92,7 @@ pub(super) fn parse(text: &str) -> Result<Quantity, QuantityError> {
     }
     let parts = split(text)?;
     let (format, power) = interpret(parts.suffix)?;
-    if !parts.has_digits && !is_short(&parts, format, power) {
+    if !parts.has_digits && !is_fast_path(&parts, format, power) {
         return Err(QuantityError::Numeric);
     }
     let (mantissa, tens) = number(parts.whole, parts.fraction)?;
@@ -171,7 +171,7 @@ fn scale(parts: &Parts<'_>, power: i32) -> i32 {
 }
 
 /// Whether Kubernetes reads it by its short way, which takes no digits for a zero and may keep the text.
-fn is_short(parts: &Parts<'_>, format: Format, power: i32) -> bool {
+fn is_fast_path(parts: &Parts<'_>, format: Format, power: i32) -> bool {
     let whole = whole_digits(parts);
     match format {
         Format::BinarySi => {
@@ -179,14 +179,14 @@ fn is_short(parts: &Parts<'_>, format: Format, power: i32) -> bool {
             parts.fraction.is_empty() && room >= 0
         }
         Format::DecimalSi | Format::DecimalExponent => {
-            whole.len() + parts.fraction.len() <= SHORT && scale(parts, power) >= -9
+            whole.len() + parts.fraction.len() <= FAST_PATH_DIGITS && scale(parts, power) >= -9
         }
     }
 }
 
 /// Whether Kubernetes writes this text again as it came.
 fn keeps_text(parts: &Parts<'_>, format: Format, power: i32) -> bool {
-    if !is_short(parts, format, power) {
+    if !is_fast_path(parts, format, power) {
         return false;
     }
     let whole = whole_digits(parts);

@@ -54,7 +54,7 @@ fn writes_the_canonical_form() {
 }
 
 #[test]
-fn refuses_what_is_no_quantity() {
+fn rejects_invalid_quantities() {
     for (text, want) in [
         ("", QuantityError::Format),
         ("abc", QuantityError::Format),
@@ -94,7 +94,7 @@ fn counts_units_and_thousandths() {
 }
 
 #[test]
-fn adds_and_takes_away_in_the_form_of_the_first() {
+fn adds_and_subtracts_in_the_first_format() {
     let q = |text: &str| Quantity::parse(text).expect(text);
     for (left, right, sum, difference) in [
         ("1Gi", "1Mi", "1025Mi", "1023Mi"),

@@ -1,13 +1,13 @@
-//! Checking a value against a schema, with Kubernetes' messages.
+//! Validates a value against a schema, with Kubernetes' messages.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
 
-use super::former::Former;
-use super::place::Place;
-use super::{Additional, Kind, Link, MAX_CAUSES, Rules, Schema, formats, rules, structure};
+use super::correlate::Correlator;
+use super::field_path::FieldPath;
+use super::{Additional, Kind, Link, MAX_CAUSES, Rules, Schema, extensions, formats, rules};
 use crate::cel::Budget;
 use crate::{Cause, field};
 
@@ -42,7 +42,7 @@ impl Schema {
                 "NotSupported" | "Required" | "TooLong" | "TooMany" | "TypeInvalid"
             )
         };
-        if self.holds().rules && causes.iter().any(blocks) {
+        if self.features().rules && causes.iter().any(blocks) {
             let why = "some validation rules were not checked because the object was invalid; correct the existing errors \
                        to complete validation";
             causes.push(Cause::invalid("<nil>", &Value::Null, why));
@@ -53,17 +53,17 @@ impl Schema {
 
     /// The first half of validation: all but the rules in CEL.
     pub fn validate_values(&self, object: &Value, old: Option<&Value>) -> Vec<Cause> {
-        let mut causes = check(object, old, &mut Former::default(), self, &Place::Root).causes;
+        let mut causes = check(object, old, &mut Correlator::default(), self, &FieldPath::Root).causes;
         // Alternatives often find the same fault again.
         let mut seen = BTreeSet::new();
         causes.retain(|cause| seen.insert((cause.field.clone(), cause.message.clone())));
         for cause in causes.iter_mut().filter(|cause| cause.field.is_empty()) {
             "<nil>".clone_into(&mut cause.field);
         }
-        structure::embedded(object, self, &Place::Root, &mut causes);
+        extensions::embedded(object, self, &FieldPath::Root, &mut causes);
         let list_types = |object: &Value| {
             let mut causes = Vec::new();
-            structure::list_types(object, self, &Place::Root, &mut causes);
+            extensions::list_types(object, self, &FieldPath::Root, &mut causes);
             causes
         };
         let found = list_types(object);
@@ -92,7 +92,7 @@ impl Report {
         self.causes.len() >= MAX_CAUSES
     }
 
-    fn is_good(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.causes.is_empty()
     }
 }
@@ -138,23 +138,23 @@ fn has_kind(value: &Value, kind: Kind) -> bool {
 static NO_RULES: LazyLock<Rules> = LazyLock::new(Rules::default);
 
 /// What a value breaks of its own node's types and rules and of those below.
-pub(super) fn causes(value: &Value, schema: &Schema, place: &Place<'_>) -> Vec<Cause> {
-    check_new(value, schema, place).causes
+pub(super) fn causes(value: &Value, schema: &Schema, path: &FieldPath<'_>) -> Vec<Cause> {
+    check_new(value, schema, path).causes
 }
 
-fn check_new(value: &Value, schema: &Schema, place: &Place<'_>) -> Report {
-    check(value, None, &mut Former::default(), schema, place)
+fn check_new(value: &Value, schema: &Schema, path: &FieldPath<'_>) -> Report {
+    check(value, None, &mut Correlator::default(), schema, path)
 }
 
 fn check(
     value: &Value,
     old: Option<&Value>,
-    former: &mut Former,
+    correlator: &mut Correlator,
     schema: &Schema,
-    place: &Place<'_>,
+    path: &FieldPath<'_>,
 ) -> Report {
     let mut report = Report::default();
-    if old == Some(value) && !place.is_whole(value) {
+    if old == Some(value) && !path.is_resource(value) {
         return report;
     }
     let wanted = if schema.kind == Kind::IntOrString {
@@ -165,34 +165,34 @@ fn check(
     if !(value.is_null() && schema.nullable || has_kind(value, schema.kind)) {
         let found = type_of(value);
         report.causes.push(Cause::type_invalid(
-            &place.to_string(),
+            &path.to_string(),
             &json!(found),
-            &format!("{place} in body must be of type {wanted}: \"{found}\""),
+            &format!("{path} in body must be of type {wanted}: \"{found}\""),
         ));
     } else {
         report.passed += 1;
     }
     let rules = schema.rules.as_deref().unwrap_or(&NO_RULES);
     if value.is_null() {
-        allowed(value, rules, place, &mut report);
+        allowed(value, rules, path, &mut report);
         return report;
     }
-    alternatives(value, rules, place, &mut report);
+    alternatives(value, rules, path, &mut report);
     match value {
-        Value::String(text) => string(value, text, rules, place, &mut report),
-        Value::Number(_) => number(value, rules, place, &mut report),
-        Value::Array(items) => list(items, old, former, schema, rules, place, &mut report),
+        Value::String(text) => string(value, text, rules, path, &mut report),
+        Value::Number(_) => number(value, rules, path, &mut report),
+        Value::Array(items) => list(items, old, correlator, schema, rules, path, &mut report),
         Value::Null | Value::Bool(_) | Value::Object(_) => {}
     }
-    allowed(value, rules, place, &mut report);
+    allowed(value, rules, path, &mut report);
     if let Value::Object(map) = value {
-        object(map, old, former, schema, rules, place, &mut report);
+        object(map, old, correlator, schema, rules, path, &mut report);
     }
     report.passed += 1;
     report
 }
 
-fn allowed(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) {
+fn allowed(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
     let Some(values) = &rules.allowed else { return };
     let same = |other: &Value| {
         other == value || (other.is_number() && value.is_number() && other.as_f64() == value.as_f64())
@@ -213,43 +213,43 @@ fn allowed(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report)
     let list: Vec<&str> = list.iter().map(String::as_str).collect();
     report
         .causes
-        .push(Cause::not_supported(&place.to_string(), value, &list));
+        .push(Cause::not_supported(&path.to_string(), value, &list));
 }
 
-fn string(value: &Value, text: &str, rules: &Rules, place: &Place<'_>, report: &mut Report) {
+fn string(value: &Value, text: &str, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
     let length = if rules.max_length.is_some() || rules.min_length.is_some() {
         text.chars().count() as u64
     } else {
         0
     };
     if let Some(limit) = rules.max_length.filter(|&limit| length > limit) {
-        report.causes.push(Cause::too_long(&place.to_string(), limit));
+        report.causes.push(Cause::too_long(&path.to_string(), limit));
     } else if let Some(limit) = rules.min_length.filter(|&limit| length < limit) {
-        let detail = format!("{place} in body should be at least {limit} chars long");
+        let detail = format!("{path} in body should be at least {limit} chars long");
         report
             .causes
-            .push(Cause::invalid(&place.to_string(), value, &detail));
+            .push(Cause::invalid(&path.to_string(), value, &detail));
     } else if let Some(pattern) = rules.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
-        let detail = format!("{place} in body should match '{}'", pattern.as_str());
+        let detail = format!("{path} in body should match '{}'", pattern.as_str());
         report
             .causes
-            .push(Cause::invalid(&place.to_string(), value, &detail));
+            .push(Cause::invalid(&path.to_string(), value, &detail));
     } else {
         report.passed += 1;
     }
-    if !rules.format.is_empty() && !formats::holds(&rules.format, text) {
+    if !rules.format.is_empty() && !formats::is_valid(&rules.format, text) {
         let detail = format!(
-            "{place} in body must be of type {}: {}",
+            "{path} in body must be of type {}: {}",
             rules.format,
             field::quote(text)
         );
         report
             .causes
-            .push(Cause::type_invalid(&place.to_string(), value, &detail));
+            .push(Cause::type_invalid(&path.to_string(), value, &detail));
     }
 }
 
-fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) {
+fn number(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
     let Some(float) = value.as_f64() else { return };
     // Kubernetes compares an integer with the whole part of a limit.
     let as_seen = |limit: f64| if value.is_f64() { limit } else { limit.trunc() };
@@ -257,12 +257,12 @@ fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) 
     let mut bad = |detail: String| {
         report
             .causes
-            .push(Cause::invalid(&place.to_string(), value, &detail))
+            .push(Cause::invalid(&path.to_string(), value, &detail))
     };
     if let Some(factor) = rules.multiple_of {
         if factor <= 0.0 {
             bad(format!(
-                "factor MultipleOf declared for {place} must be positive: {}",
+                "factor MultipleOf declared for {path} must be positive: {}",
                 bound(factor)
             ));
         } else {
@@ -273,7 +273,7 @@ fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) 
             };
             if (times - times.round()).abs() > 1e-9 * times.abs().max(1.0) {
                 bad(format!(
-                    "{place} in body should be a multiple of {}",
+                    "{path} in body should be a multiple of {}",
                     bound(factor)
                 ));
             }
@@ -281,20 +281,20 @@ fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) 
     }
     if let Some(limit) = rules.maximum.map(as_seen) {
         if rules.exclusive_maximum && float >= limit {
-            bad(format!("{place} in body should be less than {}", bound(limit)));
+            bad(format!("{path} in body should be less than {}", bound(limit)));
         } else if float > limit {
             bad(format!(
-                "{place} in body should be less than or equal to {}",
+                "{path} in body should be less than or equal to {}",
                 bound(limit)
             ));
         }
     }
     if let Some(limit) = rules.minimum.map(as_seen) {
         if rules.exclusive_minimum && float <= limit {
-            bad(format!("{place} in body should be greater than {}", bound(limit)));
+            bad(format!("{path} in body should be greater than {}", bound(limit)));
         } else if float < limit {
             bad(format!(
-                "{place} in body should be greater than or equal to {}",
+                "{path} in body should be greater than or equal to {}",
                 bound(limit)
             ));
         }
@@ -304,10 +304,10 @@ fn number(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) 
 fn list(
     items: &[Value],
     old: Option<&Value>,
-    former: &mut Former,
+    correlator: &mut Correlator,
     schema: &Schema,
     rules: &Rules,
-    place: &Place<'_>,
+    path: &FieldPath<'_>,
     report: &mut Report,
 ) {
     if let Some(node) = schema.item() {
@@ -315,29 +315,29 @@ fn list(
             if report.is_full() {
                 break;
             }
-            let old = former.of(item, old, schema);
-            report.merge(check(item, old, former, node, &Place::Index(place, index)));
+            let old = correlator.old_item(item, old, schema);
+            report.merge(check(item, old, correlator, node, &FieldPath::Index(path, index)));
         }
     }
     let size = items.len() as u64;
     if let Some(limit) = rules.min_items.filter(|&limit| size < limit) {
-        let detail = format!("{place} in body should have at least {limit} items");
+        let detail = format!("{path} in body should have at least {limit} items");
         report
             .causes
-            .push(Cause::invalid(&place.to_string(), &json!(size), &detail));
+            .push(Cause::invalid(&path.to_string(), &json!(size), &detail));
     }
     if let Some(limit) = rules.max_items.filter(|&limit| size > limit) {
         report
             .causes
-            .push(Cause::too_many(&place.to_string(), size, limit));
+            .push(Cause::too_many(&path.to_string(), size, limit));
     }
     if rules.unique_items {
         let mut seen = BTreeSet::new();
         if !items.iter().all(|item| seen.insert(item.to_string())) {
-            let detail = format!("{place} in body shouldn't contain duplicates");
+            let detail = format!("{path} in body shouldn't contain duplicates");
             report
                 .causes
-                .push(Cause::invalid(&place.to_string(), &json!(""), &detail));
+                .push(Cause::invalid(&path.to_string(), &json!(""), &detail));
         }
     }
 }
@@ -345,23 +345,23 @@ fn list(
 fn object(
     map: &Map<String, Value>,
     old: Option<&Value>,
-    former: &mut Former,
+    correlator: &mut Correlator,
     schema: &Schema,
     rules: &Rules,
-    place: &Place<'_>,
+    path: &FieldPath<'_>,
     report: &mut Report,
 ) {
     let size = map.len() as u64;
     if let Some(limit) = rules.min_properties.filter(|&limit| size < limit) {
-        let detail = format!("{place} in body should have at least {limit} properties");
+        let detail = format!("{path} in body should have at least {limit} properties");
         report
             .causes
-            .push(Cause::invalid(&place.to_string(), &json!(size), &detail));
+            .push(Cause::invalid(&path.to_string(), &json!(size), &detail));
     }
     if let Some(limit) = rules.max_properties.filter(|&limit| size > limit) {
         report
             .causes
-            .push(Cause::too_many(&place.to_string(), size, limit));
+            .push(Cause::too_many(&path.to_string(), size, limit));
     }
     for (key, value) in map {
         if report.is_full() {
@@ -369,15 +369,15 @@ fn object(
         }
         match (schema.properties.get(key.as_str()), &schema.additional) {
             (Some(link), _) | (None, Additional::Values(link)) => {
-                let here = Place::Field(place, key);
-                let old = old.filter(|_| !here.is_type()).and_then(|old| old.get(key));
-                report.merge(check(value, old, former, link, &here));
+                let here = FieldPath::Field(path, key);
+                let old = old.filter(|_| !here.is_type_meta()).and_then(|old| old.get(key));
+                report.merge(check(value, old, correlator, link, &here));
             }
             (None, Additional::Forbidden) => {
-                let detail = format!("{place}.{key} in body is a forbidden property");
+                let detail = format!("{path}.{key} in body is a forbidden property");
                 report
                     .causes
-                    .push(Cause::invalid(&place.to_string(), &json!(""), &detail));
+                    .push(Cause::invalid(&path.to_string(), &json!(""), &detail));
             }
             (None, Additional::Unset | Additional::Any) => {}
         }
@@ -386,27 +386,27 @@ fn object(
         if !map.contains_key(key.as_str()) {
             report
                 .causes
-                .push(Cause::required(&Place::Field(place, key).to_string(), ""));
+                .push(Cause::required(&FieldPath::Field(path, key).to_string(), ""));
         }
     }
 }
 
-fn alternatives(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Report) {
+fn alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
     let whole = |report: &mut Report, text: String| {
         report.causes.push(Cause::invalid("<nil>", &json!(""), &text));
     };
     if !rules.any_of.is_empty() {
-        let (best, good) = best(value, &rules.any_of, place);
+        let (best, good) = best(value, &rules.any_of, path);
         if good == 0 {
             whole(
                 report,
-                format!("\"{place}\" must validate at least one schema (anyOf)"),
+                format!("\"{path}\" must validate at least one schema (anyOf)"),
             );
         }
         report.merge(best);
     }
     if !rules.one_of.is_empty() {
-        let (best, good) = best(value, &rules.one_of, place);
+        let (best, good) = best(value, &rules.one_of, path);
         if good != 1 {
             let found = if good == 0 {
                 "Found none valid".to_owned()
@@ -415,7 +415,7 @@ fn alternatives(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Re
             };
             whole(
                 report,
-                format!("\"{place}\" must validate one and only one schema (oneOf). {found}"),
+                format!("\"{path}\" must validate one and only one schema (oneOf). {found}"),
             );
         }
         report.merge(best);
@@ -423,40 +423,40 @@ fn alternatives(value: &Value, rules: &Rules, place: &Place<'_>, report: &mut Re
     if !rules.all_of.is_empty() {
         let mut good = 0;
         for link in &rules.all_of {
-            let result = check_new(value, link, place);
-            good += usize::from(result.is_good());
+            let result = check_new(value, link, path);
+            good += usize::from(result.is_valid());
             report.merge(result);
         }
         if good < rules.all_of.len() {
             let none = if good == 0 { ". None validated" } else { "" };
             whole(
                 report,
-                format!("\"{place}\" must validate all the schemas (allOf){none}"),
+                format!("\"{path}\" must validate all the schemas (allOf){none}"),
             );
         }
     }
     if let Some(link) = &rules.not
-        && check_new(value, link, place).is_good()
+        && check_new(value, link, path).is_valid()
     {
-        whole(report, format!("\"{place}\" must not validate the schema (not)"));
+        whole(report, format!("\"{path}\" must not validate the schema (not)"));
     }
 }
 
 /// The first alternative that holds, else the one that fails last; and how many hold.
-fn best(value: &Value, links: &[Link], place: &Place<'_>) -> (Report, usize) {
+fn best(value: &Value, links: &[Link], path: &FieldPath<'_>) -> (Report, usize) {
     let mut best: Option<Report> = None;
     let mut good = 0;
     for link in links {
-        let result = check_new(value, link, place);
+        let result = check_new(value, link, path);
         let better = match &best {
             None => true,
-            Some(best) => match (best.is_good(), result.is_good()) {
+            Some(best) => match (best.is_valid(), result.is_valid()) {
                 (true, _) => false,
                 (false, true) => true,
                 (false, false) => result.passed > best.passed,
             },
         };
-        good += usize::from(result.is_good());
+        good += usize::from(result.is_valid());
         if better {
             best = Some(result);
         }

@@ -1,4 +1,4 @@
-//! Compiling the rules of a schema when its definition is written: their types, and what they are expected to cost.
+//! Type-checks a schema's CEL rules and estimates their cost when a CRD is written.
 
 use serde_json::Value;
 
@@ -9,14 +9,14 @@ use crate::Cause;
 use crate::cel::{Program, Scope};
 
 /// What one expression may be expected to cost, for all the values of an object that it is asked about.
-const EACH: u64 = 10_000_000;
+const MAX_RULE_COST: u64 = 10_000_000;
 /// The same for all expressions of a schema.
-const IN_ALL: u64 = 100_000_000;
+const MAX_SCHEMA_COST: u64 = 100_000_000;
 /// So many of the most expensive are named when they cost too much together.
-const NAMED: usize = 4;
+const MAX_REPORTED: usize = 4;
 
 #[derive(Default)]
-struct Account {
+struct CostTracker {
     causes: Vec<Cause>,
     total: u64,
     /// Expressions that take a hundredth of what all may, or more.
@@ -25,10 +25,10 @@ struct Account {
 
 /// What is wrong with the rules at some nodes of the schema `root`, which is at `path`.
 pub(super) fn problems(sites: &[Site<'_>], root: &Schema, path: &str) -> Vec<Cause> {
-    let mut account = Account::default();
-    for (site, schema) in sites.iter().filter_map(|site| Some((site, site.read?))) {
+    let mut tracker = CostTracker::default();
+    for (site, schema) in sites.iter().filter_map(|site| Some((site, site.parsed?))) {
         if site.is_untyped {
-            account.causes.push(Cause {
+            tracker.causes.push(Cause {
                 reason: "InternalError".to_owned(),
                 message: "Internal error: rules cannot be compiled below an unknown type".to_owned(),
                 field: format!("{}.x-kubernetes-validations", site.path),
@@ -44,8 +44,8 @@ pub(super) fn problems(sites: &[Site<'_>], root: &Schema, path: &str) -> Vec<Cau
                 variables,
                 optional,
             };
-            if account.causes.len() < MAX_CAUSES {
-                account.rule(
+            if tracker.causes.len() < MAX_CAUSES {
+                tracker.rule(
                     rule,
                     &scope,
                     site,
@@ -54,27 +54,27 @@ pub(super) fn problems(sites: &[Site<'_>], root: &Schema, path: &str) -> Vec<Cau
             }
         }
     }
-    let Account {
+    let CostTracker {
         mut causes,
         total,
         mut expensive,
-    } = account;
-    if total > IN_ALL {
+    } = tracker;
+    if total > MAX_SCHEMA_COST {
         expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
         let why = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         causes.extend(
             expensive
                 .iter()
-                .take(NAMED)
+                .take(MAX_REPORTED)
                 .map(|(_, field)| Cause::forbidden(field, why)),
         );
         let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        causes.push(excess(path, what, total, IN_ALL));
+        causes.push(excess(path, what, total, MAX_SCHEMA_COST));
     }
     causes
 }
 
-impl Account {
+impl CostTracker {
     fn rule(&mut self, rule: &Value, scope: &Scope<'_>, site: &Site<'_>, path: &str) {
         let at = |field: &str| format!("{path}.{field}");
         let program = compiled(
@@ -87,17 +87,17 @@ impl Account {
             .as_ref()
             .is_ok_and(|(program, _)| program.mentions("oldSelf"));
         match &program {
-            Ok((_, cost)) => self.book(
+            Ok((_, cost)) => self.add_cost(
                 path,
                 "rule",
-                cost.saturating_mul(site.times.unwrap_or_else(|| scope.most_values())),
+                cost.saturating_mul(site.cardinality.unwrap_or_else(|| scope.max_cardinality())),
             ),
             Err(why) => self.causes.push(Cause::invalid(&at("rule"), rule, why)),
         }
         let message = text(rule, "messageExpression");
         if program.is_ok() && !message.is_empty() {
             match compiled(message, scope, "string", ["messageExpression "; 3]) {
-                Ok((_, cost)) => self.book(path, "messageExpression", cost),
+                Ok((_, cost)) => self.add_cost(path, "messageExpression", cost),
                 Err(why) => self
                     .causes
                     .push(Cause::invalid(&at("messageExpression"), rule, &why)),
@@ -118,14 +118,18 @@ impl Account {
         }
     }
 
-    fn book(&mut self, rule: &str, field: &str, cost: u64) {
+    fn add_cost(&mut self, rule: &str, field: &str, cost: u64) {
         let path = format!("{rule}.{field}");
         self.total = self.total.saturating_add(cost);
-        if cost > EACH {
-            self.causes
-                .push(excess(&path, &format!("estimated {field} cost"), cost, EACH));
+        if cost > MAX_RULE_COST {
+            self.causes.push(excess(
+                &path,
+                &format!("estimated {field} cost"),
+                cost,
+                MAX_RULE_COST,
+            ));
         }
-        if cost >= IN_ALL / 100 {
+        if cost >= MAX_SCHEMA_COST / 100 {
             self.expensive.push((cost, path));
         }
     }
@@ -135,14 +139,14 @@ impl Account {
 fn compiled(
     text: &str,
     scope: &Scope<'_>,
-    wanted: &str,
+    expected: &str,
     subjects: [&str; 3],
 ) -> Result<(Program, u64), String> {
     let failed = |why: String| format!("{}compilation failed: {why}", subjects[0]);
     let program = Program::parse(text).map_err(|error| failed(error.to_string()))?;
     let compiled = program.compile(scope).map_err(failed)?;
-    if compiled.gives != wanted {
-        return Err(format!("{}must evaluate to a {wanted}", subjects[1]));
+    if compiled.result_type != expected {
+        return Err(format!("{}must evaluate to a {expected}", subjects[1]));
     }
     match program.constant_failure() {
         Some(why) => Err(format!("{}instantiation failed: {why}", subjects[2])),

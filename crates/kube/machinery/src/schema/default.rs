@@ -1,4 +1,4 @@
-//! Filling in what a schema gives to fields that are missing.
+//! Applies schema defaults to missing fields.
 
 use serde_json::Value;
 
@@ -32,7 +32,7 @@ impl Schema {
         forget_nulls(value, self, 0);
     }
 
-    fn refuses_null(&self) -> bool {
+    fn rejects_null(&self) -> bool {
         !self.nullable
     }
 }
@@ -47,7 +47,7 @@ fn drop_nulls(value: &mut Value, schema: &Schema, depth: usize) {
                 return true;
             };
             if value.is_null() {
-                return !node.refuses_null() || node.default.is_some();
+                return !node.rejects_null() || node.default.is_some();
             }
             drop_nulls(value, node, depth + 1);
             true
@@ -113,7 +113,7 @@ fn fill(value: &mut Value, schema: &Schema, depth: usize, added: &mut usize) {
         return;
     }
     let below = |value: &mut Value, node: &Schema, added: &mut usize| {
-        if value.is_null() && node.refuses_null() {
+        if value.is_null() && node.rejects_null() {
             *value = default_of(node, added).unwrap_or_default();
         }
         fill(value, node, depth + 1, added);
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_do_not_blow_an_object_up() {
+    fn defaults_have_a_size_limit() {
         let text = json!({"type": "string", "default": "x".repeat(5_000)});
         let holder = json!({"type": "object", "properties": {"text": text}});
         for (items, item) in [(holder, json!({})), (text, Value::Null)] {

@@ -1,4 +1,4 @@
-//! The `format`s of texts that Kubernetes checks; any other is ignored.
+//! The string `format`s that Kubernetes validates. Others are ignored.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::OnceLock;
@@ -10,16 +10,16 @@ use super::Pattern;
 pub(crate) const BYTES: &str = "bytes or none";
 
 /// Whether a text has a format; true for a format that is not known.
-pub(crate) fn holds(format: &str, text: &str) -> bool {
-    verdict(format, text).unwrap_or(true)
+pub(crate) fn is_valid(format: &str, text: &str) -> bool {
+    check(format, text).unwrap_or(true)
 }
 
 /// Whether strings of a format are checked.
 pub fn is_known_format(format: &str) -> bool {
-    verdict(format, "").is_some()
+    check(format, "").is_some()
 }
 
-fn verdict(format: &str, text: &str) -> Option<bool> {
+fn check(format: &str, text: &str) -> Option<bool> {
     Some(match format.replace('-', "").as_str() {
         "uri" => uri(text),
         "email" => email(text),
@@ -268,12 +268,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_number_is_no_isbn() {
-        assert!(!holds("isbn10", &"9".repeat(40_000)));
+    fn a_long_number_is_not_an_isbn() {
+        assert!(!is_valid("isbn10", &"9".repeat(40_000)));
     }
 
     #[test]
-    fn knows_the_formats() {
+    fn validates_each_format() {
         for (format, good, bad) in [
             ("ipv4", "10.0.0.1", "10.0.0.256"),
             ("ipv6", "fe80::1", "10.0.0.1"),
@@ -298,8 +298,12 @@ mod tests {
             ("isbn", "978-0321751041", "978-0321751042"),
             ("no-such-format", "x", ""),
         ] {
-            assert!(holds(format, good), "{format} {good}");
-            assert_eq!(holds(format, bad), format == "no-such-format", "{format} {bad}");
+            assert!(is_valid(format, good), "{format} {good}");
+            assert_eq!(
+                is_valid(format, bad),
+                format == "no-such-format",
+                "{format} {bad}"
+            );
         }
     }
 }

@@ -1,9 +1,9 @@
-//! What each keyword of an `openAPIV3Schema` may say, and beside which others. On the way the nodes are found whose rules
-//! can be compiled.
+//! Validates the keywords of an `openAPIV3Schema` and their combinations, and collects the nodes whose rules can be
+//! compiled.
 
 use serde_json::{Value, json};
 
-use super::place::cut;
+use super::field_path::truncate;
 use super::structural::{branches, flag, junctors, properties, text};
 use super::{Additional, MAX_CAUSES, Schema, rules};
 use crate::Cause;
@@ -20,14 +20,14 @@ pub(super) fn unknown_type(node: &Value) -> Option<&str> {
 pub(super) struct Site<'a> {
     pub(super) raw: &'a Value,
     /// The node as it was read, if the schema can be and the node describes a value.
-    pub(super) read: Option<&'a Schema>,
+    pub(super) parsed: Option<&'a Schema>,
     pub(super) path: String,
     /// How many values an object has here at most, if the lists and maps above are bounded.
-    pub(super) times: Option<u64>,
+    pub(super) cardinality: Option<u64>,
     /// The outermost list above whose items are not known again when their object is replaced.
     pub(super) uncorrelatable: Option<String>,
     /// Whether a node above has rules.
-    is_ruled: bool,
+    has_rules_above: bool,
     /// Whether a node above that rules can see is of an unknown type.
     pub(super) is_untyped: bool,
     /// Whether it is in `apiVersion`, `kind` or `metadata` of a resource.
@@ -45,7 +45,7 @@ pub(super) struct Findings<'a> {
     pub(super) sites: Vec<Site<'a>>,
 }
 
-pub(super) fn check<'a>(raw: &'a Value, read: Option<&'a Schema>, path: &str) -> Findings<'a> {
+pub(super) fn check<'a>(raw: &'a Value, parsed: Option<&'a Schema>, path: &str) -> Findings<'a> {
     let mut found = Findings::default();
     if flag(raw, "nullable") {
         found.causes.push(Cause::forbidden(
@@ -55,11 +55,11 @@ pub(super) fn check<'a>(raw: &'a Value, read: Option<&'a Schema>, path: &str) ->
     }
     let root = Site {
         raw,
-        read,
+        parsed,
         path: path.to_owned(),
-        times: Some(1),
+        cardinality: Some(1),
         uncorrelatable: None,
-        is_ruled: false,
+        has_rules_above: false,
         is_untyped: false,
         is_meta: false,
         no_default: None,
@@ -79,7 +79,7 @@ impl<'a> Site<'a> {
         format!("{}.{keyword}", self.path)
     }
 
-    fn below(&self, raw: &'a Value, read: Option<&'a Schema>, path: String) -> Self {
+    fn child(&self, raw: &'a Value, parsed: Option<&'a Schema>, path: String) -> Self {
         let limit = |keyword: &str| {
             self.raw[keyword]
                 .as_i64()
@@ -90,25 +90,26 @@ impl<'a> Site<'a> {
             "object" if !self.raw["additionalProperties"].is_null() => limit("maxProperties"),
             _ => Some(1),
         };
-        let times = self
-            .times
+        let cardinality = self
+            .cardinality
             .zip(each)
-            .map(|(times, each)| times.saturating_mul(each));
-        let is_ruled = self.is_ruled || !branches(self.raw, "x-kubernetes-validations").is_empty();
+            .map(|(cardinality, each)| cardinality.saturating_mul(each));
+        let has_rules_above =
+            self.has_rules_above || !branches(self.raw, "x-kubernetes-validations").is_empty();
         Self {
             raw,
-            read,
+            parsed,
             path,
-            times,
-            is_ruled,
-            is_untyped: self.is_untyped || is_ruled && unknown_type(self.raw).is_some(),
+            cardinality,
+            has_rules_above,
+            is_untyped: self.is_untyped || has_rules_above && unknown_type(self.raw).is_some(),
             ..self.clone()
         }
     }
 
     fn field(&self, name: &str, raw: &'a Value, root: &Value) -> Self {
-        let read = self.read.and_then(|read| read.property(name));
-        let mut field = self.below(raw, read, self.at(&format!("properties[{}]", cut(name))));
+        let parsed = self.parsed.and_then(|parsed| parsed.property(name));
+        let mut field = self.child(raw, parsed, self.at(&format!("properties[{}]", truncate(name))));
         if !matches!(
             self.raw["x-kubernetes-map-type"].as_str(),
             None | Some("atomic" | "granular")
@@ -129,16 +130,16 @@ impl<'a> Site<'a> {
             .raw
             .get("additionalProperties")
             .filter(|raw| raw.is_object())?;
-        let read = if let Some(Schema {
-            additional: Additional::Values(read),
+        let parsed = if let Some(Schema {
+            additional: Additional::Values(parsed),
             ..
-        }) = self.read
+        }) = self.parsed
         {
-            Some(&**read)
+            Some(&**parsed)
         } else {
             None
         };
-        let mut values = self.below(raw, read, self.at("additionalProperties"));
+        let mut values = self.child(raw, parsed, self.at("additionalProperties"));
         if self.is_meta {
             values.no_default = Some("inside additionalProperties applying to object metadata".to_owned());
         }
@@ -147,7 +148,7 @@ impl<'a> Site<'a> {
 
     fn items(&self) -> Option<Self> {
         let raw = self.raw.get("items").filter(|raw| raw.is_object())?;
-        let mut items = self.below(raw, self.read.and_then(Schema::item), self.at("items"));
+        let mut items = self.child(raw, self.parsed.and_then(Schema::item), self.at("items"));
         if text(self.raw, "x-kubernetes-list-type") != "map" {
             items.uncorrelatable.get_or_insert_with(|| self.path.clone());
         }
@@ -168,7 +169,7 @@ impl<'a> Findings<'a> {
             .into_iter()
             .flatten()
             .map(|(name, raw)| site.field(name, raw, root));
-        let restrictions = junctors(site.raw, &site.path).map(|(path, raw)| site.below(raw, None, path));
+        let restrictions = junctors(site.raw, &site.path).map(|(path, raw)| site.child(raw, None, path));
         for below in site
             .values()
             .into_iter()
@@ -184,7 +185,7 @@ impl<'a> Findings<'a> {
             if self.causes.len() < MAX_CAUSES {
                 rule(
                     stated,
-                    site.read,
+                    site.parsed,
                     &site.at(&format!("x-kubernetes-validations[{index}]")),
                     &mut self.causes,
                 );
@@ -228,11 +229,11 @@ fn unsupported(site: &Site<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-fn one_of(of: &Value, keyword: &str, supported: &[&str], path: &str) -> Option<Cause> {
-    of[keyword].as_str().filter(|word| !supported.contains(word))?;
+fn one_of(node: &Value, keyword: &str, supported: &[&str], path: &str) -> Option<Cause> {
+    node[keyword].as_str().filter(|word| !supported.contains(word))?;
     Some(Cause::not_supported(
         &format!("{path}.{keyword}"),
-        &of[keyword],
+        &node[keyword],
         supported,
     ))
 }

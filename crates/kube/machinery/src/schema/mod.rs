@@ -1,23 +1,23 @@
-//! Structural schemas: what fields an object may have, what they default to and what they must fulfil. They come
-//! from a CustomResourceDefinition's `openAPIV3Schema` ([`Schema::from_openapi`]) or from a table of built-in types.
+//! Structural schemas: an object's fields, defaults and constraints. They come from a CRD's `openAPIV3Schema`
+//! ([`Schema::from_openapi`]) or from the table of built-in types.
 //!
-//! A schema is a tree of nodes whose edges are [`Link`]s. A link either holds its node (`Link::of`) or names it by
-//! an index into a library of types that is built lazily (`Link::named`), so that 1,500 types which share each
-//! other, some of them recursive, cost nothing until they are used:
+//! A schema is a tree whose edges are [`Link`]s. A link either holds its node (`Link::inline`) or refers by index to a
+//! lazily built library (`Link::named`), so that 1,500 shared and partly recursive types cost nothing until they are
+//! used:
 //! ```
 //! use std::sync::OnceLock;
 //! use machinery::schema::{Kind, Link, Schema};
 //!
 //! static CELLS: [OnceLock<Schema>; 1] = [const { OnceLock::new() }; 1];
 //!
-//! /// One function per library; it must always give the same schema for an index.
+//! /// One function per library; it must always return the same schema for an index.
 //! fn resolve(index: u32) -> &'static Schema {
 //!     CELLS[index as usize].get_or_init(|| match index {
 //!         // a recursive type: JSONSchemaProps
 //!         _ => {
-//!             let mut node = Schema::of(Kind::Object);
+//!             let mut node = Schema::new(Kind::Object);
 //!             node.name = "io.example.JSONSchemaProps".into();
-//!             node.properties.insert("type".into(), Link::of(Schema::of(Kind::String)));
+//!             node.properties.insert("type".into(), Link::inline(Schema::new(Kind::String)));
 //!             node.properties.insert("not".into(), Link::named(resolve, 0));
 //!             node
 //!         }
@@ -25,24 +25,24 @@
 //! }
 //! assert_eq!(resolve(0).property("not").unwrap().property("not").unwrap().kind, Kind::Object);
 //! ```
-//! Building a node must not resolve a link that may lead back to it. Where a field of a named type carries
-//! extensions of its own (`x-kubernetes-patch-strategy: retainKeys` on `spec.strategy`), clone the (not recursive)
-//! node, change the clone and link it with [`Link::of`]; clones are shallow. `name` survives, for `$ref`s.
+//! Building a node must not resolve a link that may lead back to it. If a field of a named type has its own extensions
+//! (`x-kubernetes-patch-strategy: retainKeys` on `spec.strategy`), clone the non-recursive node, modify the clone and
+//! link it with [`Link::inline`]. Clones are shallow and keep `name`, for `$ref`s.
 
 mod check;
 mod compile;
+mod correlate;
 mod default;
+mod extensions;
+mod field_path;
 pub(crate) mod formats;
-mod former;
 mod keywords;
 mod parse;
 mod pattern;
-mod place;
 mod prune;
 mod raw;
 mod rules;
 mod structural;
-mod structure;
 #[cfg(test)]
 mod tests;
 
@@ -55,7 +55,7 @@ use serde_json::Value;
 use smol_str::SmolStr;
 
 pub use formats::is_known_format;
-pub(crate) use formats::{holds as has_format, uri as is_uri};
+pub(crate) use formats::{is_valid as has_format, uri as is_uri};
 pub use parse::{MAX_DEPTH, MAX_NODES, SchemaError};
 pub use pattern::Pattern;
 pub use prune::object_meta;
@@ -222,12 +222,12 @@ pub struct Schema {
     /// Further rules, absent for most nodes.
     pub rules: Option<Box<Rules>>,
     /// What is found here and below, once somebody asked.
-    pub(crate) holds: Holdings,
+    pub(crate) derived: DerivedCache,
 }
 
 /// What validation need not look for in values of a node where it is not there: in the node itself and all below.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Holds {
+struct Features {
     /// Objects inside of objects.
     embedded: bool,
     /// Lists that are sets or maps.
@@ -236,15 +236,15 @@ struct Holds {
     rules: bool,
 }
 
-/// A place for [`Holds`]. A copy of a node starts with none, since it may be changed.
+/// A place for [`Features`]. A copy of a node starts with none, since it may be changed.
 #[derive(Debug, Default)]
-pub(crate) struct Holdings {
-    found: OnceLock<Holds>,
+pub(crate) struct DerivedCache {
+    found: OnceLock<Features>,
     /// The fewest bytes that a value takes, for estimates of costs.
-    pub(crate) least_bytes: OnceLock<u64>,
+    pub(crate) min_bytes: OnceLock<u64>,
 }
 
-impl Clone for Holdings {
+impl Clone for DerivedCache {
     fn clone(&self) -> Self {
         Self::default()
     }
@@ -299,7 +299,7 @@ pub struct Rules {
 
 impl Schema {
     /// A node that allows any value of a kind and knows no fields.
-    pub fn of(kind: Kind) -> Self {
+    pub fn new(kind: Kind) -> Self {
         Self {
             kind,
             ..Self::default()
@@ -331,16 +331,16 @@ impl Schema {
     }
 
     /// What is found in this node and below. The node may not be changed any more once this was asked.
-    fn holds(&self) -> Holds {
-        *self.holds.found.get_or_init(|| {
-            let mut found = Holds::default();
+    fn features(&self) -> Features {
+        *self.derived.found.get_or_init(|| {
+            let mut found = Features::default();
             self.search(&mut found, &mut BTreeSet::new());
             found
         })
     }
 
     /// Adds what is found here and below, in each named node once.
-    fn search(&self, found: &mut Holds, seen: &mut BTreeSet<(usize, u32)>) {
+    fn search(&self, found: &mut Features, seen: &mut BTreeSet<(usize, u32)>) {
         found.embedded |= self.embedded_resource;
         found.list_types |= matches!(self.list_type, Some(ListType::Set | ListType::Map));
         found.rules |= self
@@ -385,7 +385,7 @@ pub enum Link {
 
 impl Link {
     /// An edge to this node.
-    pub fn of(node: Schema) -> Self {
+    pub fn inline(node: Schema) -> Self {
         Self::Inline(Arc::new(node))
     }
 
@@ -408,7 +408,7 @@ impl Deref for Link {
 
 impl From<Schema> for Link {
     fn from(node: Schema) -> Self {
-        Self::of(node)
+        Self::inline(node)
     }
 }
 

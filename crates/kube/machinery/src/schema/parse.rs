@@ -1,4 +1,4 @@
-//! Reading `openAPIV3Schema`.
+//! Parses `openAPIV3Schema`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,7 +81,7 @@ impl Reader {
         if value["$ref"].is_string() {
             return self.error("$ref", "Forbidden: $ref is not supported");
         }
-        let link = Link::of(self.node(value)?);
+        let link = Link::inline(self.node(value)?);
         self.path.pop();
         Ok(link)
     }

@@ -1,4 +1,4 @@
-//! Regular expressions as Go's `regexp` reads them, on top of a crate with a slightly different dialect.
+//! Regular expressions in Go's `regexp` syntax, translated for the `regex` crate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,11 +27,11 @@ impl Pattern {
     /// # Errors
     /// What is wrong with it, in one line.
     pub fn new(text: &str) -> Result<Self, String> {
-        Self::sized(text, Self::SIZE_LIMIT)
+        Self::with_size_limit(text, Self::SIZE_LIMIT)
     }
 
     /// The same with another limit of memory, in bytes.
-    pub(crate) fn sized(text: &str, limit: usize) -> Result<Self, String> {
+    pub(crate) fn with_size_limit(text: &str, limit: usize) -> Result<Self, String> {
         let mut builder = builder(text)?;
         // The crate tells no size, only whether a limit is enough.
         let mut bytes = 16 << 10;
@@ -42,7 +42,7 @@ impl Pattern {
                     return Ok(Self { text, regex, bytes });
                 }
                 Err(regex::Error::CompiledTooBig(_)) if bytes < limit => bytes *= 4,
-                Err(error) => return Err(told(&error)),
+                Err(error) => return Err(error_message(&error)),
             }
         }
     }
@@ -53,7 +53,8 @@ impl Pattern {
             Ok(mut builder) => builder.size_limit(0).build().err()?,
             Err(too_long) => return Some(too_long),
         };
-        matches!(error, regex::Error::Syntax(_)).then(|| format!("error parsing regexp: {}", told(&error)))
+        matches!(error, regex::Error::Syntax(_))
+            .then(|| format!("error parsing regexp: {}", error_message(&error)))
     }
 
     /// About how much memory it takes at most.
@@ -87,7 +88,7 @@ fn builder(text: &str) -> Result<RegexBuilder, String> {
     Ok(RegexBuilder::new(&translate(text)))
 }
 
-fn told(error: &regex::Error) -> String {
+fn error_message(error: &regex::Error) -> String {
     let text = error.to_string();
     text.lines()
         .last()
@@ -226,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_dialect_of_go() {
+    fn accepts_go_syntax() {
         for (pattern, text, want) in [
             (r"^\d+$", "12", true),
             (r"^\d+$", "١", false),

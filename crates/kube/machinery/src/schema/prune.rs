@@ -1,10 +1,10 @@
-//! Dropping fields that a schema does not know.
+//! Prunes fields that a schema does not declare.
 
 use std::sync::OnceLock;
 
 use serde_json::Value;
 
-use super::place::cut;
+use super::field_path::truncate;
 use super::{Additional, Kind, Link, ListType, PatchStrategy, Schema};
 
 /// The fields of `metadata`, used wherever a schema says no more than `type: object` about it.
@@ -12,16 +12,16 @@ pub fn object_meta() -> &'static Schema {
     static NODE: OnceLock<Schema> = OnceLock::new();
     NODE.get_or_init(|| {
         let texts = || {
-            let mut map = Schema::of(Kind::Object);
-            map.additional = Additional::Values(Link::of(Schema::of(Kind::String)));
-            Link::of(map)
+            let mut map = Schema::new(Kind::Object);
+            map.additional = Additional::Values(Link::inline(Schema::new(Kind::String)));
+            Link::inline(map)
         };
         let list = |item: Schema| {
-            let mut list = Schema::of(Kind::Array);
-            list.items = Some(Link::of(item));
+            let mut list = Schema::new(Kind::Array);
+            list.items = Some(Link::inline(item));
             list
         };
-        let mut owner = Schema::of(Kind::Object);
+        let mut owner = Schema::new(Kind::Object);
         owner.atomic_map = true;
         for (field, kind) in [
             ("apiVersion", Kind::String),
@@ -31,11 +31,13 @@ pub fn object_meta() -> &'static Schema {
             ("name", Kind::String),
             ("uid", Kind::String),
         ] {
-            owner.properties.insert(field.into(), Link::of(Schema::of(kind)));
+            owner
+                .properties
+                .insert(field.into(), Link::inline(Schema::new(kind)));
         }
-        let mut fields = Schema::of(Kind::Object);
+        let mut fields = Schema::new(Kind::Object);
         fields.preserve_unknown = true;
-        let mut managed = Schema::of(Kind::Object);
+        let mut managed = Schema::new(Kind::Object);
         for field in [
             "apiVersion",
             "fieldsType",
@@ -46,10 +48,10 @@ pub fn object_meta() -> &'static Schema {
         ] {
             managed
                 .properties
-                .insert(field.into(), Link::of(Schema::of(Kind::String)));
+                .insert(field.into(), Link::inline(Schema::new(Kind::String)));
         }
-        managed.properties.insert("fieldsV1".into(), Link::of(fields));
-        let mut meta = Schema::of(Kind::Object);
+        managed.properties.insert("fieldsV1".into(), Link::inline(fields));
+        let mut meta = Schema::new(Kind::Object);
         for field in [
             "creationTimestamp",
             "deletionTimestamp",
@@ -61,26 +63,28 @@ pub fn object_meta() -> &'static Schema {
             "uid",
         ] {
             meta.properties
-                .insert(field.into(), Link::of(Schema::of(Kind::String)));
+                .insert(field.into(), Link::inline(Schema::new(Kind::String)));
         }
         for field in ["deletionGracePeriodSeconds", "generation"] {
             meta.properties
-                .insert(field.into(), Link::of(Schema::of(Kind::Integer)));
+                .insert(field.into(), Link::inline(Schema::new(Kind::Integer)));
         }
         meta.properties.insert("annotations".into(), texts());
         meta.properties.insert("labels".into(), texts());
-        let mut finalizers = list(Schema::of(Kind::String));
+        let mut finalizers = list(Schema::new(Kind::String));
         finalizers.list_type = Some(ListType::Set);
         finalizers.patch_strategy = PatchStrategy::Merge;
-        meta.properties.insert("finalizers".into(), Link::of(finalizers));
+        meta.properties
+            .insert("finalizers".into(), Link::inline(finalizers));
         let mut owners = list(owner);
         owners.list_type = Some(ListType::Map);
         owners.list_map_keys = vec!["uid".into()];
         owners.patch_strategy = PatchStrategy::Merge;
         owners.patch_merge_key = Some("uid".into());
-        meta.properties.insert("ownerReferences".into(), Link::of(owners));
         meta.properties
-            .insert("managedFields".into(), Link::of(list(managed)));
+            .insert("ownerReferences".into(), Link::inline(owners));
+        meta.properties
+            .insert("managedFields".into(), Link::inline(list(managed)));
         meta
     })
 }
@@ -110,7 +114,7 @@ impl Schema {
 }
 
 /// So many unknown fields of one object are told.
-const MOST_UNKNOWN: usize = 1_000;
+const MAX_UNKNOWN: usize = 1_000;
 
 #[derive(Default)]
 struct Pruner {
@@ -125,13 +129,13 @@ impl Pruner {
         if length > 0 {
             self.path.push('.');
         }
-        self.path.push_str(cut(key));
+        self.path.push_str(truncate(key));
         run(self);
         self.path.truncate(length);
     }
 
     fn report(&mut self, key: &str) {
-        if self.unknown.len() >= MOST_UNKNOWN {
+        if self.unknown.len() >= MAX_UNKNOWN {
             return;
         }
         self.within(key, |pruner| {
@@ -167,7 +171,7 @@ impl Pruner {
     }
 
     /// With no schema, every key of every map is unknown.
-    fn visit(&mut self, value: &mut Value, schema: Option<&Schema>, whole: bool) {
+    fn visit(&mut self, value: &mut Value, schema: Option<&Schema>, is_resource: bool) {
         let preserve = schema.is_some_and(|schema| schema.preserve_unknown);
         match value {
             Value::Object(map) => {
@@ -178,9 +182,9 @@ impl Pruner {
                     map.clear();
                     return;
                 };
-                let whole = whole || schema.embedded_resource;
+                let is_resource = is_resource || schema.embedded_resource;
                 map.retain(|key, value| {
-                    if whole && self.keeps_meta(key, value, schema) {
+                    if is_resource && self.keeps_meta(key, value, schema) {
                         return true;
                     }
                     match (schema.properties.get(key.as_str()), &schema.additional) {

@@ -1,5 +1,5 @@
-//! What only the bytes of a JSON document show: keys that come twice, and how deep it nests. One pass without
-//! recursion, so that hostile nesting costs nothing.
+//! Scans raw JSON for duplicate keys and nesting depth, in one pass without recursion, so that hostile nesting is
+//! cheap.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_keys_that_come_twice() {
+    fn finds_duplicate_keys() {
         for (json, want) in [
             (r#"{"a":1,"b":{"a":2}}"#, &[] as &[&str]),
             (r#"{"a":1,"a":1,"a":1}"#, &["a"]),

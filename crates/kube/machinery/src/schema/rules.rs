@@ -1,13 +1,13 @@
-//! `x-kubernetes-validations`: rules in CEL, evaluated on every node that has some. A rule that speaks of `oldSelf` is
-//! asked only where there is an old value to compare with, unless it takes that as optional.
+//! Evaluates `x-kubernetes-validations`. A transition rule (one that uses `oldSelf`) runs only if there is an old
+//! value, unless it sets `optionalOldSelf`.
 
 use serde_json::Value;
 
-use super::former::Former;
-use super::place::Place;
+use super::correlate::Correlator;
+use super::field_path::FieldPath;
 use super::{Additional, MAX_CAUSES, Schema};
 use crate::Cause;
-use crate::cel::{Budget, CelError, Given, Program};
+use crate::cel::{Binding, Budget, CelError, Program};
 
 /// A longer message is not taken from a `messageExpression`, in bytes.
 const MAX_MESSAGE: usize = 5 * 1_024;
@@ -50,11 +50,11 @@ pub(super) fn field_path(mut rest: &str, mut node: &Schema) -> Option<String> {
 struct Findings<'a> {
     causes: &'a mut Vec<Cause>,
     /// Of values that are what they were.
-    tolerated: Vec<Cause>,
+    ratcheted: Vec<Cause>,
     budget: &'a mut Budget,
-    former: Former,
+    correlator: Correlator,
     /// Whether the budget ran out, and a cause says so.
-    is_over: bool,
+    is_exhausted: bool,
 }
 
 impl Rule {
@@ -74,21 +74,27 @@ impl Rule {
         }
     }
 
-    fn check(&self, here: &Here<'_>, schema: &Schema, place: &Place<'_>, found: &mut Findings<'_>) {
-        if found.is_over
+    fn check(
+        &self,
+        current: &Correlated<'_>,
+        schema: &Schema,
+        location: &FieldPath<'_>,
+        found: &mut Findings<'_>,
+    ) {
+        if found.is_exhausted
             || found.causes.len() >= MAX_CAUSES
-            || (self.transition && here.old.is_none() && !self.optional_old)
+            || (self.transition && current.old.is_none() && !self.optional_old)
         {
             return;
         }
-        let mut variables = vec![("self", Given::Value(here.value))];
+        let mut variables = vec![("self", Binding::Value(current.value))];
         if self.optional_old {
-            variables.push(("oldSelf", Given::Optional(here.old)));
-        } else if let Some(old) = here.old {
-            variables.push(("oldSelf", Given::Value(old)));
+            variables.push(("oldSelf", Binding::Optional(current.old)));
+        } else if let Some(old) = current.old {
+            variables.push(("oldSelf", Binding::Value(old)));
         }
         let mut evaluate = |program: &Program| program.evaluate(&variables, Some(schema), found.budget);
-        let field = |below: &str| match format!("{place}.{below}").trim_matches('.') {
+        let field = |below: &str| match format!("{location}.{below}").trim_matches('.') {
             "" => "<nil>".to_owned(),
             field => field.to_owned(),
         };
@@ -110,15 +116,15 @@ impl Rule {
                     &kind(),
                     made.as_ref().and_then(Value::as_str),
                 );
-                if !self.transition && here.is_unchanged {
-                    found.tolerated.push(cause);
-                    found.tolerated.truncate(MAX_CAUSES);
+                if !self.transition && current.is_unchanged {
+                    found.ratcheted.push(cause);
+                    found.ratcheted.truncate(MAX_CAUSES);
                 } else {
                     found.causes.push(cause);
                 }
             }
             Err(error) => {
-                found.is_over = found.budget.is_spent();
+                found.is_exhausted = found.budget.is_spent();
                 found
                     .causes
                     .push(Cause::invalid(&field(""), &kind(), &self.failure(&error)));
@@ -128,8 +134,8 @@ impl Rule {
 
     /// That it does not hold, with the message that its expression made if that will do.
     fn violation(&self, field: &str, kind: &Value, made: Option<&str>) -> Cause {
-        let will_do = |text: &&str| (1..=MAX_MESSAGE).contains(&text.len()) && !text.contains('\n');
-        let detail = match made.map(str::trim).filter(will_do) {
+        let is_usable = |text: &&str| (1..=MAX_MESSAGE).contains(&text.len()) && !text.contains('\n');
+        let detail = match made.map(str::trim).filter(is_usable) {
             Some(text) => text,
             None if self.message.is_empty() => &format!("failed rule: {}", self.text),
             None => &self.message,
@@ -165,7 +171,7 @@ impl Rule {
 }
 
 /// A value with rules, and what it was.
-struct Here<'a> {
+struct Correlated<'a> {
     value: &'a Value,
     /// What stood in its place, if that is known and was not null.
     old: Option<&'a Value>,
@@ -173,11 +179,11 @@ struct Here<'a> {
     is_unchanged: bool,
 }
 
-impl<'a> Here<'a> {
+impl<'a> Correlated<'a> {
     /// What is in it, where something else stood before.
-    fn below(&self, value: &'a Value, old: Option<&'a Value>) -> Self {
+    fn child(&self, value: &'a Value, old: Option<&'a Value>) -> Self {
         let old = old.filter(|old| !old.is_null());
-        Here {
+        Correlated {
             value,
             old,
             is_unchanged: old.map_or(self.is_unchanged, |old| old == value),
@@ -193,51 +199,56 @@ pub(super) fn check(
     budget: &mut Budget,
     causes: &mut Vec<Cause>,
 ) -> Vec<Cause> {
-    let here = Here {
+    let current = Correlated {
         value: object,
         old,
-        is_unchanged: !Place::Root.is_whole(object) && old == Some(object),
+        is_unchanged: !FieldPath::Root.is_resource(object) && old == Some(object),
     };
     let mut found = Findings {
         causes,
-        tolerated: Vec::new(),
+        ratcheted: Vec::new(),
         budget,
-        former: Former::default(),
-        is_over: false,
+        correlator: Correlator::default(),
+        is_exhausted: false,
     };
-    check_below(&here, schema, &Place::Root, &mut found);
-    found.tolerated
+    check_below(&current, schema, &FieldPath::Root, &mut found);
+    found.ratcheted
 }
 
-fn check_below(here: &Here<'_>, schema: &Schema, place: &Place<'_>, found: &mut Findings<'_>) {
-    if here.value.is_null() || !schema.holds().rules {
+fn check_below(
+    current: &Correlated<'_>,
+    schema: &Schema,
+    location: &FieldPath<'_>,
+    found: &mut Findings<'_>,
+) {
+    if current.value.is_null() || !schema.features().rules {
         return;
     }
     if let Some(rules) = &schema.rules {
         for rule in &rules.validations {
-            rule.check(here, schema, place, found);
+            rule.check(current, schema, location, found);
         }
     }
-    match here.value {
+    match current.value {
         Value::Object(map) => {
             for (key, value) in map {
-                let (link, place) = match (schema.properties.get(key.as_str()), &schema.additional) {
-                    (Some(link), _) => (link, Place::Field(place, key)),
-                    (None, Additional::Values(link)) => (link, Place::Key(place, key)),
+                let (link, location) = match (schema.properties.get(key.as_str()), &schema.additional) {
+                    (Some(link), _) => (link, FieldPath::Field(location, key)),
+                    (None, Additional::Values(link)) => (link, FieldPath::Key(location, key)),
                     (None, Additional::Unset | Additional::Any | Additional::Forbidden) => continue,
                 };
-                let mut below = here.below(value, here.old.and_then(|old| old.get(key)));
-                if place.is_type() {
+                let mut below = current.child(value, current.old.and_then(|old| old.get(key)));
+                if location.is_type_meta() {
                     below.is_unchanged = false;
                 }
-                check_below(&below, link, &place, found);
+                check_below(&below, link, &location, found);
             }
         }
         Value::Array(items) => {
             let Some(node) = schema.item() else { return };
             for (index, item) in items.iter().enumerate() {
-                let below = here.below(item, found.former.of(item, here.old, schema));
-                check_below(&below, node, &Place::Index(place, index), found);
+                let below = current.child(item, found.correlator.old_item(item, current.old, schema));
+                check_below(&below, node, &FieldPath::Index(location, index), found);
             }
         }
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Null => {}

@@ -1,9 +1,9 @@
-//! Whether an `openAPIV3Schema` is structural, which a CustomResourceDefinition's must be: every field is described
-//! once, outside of `allOf`, `anyOf`, `oneOf` and `not`, and those only restrict values.
+//! Checks that a CRD's `openAPIV3Schema` is structural: every field is declared outside `allOf`, `anyOf`, `oneOf` and
+//! `not`, which may only restrict values.
 
 use serde_json::{Map, Value, json};
 
-use super::place::cut;
+use super::field_path::truncate;
 use super::{MAX_CAUSES, Pattern, Schema, SchemaError, compile, keywords, rules};
 use crate::Cause;
 use crate::cel::Budget;
@@ -32,17 +32,17 @@ pub fn structural_problems(openapi: &Value, path: &str, budget: &mut Budget) -> 
     if let (Ok(read), []) = (&read, causes.as_slice()) {
         check_defaults(read, openapi, path, budget, &mut causes);
     }
-    let is_sound = causes.is_empty();
+    let is_valid = causes.is_empty();
     causes.extend(keywords.causes);
     match read {
-        Ok(ref read) if is_sound => causes.extend(compile::problems(&keywords.sites, read, path)),
-        Err(ref error) if causes.is_empty() => causes.push(unreadable(error.clone(), path)),
+        Ok(ref read) if is_valid => causes.extend(compile::problems(&keywords.sites, read, path)),
+        Err(ref error) if causes.is_empty() => causes.push(parse_error_cause(error.clone(), path)),
         Ok(_) | Err(_) => {}
     }
     causes
 }
 
-fn unreadable(error: SchemaError, path: &str) -> Cause {
+fn parse_error_cause(error: SchemaError, path: &str) -> Cause {
     let field = if error.path.is_empty() {
         path.to_owned()
     } else {
@@ -109,7 +109,7 @@ fn node(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>) {
     embedded(schema, level, path, causes);
     pattern(schema, path, causes);
     for (key, field) in properties(schema).into_iter().flatten() {
-        let place = format!("{path}.properties[{}]", cut(key));
+        let place = format!("{path}.properties[{}]", truncate(key));
         if key == "metadata" && level == Level::Root {
             metadata(field, &place, causes);
         }
@@ -278,7 +278,7 @@ fn restriction(schema: &Value, skip_any: bool, path: &str, causes: &mut Vec<Caus
     }
     if let Some(fields) = properties(schema) {
         for (key, field) in fields {
-            let place = format!("{path}.properties[{}]", cut(key));
+            let place = format!("{path}.properties[{}]", truncate(key));
             if key == "metadata" {
                 causes.push(Cause::forbidden(
                     &place,
@@ -336,7 +336,7 @@ fn covered(branch: &Value, described: Option<&Value>, path: &str, place: &str, c
     if let Some(fields) = properties(branch) {
         for (key, field) in fields {
             let inner = properties(described).and_then(|fields| fields.get(key));
-            let step = format!("properties[{}]", cut(key));
+            let step = format!("properties[{}]", truncate(key));
             covered(
                 field,
                 inner,
@@ -374,7 +374,7 @@ fn check_defaults(node: &Schema, raw: &Value, path: &str, budget: &mut Budget, c
             check_defaults(
                 field,
                 &raw["properties"][key.as_str()],
-                &format!("{path}.properties[{}]", cut(key)),
+                &format!("{path}.properties[{}]", truncate(key)),
                 budget,
                 causes,
             );
@@ -408,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_a_usual_schema() {
+    fn accepts_a_typical_schema() {
         let schema = json!({"type": "object", "properties": {
             "apiVersion": {"type": "string"}, "kind": {"type": "string"}, "metadata": {"type": "object"},
             "spec": {"type": "object", "oneOf": [{"required": ["a"]}, {"properties": {"b": {"minimum": 1}}}], "properties": {
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn names_what_is_not_structural() {
+    fn reports_non_structural_schemas() {
         for (schema, field, message) in [
             (
                 json!({}),

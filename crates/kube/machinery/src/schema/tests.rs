@@ -39,7 +39,7 @@ fn widget() -> Schema {
 }
 
 #[test]
-fn drops_what_it_does_not_know() {
+fn prunes_unknown_fields() {
     let mut object = json!({
         "apiVersion": "v1", "kind": "Widget", "metadata": {"name": "w", "labels": {"a": "b"}, "nope": 1}, "extra": {},
         "spec": {
@@ -78,7 +78,7 @@ fn fills_in_defaults_and_drops_nulls() {
 }
 
 #[test]
-fn complains_in_the_words_of_kubernetes() {
+fn uses_kubernetes_messages() {
     let table = [
         (
             json!({"size": "x"}),
@@ -178,7 +178,7 @@ fn complains_in_the_words_of_kubernetes() {
 }
 
 #[test]
-fn refuses_schemas_that_make_no_sense() {
+fn rejects_invalid_schemas() {
     for (value, want) in [
         (json!([]), ": Invalid value: []: must be an object"),
         (
@@ -204,10 +204,10 @@ fn named_types_may_be_recursive() {
     fn resolve(_: u32) -> &'static Schema {
         static NODE: std::sync::OnceLock<Schema> = std::sync::OnceLock::new();
         NODE.get_or_init(|| {
-            let mut node = Schema::of(Kind::Object);
+            let mut node = Schema::new(Kind::Object);
             node.properties.insert("not".into(), Link::named(resolve, 0));
             node.properties
-                .insert("type".into(), Link::of(Schema::of(Kind::String)));
+                .insert("type".into(), Link::inline(Schema::new(Kind::String)));
             node
         })
     }
@@ -235,7 +235,7 @@ fn reads_nulls_of_built_in_kinds_as_go_does() {
 }
 
 #[test]
-fn asks_the_rules_of_a_schema() {
+fn evaluates_cel_rules() {
     let node = schema(json!({"type": "object", "properties": {"spec": {
         "type": "object",
         "x-kubernetes-validations": [
@@ -283,7 +283,7 @@ fn asks_the_rules_of_a_schema() {
 }
 
 /// What is wrong with an object that replaces another, as `field: message`.
-fn complaints(schema: &Schema, new: &Value, old: &Value) -> Vec<String> {
+fn update_errors(schema: &Schema, new: &Value, old: &Value) -> Vec<String> {
     schema
         .validate_update(new, old)
         .into_iter()
@@ -292,7 +292,7 @@ fn complaints(schema: &Schema, new: &Value, old: &Value) -> Vec<String> {
 }
 
 #[test]
-fn what_was_wrong_before_and_stays_the_same_is_no_fault() {
+fn ratchets_unchanged_invalid_values() {
     let node = schema(json!({"type": "object", "properties": {
         "apiVersion": {"type": "string", "maxLength": 3}, "kind": {"type": "string"}, "metadata": {"type": "object"},
         "spec": {"type": "object", "required": ["must"], "properties": {
@@ -313,7 +313,7 @@ fn what_was_wrong_before_and_stays_the_same_is_no_fault() {
     assert_eq!(node.validate(&object(json!([]), &bad)).len(), 9);
     // a finalizer goes, the rest stays: nothing to complain of
     assert_eq!(
-        complaints(&node, &object(json!([]), &bad), &object(json!(["a"]), &bad)),
+        update_errors(&node, &object(json!([]), &bad), &object(json!(["a"]), &bad)),
         [] as [&str; 0]
     );
     let at =
@@ -356,7 +356,7 @@ fn what_was_wrong_before_and_stays_the_same_is_no_fault() {
         // objects inside of objects are looked at as ever
         (json!({"must": "", "raw": {"kind": "A"}}), json!({"must": "", "raw": {"kind": "A"}}), vec!["spec.raw.apiVersion: Required value".to_owned()]),
     ] {
-        let found = complaints(&node, &object(json!([]), &new), &object(json!(["a"]), &old));
+        let found = update_errors(&node, &object(json!([]), &new), &object(json!(["a"]), &old));
         assert_eq!(found, want, "{new} {old}");
     }
     let mut typed = object(json!([]), &json!({"must": ""}));
@@ -364,13 +364,13 @@ fn what_was_wrong_before_and_stays_the_same_is_no_fault() {
     let mut old = typed.clone();
     old["metadata"]["finalizers"] = json!(["a"]);
     assert_eq!(
-        complaints(&node, &typed, &old),
+        update_errors(&node, &typed, &old),
         ["apiVersion: Too long: may not be more than 3 bytes"]
     );
 }
 
 #[test]
-fn rules_about_what_did_not_change_do_not_stop_a_change() {
+fn ratchets_rules_on_unchanged_values() {
     let node = schema(json!({"type": "object", "properties": {"spec": {
         "type": "object",
         "x-kubernetes-validations": [{"rule": "!has(self.n) || self.n < 10", "message": "n"}],
@@ -425,7 +425,7 @@ fn rules_about_what_did_not_change_do_not_stop_a_change() {
             vec![],
         ),
     ] {
-        let found = complaints(&node, &object(json!([]), &new), &object(json!(["a"]), &old));
+        let found = update_errors(&node, &object(json!([]), &new), &object(json!(["a"]), &old));
         assert_eq!(found, want, "{new} {old}");
     }
 }
@@ -449,42 +449,42 @@ fn all_rules_of_an_object_share_one_budget() {
 }
 
 #[test]
-fn knows_what_need_not_be_looked_for() {
+fn detects_features_of_subtrees() {
     fn resolve(index: u32) -> &'static Schema {
         static NODES: [std::sync::OnceLock<Schema>; 2] = [const { std::sync::OnceLock::new() }; 2];
         NODES[index as usize].get_or_init(|| {
-            let mut node = Schema::of(Kind::Object);
+            let mut node = Schema::new(Kind::Object);
             node.properties
                 .insert("other".into(), Link::named(resolve, 1 - index));
             if index == 1 {
-                let mut list = Schema::of(Kind::Array);
+                let mut list = Schema::new(Kind::Array);
                 list.list_type = Some(ListType::Set);
-                node.properties.insert("list".into(), Link::of(list));
+                node.properties.insert("list".into(), Link::inline(list));
             }
             node
         })
     }
-    let lists = Holds {
+    let lists = Features {
         list_types: true,
-        ..Holds::default()
+        ..Features::default()
     };
-    assert_eq!((resolve(0).holds(), resolve(1).holds()), (lists, lists));
-    let whole = widget().holds();
+    assert_eq!((resolve(0).features(), resolve(1).features()), (lists, lists));
+    let whole = widget().features();
     assert_eq!(
         (whole.embedded, whole.list_types, whole.rules),
         (true, true, false)
     );
     let mut plain =
         schema(json!({"type": "object", "properties": {"a": {"type": "string", "maxLength": 3}}}));
-    assert_eq!(plain.holds(), Holds::default());
+    assert_eq!(plain.features(), Features::default());
     // a copy may be changed
     plain = plain.clone();
     plain.embedded_resource = true;
-    assert!(plain.holds().embedded);
+    assert!(plain.features().embedded);
 }
 
 #[test]
-fn a_rule_that_cannot_be_run_does_not_hold() {
+fn an_invalid_rule_fails_validation() {
     for rule in ["self.nonsense(", "self.nonsense()"] {
         let node = schema(json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}]}));
         assert_eq!(node.validate(&json!({})).len(), 1, "{rule}");
@@ -500,7 +500,7 @@ fn a_schema_that_restricts_names_keeps_the_other_metadata() {
 }
 
 #[test]
-fn an_object_is_not_refused_with_a_multiple_of_itself() {
+fn object_errors_are_bounded() {
     let key = "k".repeat(10_000);
     let pairs: Vec<usize> = (0..10_000).map(|at| at / 2).collect();
     let embedded = json!({"items": {"x-kubernetes-embedded-resource": true}});
@@ -519,7 +519,7 @@ fn an_object_is_not_refused_with_a_multiple_of_itself() {
 }
 
 #[test]
-fn a_schema_is_not_refused_with_a_multiple_of_itself() {
+fn schema_errors_are_bounded() {
     let key = "k".repeat(10_000);
     let (typed, stray) = (json!({"type": "string"}), json!({"items": {}}));
     for root in [
@@ -549,14 +549,14 @@ fn the_rules_of_all_defaults_share_one_budget() {
 
 /// Comparing the list for each of its items would take minutes.
 #[test]
-fn a_long_list_that_stays_wrong_is_compared_once() {
+fn a_long_ratcheted_list_is_compared_once() {
     let node = schema(json!({"items": {"x-kubernetes-validations": [{"rule": "false"}]}}));
     let list = Value::from(vec![1; 100_000]);
     assert_eq!(node.validate_update(&list, &list), []);
 }
 
 #[test]
-fn a_long_key_is_cut_in_the_paths_of_unknown_fields() {
+fn truncates_long_keys_in_unknown_field_paths() {
     let object = Value::from_iter([("k".repeat(10_000), json!({"a": 1}))]);
     let unknown = schema(json!({"additionalProperties": {}})).unknown_fields(&object);
     assert_eq!(unknown, ["k".repeat(512) + ".a"]);
@@ -564,7 +564,7 @@ fn a_long_key_is_cut_in_the_paths_of_unknown_fields() {
 
 /// Going over the old inner list for each repetition would take a minute.
 #[test]
-fn items_that_repeat_look_into_their_old_item_once() {
+fn duplicate_items_index_their_old_item_once() {
     let keyed = |item: Value| json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": item});
     let inner = keyed(json!({"x-kubernetes-validations": [{"rule": "false"}]}));
     let node = schema(keyed(json!({"properties": {"inner": inner}})));

@@ -38,7 +38,7 @@ impl FieldSelector {
     }
 
     /// All of these terms.
-    pub fn of(requirements: impl IntoIterator<Item = FieldRequirement>) -> Self {
+    pub fn new(requirements: impl IntoIterator<Item = FieldRequirement>) -> Self {
         Self {
             requirements: requirements.into_iter().collect(),
         }
@@ -46,7 +46,7 @@ impl FieldSelector {
 
     /// Exactly the object of this name.
     pub fn name(name: &str) -> Self {
-        Self::of([FieldRequirement {
+        Self::new([FieldRequirement {
             path: "metadata.name".to_owned(),
             op: FieldOp::Eq,
             value: name.to_owned(),

@@ -200,7 +200,7 @@ impl LabelSelector {
     }
 
     /// All of these terms; they are sorted by key.
-    pub fn of(requirements: impl IntoIterator<Item = LabelRequirement>) -> Self {
+    pub fn new(requirements: impl IntoIterator<Item = LabelRequirement>) -> Self {
         let mut requirements: Vec<_> = requirements.into_iter().collect();
         requirements.sort_by(|left, right| left.key.cmp(&right.key));
         Self {
@@ -214,7 +214,7 @@ impl LabelSelector {
     /// # Errors
     /// [`SelectorError`] in Kubernetes' words.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
-        label_parse::parse(text).map(Self::of)
+        label_parse::parse(text).map(Self::new)
     }
 
     /// Reads a `metav1.LabelSelector`. `null` selects nothing, `{}` everything.
@@ -236,7 +236,7 @@ impl LabelSelector {
         for expression in expressions.unwrap_or_default() {
             requirements.push(from_expression(expression, "label", set_operator)?);
         }
-        Ok(Self::of(requirements))
+        Ok(Self::new(requirements))
     }
 
     /// Reads the node-affinity form: `matchExpressions` whose operators also include `Gt` and `Lt`.
@@ -253,7 +253,7 @@ impl LabelSelector {
             .iter()
             .map(|expression| from_expression(expression, "node", operator))
             .collect::<Result<Vec<_>, _>>()?;
-        Ok(Self::of(requirements))
+        Ok(Self::new(requirements))
     }
 
     /// The terms, sorted by key.

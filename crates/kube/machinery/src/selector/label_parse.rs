@@ -1,4 +1,4 @@
-//! The grammar of a label selector's text: tokens first, then terms.
+//! The label selector lexer and parser.
 
 use std::collections::BTreeSet;
 
@@ -28,11 +28,11 @@ struct Token<'a> {
     text: &'a str,
 }
 
-fn special(byte: u8) -> bool {
+fn is_special(byte: u8) -> bool {
     matches!(byte, b'=' | b'!' | b'(' | b')' | b',' | b'>' | b'<')
 }
 
-fn blank(byte: u8) -> bool {
+fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }
 
@@ -45,7 +45,7 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
     while let Some(&byte) = bytes.get(at) {
         let start = at;
         let kind = match byte {
-            byte if blank(byte) => {
+            byte if is_blank(byte) => {
                 at += 1;
                 continue;
             }
@@ -59,7 +59,10 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
             b'!' if bytes.get(at + 1) == Some(&b'=') => Kind::NotEquals,
             b'!' => Kind::Bang,
             _ => {
-                while bytes.get(at).is_some_and(|&byte| !special(byte) && !blank(byte)) {
+                while bytes
+                    .get(at)
+                    .is_some_and(|&byte| !is_special(byte) && !is_blank(byte))
+                {
                     at += 1;
                 }
                 match &text[start..at] {
@@ -92,28 +95,28 @@ struct Parser<'a> {
 type Lexeme<'a> = (Kind, &'a str);
 
 impl<'a> Parser<'a> {
-    fn raw(&self) -> Lexeme<'a> {
+    fn peek_raw(&self) -> Lexeme<'a> {
         self.tokens
             .get(self.at)
             .map_or((Kind::End, ""), |token| (token.kind, token.text))
     }
 
     /// The next token where `in` and `notin` are ordinary words.
-    fn look(&self) -> Lexeme<'a> {
-        match self.raw() {
+    fn peek(&self) -> Lexeme<'a> {
+        match self.peek_raw() {
             (Kind::In | Kind::NotIn, text) => (Kind::Word, text),
             other => other,
         }
     }
 
     fn take(&mut self) -> Lexeme<'a> {
-        let next = self.look();
+        let next = self.peek();
         self.at += 1;
         next
     }
 
     fn take_operator(&mut self) -> Lexeme<'a> {
-        let next = self.raw();
+        let next = self.peek_raw();
         self.at += 1;
         next
     }
@@ -133,7 +136,7 @@ impl<'a> Parser<'a> {
         if absent {
             return LabelRequirement::new(key, LabelOp::DoesNotExist, []);
         }
-        if matches!(self.look().0, Kind::End | Kind::Comma) {
+        if matches!(self.peek().0, Kind::End | Kind::Comma) {
             return LabelRequirement::new(key, LabelOp::Exists, []);
         }
         let (kind, text) = self.take_operator();
@@ -154,13 +157,13 @@ impl<'a> Parser<'a> {
         let values = if matches!(op, LabelOp::In | LabelOp::NotIn) {
             self.set()?
         } else {
-            BTreeSet::from([self.one()?])
+            BTreeSet::from([self.single_value()?])
         };
         LabelRequirement::new(key, op, values)
     }
 
-    fn one(&mut self) -> Result<String, SelectorError> {
-        if matches!(self.look().0, Kind::End | Kind::Comma) {
+    fn single_value(&mut self) -> Result<String, SelectorError> {
+        if matches!(self.peek().0, Kind::End | Kind::Comma) {
             return Ok(String::new());
         }
         match self.take() {
@@ -174,7 +177,7 @@ impl<'a> Parser<'a> {
         if kind != Kind::Open {
             return Err(syntax(format!("found '{text}' expected: '('")));
         }
-        match self.look() {
+        match self.peek() {
             (Kind::Close, _) => {
                 self.at += 1;
                 Ok(BTreeSet::new())
@@ -199,7 +202,7 @@ impl<'a> Parser<'a> {
             match self.take() {
                 (Kind::Word, text) => {
                     values.insert(text.to_owned());
-                    match self.look() {
+                    match self.peek() {
                         (Kind::Comma, _) => {}
                         (Kind::Close, _) => return Ok(values),
                         (_, text) => return Err(syntax(format!("found '{text}', expected: ',' or ')'"))),
@@ -209,7 +212,7 @@ impl<'a> Parser<'a> {
                     if values.is_empty() {
                         values.insert(String::new());
                     }
-                    let next = self.look().0;
+                    let next = self.peek().0;
                     if next == Kind::Close {
                         values.insert(String::new());
                         return Ok(values);
@@ -239,7 +242,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<LabelRequirement>, SelectorError> 
     };
     let mut requirements = Vec::new();
     loop {
-        match parser.look() {
+        match parser.peek() {
             (Kind::End, _) => return Ok(requirements),
             (Kind::Word | Kind::Bang, _) => {}
             (_, text) => {
@@ -259,7 +262,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<LabelRequirement>, SelectorError> 
         requirements.push(requirement);
         match parser.take() {
             (Kind::End, _) => return Ok(requirements),
-            (Kind::Comma, _) => match parser.look() {
+            (Kind::Comma, _) => match parser.peek() {
                 (Kind::Word | Kind::Bang, _) => {}
                 (_, text) => {
                     return Err(syntax(format!("found '{text}', expected: identifier after ','")));

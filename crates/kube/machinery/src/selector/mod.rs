@@ -1,4 +1,4 @@
-//! Label and field selectors: which objects a list, a watch or a controller means.
+//! Label and field selectors.
 
 mod field;
 mod label;

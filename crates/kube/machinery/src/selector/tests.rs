@@ -78,7 +78,7 @@ fn prints_sorted_by_key() {
 }
 
 #[test]
-fn refuses_in_the_words_of_kubernetes() {
+fn rejects_with_kubernetes_messages() {
     for (text, want) in [
         ("a=b=c", "found '=', expected: ',' or 'end of string'"),
         ("a=b,", "found '', expected: identifier after ','"),
@@ -231,7 +231,7 @@ fn takes_one_label_out_of_a_selector() {
 #[test]
 fn a_repeated_value_is_shown_twice_and_read_once_as_in_kubernetes() {
     let term = LabelRequirement::new("a", LabelOp::In, ["b", "b"].map(String::from)).unwrap();
-    let text = LabelSelector::of([term]).to_string();
+    let text = LabelSelector::new([term]).to_string();
     assert_eq!(text, "a in (b,b)");
     assert_eq!(LabelSelector::parse(&text).unwrap().to_string(), "a in (b)");
 }
@@ -255,13 +255,13 @@ proptest! {
             };
             LabelRequirement::new(&key, op, values).expect("a good term")
         });
-        let selector = LabelSelector::of(terms);
+        let selector = LabelSelector::new(terms);
         prop_assert_eq!(LabelSelector::parse(&selector.to_string()), Ok(selector));
     }
 
     #[test]
     fn field_selectors_survive_their_text(terms in proptest::collection::vec(("[a-z.]{1,5}", any::<bool>(), ".{0,6}"), 0..4)) {
-        let selector = FieldSelector::of(terms.into_iter().map(|(path, equal, value)| FieldRequirement {
+        let selector = FieldSelector::new(terms.into_iter().map(|(path, equal, value)| FieldRequirement {
             path,
             op: if equal { FieldOp::Eq } else { FieldOp::NotEq },
             value,

@@ -1,6 +1,6 @@
-//! Server-side apply against what Kubernetes' own field manager answered: random sequences of applies and updates by
-//! three managers, recorded from k8s.io/apimachinery v0.34.0 (`tests/data/apply.jsonl`, one sequence a line; times are
-//! left out). `APPLY_RECORDING` may name a larger file.
+//! Compares server-side apply with Kubernetes' field manager: random sequences of applies and updates by three
+//! managers, recorded from k8s.io/apimachinery v0.34.0 (`tests/data/apply.jsonl`, one sequence per line, without
+//! timestamps). `APPLY_RECORDING` may name a larger file.
 
 #![expect(clippy::disallowed_methods, reason = "a larger recording is a file")]
 
@@ -48,7 +48,7 @@ fn without_nulls(value: Value) -> Value {
 }
 
 #[test]
-fn does_as_kubernetes_did() {
+fn matches_the_recording() {
     let schema = Schema::from_openapi(&serde_json::from_str(SCHEMA).expect("JSON")).expect("a schema");
     let recorded = std::env::var("APPLY_RECORDING")
         .ok()
@@ -60,7 +60,7 @@ fn does_as_kubernetes_did() {
         let mut live = json!({"apiVersion": "x.io/v1", "kind": "Widget", "metadata": {}});
         for (at, step) in steps.iter().enumerate() {
             let subresource = step["subresource"].as_str().unwrap_or_default();
-            let reset = FieldSet::of(&[if subresource.is_empty() { "status" } else { "spec" }]);
+            let reset = FieldSet::from_paths(&[if subresource.is_empty() { "status" } else { "spec" }]);
             let writer = Writer {
                 schema: Some(&schema),
                 manager: step["manager"].as_str().expect("a name"),

@@ -1,4 +1,4 @@
-//! Our OpenAPI documents against those that a kube-apiserver v1.34.0 answered, on machines that have the record.
+//! Compares our OpenAPI documents with those recorded from kube-apiserver v1.34.0, if the recording is present.
 
 #![expect(
     clippy::disallowed_methods,
@@ -31,7 +31,7 @@ fn recorded(name: &str) -> Option<Value> {
 }
 
 /// Leaves out descriptions, defaults that say nothing, and ways to write a reference.
-fn plain(value: &Value) -> Value {
+fn normalized(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
             if let (Some(Value::Array(all)), true) = (map.get("allOf"), map.contains_key("allOf")) {
@@ -41,7 +41,7 @@ fn plain(value: &Value) -> Value {
                     all.iter()
                         .flat_map(|part| part.as_object().cloned().unwrap_or_default()),
                 );
-                return plain(&Value::Object(merged));
+                return normalized(&Value::Object(merged));
             }
             let mut kept = Map::new();
             for (name, value) in map {
@@ -61,7 +61,7 @@ fn plain(value: &Value) -> Value {
                     "x-kubernetes-map-type" => value == "granular",
                     _ => false,
                 };
-                let mut value = plain(value);
+                let mut value = normalized(value);
                 if let ("required", Value::Array(names)) = (name.as_str(), &mut value) {
                     names.sort_by_key(Value::to_string);
                 }
@@ -71,7 +71,7 @@ fn plain(value: &Value) -> Value {
             }
             Value::Object(kept)
         }
-        Value::Array(items) => Value::Array(items.iter().map(plain).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(normalized).collect()),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.clone(),
     }
 }
@@ -145,7 +145,7 @@ fn v3_documents_are_as_recorded() {
             let ours = schemas
                 .get(name)
                 .unwrap_or_else(|| panic!("{group}/{version} {name}"));
-            assert_eq!(plain(ours), plain(schema), "{name}");
+            assert_eq!(normalized(ours), normalized(schema), "{name}");
         }
     }
 }
@@ -159,7 +159,7 @@ fn v2_definitions_are_as_recorded() {
     let mut missing = Vec::new();
     for (name, schema) in theirs["definitions"].as_object().unwrap() {
         match ours["definitions"].get(name) {
-            Some(found) => assert_eq!(plain(found), plain(schema), "{name}"),
+            Some(found) => assert_eq!(normalized(found), normalized(schema), "{name}"),
             None => missing.push(name),
         }
     }

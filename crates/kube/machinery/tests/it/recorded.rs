@@ -1,6 +1,6 @@
-//! Patches, quantities, selectors and schemas against what Kubernetes' own packages answered for random input, recorded from
-//! k8s.io/apimachinery and apiextensions-apiserver v0.34.0 (`tests/data/*.jsonl`, one case a line). `RECORDINGS` may name a folder with larger
-//! recordings of the same names.
+//! Compares patches, quantities, selectors and schemas with results for random input, recorded from k8s.io/apimachinery
+//! and apiextensions-apiserver v0.34.0 (`tests/data/*.jsonl`, one case per line). `RECORDINGS` may name a folder with
+//! larger recordings of the same names.
 
 #![expect(clippy::disallowed_methods, reason = "larger recordings are files")]
 
@@ -27,9 +27,9 @@ fn check(name: &str, committed: &str, run: impl Fn(&Value) -> Vec<(String, Strin
     let cases = cases(name, committed);
     assert!(!cases.is_empty());
     for case in &cases {
-        for (got, want) in run(case) {
-            if got != want {
-                wrong.push(format!("case {case}\ngot  {got}\nwant {want}\n"));
+        for (actual, expected) in run(case) {
+            if actual != expected {
+                wrong.push(format!("case {case}\ngot  {actual}\nwant {expected}\n"));
             }
         }
     }
@@ -88,14 +88,17 @@ fn strategic_patches() {
             Err(error) => format!("{error:?}"),
         };
         if case["error"].is_null() {
-            let want = shape(&case["result"]);
-            results.push((show(strategic_merge(current, &case["patch"], info)), want.clone()));
+            let expected = shape(&case["result"]);
+            results.push((
+                show(strategic_merge(current, &case["patch"], info)),
+                expected.clone(),
+            ));
             let ours = strategic_diff(original, modified, current, info).expect("a patch");
-            results.push((show(strategic_merge(current, &ours, info)), want));
+            results.push((show(strategic_merge(current, &ours, info)), expected));
         }
         if case["plainError"].is_null() {
-            let want = shape(&case["plain"]);
-            results.push((show(strategic_merge(current, modified, info)), want));
+            let expected = shape(&case["plain"]);
+            results.push((show(strategic_merge(current, modified, info)), expected));
         }
         let mut theirs = current.clone();
         merge_patch(&mut theirs, &case["merge"]);
@@ -110,14 +113,14 @@ fn strategic_patches() {
 fn quantities() {
     check("quantity", include_str!("../data/quantity.jsonl"), |case| {
         let text = case[0].as_str().expect("a text");
-        let Some(want) = case[1].as_str() else {
-            let got = Quantity::parse(text).map_or("refused".to_owned(), |quantity| quantity.to_string());
-            return vec![(got, "refused".to_owned())];
+        let Some(expected) = case[1].as_str() else {
+            let actual = Quantity::parse(text).map_or("refused".to_owned(), |quantity| quantity.to_string());
+            return vec![(actual, "refused".to_owned())];
         };
         let Ok(quantity) = Quantity::parse(text) else {
-            return vec![("refused".to_owned(), want.to_owned())];
+            return vec![("refused".to_owned(), expected.to_owned())];
         };
-        let mut results = vec![(quantity.to_string(), want.to_owned())];
+        let mut results = vec![(quantity.to_string(), expected.to_owned())];
         if let Some(other) = case[2].as_str() {
             let other = Quantity::parse(other).expect("a quantity");
             results.push(((quantity.cmp(&other) as i32).to_string(), case[3].to_string()));
@@ -134,14 +137,14 @@ fn quantities() {
 #[test]
 fn json_patches() {
     check("json-patch", include_str!("../data/json-patch.jsonl"), |case| {
-        let got = match json_patch(&case[0], &case[1]) {
+        let actual = match json_patch(&case[0], &case[1]) {
             Ok(value) => value.to_string(),
             Err(error) => error.to_string(),
         };
-        let want = case[3]
+        let expected = case[3]
             .as_str()
             .map_or_else(|| case[2].to_string(), ToOwned::to_owned);
-        vec![(got, want)]
+        vec![(actual, expected)]
     });
 }
 
@@ -150,12 +153,12 @@ fn label_selectors() {
     check("labels", include_str!("../data/labels.jsonl"), |case| {
         let text = case[0].as_str().expect("a text");
         match (LabelSelector::parse(text), case[1].as_str()) {
-            (Ok(selector), Some(want)) => vec![
-                (selector.to_string(), want.to_owned()),
+            (Ok(selector), Some(expected)) => vec![
+                (selector.to_string(), expected.to_owned()),
                 (selector.matches_labels(&case[2]).to_string(), case[3].to_string()),
             ],
             (Ok(selector), None) => vec![(selector.to_string(), case[2].to_string())],
-            (Err(error), Some(want)) => vec![(error.to_string(), want.to_owned())],
+            (Err(error), Some(expected)) => vec![(error.to_string(), expected.to_owned())],
             (Err(error), None) => vec![(error.to_string(), case[2].as_str().expect("a text").to_owned())],
         }
     });
@@ -166,9 +169,9 @@ fn field_selectors() {
     check("fields", include_str!("../data/fields.jsonl"), |case| {
         let text = case[0].as_str().expect("a text");
         match (FieldSelector::parse(text), case[1].as_str()) {
-            (Ok(selector), Some(want)) => vec![(selector.to_string(), want.to_owned())],
+            (Ok(selector), Some(expected)) => vec![(selector.to_string(), expected.to_owned())],
             (Ok(selector), None) => vec![(selector.to_string(), case[2].to_string())],
-            (Err(error), Some(want)) => vec![(error.to_string(), want.to_owned())],
+            (Err(error), Some(expected)) => vec![(error.to_string(), expected.to_owned())],
             (Err(error), None) => vec![(error.to_string(), case[2].as_str().expect("a text").to_owned())],
         }
     });
@@ -180,7 +183,7 @@ fn schemas() {
         let schema = Schema::from_openapi(&case["schema"]).expect("a schema");
         let mut object = case["object"].clone();
         let unknown = schema.prune(&mut object);
-        let want: Vec<String> = serde_json::from_value(case["unknown"].clone()).unwrap_or_default();
+        let expected: Vec<String> = serde_json::from_value(case["unknown"].clone()).unwrap_or_default();
         schema.fill_defaults(&mut object);
         let mut problems: Vec<String> = schema
             .validate(&object)
@@ -190,7 +193,7 @@ fn schemas() {
         problems.sort();
         let recorded: Vec<String> = serde_json::from_value(case["errors"].clone()).expect("texts");
         vec![
-            (unknown.join("\n"), want.join("\n")),
+            (unknown.join("\n"), expected.join("\n")),
             (object.to_string(), case["defaulted"].to_string()),
             (problems.join("\n"), recorded.join("\n")),
         ]

@@ -53,9 +53,9 @@ static NAMESPACE: LazyLock<Schema> = LazyLock::new(|| {
 
 /// An object with fields, whose names are parted by spaces where several have one shape.
 fn object<const N: usize>(fields: [(&str, Schema); N]) -> Schema {
-    let mut object = Schema::of(Kind::Object);
+    let mut object = Schema::new(Kind::Object);
     for (names, shape) in fields {
-        let link = Link::of(shape);
+        let link = Link::inline(shape);
         object
             .properties
             .extend(names.split(' ').map(|name| (name.into(), link.clone())));
@@ -69,7 +69,7 @@ fn shape(name: &str) -> Schema {
     const LONGEST: usize = 256;
     let inside = |opening| {
         let inner = name.strip_prefix(opening)?.strip_suffix(')')?;
-        (inner.len() <= LONGEST).then(|| Link::of(shape(inner)))
+        (inner.len() <= LONGEST).then(|| Link::inline(shape(inner)))
     };
     let mut schema = Schema::default();
     match (name, inside("list("), inside("map(string, ")) {
@@ -132,7 +132,9 @@ impl Scope {
             .as_mut()
             .filter(|_| !expression.text().trim().is_empty())
         {
-            variables.properties.insert(name.into(), Link::of(shape(&found)));
+            variables
+                .properties
+                .insert(name.into(), Link::inline(shape(&found)));
         }
     }
 
@@ -165,7 +167,7 @@ impl Scope {
         names.extend((purpose != Purpose::Message).then_some(("authorizer", Declared::Authorizer)));
         let program = Program::parse(expression).map_err(|error| error.to_string());
         let found = program
-            .and_then(|program| program.type_among(&names))
+            .and_then(|program| program.result_type_in(&names))
             .map_err(|problem| format!("compilation failed: {problem}"))?;
         let wanted = match (purpose, found.as_str()) {
             (Purpose::Variable, _)

@@ -164,7 +164,7 @@ fn status(status: Field<'_>) {
         match reference.text().trim() {
             "" => reference.missing(""),
             path => {
-                if let Err(error) = jsonpath::check_words(path) {
+                if let Err(error) = jsonpath::check_action(path) {
                     reference.invalid(format_args!("invalid JSONPath: {error}"));
                 }
             }

@@ -59,7 +59,7 @@ static DEVICE: LazyLock<Schema> = LazyLock::new(|| {
 
 fn type_of(expression: &str) -> Result<String, String> {
     let program = Program::parse(expression).map_err(|error| error.to_string())?;
-    program.type_among(&[("device", Declared::Shaped(&DEVICE)), ("cel", Declared::Dyn)])
+    program.result_type_in(&[("device", Declared::Shaped(&DEVICE)), ("cel", Declared::Dyn)])
 }
 
 fn configuration(configuration: Field) {

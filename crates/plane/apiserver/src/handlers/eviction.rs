@@ -161,7 +161,11 @@ fn judge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Va
     let forbidden = |why: &str| {
         let pod_name = pod["metadata"]["name"].as_str().unwrap_or_default();
         let message = format!("poddisruptionbudgets.policy \"{budget_name}\" is forbidden: {why}");
-        Err(ApiError::new(Reason::Forbidden, message).about("policy", "poddisruptionbudgets", pod_name))
+        Err(ApiError::new(Reason::Forbidden, message).with_details(
+            "policy",
+            "poddisruptionbudgets",
+            pod_name,
+        ))
     };
     let waiting = budget["status"]["disruptedPods"].as_object();
     match number("disruptionsAllowed") {

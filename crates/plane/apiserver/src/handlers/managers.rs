@@ -48,7 +48,7 @@ pub(super) fn apply(
         }
         applied
     })
-    .map_err(|error| ApiError::from(error).about(&served.group, &served.plural, &call.info.name))
+    .map_err(|error| ApiError::from(error).with_details(&served.group, &served.plural, &call.info.name))
 }
 
 /// An object in which nothing is set. What it has all the same, nobody comes to manage by creating one.
@@ -76,11 +76,14 @@ fn reset_fields(served: &Served, part: Part) -> &'static [&'static str] {
 
 fn as_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Writer<'_>) -> T) -> T {
     let served = &call.served;
-    let (reset, nothing) = (FieldSet::of(reset_fields(served, part)), FieldSet::default());
+    let (reset, nothing) = (
+        FieldSet::from_paths(reset_fields(served, part)),
+        FieldSet::default(),
+    );
     let others = other_versions(call, live);
     let others = others.iter().map(|other| Version {
         api_version: &other.api_version,
-        settle: canonical::normalize_stored,
+        normalize: canonical::normalize_stored,
         schema: other.schema.as_ref().map(SchemaRef::get),
         // For a custom resource Kubernetes knows such fields in the request's version alone.
         reset: if served.custom.is_some() { &nothing } else { &reset },

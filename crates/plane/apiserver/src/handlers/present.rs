@@ -229,7 +229,7 @@ pub(super) fn metadata(object: &Object) -> Bytes {
 
 /// The metadata of an object's JSON as `PartialObjectMetadata`.
 pub(super) fn metadata_of(json: &[u8]) -> Bytes {
-    let metadata = match Fields::of(json).unwrap_or_default().text("metadata") {
+    let metadata = match Fields::from_json(json).unwrap_or_default().text("metadata") {
         "null" => "{}",
         metadata => metadata,
     };

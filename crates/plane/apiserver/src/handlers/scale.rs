@@ -146,7 +146,7 @@ async fn write(
     let outcome = update::change(call, Part::Main, true, Tracked::Already, |call, old| {
         let mut live = shown(paths, old);
         let path_in = |version: &str| replicas_path(&served, version);
-        managed::scale::lend(old, &path_in, &mut live);
+        managed::scale::copy_to_scale(old, &path_in, &mut live);
         let scale = wanted(call, &live, kind, body)?;
         let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
         // A custom resource refuses it in its own name.
@@ -169,7 +169,7 @@ async fn write(
         if call.served.custom.is_some() {
             rest::validation::prune_and_default(&call.served, &mut new)?;
         }
-        managed::scale::take_back(&mut new, &path_in, &scale);
+        managed::scale::copy_from_scale(&mut new, &path_in, &scale);
         for field in ["resourceVersion", "uid"] {
             if let Some(value) = scale["metadata"].get(field) {
                 new["metadata"][field] = value.clone();

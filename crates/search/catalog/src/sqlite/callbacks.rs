@@ -62,7 +62,7 @@ fn descend<'a>(mut json: &str, path: &'a FieldPath) -> Option<(Value, &'a [Step]
     while let [Step::Key(key), rest @ ..] = steps
         && json.starts_with('{')
     {
-        (json, steps) = (Fields::of(json).ok()?.0.remove(key)?, rest);
+        (json, steps) = (Fields::from_json(json).ok()?.0.remove(key)?, rest);
     }
     Some((serde_json::from_str(json).ok()?, steps))
 }

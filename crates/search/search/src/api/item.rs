@@ -10,7 +10,7 @@ use crate::VERSION_ANNOTATION;
 /// The object with the fleet's sequence number as its resourceVersion, and its own in an annotation. Client libraries
 /// resume a watch from the last object that they saw.
 pub(super) fn with_sequence(json: &Bytes, sequence: u64) -> Bytes {
-    let metadata = Fields::of(json).and_then(|object| Fields::of(object.text("metadata")));
+    let metadata = Fields::from_json(json).and_then(|object| Fields::from_json(object.text("metadata")));
     let Fields(metadata) = metadata.unwrap_or_default();
     let (Some(version), Some(annotations)) = (metadata.get("resourceVersion"), metadata.get("annotations"))
     else {
@@ -40,7 +40,7 @@ pub(super) fn with_sequence(json: &Bytes, sequence: u64) -> Bytes {
 
 /// `apiVersion`, `kind` and `metadata` alone.
 pub(super) fn only_metadata(json: &Bytes) -> Bytes {
-    let Ok(mut head) = Fields::of(json) else {
+    let Ok(mut head) = Fields::from_json(json) else {
         return json.clone();
     };
     head.0

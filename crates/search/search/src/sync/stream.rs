@@ -260,7 +260,7 @@ impl Syncer {
             let body = self.member(fetch(&self.client, &path)).await?;
             let bytes = body.len().min(WRITING_BYTES as usize) as u32;
             let _writing = shared.writing.acquire_many(bytes).await;
-            let page = Fields::of(&body)
+            let page = Fields::from_json(&body)
                 .and_then(|page| Ok((page.parse::<Value>("metadata")?, raw::items(page.text("items"))?)));
             let (metadata, items) = page.map_err(|error| unusable(&path, error.to_string()))?;
             self.set(State::Listing);

@@ -1,9 +1,9 @@
-//! The functions of expressions, on values that are there. A method's receiver is its first value.
+//! The CEL functions, on evaluated arguments. A method's receiver is its first argument.
 
 mod network;
 mod operators;
 pub(super) mod printing;
-mod texts;
+mod strings;
 mod times;
 
 use std::borrow::Cow;
@@ -13,16 +13,16 @@ use std::rc::Rc;
 use super::CelError;
 use super::meter::Meter;
 use super::text::Semver;
-use super::value::{Val, order, same};
+use super::value::{Val, order, values_equal};
 use crate::quantity::{Format, Quantity};
 use network::{formats, network};
-use texts::texts;
+use strings::strings;
 use times::times;
 
 pub(super) use operators::operate;
 
 /// What a function makes; `None` if it takes other values.
-type Made<'a> = Result<Option<Val<'a>>, CelError>;
+type CallResult<'a> = Result<Option<Val<'a>>, CelError>;
 
 pub(super) fn fail<T>(text: impl Into<String>) -> Result<T, CelError> {
     Err(CelError::Evaluate(text.into()))
@@ -30,24 +30,24 @@ pub(super) fn fail<T>(text: impl Into<String>) -> Result<T, CelError> {
 
 /// Calls a function. What it makes is paid for before it is made, where that may be more than what it takes.
 pub(super) fn call<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
-    if let Some(made) = optionals(name, values)? {
-        return Ok(made);
+    if let Some(result) = optionals(name, values)? {
+        return Ok(result);
     }
-    for library in [common, texts, lists, network, versions, times] {
-        if let Some(made) = library(name, values, meter)? {
-            return Ok(made);
+    for library in [common, strings, lists, network, versions, times] {
+        if let Some(result) = library(name, values, meter)? {
+            return Ok(result);
         }
     }
     for library in [numbers, formats] {
-        if let Some(made) = library(name, values)? {
-            return Ok(made);
+        if let Some(result) = library(name, values)? {
+            return Ok(result);
         }
     }
     Err(CelError::NoOverload)
 }
 
-fn common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
-    let made = match (name, values) {
+fn common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
+    let result = match (name, values) {
         ("size", [Val::Text(text)]) => Some(Val::size(text.chars().count())),
         ("size", [Val::Bytes(bytes)]) => Some(Val::size(bytes.len())),
         ("size", [of]) => of.len().map(Val::size),
@@ -91,10 +91,10 @@ fn common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a>
         ("string", [value]) if value.len().is_none() => Some(Val::text(meter.show(value)?)),
         _ => None,
     };
-    Ok(made)
+    Ok(result)
 }
 
-fn lists<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
+fn lists<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
     if let ("lists.range", [Val::Int(size)]) = (name, values) {
         meter.step(usize::try_from(*size).unwrap_or(0))?;
         return Ok(Some(Val::list((0..*size).map(Val::Int).collect())));
@@ -107,17 +107,17 @@ fn lists<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> 
     };
     let is = |other: &Val<'a>| {
         let other = other.clone();
-        move |item: &Val<'a>| same(item, &other)
+        move |item: &Val<'a>| values_equal(item, &other)
     };
     let at = |found: Option<usize>| found.map_or(Val::Int(-1), Val::size);
-    let made = match (name, rest) {
+    let result = match (name, rest) {
         ("isSorted", []) => Val::Bool(items.windows(2).all(|pair| {
             pair.first()
                 .zip(pair.last())
                 .is_some_and(|(left, right)| order(left, right).is_some_and(Ordering::is_le))
         })),
         ("min" | "max", []) => {
-            let wanted = if name == "min" {
+            let expected = if name == "min" {
                 Ordering::Less
             } else {
                 Ordering::Greater
@@ -126,7 +126,7 @@ fn lists<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> 
             for item in &items {
                 match best.map(|best| order(item, best)) {
                     None => best = Some(item),
-                    Some(Some(found)) if found == wanted => best = Some(item),
+                    Some(Some(found)) if found == expected => best = Some(item),
                     Some(Some(_)) => {}
                     Some(None) => return Ok(None),
                 }
@@ -140,7 +140,7 @@ fn lists<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> 
         ("indexOf", [other]) => at(items.iter().position(is(other))),
         ("lastIndexOf", [other]) => at(items.iter().rposition(is(other))),
         ("join", []) => Val::text(joined(&items, "", meter)?),
-        ("join", [Val::Text(between)]) => Val::text(joined(&items, between, meter)?),
+        ("join", [Val::Text(separator)]) => Val::text(joined(&items, separator, meter)?),
         ("flatten", []) => Val::list(flattened(items, 1)),
         ("flatten", [Val::Int(depth)]) => match usize::try_from(*depth) {
             Ok(depth) => Val::list(flattened(items, depth)),
@@ -151,7 +151,7 @@ fn lists<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> 
         ("distinct", []) => {
             let mut distinct: Vec<Val<'a>> = Vec::new();
             for item in items {
-                if !distinct.iter().any(|known| same(known, &item)) {
+                if !distinct.iter().any(|known| values_equal(known, &item)) {
                     distinct.push(item);
                 }
             }
@@ -185,20 +185,20 @@ fn lists<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> 
         },
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }
 
-fn joined(items: &[Val<'_>], between: &str, meter: &mut Meter<'_>) -> Result<String, CelError> {
-    let gaps = items.len().saturating_sub(1).saturating_mul(between.len());
-    meter.room(
+fn joined(items: &[Val<'_>], separator: &str, meter: &mut Meter<'_>) -> Result<String, CelError> {
+    let gaps = items.len().saturating_sub(1).saturating_mul(separator.len());
+    meter.charge_string(
         items
             .iter()
-            .fold(gaps, |sum, item| sum.saturating_add(item.shown())),
+            .fold(gaps, |sum, item| sum.saturating_add(item.max_show_bytes())),
     )?;
     let mut out = String::new();
     for (at, item) in items.iter().enumerate() {
         if at > 0 {
-            out.push_str(between);
+            out.push_str(separator);
         }
         match item.as_text() {
             Some(text) => out.push_str(text),
@@ -279,8 +279,8 @@ fn sum(items: Vec<Val<'_>>) -> Result<Val<'_>, CelError> {
     })
 }
 
-fn numbers<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
-    let made = match (name, values) {
+fn numbers<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
+    let result = match (name, values) {
         ("isQuantity", [Val::Text(text)]) => Val::Bool(Quantity::parse(text).is_ok()),
         ("quantity", [Val::Text(text)]) => match Quantity::parse(text) {
             Ok(quantity) => Val::Quantity(quantity),
@@ -301,23 +301,23 @@ fn numbers<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
             return numbers(name, &[left.clone(), right]);
         }
         ("add" | "sub", [Val::Quantity(left), Val::Quantity(right)]) => {
-            let made = if name == "add" {
+            let result = if name == "add" {
                 left.checked_add(right)
             } else {
                 left.checked_sub(right)
             };
-            match made {
+            match result {
                 Some(quantity) => Val::Quantity(quantity),
                 None => return fail("quantity overflow"),
             }
         }
         (_, [Val::Quantity(left), Val::Quantity(right)]) => match compared(name, left.cmp(right)) {
-            Some(made) => made,
+            Some(result) => result,
             None => return Ok(None),
         },
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }
 
 fn as_integer(quantity: &Quantity) -> Option<i64> {
@@ -334,16 +334,16 @@ fn compared<'a>(name: &str, order: Ordering) -> Option<Val<'a>> {
     }
 }
 
-fn versions<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
+fn versions<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
     let mut read = |text: &str, lenient: bool| {
         meter.step(text.len() / 8)?;
         Ok::<_, CelError>(Semver::parse(&if lenient {
-            Semver::completed(text)
+            Semver::normalize(text)
         } else {
             Cow::Borrowed(text)
         }))
     };
-    let made = match (name, values) {
+    let result = match (name, values) {
         ("isSemver", [Val::Text(text)]) => Val::Bool(read(text, false)?.is_some()),
         ("isSemver", [Val::Text(text), Val::Bool(lenient)]) => Val::Bool(read(text, *lenient)?.is_some()),
         ("semver", [Val::Text(text)] | [Val::Text(text), Val::Bool(_)]) => {
@@ -358,15 +358,15 @@ fn versions<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'
         ("minor", [Val::Semver(version)]) => Val::Int(version.numbers[1]),
         ("patch", [Val::Semver(version)]) => Val::Int(version.numbers[2]),
         (_, [Val::Semver(left), Val::Semver(right)]) => match compared(name, left.order(right)) {
-            Some(made) => made,
+            Some(result) => result,
             None => return Ok(None),
         },
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }
 
-fn optionals<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
+fn optionals<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
     let is_zero = |value: &Val<'a>| {
         matches!(value, Val::Null | Val::Bool(false) | Val::Optional(None))
             || value.float() == Some(0.0)
@@ -374,7 +374,7 @@ fn optionals<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
             || matches!(value, Val::Duration(duration) if duration.is_zero())
             || value.len() == Some(0)
     };
-    let made = match (name, values) {
+    let result = match (name, values) {
         ("optional.none", []) => Val::Optional(None),
         ("optional.of", [value]) => Val::some(value.clone()),
         ("optional.ofNonZeroValue", [value]) if is_zero(value) => Val::Optional(None),
@@ -389,5 +389,5 @@ fn optionals<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
         ("value", [Val::Optional(None)]) => return fail("optional.none() dereference"),
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }

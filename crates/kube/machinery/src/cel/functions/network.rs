@@ -1,23 +1,23 @@
-//! Functions of URLs, addresses and networks, and of texts with a named format.
+//! CEL functions for URLs, IP addresses, CIDRs and named formats.
 
 use std::net::IpAddr;
 use std::rc::Rc;
 
 use super::super::meter::Meter;
-use super::super::text::{Url, address, cidr, holds, masked};
+use super::super::text::{Url, address, cidr, contains, masked};
 use super::super::value::Val;
-use super::{Made, call, fail};
+use super::{CallResult, call, fail};
 use crate::names;
 
 /// Formats of texts that have a name, and how one of them is broken.
-pub(super) fn formats<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
-    let made = match (name, values) {
+pub(super) fn formats<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
+    let result = match (name, values) {
         ("format.named", [Val::Text(name)]) => match FORMATS.into_iter().find(|known| *known == &**name) {
             Some(known) => Val::some(Val::Format(known)),
             None => Val::Optional(None),
         },
         ("validate", [Val::Format(format), Val::Text(text)]) => {
-            let problems: Vec<_> = broken(format, text).into_iter().map(Val::text).collect();
+            let problems: Vec<_> = format_problems(format, text).into_iter().map(Val::text).collect();
             Val::optional((!problems.is_empty()).then(|| Val::list(problems)))
         }
         (name, []) => match name
@@ -29,7 +29,7 @@ pub(super) fn formats<'a>(name: &str, values: &[Val<'a>]) -> Made<'a> {
         },
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }
 
 /// The named formats.
@@ -49,9 +49,9 @@ const FORMATS: [&str; 13] = [
     "uuid",
 ];
 
-fn broken(format: &str, text: &str) -> Vec<String> {
+fn format_problems(format: &str, text: &str) -> Vec<String> {
     if let Some(whole) = format.strip_suffix("Prefix") {
-        return broken(whole, &names::mask_trailing_dash(text));
+        return format_problems(whole, &names::mask_trailing_dash(text));
     }
     match format {
         "dns1123Label" => names::dns1123_label_problems(text),
@@ -66,9 +66,9 @@ fn broken(format: &str, text: &str) -> Vec<String> {
     }
 }
 
-pub(super) fn network<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
+pub(super) fn network<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
     let first = || values.first().map(Val::brief).unwrap_or_default();
-    let made = match (name, values) {
+    let result = match (name, values) {
         ("isURL", [Val::Text(text)]) => Val::Bool(Url::parse(text).is_some()),
         ("url", [Val::Text(text)]) => match Url::parse(text) {
             Some(url) => Val::Url(Rc::new(url)),
@@ -124,16 +124,18 @@ pub(super) fn network<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
                 ));
             }
         },
-        (_, [Val::Ip(address)]) => match of_address(name, *address) {
-            Some(made) => made,
+        (_, [Val::Ip(address)]) => match address_method(name, *address) {
+            Some(result) => result,
             None => return Ok(None),
         },
         ("ip", [Val::Cidr(address, _)]) => Val::Ip(*address),
         ("masked", [Val::Cidr(address, bits)]) => Val::Cidr(masked(*address, *bits), *bits),
         ("prefixLength", [Val::Cidr(_, bits)]) => Val::Int((*bits).into()),
-        ("containsIP", [Val::Cidr(net, bits), Val::Ip(address)]) => Val::Bool(holds((*net, *bits), *address)),
+        ("containsIP", [Val::Cidr(net, bits), Val::Ip(address)]) => {
+            Val::Bool(contains((*net, *bits), *address))
+        }
         ("containsCIDR", [Val::Cidr(net, bits), Val::Cidr(address, more)]) => {
-            Val::Bool(more >= bits && holds((*net, *bits), *address))
+            Val::Bool(more >= bits && contains((*net, *bits), *address))
         }
         ("containsIP" | "containsCIDR", [net @ Val::Cidr(_, _), text @ Val::Text(_)]) => {
             let other = call(
@@ -145,14 +147,14 @@ pub(super) fn network<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
         }
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }
 
 fn family_of(address: IpAddr) -> i64 {
     if address.is_ipv4() { 4 } else { 6 }
 }
 
-fn of_address<'a>(name: &str, address: IpAddr) -> Option<Val<'a>> {
+fn address_method<'a>(name: &str, address: IpAddr) -> Option<Val<'a>> {
     let link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.segments()[0] & 0xffc0 == 0xfe80,

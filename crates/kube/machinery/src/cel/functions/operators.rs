@@ -1,4 +1,4 @@
-//! Operators that need all of their operands. Numbers of different types compare, and do not add up.
+//! CEL operators that evaluate all operands. Numbers of different types can be compared but not added.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -8,14 +8,14 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::super::CelError;
 use super::super::meter::Meter;
-use super::super::value::{Val, identity, order, same};
-use super::{Made, fail, times};
+use super::super::value::{Val, identity, order, values_equal};
+use super::{CallResult, fail, times};
 
 /// Each pays for what it looks at.
-pub(in crate::cel) fn operate<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
-    let made = match (name, values) {
+pub(in crate::cel) fn operate<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
+    let result = match (name, values) {
         ("!_", [Val::Bool(truth)]) => Val::Bool(!truth),
-        ("-_", [Val::Int(whole)]) => int(-i128::from(*whole))?,
+        ("-_", [Val::Int(integer)]) => int(-i128::from(*integer))?,
         ("-_", [Val::Double(float)]) => Val::Double(-float),
         ("_==_" | "_!=_", [left, right]) => Val::Bool(equal(left, right, meter)? == (name == "_==_")),
         ("_<_" | "_<=_" | "_>_" | "_>=_", [left, right]) => Val::Bool(match order(left, right) {
@@ -26,53 +26,59 @@ pub(in crate::cel) fn operate<'a>(name: &str, values: &[Val<'a>], meter: &mut Me
             None => return Ok(None),
         }),
         ("@in", [key, map]) if map.is_map() => Val::Bool(look_up(map, key, meter)?.is_some()),
-        ("@in", [wanted, list]) if list.is_list() => {
+        ("@in", [needle, list]) if list.is_list() => {
             let mut equals = list
                 .each()
                 .into_iter()
                 .flatten()
-                .map(|(_, item)| equal(wanted, &item, meter));
+                .map(|(_, item)| equal(needle, &item, meter));
             Val::Bool(equals.find(|found| *found != Ok(false)).unwrap_or(Ok(false))?)
         }
         ("_[_]" | "_[?_]", [Val::Optional(None), _]) => Val::Optional(None),
-        ("_[_]" | "_[?_]", [Val::Optional(Some(of)), index]) => Val::optional(look_up(of, index, meter)?),
-        ("_[?_]", [of, index]) => Val::optional(look_up(of, index, meter)?),
-        ("_[_]", [of, index]) => match look_up(of, index, meter)? {
+        ("_[_]" | "_[?_]", [Val::Optional(Some(container)), index]) => {
+            Val::optional(look_up(container, index, meter)?)
+        }
+        ("_[?_]", [container, index]) => Val::optional(look_up(container, index, meter)?),
+        ("_[_]", [container, index]) => match look_up(container, index, meter)? {
             Some(found) => found,
-            None if of.is_list() => return fail(format!("index out of bounds: {}", index.brief())),
+            None if container.is_list() => return fail(format!("index out of bounds: {}", index.brief())),
             None => return fail(format!("no such key: {}", index.brief())),
         },
         ("_+_", [Val::Text(left), Val::Text(right)]) => {
-            meter.room(left.len() + right.len())?;
+            meter.charge_string(left.len() + right.len())?;
             Val::text([&**left, &**right].concat())
         }
         ("_+_", [Val::Bytes(left), Val::Bytes(right)]) => {
-            meter.room(left.len() + right.len())?;
+            meter.charge_string(left.len() + right.len())?;
             Val::Bytes([&**left, &**right].concat().into())
         }
         ("_+_", [left, right]) if left.is_list() && right.is_list() => concatenated(left, right, meter)?,
         (_, [left, right]) => return arithmetic(name, left, right),
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }
 
 fn equal(left: &Val<'_>, right: &Val<'_>, meter: &mut Meter<'_>) -> Result<bool, CelError> {
     if left.len() != right.len() || left.as_text().map(str::len) != right.as_text().map(str::len) {
         return Ok(false);
     }
-    meter.glance(left)?;
-    meter.glance(right)?;
-    Ok(same(left, right))
+    meter.charge_comparison(left)?;
+    meter.charge_comparison(right)?;
+    Ok(values_equal(left, right))
 }
 
-fn look_up<'a>(of: &Val<'a>, index: &Val<'a>, meter: &mut Meter<'_>) -> Result<Option<Val<'a>>, CelError> {
-    meter.step(of.span())?;
-    meter.glance(index)?;
-    if matches!(of, Val::Data(_, Some(_))) && of.is_list() && index.kind() != "int" {
+fn look_up<'a>(
+    container: &Val<'a>,
+    index: &Val<'a>,
+    meter: &mut Meter<'_>,
+) -> Result<Option<Val<'a>>, CelError> {
+    meter.step(container.lookup_cost())?;
+    meter.charge_comparison(index)?;
+    if matches!(container, Val::Data(_, Some(_))) && container.is_list() && index.kind() != "int" {
         return fail(format!("unsupported index: {}", index.brief()));
     }
-    Ok(of.at(index))
+    Ok(container.at(index))
 }
 
 /// One list behind another. A set or a keyed list stays one: an item that it has already is replaced where it stands.
@@ -83,9 +89,9 @@ fn concatenated<'a>(left: &Val<'a>, right: &Val<'a>, meter: &mut Meter<'_>) -> R
     let Some(schema) = left.unordered() else {
         return Ok(Val::list(all.collect()));
     };
-    let (mut places, mut items) = (BTreeMap::new(), Vec::new());
+    let (mut indexes, mut items) = (BTreeMap::new(), Vec::new());
     for item in all {
-        let place = *places.entry(identity(&item, schema)).or_insert(items.len());
+        let place = *indexes.entry(identity(&item, schema)).or_insert(items.len());
         match items.get_mut(place) {
             Some(known) => *known = item,
             None => items.push(item),
@@ -94,22 +100,22 @@ fn concatenated<'a>(left: &Val<'a>, right: &Val<'a>, meter: &mut Meter<'_>) -> R
     Ok(Val::List(Rc::new(items), Some(schema)))
 }
 
-fn narrow(whole: i128) -> Result<i64, CelError> {
-    whole.try_into().or_else(|_| fail("integer overflow"))
+fn narrow(integer: i128) -> Result<i64, CelError> {
+    integer.try_into().or_else(|_| fail("integer overflow"))
 }
 
-pub(super) fn int<'a>(whole: i128) -> Result<Val<'a>, CelError> {
-    narrow(whole).map(Val::Int)
+pub(super) fn int<'a>(integer: i128) -> Result<Val<'a>, CelError> {
+    narrow(integer).map(Val::Int)
 }
 
-pub(super) fn uint<'a>(whole: i128) -> Result<Val<'a>, CelError> {
-    whole
+pub(super) fn uint<'a>(integer: i128) -> Result<Val<'a>, CelError> {
+    integer
         .try_into()
         .map(Val::Uint)
         .or_else(|_| fail("unsigned integer overflow"))
 }
 
-pub(super) fn arithmetic<'a>(name: &str, left: &Val<'a>, right: &Val<'a>) -> Made<'a> {
+pub(super) fn arithmetic<'a>(name: &str, left: &Val<'a>, right: &Val<'a>) -> CallResult<'a> {
     let wide = |left: i128, right: i128| match name {
         "_+_" => Ok(left + right),
         "_-_" => Ok(left - right),

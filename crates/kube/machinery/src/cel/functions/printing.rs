@@ -1,4 +1,4 @@
-//! Values as text: `"%s of %d".format([…])`, and `strings.quote`.
+//! CEL string formatting: `"%s of %d".format([…])` and `strings.quote`.
 
 use super::super::CelError;
 use super::super::lex::ESCAPES;
@@ -44,7 +44,7 @@ pub(in crate::cel) fn pieces(mut rest: &str) -> impl Iterator<Item = Result<Piec
 
 impl Clause {
     /// Whether it prints values of a type.
-    pub(in crate::cel) fn takes(self, kind: &str) -> Result<(), String> {
+    pub(in crate::cel) fn check_type(self, kind: &str) -> Result<(), String> {
         let why = match (self.verb, kind) {
             ('s', _) | (_, "dyn") | ('b', "bool") | ('x' | 'X', "string" | "bytes") => return Ok(()),
             ('f' | 'e', "double" | "string") => return Ok(()),
@@ -61,16 +61,16 @@ impl Clause {
 
     fn print(self, value: &Val<'_>) -> String {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        let whole = value.integer().unwrap_or_default();
-        let (sign, whole) = (if whole < 0 { "-" } else { "" }, whole.unsigned_abs());
+        let integer = value.integer().unwrap_or_default();
+        let (sign, integer) = (if integer < 0 { "-" } else { "" }, integer.unsigned_abs());
         match (self.verb, value) {
             ('X', _) => Self { verb: 'x', ..self }.print(value).to_uppercase(),
             ('x', Val::Text(text)) => hex(text.as_bytes()),
             ('x', Val::Bytes(bytes)) => hex(bytes),
-            ('x', _) => format!("{sign}{whole:x}"),
-            ('o', _) => format!("{sign}{whole:o}"),
+            ('x', _) => format!("{sign}{integer:x}"),
+            ('o', _) => format!("{sign}{integer:o}"),
             ('b', Val::Bool(truth)) => u8::from(*truth).to_string(),
-            ('b', _) => format!("{sign}{whole:b}"),
+            ('b', _) => format!("{sign}{integer:b}"),
             ('f', Val::Double(float)) => grouped(format!("{float:.*}", self.digits)),
             ('e', Val::Double(float)) => scientific(*float),
             _ if value.len().is_some() => literal(value),
@@ -138,13 +138,13 @@ pub(super) fn format(
         let Some(value) = arguments.get(used) else {
             return super::fail(format!("index {used} out of range"));
         };
-        clause.takes(value.kind()).map_err(CelError::Evaluate)?;
-        meter.room(value.shown())?;
+        clause.check_type(value.kind()).map_err(CelError::Evaluate)?;
+        meter.charge_string(value.max_show_bytes())?;
         out.push_str(&clause.print(value));
-        meter.fits(out.len())?;
+        meter.check_length(out.len())?;
         used += 1;
     }
-    meter.room(out.len())?;
+    meter.charge_string(out.len())?;
     Ok(out)
 }
 

@@ -1,4 +1,4 @@
-//! Functions of times and durations.
+//! CEL timestamp and duration functions.
 
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
@@ -7,12 +7,12 @@ use super::super::CelError;
 use super::super::meter::Meter;
 use super::super::text::duration;
 use super::super::value::Val;
-use super::{Made, fail};
+use super::{CallResult, fail};
 
 /// The start of the year 1, in seconds of Unix time.
 const EARLIEST: i64 = -62_135_596_800;
 /// The work of reading the rules of a time zone, in steps.
-const ZONE: usize = 50;
+const ZONE_STEPS: usize = 50;
 
 pub(super) fn in_range<'a>(time: Option<Timestamp>) -> Result<Val<'a>, CelError> {
     let time = time.filter(|time| time.as_second() >= EARLIEST);
@@ -47,8 +47,8 @@ fn zoned(time: Timestamp, zone: &str) -> Option<Zoned> {
     Some(time.to_zoned(zone))
 }
 
-pub(super) fn times<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
-    let made = match (name, values) {
+pub(super) fn times<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
+    let result = match (name, values) {
         ("duration", [Val::Duration(duration)]) => Val::Duration(*duration),
         ("duration", [Val::Text(text)]) => match duration(text) {
             Some(duration) => Val::Duration(duration),
@@ -69,7 +69,7 @@ pub(super) fn times<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -
             None => return Ok(None),
         },
         (_, [Val::Timestamp(time), text @ Val::Text(zone)]) => {
-            match meter.step(ZONE).map(|()| zoned(*time, zone))? {
+            match meter.step(ZONE_STEPS).map(|()| zoned(*time, zone))? {
                 Some(time) => match part_of_time(name, &time) {
                     Some(part) => part,
                     None => return Ok(None),
@@ -79,7 +79,7 @@ pub(super) fn times<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -
         }
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }
 
 fn part_of_duration<'a>(name: &str, duration: SignedDuration) -> Option<Val<'a>> {

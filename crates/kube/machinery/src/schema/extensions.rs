@@ -1,10 +1,10 @@
-//! Checking what a schema's extensions say of structure: objects inside of objects, lists that are sets or maps.
+//! Validates values against Kubernetes' schema extensions: embedded resources, and set and map lists.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::place::Place;
+use super::field_path::FieldPath;
 use super::{Additional, ListType, MAX_CAUSES, Schema, check};
 use crate::{Cause, names};
 
@@ -12,15 +12,15 @@ use crate::{Cause, names};
 fn children(
     value: &Value,
     schema: &Schema,
-    place: &Place<'_>,
-    mut run: impl FnMut(&Value, &Schema, &Place<'_>),
+    path: &FieldPath<'_>,
+    mut run: impl FnMut(&Value, &Schema, &FieldPath<'_>),
 ) {
     match value {
         Value::Object(map) => {
             for (key, value) in map {
                 match (schema.properties.get(key.as_str()), &schema.additional) {
-                    (Some(link), _) => run(value, link, &Place::Field(place, key)),
-                    (None, Additional::Values(link)) => run(value, link, &Place::Key(place, key)),
+                    (Some(link), _) => run(value, link, &FieldPath::Field(path, key)),
+                    (None, Additional::Values(link)) => run(value, link, &FieldPath::Key(path, key)),
                     (None, Additional::Unset | Additional::Any | Additional::Forbidden) => {}
                 }
             }
@@ -28,7 +28,7 @@ fn children(
         Value::Array(items) => {
             if let Some(node) = schema.item() {
                 for (index, item) in items.iter().enumerate() {
-                    run(item, node, &Place::Index(place, index));
+                    run(item, node, &FieldPath::Index(path, index));
                 }
             }
         }
@@ -46,45 +46,45 @@ impl Schema {
         value: &mut Value,
         edit: &mut impl FnMut(&mut Value, &str) -> Result<(), E>,
     ) -> Result<(), E> {
-        edit_below(value, Some(self), &Place::Root, edit)
+        edit_below(value, Some(self), &FieldPath::Root, edit)
     }
 }
 
 fn edit_below<E>(
     value: &mut Value,
     schema: Option<&Schema>,
-    place: &Place<'_>,
+    path: &FieldPath<'_>,
     edit: &mut impl FnMut(&mut Value, &str) -> Result<(), E>,
 ) -> Result<(), E> {
-    let Some(schema) = schema.filter(|schema| schema.holds().embedded) else {
+    let Some(schema) = schema.filter(|schema| schema.features().embedded) else {
         return Ok(());
     };
     if schema.embedded_resource && value.is_object() {
-        edit(value, &place.to_string())?;
+        edit(value, &path.to_string())?;
     }
     for (key, field) in value.as_object_mut().into_iter().flatten() {
-        edit_below(field, schema.property(key), &Place::Field(place, key), edit)?;
+        edit_below(field, schema.property(key), &FieldPath::Field(path, key), edit)?;
     }
     let mut items = value.as_array_mut().into_iter().flatten().enumerate();
-    items.try_for_each(|(index, item)| edit_below(item, schema.item(), &Place::Index(place, index), edit))
+    items.try_for_each(|(index, item)| edit_below(item, schema.item(), &FieldPath::Index(path, index), edit))
 }
 
 /// Checks `apiVersion`, `kind` and `metadata` of objects inside of objects.
-pub(super) fn embedded(value: &Value, schema: &Schema, place: &Place<'_>, causes: &mut Vec<Cause>) {
-    if !schema.holds().embedded || causes.len() >= MAX_CAUSES {
+pub(super) fn embedded(value: &Value, schema: &Schema, path: &FieldPath<'_>, causes: &mut Vec<Cause>) {
+    if !schema.features().embedded || causes.len() >= MAX_CAUSES {
         return;
     }
     if let (true, Value::Object(map)) = (schema.embedded_resource, value) {
-        embedded_resource(map, place, causes);
+        embedded_resource(map, path, causes);
     }
-    children(value, schema, place, |value, node, place| {
-        embedded(value, node, place, causes);
+    children(value, schema, path, |value, node, path| {
+        embedded(value, node, path, causes);
     });
 }
 
-fn embedded_resource(map: &Map<String, Value>, place: &Place<'_>, causes: &mut Vec<Cause>) {
+fn embedded_resource(map: &Map<String, Value>, path: &FieldPath<'_>, causes: &mut Vec<Cause>) {
     for key in ["apiVersion", "kind"] {
-        let at = Place::Field(place, key).to_string();
+        let at = FieldPath::Field(path, key).to_string();
         match map.get(key) {
             None => causes.push(Cause::required(&at, "")),
             Some(Value::String(text)) if text.is_empty() => {
@@ -107,7 +107,7 @@ fn embedded_resource(map: &Map<String, Value>, place: &Place<'_>, causes: &mut V
     let Some(metadata) = map.get("metadata") else {
         return;
     };
-    let here = Place::Field(place, "metadata");
+    let here = FieldPath::Field(path, "metadata");
     let at = here.to_string();
     let mut copy = metadata.clone();
     super::prune::object_meta().drop_nulls(&mut copy);
@@ -143,32 +143,32 @@ fn embedded_resource(map: &Map<String, Value>, place: &Place<'_>, causes: &mut V
 }
 
 /// Checks that items of sets and keyed lists are unique.
-pub(super) fn list_types(value: &Value, schema: &Schema, place: &Place<'_>, causes: &mut Vec<Cause>) {
-    if !schema.holds().list_types || causes.len() >= MAX_CAUSES {
+pub(super) fn list_types(value: &Value, schema: &Schema, path: &FieldPath<'_>, causes: &mut Vec<Cause>) {
+    if !schema.features().list_types || causes.len() >= MAX_CAUSES {
         return;
     }
     if let Value::Array(items) = value {
         match schema.list_type {
-            Some(ListType::Set) => duplicates(items, place, causes, Value::clone),
+            Some(ListType::Set) => duplicates(items, path, causes, Value::clone),
             Some(ListType::Map) => {
                 let stray = |item: &Value| !item.is_object() && !item.is_null();
                 match items.iter().position(stray) {
                     Some(index) => {
                         let detail = "must be an object for an array of list-type map";
                         causes.push(Cause::invalid(
-                            &Place::Index(place, index).to_string(),
+                            &FieldPath::Index(path, index).to_string(),
                             &items[index],
                             detail,
                         ));
                     }
-                    None => duplicates(items, place, causes, |item| list_map_key(item, schema)),
+                    None => duplicates(items, path, causes, |item| list_map_key(item, schema)),
                 }
             }
             Some(ListType::Atomic) | None => {}
         }
     }
-    children(value, schema, place, |value, node, place| {
-        list_types(value, node, place, causes);
+    children(value, schema, path, |value, node, path| {
+        list_types(value, node, path, causes);
     });
 }
 
@@ -191,7 +191,7 @@ fn list_map_key(item: &Value, schema: &Schema) -> Value {
 }
 
 /// Reports each value that comes again, once.
-fn duplicates(items: &[Value], place: &Place<'_>, causes: &mut Vec<Cause>, key: impl Fn(&Value) -> Value) {
+fn duplicates(items: &[Value], path: &FieldPath<'_>, causes: &mut Vec<Cause>, key: impl Fn(&Value) -> Value) {
     if items.len() < 2 {
         return;
     }
@@ -201,7 +201,7 @@ fn duplicates(items: &[Value], place: &Place<'_>, causes: &mut Vec<Cause>, key: 
         let times = seen.entry(key.to_string()).or_default();
         *times += 1;
         if *times == 2 && causes.len() < MAX_CAUSES {
-            causes.push(Cause::duplicate(&Place::Index(place, index).to_string(), &key));
+            causes.push(Cause::duplicate(&FieldPath::Index(path, index).to_string(), &key));
         }
     }
 }

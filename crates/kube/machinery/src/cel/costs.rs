@@ -1,5 +1,5 @@
-//! What things cost in Kubernetes' units. One list serves the estimate, which knows how large values can be, and the
-//! evaluation, which knows how large they are. A variable or a field costs 1, a literal nothing.
+//! Costs in Kubernetes' units, shared by the estimate (maximum sizes) and the evaluation (actual sizes). A variable or
+//! field costs 1, and a literal 0.
 
 use super::ast::Macro;
 
@@ -33,7 +33,7 @@ fn scaled(size: u64, factor: f64) -> u64 {
 }
 
 /// Going once over a text.
-fn pass(size: u64) -> u64 {
+fn traversal(size: u64) -> u64 {
     scaled(size, 0.1)
 }
 
@@ -47,7 +47,7 @@ pub(super) fn joined(list: Operand, separator: &[Operand]) -> u64 {
 
 /// A call, without what its operands cost.
 pub(super) fn call(name: &str, operands: &[Operand]) -> u64 {
-    let read = |it: Operand| if it.is_text() { pass(it.size) } else { 0 };
+    let read = |it: Operand| if it.is_text() { traversal(it.size) } else { 0 };
     match (name, operands) {
         ("_&&_" | "_||_" | "_?_:_", _) => 0,
         ("_==_", &[a, _])
@@ -59,21 +59,23 @@ pub(super) fn call(name: &str, operands: &[Operand]) -> u64 {
             1
         }
         ("_==_", &[a, _]) if matches!(a.kind, "net.IP" | "net.CIDR" | "kubernetes.NamedFormat") => 1,
-        ("_==_" | "_!=_", &[a, b]) => pass(a.size.min(b.size)),
-        ("_<_" | "_<=_" | "_>_" | "_>=_", &[a, b]) if a.is_text() && b.is_text() => pass(a.size.min(b.size)),
-        ("_+_", &[a, b]) if a.is_text() && b.is_text() => pass(a.size.saturating_add(b.size)),
+        ("_==_" | "_!=_", &[a, b]) => traversal(a.size.min(b.size)),
+        ("_<_" | "_<=_" | "_>_" | "_>=_", &[a, b]) if a.is_text() && b.is_text() => {
+            traversal(a.size.min(b.size))
+        }
+        ("_+_", &[a, b]) if a.is_text() && b.is_text() => traversal(a.size.saturating_add(b.size)),
         ("@in", &[_, list]) if list.may_be("list") => list.size,
-        ("bytes" | "ip", &[a]) if a.may_be("string") => pass(a.size),
-        ("string", &[a]) if a.may_be("bytes") => pass(a.size),
-        ("startsWith" | "endsWith", &[_, part]) => pass(part.size),
-        ("contains", &[a, part]) => pass(a.size).saturating_mul(pass(part.size)),
+        ("bytes" | "ip", &[a]) if a.may_be("string") => traversal(a.size),
+        ("string", &[a]) if a.may_be("bytes") => traversal(a.size),
+        ("startsWith" | "endsWith", &[_, part]) => traversal(part.size),
+        ("contains", &[a, part]) => traversal(a.size).saturating_mul(traversal(part.size)),
         ("matches" | "find" | "findAll", &[a, pattern, ..]) => {
-            pass(a.size.saturating_add(1)).saturating_mul(scaled(pattern.size, 0.25))
+            traversal(a.size.saturating_add(1)).saturating_mul(scaled(pattern.size, 0.25))
         }
         ("isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf", &[list, ..])
             if list.kind == "list" =>
         {
-            list.size.saturating_mul(1 + pass(list.item))
+            list.size.saturating_mul(1 + traversal(list.item))
         }
         (
             "indexOf" | "lastIndexOf" | "lowerAscii" | "upperAscii" | "substring" | "trim" | "format",
@@ -83,12 +85,12 @@ pub(super) fn call(name: &str, operands: &[Operand]) -> u64 {
             "url" | "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver",
             &[a, ..],
         )
-        | ("strings.quote", &[a]) => pass(a.size),
+        | ("strings.quote", &[a]) => traversal(a.size),
         ("replace" | "split" | "ip.isCanonical", &[a, ..]) => scaled(a.size, 0.2),
-        ("join", [list, separator @ ..]) => pass(joined(*list, separator)),
+        ("join", [list, separator @ ..]) => traversal(joined(*list, separator)),
         ("containsIP", &[_, other]) => 4 + read(other),
         ("containsCIDR", &[_, other]) => 7 + read(other),
-        ("validate", &[_, text]) => pass(text.size).saturating_mul(32),
+        ("validate", &[_, text]) => traversal(text.size).saturating_mul(32),
         ("sets.contains" | "sets.intersects", &[a, b]) => a.size.saturating_mul(b.size).saturating_add(1),
         ("sets.equivalent", &[a, b]) => scaled(a.size.saturating_mul(b.size), 2.0).saturating_add(1),
         _ => 1,
@@ -96,7 +98,7 @@ pub(super) fn call(name: &str, operands: &[Operand]) -> u64 {
 }
 
 /// What a macro costs besides its parts.
-pub(super) struct Loop {
+pub(super) struct LoopCost {
     pub(super) once: u64,
     /// For each element that it looks at.
     pub(super) each: u64,
@@ -104,7 +106,7 @@ pub(super) struct Loop {
     pub(super) kept: u64,
 }
 
-pub(super) fn of_macro(which: Macro) -> Loop {
+pub(super) fn for_macro(which: Macro) -> LoopCost {
     let (once, each, kept) = match which {
         Macro::All => (1, 3, 0),
         Macro::Exists => (1, 4, 0),
@@ -116,5 +118,5 @@ pub(super) fn of_macro(which: Macro) -> Loop {
         Macro::OptMap => (LIST + 1, 0, 2),
         Macro::OptFlatMap => (LIST + 1, 0, 1),
     };
-    Loop { once, each, kept }
+    LoopCost { once, each, kept }
 }

@@ -1,4 +1,4 @@
-//! What stood in a value's place before its object was written again.
+//! Correlates the items of an updated object's keyed lists with their old values.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use super::{ListType, Schema};
 
 /// Where the items of one old object's keyed lists are; those of other lists are not known again.
 #[derive(Default)]
-pub(super) struct Former {
+pub(super) struct Correlator {
     /// By the address of the list, then by keys. Each is made once, though items that repeat lead to it many times.
-    places: BTreeMap<usize, BTreeMap<Vec<String>, usize>>,
+    indexes: BTreeMap<usize, BTreeMap<Vec<String>, usize>>,
 }
 
-impl Former {
+impl Correlator {
     /// What an item was in the `old` list, whose node is `list`.
-    pub(super) fn of<'a>(
+    pub(super) fn old_item<'a>(
         &mut self,
         item: &Value,
         old: Option<&'a Value>,
@@ -24,16 +24,16 @@ impl Former {
         let old = old
             .filter(|_| list.list_type == Some(ListType::Map))?
             .as_array()?;
-        let places = self.places.entry(old.as_ptr().addr()).or_insert_with(|| {
-            let mut places = BTreeMap::new();
+        let indexes = self.indexes.entry(old.as_ptr().addr()).or_insert_with(|| {
+            let mut indexes = BTreeMap::new();
             for (at, item) in old.iter().enumerate() {
                 if let Some(keys) = keys(item, list) {
-                    places.entry(keys).or_insert(at);
+                    indexes.entry(keys).or_insert(at);
                 }
             }
-            places
+            indexes
         });
-        old.get(*places.get(&keys(item, list)?)?)
+        old.get(*indexes.get(&keys(item, list)?)?)
     }
 }
 

@@ -1,13 +1,13 @@
-//! Functions of texts.
+//! CEL string functions.
 
 use super::super::CelError;
 use super::super::meter::Meter;
 use super::super::value::Val;
-use super::{Made, fail, printing};
+use super::{CallResult, fail, printing};
 
 /// A position in characters; `None` past the end.
 fn position(value: &Val<'_>, limit: usize) -> Result<usize, CelError> {
-    let at = value.whole().and_then(|at| usize::try_from(at).ok());
+    let at = value.as_i64().and_then(|at| usize::try_from(at).ok());
     match at.filter(|at| *at <= limit) {
         Some(at) => Ok(at),
         None => fail(format!("index out of range: {}", value.brief())),
@@ -15,7 +15,7 @@ fn position(value: &Val<'_>, limit: usize) -> Result<usize, CelError> {
 }
 
 /// Where a part of a text was found, in characters.
-fn found<'a>(at: Option<usize>, text: &str) -> Val<'a> {
+fn index_result<'a>(at: Option<usize>, text: &str) -> Val<'a> {
     match at {
         Some(at) => Val::size(text[..at].chars().count()),
         None => Val::Int(-1),
@@ -23,16 +23,16 @@ fn found<'a>(at: Option<usize>, text: &str) -> Val<'a> {
 }
 
 /// Where a character begins, in bytes.
-fn byte_of(text: &str, at: usize) -> usize {
+fn byte_offset(text: &str, at: usize) -> usize {
     text.char_indices().nth(at).map_or(text.len(), |(byte, _)| byte)
 }
 
-pub(super) fn texts<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Made<'a> {
+pub(super) fn strings<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
     let Some((Val::Text(text), rest)) = values.split_first() else {
         return Ok(None);
     };
     let length = || text.chars().count();
-    let made = match (name, rest) {
+    let result = match (name, rest) {
         ("contains", [Val::Text(other)]) => Val::Bool(text.contains(&**other)),
         ("startsWith", [Val::Text(other)]) => Val::Bool(text.starts_with(&**other)),
         ("endsWith", [Val::Text(other)]) => Val::Bool(text.ends_with(&**other)),
@@ -40,14 +40,14 @@ pub(super) fn texts<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -
         ("find", [Val::Text(other)]) => Val::text(meter.pattern(other, text)?.find_all(text, 1).concat()),
         ("findAll", [Val::Text(other)]) => find_all(text, other, usize::MAX, meter)?,
         ("findAll", [Val::Text(other), limit]) => {
-            let limit = usize::try_from(limit.whole().unwrap_or(-1));
+            let limit = usize::try_from(limit.as_i64().unwrap_or(-1));
             find_all(text, other, limit.unwrap_or(usize::MAX), meter)?
         }
         ("lowerAscii", []) => Val::text(text.to_ascii_lowercase()),
         ("upperAscii", []) => Val::text(text.to_ascii_uppercase()),
         ("strings.quote", []) => {
             let quoted = printing::quote(text);
-            meter.room(quoted.len())?;
+            meter.charge_string(quoted.len())?;
             Val::text(quoted)
         }
         ("format", [arguments]) => match arguments.items() {
@@ -62,39 +62,41 @@ pub(super) fn texts<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -
         ("indexOf" | "lastIndexOf", [Val::Text(_), from]) if position(from, usize::MAX)? > length() => {
             Val::Int(-1)
         }
-        ("indexOf", [Val::Text(other)]) => found(text.find(&**other), text),
+        ("indexOf", [Val::Text(other)]) => index_result(text.find(&**other), text),
         ("indexOf", [Val::Text(other), from]) => {
-            let from = byte_of(text, position(from, length())?);
-            found(text[from..].find(&**other).map(|at| at + from), text)
+            let from = byte_offset(text, position(from, length())?);
+            index_result(text[from..].find(&**other).map(|at| at + from), text)
         }
-        ("lastIndexOf", [Val::Text(other)]) => found(text.rfind(&**other), text),
+        ("lastIndexOf", [Val::Text(other)]) => index_result(text.rfind(&**other), text),
         ("lastIndexOf", [Val::Text(other), until]) => {
             let until = position(until, length())?;
-            let end = (byte_of(text, until) + other.len()).min(text.len());
+            let end = (byte_offset(text, until) + other.len()).min(text.len());
             let head = &text[..text.floor_char_boundary(end)];
-            found(head.rfind(&**other), text)
+            index_result(head.rfind(&**other), text)
         }
         ("replace", [Val::Text(from), Val::Text(to)]) => replace(text, from, to, usize::MAX, meter)?,
         ("replace", [Val::Text(from), Val::Text(to), limit]) => {
-            let limit = usize::try_from(limit.whole().unwrap_or(-1));
+            let limit = usize::try_from(limit.as_i64().unwrap_or(-1));
             replace(text, from, to, limit.unwrap_or(usize::MAX), meter)?
         }
-        ("split", [Val::Text(between)]) => split(text, between, -1, meter)?,
-        ("split", [Val::Text(between), limit]) => split(text, between, limit.whole().unwrap_or(-1), meter)?,
+        ("split", [Val::Text(separator)]) => split(text, separator, -1, meter)?,
+        ("split", [Val::Text(separator), limit]) => {
+            split(text, separator, limit.as_i64().unwrap_or(-1), meter)?
+        }
         ("substring", [start]) => {
             let start = position(start, length())?;
-            Val::text(&text[byte_of(text, start)..])
+            Val::text(&text[byte_offset(text, start)..])
         }
         ("substring", [start, end]) => {
             let (start, end) = (position(start, length())?, position(end, length())?);
             if start > end {
                 return fail(format!("invalid substring range. start: {start}, end: {end}"));
             }
-            Val::text(&text[byte_of(text, start)..byte_of(text, end)])
+            Val::text(&text[byte_offset(text, start)..byte_offset(text, end)])
         }
         _ => return Ok(None),
     };
-    Ok(Some(made))
+    Ok(Some(result))
 }
 
 fn find_all<'a>(text: &str, pattern: &str, limit: usize, meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
@@ -113,18 +115,18 @@ fn replace<'a>(
 ) -> Result<Val<'a>, CelError> {
     let count = text.matches(from).take(limit).count();
     let kept = text.len().saturating_sub(count.saturating_mul(from.len()));
-    meter.room(count.saturating_mul(to.len()).saturating_add(kept))?;
+    meter.charge_string(count.saturating_mul(to.len()).saturating_add(kept))?;
     Ok(Val::text(text.replacen(from, to, limit)))
 }
 
-fn split<'a>(text: &str, between: &str, limit: i64, meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
+fn split<'a>(text: &str, separator: &str, limit: i64, meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let mut parts: Vec<Val<'a>> = Vec::new();
     if limit == 0 {
         return Ok(Val::list(parts));
     }
-    meter.step(text.matches(between).take(limit).count())?;
-    if between.is_empty() {
+    meter.step(text.matches(separator).take(limit).count())?;
+    if separator.is_empty() {
         let mut rest = text;
         while let Some(c) = rest.chars().next() {
             if parts.len() + 1 == limit {
@@ -135,7 +137,7 @@ fn split<'a>(text: &str, between: &str, limit: i64, meter: &mut Meter<'_>) -> Re
             rest = &rest[c.len_utf8()..];
         }
     } else {
-        parts.extend(text.splitn(limit, between).map(Val::text));
+        parts.extend(text.splitn(limit, separator).map(Val::text));
     }
     Ok(Val::list(parts))
 }

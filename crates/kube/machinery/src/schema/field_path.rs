@@ -1,0 +1,46 @@
+//! A field path as a chain of borrowed steps, which costs nothing until it is printed.
+
+use std::fmt;
+
+/// A place; prints as `spec.rows[0].map[key]`.
+#[derive(Clone, Copy)]
+pub(super) enum FieldPath<'a> {
+    /// The object itself.
+    Root,
+    /// A field of a place.
+    Field(&'a FieldPath<'a>, &'a str),
+    /// An item of a list.
+    Index(&'a FieldPath<'a>, usize),
+    /// A free key of a map, in brackets.
+    Key(&'a FieldPath<'a>, &'a str),
+}
+
+impl FieldPath<'_> {
+    /// Whether the value here is a whole resource. That never counts as unchanged: no schema describes its metadata.
+    pub(super) fn is_resource(&self, value: &serde_json::Value) -> bool {
+        matches!(self, Self::Root) && value.get("metadata").is_some()
+    }
+
+    /// Whether it is `apiVersion` or `kind` of the object itself.
+    pub(super) fn is_type_meta(&self) -> bool {
+        matches!(self, Self::Field(FieldPath::Root, "apiVersion" | "kind"))
+    }
+}
+
+impl fmt::Display for FieldPath<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Root => Ok(()),
+            Self::Field(Self::Root, key) => f.write_str(truncate(key)),
+            Self::Field(parent, key) => write!(f, "{parent}.{}", truncate(key)),
+            Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
+            Self::Key(parent, key) => write!(f, "{parent}[{}]", truncate(key)),
+        }
+    }
+}
+
+/// As much of a key as a path shows: it is repeated in the path of everything below it.
+pub(super) fn truncate(key: &str) -> &str {
+    const MAX_KEY_LENGTH: usize = 512;
+    &key[..key.floor_char_boundary(MAX_KEY_LENGTH)]
+}
