@@ -12,7 +12,7 @@ use edge_api::builtin::CRDS;
 use edge_api::device::{DEVICES, GROUP};
 use http::Method;
 use iot::simulator::{BODY_LIMIT, Simulator};
-use kubeio::{Cache, CacheOptions, Choice, Client, Kubeconfig, ListOptions, Patch};
+use kubeio::{Cache, CacheOptions, Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
 use rest::plain::serve;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -150,7 +150,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) -> anyhow::Result<()> {
 
 async fn install(server: &Server) -> anyhow::Result<Client> {
     let client = Kubeconfig::read(std::slice::from_ref(&server.kubeconfig))?
-        .choose(&Choice::default())
+        .resolve(&ConfigOverrides::default())
         .await?
         .client;
     for crd in edge_api::crds().iter().filter(|it| it["spec"]["group"] == GROUP) {
@@ -164,7 +164,7 @@ async fn install(server: &Server) -> anyhow::Result<Client> {
 async fn measure(server: &Server, devices: usize, folder: &Path) -> anyhow::Result<Figures> {
     let client = install(server).await?;
     // Whether a device is synced, and whether its properties have been read.
-    let states = Cache::start_reading(client.clone(), DEVICES, CacheOptions::default(), |it| {
+    let states = Cache::start_with_transform(client.clone(), DEVICES, CacheOptions::default(), |it| {
         (
             it["status"]["synced"] == true,
             it["status"]["deviceProperties"].is_object(),

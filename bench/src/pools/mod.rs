@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use edge_api::builtin::{CONFIG_MAPS, CRDS, DEPLOYMENTS, MUTATING_WEBHOOKS, NODES, VALIDATING_WEBHOOKS};
 use edge_api::{NODE_BUCKETS, NODE_POOLS, YURT_APP_SETS};
 use futures::{StreamExt as _, TryStreamExt as _};
-use kubeio::{Cache, CacheOptions, Choice, Client, Kubeconfig, Patch};
+use kubeio::{Cache, CacheOptions, Client, ConfigOverrides, Kubeconfig, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -133,7 +133,7 @@ async fn measure(
     std::fs::create_dir_all(scratch)?;
     let server = Server::start(Kind::Kubernetes, realkube, scratch).await?;
     let client = Kubeconfig::read(std::slice::from_ref(&server.kubeconfig))?
-        .choose(&Choice::default())
+        .resolve(&ConfigOverrides::default())
         .await?
         .client;
     populate(&client, size).await?;
@@ -229,7 +229,7 @@ async fn populate(client: &Client, size: Size) -> anyhow::Result<()> {
 /// For each resource: whether each object is as it should be, and how many must be.
 async fn goals(client: &Client, size: Size) -> [(Cache<bool>, usize); 6] {
     let watch = |resource, holds: fn(&Value, Size) -> bool| {
-        Cache::start_reading(client.clone(), resource, CacheOptions::default(), move |object| {
+        Cache::start_with_transform(client.clone(), resource, CacheOptions::default(), move |object| {
             holds(&object, size)
         })
     };

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use kubeio::{Choice, Client, Form, Kubeconfig, WatchEvent};
+use kubeio::{Client, ConfigOverrides, Kubeconfig, ResponseFormat, WatchEvent};
 use machinery::{ApiResource, meta};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
@@ -282,14 +282,18 @@ async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 12]> {
 
 /// A client with the administrator's certificate; of the search API's own port, if one is given.
 async fn client(kubeconfig: &Path, port: Option<u16>) -> anyhow::Result<Client> {
-    let mut document = Kubeconfig::read(&[kubeconfig.to_owned()])?.below(&Choice::default(), "", "bench")?;
+    let mut document = Kubeconfig::read(&[kubeconfig.to_owned()])?.with_server_path(
+        &ConfigOverrides::default(),
+        "",
+        "bench",
+    )?;
     let cluster = &mut document["clusters"][0]["cluster"];
     if let Some(port) = port {
         *cluster = json!({"server": format!("https://127.0.0.1:{port}"), "insecure-skip-tls-verify": true});
     }
     cluster["disable-compression"] = json!(true);
     Ok(Kubeconfig::from_value(document)?
-        .choose(&Choice::default())
+        .resolve(&ConfigOverrides::default())
         .await?
         .client)
 }
@@ -365,7 +369,7 @@ async fn longest_delay_ms(client: &Client, members: &Members) -> anyhow::Result<
         meta::resource_version(&list)
     );
     let mut events = client
-        .watch_path(&path, Form::Objects, Duration::from_mins(2))
+        .watch_path(&path, ResponseFormat::Objects, Duration::from_mins(2))
         .await?;
     let watching = async {
         let mut longest = Duration::ZERO;

@@ -583,7 +583,7 @@ pub(crate) async fn post(
     let (resource, namespace) = (&desired.resource, desired.namespace.as_deref());
     match dry_run {
         DryRunMode::No => client.create(resource, namespace, object).await,
-        DryRunMode::Server => client.try_create(resource, namespace, object).await,
+        DryRunMode::Server => client.dry_run_create(resource, namespace, object).await,
         DryRunMode::Client => Ok(object.clone()),
     }
 }
@@ -604,7 +604,7 @@ pub(crate) async fn patch(
         }
         DryRunMode::Client | DryRunMode::Server => {
             client
-                .try_patch(resource, namespace, name, patch_type, body)
+                .dry_run_patch(resource, namespace, name, patch_type, body)
                 .await
         }
     }

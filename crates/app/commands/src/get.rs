@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use kubeio::{Form, ListOptions, WatchEvent, WatchOptions};
+use kubeio::{ListOptions, ResponseFormat, WatchEvent, WatchOptions};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -323,7 +323,7 @@ async fn watch(
             if has_rows(&table) {
                 printer.table(&table, out)?;
             }
-            (Form::Tables, meta::resource_version(&table).to_owned())
+            (ResponseFormat::Tables, meta::resource_version(&table).to_owned())
         }
         Format::Json | Format::Yaml | Format::Name | Format::JsonPath(_) | Format::Columns(_) => {
             let listed = hub.client.list_all(resource, namespace, &list_options).await;
@@ -331,7 +331,7 @@ async fn watch(
             for object in listed.items {
                 printer.object(object, out)?;
             }
-            (Form::Objects, listed.resource_version)
+            (ResponseFormat::Objects, listed.resource_version)
         }
     };
     loop {
@@ -339,7 +339,7 @@ async fn watch(
             label_selector: flags.selector.clone(),
             field_selector: field_selector.clone(),
             resource_version: from.clone(),
-            form,
+            format: form,
             ..WatchOptions::default()
         };
         let mut changes = hub

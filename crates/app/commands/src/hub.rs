@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kubeio::{Choice, Client, FieldValidation, Kubeconfig};
+use kubeio::{Client, ConfigOverrides, FieldValidation, Kubeconfig};
 use machinery::selector::LabelSelector;
 
 use crate::Error;
@@ -24,7 +24,7 @@ pub struct HubLocation {
     /// `$HOME`, which contains kubectl's default kubeconfig.
     pub home: Option<PathBuf>,
     /// `--context`, `--user`.
-    pub choice: Choice,
+    pub choice: ConfigOverrides,
 }
 
 impl HubLocation {
@@ -62,7 +62,7 @@ pub struct Hub {
     pub(crate) scope: Scope,
     pub(crate) endpoint: Endpoint,
     /// The kubeconfig and context of this connection.
-    pub(crate) source: (Kubeconfig, Choice),
+    pub(crate) source: (Kubeconfig, ConfigOverrides),
     pub(crate) validation: FieldValidation,
     /// Selects which objects from files are used.
     pub(crate) selector: LabelSelector,
@@ -107,13 +107,13 @@ impl Hub {
         let failed = || Error::hub(format!("cannot use kubeconfig {}", names.join(":")));
         let kubeconfig = Kubeconfig::read(&files).map_err(failed())?;
         let (kubeconfig, choice, scoped_to) = crate::kubeconfig::hub_kubeconfig(kubeconfig, &location.choice);
-        let target = kubeconfig.choose(&choice).await.map_err(failed())?;
+        let target = kubeconfig.resolve(&choice).await.map_err(failed())?;
         Ok(Self {
             client: target.client,
             scope: Scope::new(namespaces, target.namespace),
             endpoint: Endpoint {
                 server: target.server.trim_end_matches('/').to_owned(),
-                ca: target.authority,
+                ca: target.ca_pem,
             },
             source: (kubeconfig, choice),
             selector: LabelSelector::everything(),

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Request;
 use hub::shadow::{endpoint_path, split_endpoint_url};
-use kubeio::{Choice, Kubeconfig};
+use kubeio::{ConfigOverrides, Kubeconfig};
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ pub async fn templates_kubeconfig(
         format!("templates/{namespace}/{name}")
     });
     let (kubeconfig, choice) = &hub.source;
-    let document = kubeconfig.below(choice, &path, &name);
+    let document = kubeconfig.with_server_path(choice, &path, &name);
     let document = document.map_err(Error::hub("cannot copy the kubeconfig"))?;
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
 }
@@ -59,17 +59,17 @@ pub async fn templates_kubeconfig(
 /// other kubeconfig is returned unchanged. This lets commands work while `KUBECONFIG` names a templates kubeconfig.
 pub(crate) fn hub_kubeconfig(
     kubeconfig: Kubeconfig,
-    choice: &Choice,
-) -> (Kubeconfig, Choice, Option<String>) {
+    choice: &ConfigOverrides,
+) -> (Kubeconfig, ConfigOverrides, Option<String>) {
     let strip_endpoint = || {
-        let mut document = kubeconfig.below(choice, "", "hub").ok()?;
+        let mut document = kubeconfig.with_server_path(choice, "", "hub").ok()?;
         let server = &mut document["clusters"][0]["cluster"]["server"];
         let (hub, subscription) = split_endpoint_url(server.as_str()?)?;
         let subscription = subscription.map(|(namespace, name)| format!("{namespace}/{name}"));
         *server = json!(hub);
         Some((
             Kubeconfig::from_value(document).ok()?,
-            Choice::default(),
+            ConfigOverrides::default(),
             subscription,
         ))
     };

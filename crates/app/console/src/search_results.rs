@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use commands::{cluster_of, search_error, search_path};
-use kubeio::{Client, Form, WatchEvent};
+use kubeio::{Client, ResponseFormat, WatchEvent};
 use machinery::{ApiError, Reason, meta};
 use overview::text;
 use serde_json::Value;
@@ -84,7 +84,7 @@ impl SearchResults {
             // After a failure, the next list picks up the changes.
             let changes = async {
                 let mut events = client
-                    .watch_path(&path, Form::Objects, WATCH_TIMEOUT)
+                    .watch_path(&path, ResponseFormat::Objects, WATCH_TIMEOUT)
                     .await
                     .ok()?;
                 while let Some(Ok(event)) = events.next().await {

@@ -173,11 +173,11 @@ impl Source {
             let client = commands::member_client(&hub, &namespace, &id).await;
             let (response_bytes, total_bytes) = MEMBER_LIMITS;
             let bounds = Bounds {
-                answer: response_bytes,
-                whole: total_bytes,
+                response_bytes,
+                total_bytes,
                 ..Bounds::default()
             };
-            Ok(client.map_err(|error| api_error(&error))?.bounded(bounds))
+            Ok(client.map_err(|error| api_error(&error))?.with_bounds(bounds))
         };
         let policy = RefreshPolicy {
             interval: RECHECK_INTERVAL,

@@ -10,7 +10,7 @@ use api::clusters::SyncMode;
 use api::names;
 use clap::{Args, ValueEnum};
 use clock::Env;
-use kubeio::{Choice, Client, Kubeconfig};
+use kubeio::{Client, ConfigOverrides, Kubeconfig};
 use runtime::CancellationToken;
 
 use crate::flags::{ClusterArgs, LeaseArgs, LogArgs, StatusArgs, client, duration, identity, lease};
@@ -222,11 +222,11 @@ async fn member_client(args: &AgentArgs) -> anyhow::Result<Client> {
     if files.is_empty() {
         files.extend(std::env::home_dir().map(|home| home.join(".kube/config")));
     }
-    let choice = Choice {
+    let choice = ConfigOverrides {
         context: args.context.clone(),
         user: None,
     };
-    let target = async { Kubeconfig::read(&files)?.choose(&choice).await }.await;
+    let target = async { Kubeconfig::read(&files)?.resolve(&choice).await }.await;
     Ok(target
         .with_context(|| format!("cannot use the kubeconfig {files:?}"))?
         .client)

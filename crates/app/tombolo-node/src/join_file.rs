@@ -92,7 +92,7 @@ impl JoinFile {
             })?;
         }
         let account = HeaderValue::try_from(format!("system:serviceaccount:{SYSTEM_NAMESPACE}:{AGENT}"))?;
-        Ok(admin.through(
+        Ok(admin.with_prefix(
             "",
             HeaderMap::from_iter([(HeaderName::from_static("impersonate-user"), account)]),
         ))

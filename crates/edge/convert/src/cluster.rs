@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use edge_api::builtin::{NODES, PODS};
 use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
-use kubeio::{Choice, Client, Kubeconfig, ListOptions, Patch};
+use kubeio::{Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ impl Cluster {
     pub(crate) async fn connect(kubeconfig: &str, node_name: Option<&str>) -> Result<Self, Error> {
         let target = async {
             Kubeconfig::read(&[kubeconfig.into()])?
-                .choose(&Choice::default())
+                .resolve(&ConfigOverrides::default())
                 .await
         };
         let target = target.await.map_err(Error::api("connect"))?;
@@ -51,7 +51,7 @@ impl Cluster {
         let patch = labels(pool);
         let tried = self
             .client
-            .try_patch(&NODES, None, self.name(), Patch::Merge, &patch)
+            .dry_run_patch(&NODES, None, self.name(), Patch::Merge, &patch)
             .await;
         tried
             .map(drop)

@@ -99,8 +99,8 @@ fn store(mut object: Value) -> Stored {
 
 impl Objects {
     pub(crate) fn start(client: &Client, kind: Kind, config: &Config) -> Self {
-        let client = client.clone().bounded(Bounds {
-            page: PAGE,
+        let client = client.clone().with_bounds(Bounds {
+            page_size: PAGE,
             ..Bounds::default()
         });
         let (pool, options) = (config.pool.clone(), CacheOptions::namespace(&config.namespace));
@@ -111,7 +111,7 @@ impl Objects {
                 Entry::foreign(kind, &object)
             }
         };
-        let cache = Cache::start_reading(client, kind.resource(), options, read);
+        let cache = Cache::start_with_transform(client, kind.resource(), options, read);
         let index = Mutex::new(Index {
             changes: cache.subscribe(),
             names: BTreeSet::new(),

@@ -75,7 +75,7 @@ impl Agent {
 
     /// While the API server is unreachable, the roles stay as they are.
     async fn follow_gateways(&self) {
-        let cache = Cache::start_reading(
+        let cache = Cache::start_with_transform(
             self.client.clone(),
             GATEWAYS,
             CacheOptions::default(),

@@ -34,7 +34,7 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 type Gateways = Vec<Arc<Result<Gateway, Problem>>>;
 
 pub(crate) async fn run(config: Config, client: Client, env: Env) {
-    let cache = Cache::start_reading(
+    let cache = Cache::start_with_transform(
         client.clone(),
         GATEWAYS,
         CacheOptions::default(),

@@ -175,7 +175,7 @@ impl Publisher {
             .await?;
         let pem = map.as_ref().and_then(|map| map["data"]["ca.crt"].as_str());
         // A new namespace gets this ConfigMap a moment later. The credential is unusable without the CA.
-        let missing = || kubeio::Error::Answer {
+        let missing = || kubeio::Error::InvalidResponse {
             request: format!("GET ConfigMap {}/kube-root-ca.crt", self.config.namespace),
             problem: "the member cluster's CA is not published in it yet".to_owned(),
         };

@@ -278,7 +278,7 @@ impl Exports {
     /// Removes what an agent with the gate enabled left behind: copies on the hub and finalizers on exports.
     async fn withdraw(&self) {
         let max_backoff = Duration::from_mins(5);
-        kubeio::until_answered("taking exports back", max_backoff, &self.env, || async {
+        kubeio::poll_until_some("taking exports back", max_backoff, &self.env, || async {
             Ok(self.withdraw_once().await?.then_some(()))
         })
         .await;
@@ -304,7 +304,7 @@ impl Exports {
                 gate: FeatureGate::Off,
                 export: exports
                     .iter()
-                    .find(|it| ObjectKey::of(it) == key(id))
+                    .find(|it| ObjectKey::from_object(it) == key(id))
                     .map(|it| &**it),
                 exported: None,
                 slices: &[],

@@ -250,7 +250,7 @@ impl Heartbeat {
         features: &[&str],
         cluster: &Value,
     ) -> Result<(), kubeio::Error> {
-        let key = ObjectKey::of(cluster);
+        let key = ObjectKey::from_object(cluster);
         let snapshot = Snapshot {
             now: self.env.now(),
             version: &sample.version,

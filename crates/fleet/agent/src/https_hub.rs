@@ -27,7 +27,7 @@ impl HttpsHub {
         let returned = credential.ca.as_deref().unwrap_or_default().trim_ascii();
         match (configured, returned) {
             ([], []) => Trust::System,
-            ([], _) => Trust::SystemAnd(returned.to_vec()),
+            ([], _) => Trust::SystemAndCa(returned.to_vec()),
             _ if returned.is_empty() || configured == returned => Trust::Ca(configured.to_vec()),
             _ => Trust::Ca([configured, returned].join(&b'\n')),
         }
@@ -83,7 +83,7 @@ mod tests {
         for (configured, returned, expected) in [
             (None, None, Trust::System),
             (None, Some(""), Trust::System),
-            (None, Some("b\n"), Trust::SystemAnd("b".into())),
+            (None, Some("b\n"), Trust::SystemAndCa("b".into())),
             (Some("a\n"), None, Trust::Ca("a".into())),
             (Some("a\n"), Some("a\n"), Trust::Ca("a".into())),
             (Some("a\n"), Some("a\nb\n"), Trust::Ca("a\na\nb".into())),

@@ -33,7 +33,7 @@ impl Sealer {
     /// Loads the keys from the Secret, creating it if needed. Retries until it succeeds, because nothing is delivered
     /// without them.
     pub(crate) async fn load(client: &Client, env: &Env) -> Self {
-        kubeio::until_answered("the controllers' key", MAX_BACKOFF, env, || async {
+        kubeio::poll_until_some("the controllers' key", MAX_BACKOFF, env, || async {
             let sealer = Self::try_load(client, env).await.inspect_err(|error| {
                 tracing::warn!(
                     namespace = names::SYSTEM_NAMESPACE,

@@ -85,7 +85,7 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
 /// Deletes the objects derived while the gate was enabled, since nothing maintains them any more.
 pub(crate) async fn clean_up(shared: &Shared, stop: &CancellationToken) {
     let max_backoff = Duration::from_mins(5);
-    let done = kubeio::until_answered(
+    let done = kubeio::poll_until_some(
         "taking derived services back",
         max_backoff,
         &shared.env,
@@ -202,7 +202,8 @@ impl Imports<'_> {
             .list_namespace(namespace);
         let of_service = self.slices.find(id);
         let all = in_namespace.into_iter().chain(of_service);
-        let slices: BTreeMap<ObjectKey, Arc<Value>> = all.map(|it| (ObjectKey::of(&it), it)).collect();
+        let slices: BTreeMap<ObjectKey, Arc<Value>> =
+            all.map(|it| (ObjectKey::from_object(&it), it)).collect();
         let name = id.derived_name();
         let cached = shared.cache(&kubernetes::SERVICES).get(Some(namespace), &name);
         let service = match cached {

@@ -197,7 +197,7 @@ impl Applier {
             Err(WriteError::Stale) => return false,
             Err(WriteError::Missing(problem)) => {
                 // The kind may have been removed, so repeat discovery next time.
-                self.mapper.forget(&id.kind);
+                self.mapper.invalidate(&id.kind);
                 result.problem = Some(problem);
             }
             Err(WriteError::Failed(problem)) => result.problem = Some(problem),

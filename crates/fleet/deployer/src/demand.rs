@@ -112,7 +112,8 @@ struct SubscriptionInfo {
 
 impl Snapshot {
     pub(crate) fn new(subscriptions: &[Value], charts: &[Value]) -> Self {
-        let charts: BTreeMap<ObjectKey, &Value> = charts.iter().map(|it| (ObjectKey::of(it), it)).collect();
+        let charts: BTreeMap<ObjectKey, &Value> =
+            charts.iter().map(|it| (ObjectKey::from_object(it), it)).collect();
         let id = |feed: &Feed| {
             if !feed.is_chart() {
                 return Some(ObjectId::from_feed(feed));

@@ -187,7 +187,7 @@ impl Deployer {
                     tracing::info!(namespace = %self.config.namespace, duty = ?current, "deployer mode changed");
                     mode = current;
                     for description in self.descriptions.list() {
-                        self.queue.add(ObjectKey::of(&description));
+                        self.queue.add(ObjectKey::from_object(&description));
                     }
                     self.orphans.request_scan();
                 }

@@ -18,7 +18,7 @@ pub fn fuzz_description(bytes: &[u8]) {
         let Entry::Object(object) = &entry.entry else {
             continue;
         };
-        let desired = &Desired::new(object.clone(), &ObjectKey::of(&description));
+        let desired = &Desired::new(object.clone(), &ObjectKey::from_object(&description));
         let mut live = desired.object.clone();
         if let Some(map) = live.as_object_mut() {
             map.insert("spec".to_owned(), description["spec"].clone());

@@ -41,7 +41,7 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
     let is_live = |key: &ObjectKey, it: &Value| !(meta::is_deleting(it) || is_terminating && is_sibling(key));
     let mut applied: Vec<(ObjectKey, ObjectId)> = Vec::new();
     for description in state.descriptions {
-        let key = ObjectKey::of(description);
+        let key = ObjectKey::from_object(description);
         if is_live(&key, description) {
             needs.desired.extend(
                 plan::desired_ids(description)

@@ -22,7 +22,7 @@ impl ObjectId {
     pub fn from_object(object: &Value) -> Self {
         Self {
             kind: meta::gvk(object),
-            key: ObjectKey::of(object),
+            key: ObjectKey::from_object(object),
         }
     }
 

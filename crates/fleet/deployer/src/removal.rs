@@ -262,7 +262,7 @@ impl Removal<'_> {
         result: RemovalResult,
     ) -> Result<RemovalResult, Error> {
         meta::set_text(&mut patch, "resourceVersion", meta::resource_version(live));
-        let key = ObjectKey::of(live);
+        let key = ObjectKey::from_object(live);
         match self
             .member
             .patch(resource, key.namespace(), &key.name, None, Patch::Merge, &patch)
@@ -338,7 +338,7 @@ pub(crate) async fn delete(member: &Client, resource: &ApiResource, live: &Value
         uid: Some(meta::uid(live).to_owned()).filter(|uid| !uid.is_empty()),
         ..DeleteOptions::default()
     };
-    let key = ObjectKey::of(live);
+    let key = ObjectKey::from_object(live);
     match member
         .delete(resource, key.namespace(), &key.name, &options)
         .await

@@ -103,7 +103,7 @@ impl Watches {
             }
             view
         };
-        let cache = Cache::start_reading(self.member.clone(), resource, options, read);
+        let cache = Cache::start_with_transform(self.member.clone(), resource, options, read);
         let mut changes = cache.subscribe();
         let queue = self.queue.clone();
         let stop = CancellationToken::new();
@@ -144,7 +144,7 @@ impl Watches {
     pub(crate) fn list_count(&self, id: &ObjectId) -> Option<usize> {
         let watched = self.lock();
         let cache = &watched.get(&id.kind)?.cache;
-        cache.is_ready().then(|| cache.lists())
+        cache.is_ready().then(|| cache.list_count())
     }
 
     /// Returns the last `observedStatus` that the watch saw for a Job or Pod.

@@ -170,7 +170,7 @@ impl<'a> Writer<'a> {
         let fresh = desired.configuration(None);
         let dry_run = self
             .member
-            .try_create(self.resource, id.key.namespace(), &fresh)
+            .dry_run_create(self.resource, id.key.namespace(), &fresh)
             .await;
         let is_valid = dry_run.is_err_and(|error| error.is_already_exists());
         let Some(api) = rejection.api().filter(|_| is_valid) else {

@@ -103,7 +103,7 @@ impl<T: PartialEq + Send + Sync + 'static> Informer<T> {
         read: impl Fn(&Value) -> T + Send + Sync + 'static,
     ) -> Self {
         let read = move |object: Value| read(&object);
-        let cache = Cache::start_reading(client.clone(), resource, CacheOptions::default(), read);
+        let cache = Cache::start_with_transform(client.clone(), resource, CacheOptions::default(), read);
         let changes = cache.subscribe();
         Self { cache, changes }
     }

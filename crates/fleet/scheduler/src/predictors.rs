@@ -46,7 +46,7 @@ impl Predictors {
     /// to the hub.
     pub(crate) fn new(hub: &Client, access: DirectAccess) -> Self {
         Self {
-            hub: hub.through("", HeaderMap::new()),
+            hub: hub.with_prefix("", HeaderMap::new()),
             access,
             direct_clients: Mutex::default(),
             permits: Semaphore::new(MAX_CONCURRENT),

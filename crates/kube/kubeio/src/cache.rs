@@ -1,10 +1,10 @@
-//! A watch cache: the present state of one resource, kept current by list and watch.
+//! A watch cache: the current state of one resource, maintained by list and watch.
 //!
-//! One task writes, any number of readers look. A relist is swapped in whole, so that nobody sees half of it, and
-//! readers learn of changes through [`Changes`], which keeps one pending change an object: it is bounded by the
-//! number of objects, loses nothing, and a slow reader skips states in between. What is kept of an object is JSON, or
-//! what the reader makes of it ([`Cache::start_reading`]): then that alone takes memory, and what it leaves out changes
-//! nothing.
+//! One task writes and any number of readers read. A relist is swapped in atomically. Subscribers receive changes
+//! through [`Changes`], which holds one pending change per object: it is bounded by the number of objects and loses no
+//! update, but a slow subscriber skips intermediate states. Objects are stored as JSON or as the output of a transform
+//! ([`Cache::start_with_transform`]). In that case only the output takes memory, and fields that it omits cause no
+//! change.
 
 mod options;
 mod reflector;
@@ -20,30 +20,29 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use options::CacheOptions;
-use reflector::{Held, Reflector};
+use reflector::{MemoryUsage, Reflector};
 
 use crate::client::Client;
 use crate::key::ObjectKey;
 
-/// How far a cache can be believed.
+/// How current a cache is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// Before the first list, and while there is more than it may hold.
+    /// Before the first list, and while the objects exceed the size limit.
     Empty,
     /// After a list, and while a watch runs.
     Current,
-    /// Attempts keep failing; it holds what was last known.
+    /// Requests keep failing, and the cache holds the last known state.
     Stale,
 }
 
-/// One object's change since it was last told. At least one of the two states is there.
+/// An object's change since its last notification. At least one of the two states is set.
 #[derive(Debug, PartialEq)]
 pub struct Change<T = Value> {
-    /// Which object.
     pub key: ObjectKey,
-    /// Its state when it was last told, `None` if it was not there.
+    /// The state at the last notification, or `None` if the object did not exist.
     pub old: Option<Arc<T>>,
-    /// Its state now, `None` if it is gone.
+    /// The current state, or `None` if the object was deleted.
     pub new: Option<Arc<T>>,
 }
 
@@ -58,12 +57,12 @@ impl<T> Clone for Change<T> {
 }
 
 impl<T> Change<T> {
-    /// The states that are there, the old one first.
+    /// Returns the states that are set, the old one first.
     pub fn states(&self) -> impl Iterator<Item = &T> {
         self.old.iter().chain(&self.new).map(|state| &**state)
     }
 
-    /// The newer state that is there.
+    /// Returns the new state, or the old one after a deletion.
     pub fn object(&self) -> &Arc<T> {
         self.new
             .as_ref()
@@ -74,13 +73,12 @@ impl<T> Change<T> {
 
 type Objects<T> = BTreeMap<ObjectKey, Entry<T>>;
 
-/// What is kept of an object.
 struct Entry<T> {
     object: Arc<T>,
-    /// Its resource version, if that is a whole number.
+    /// The resource version, if it is an integer.
     revision: Option<u64>,
-    /// What it takes in memory, as far as that is bounded.
-    weight: usize,
+    /// The estimated size in bytes, or 0 if the cache is unbounded.
+    size: usize,
 }
 
 impl<T> Clone for Entry<T> {
@@ -92,34 +90,33 @@ impl<T> Clone for Entry<T> {
     }
 }
 
-/// The shared state: what is there, and who wants to know.
+/// The cached objects and their subscribers.
 struct Store<T> {
     objects: RwLock<Objects<T>>,
-    readers: Mutex<Vec<Weak<Pending<T>>>>,
-    /// How often everything was replaced.
-    lists: AtomicUsize,
+    subscribers: Mutex<Vec<Weak<Pending<T>>>>,
+    list_count: AtomicUsize,
 }
 
 impl<T> Default for Store<T> {
     fn default() -> Self {
         Self {
             objects: RwLock::default(),
-            readers: Mutex::default(),
-            lists: AtomicUsize::new(0),
+            subscribers: Mutex::default(),
+            list_count: AtomicUsize::new(0),
         }
     }
 }
 
 struct Pending<T> {
     changes: Mutex<BTreeMap<ObjectKey, Change<T>>>,
-    some: Notify,
+    notify: Notify,
 }
 
 impl<T> Default for Pending<T> {
     fn default() -> Self {
         Self {
             changes: Mutex::default(),
-            some: Notify::default(),
+            notify: Notify::default(),
         }
     }
 }
@@ -144,7 +141,7 @@ impl<T: PartialEq> Pending<T> {
             }
         }
         drop(changes);
-        self.some.notify_one();
+        self.notify.notify_one();
     }
 }
 
@@ -153,93 +150,98 @@ impl<T: PartialEq> Store<T> {
         self.objects.read().expect("no holder panics").clone()
     }
 
-    /// Puts an object in, if `fits` says so of the revision that is there; answers what weighed there before.
-    fn apply(&self, key: ObjectKey, entry: Entry<T>, fits: impl Fn(Option<u64>) -> bool) -> Option<usize> {
+    /// Inserts an object if `precondition` accepts the cached revision. Returns the size of the replaced entry.
+    fn apply(
+        &self,
+        key: ObjectKey,
+        entry: Entry<T>,
+        precondition: impl Fn(Option<u64>) -> bool,
+    ) -> Option<usize> {
         let new = Arc::clone(&entry.object);
-        // The readers' lock is taken first and held: their changes come in the order of the writes.
-        let readers = self.readers.lock().expect("no holder panics");
+        // Hold the subscribers' lock throughout, so that changes are delivered in write order.
+        let subscribers = self.subscribers.lock().expect("no holder panics");
         let mut objects = self.objects.write().expect("no holder panics");
-        if !fits(objects.get(&key).and_then(|it| it.revision)) {
+        if !precondition(objects.get(&key).and_then(|it| it.revision)) {
             return None;
         }
         let old = objects.insert(key.clone(), entry);
         drop(objects);
-        let weight = old.as_ref().map_or(0, |it| it.weight);
+        let size = old.as_ref().map_or(0, |it| it.size);
         let old = old.map(|it| it.object);
         if old.as_deref() != Some(&*new) {
             let new = Some(new);
-            tell(&readers, &Change { key, old, new });
+            broadcast(&subscribers, &Change { key, old, new });
         }
-        Some(weight)
+        Some(size)
     }
 
-    /// Takes an object out, if `fits` says so of the revision that is there; answers what weighed there.
-    fn delete(&self, key: ObjectKey, fits: impl Fn(Option<u64>) -> bool) -> Option<usize> {
-        let readers = self.readers.lock().expect("no holder panics");
+    /// Removes an object if `precondition` accepts the cached revision. Returns its size.
+    fn delete(&self, key: ObjectKey, precondition: impl Fn(Option<u64>) -> bool) -> Option<usize> {
+        let subscribers = self.subscribers.lock().expect("no holder panics");
         let mut objects = self.objects.write().expect("no holder panics");
         let btree_map::Entry::Occupied(slot) = objects.entry(key.clone()) else {
             return None;
         };
-        if !fits(slot.get().revision) {
+        if !precondition(slot.get().revision) {
             return None;
         }
         let old = slot.remove();
         drop(objects);
-        let (weight, old) = (old.weight, Some(old.object));
-        tell(&readers, &Change { key, old, new: None });
-        Some(weight)
+        let (size, old) = (old.size, Some(old.object));
+        broadcast(&subscribers, &Change { key, old, new: None });
+        Some(size)
     }
 
-    /// Swaps everything at once.
+    /// Replaces all objects atomically.
     fn replace_all(&self, new: Objects<T>) {
-        self.lists.fetch_add(1, Ordering::SeqCst);
-        let readers = self.readers.lock().expect("no holder panics");
+        self.list_count.fetch_add(1, Ordering::SeqCst);
+        let subscribers = self.subscribers.lock().expect("no holder panics");
         let old = std::mem::replace(&mut *self.objects.write().expect("no holder panics"), new.clone());
-        for change in difference(&old, &new) {
-            tell(&readers, &change);
+        for change in diff(&old, &new) {
+            broadcast(&subscribers, &change);
         }
     }
 }
 
-fn tell<T: PartialEq>(readers: &[Weak<Pending<T>>], change: &Change<T>) {
-    for reader in readers.iter().filter_map(Weak::upgrade) {
-        reader.push(change.clone());
+fn broadcast<T: PartialEq>(subscribers: &[Weak<Pending<T>>], change: &Change<T>) {
+    for subscriber in subscribers.iter().filter_map(Weak::upgrade) {
+        subscriber.push(change.clone());
     }
 }
 
-fn difference<T: PartialEq>(old: &Objects<T>, new: &Objects<T>) -> Vec<Change<T>> {
+fn diff<T: PartialEq>(old: &Objects<T>, new: &Objects<T>) -> Vec<Change<T>> {
     let mut changes = Vec::new();
-    for (key, gone) in old.iter().filter(|(key, _)| !new.contains_key(*key)) {
+    for (key, deleted) in old.iter().filter(|(key, _)| !new.contains_key(*key)) {
         changes.push(Change {
             key: key.clone(),
-            old: Some(gone.object.clone()),
+            old: Some(deleted.object.clone()),
             new: None,
         });
     }
-    for (key, now) in new {
+    for (key, entry) in new {
         let before = old.get(key).map(|entry| &entry.object);
-        if before != Some(&now.object) {
+        if before != Some(&entry.object) {
             changes.push(Change {
                 key: key.clone(),
                 old: before.cloned(),
-                new: Some(now.object.clone()),
+                new: Some(entry.object.clone()),
             });
         }
     }
     changes
 }
 
-/// What a cache makes of an object that its options cut down.
-type Read<T> = dyn Fn(Value) -> T + Send + Sync;
+/// Converts a projected object into its cached form.
+type Transform<T> = dyn Fn(Value) -> T + Send + Sync;
 
-/// A watch cache of one resource. Clones share it; the last one dropped ends its task.
+/// A watch cache of one resource. Clones share it, and dropping the last one stops its task.
 pub struct Cache<T = Value> {
     store: Arc<Store<T>>,
     synced: watch::Receiver<Freshness>,
-    /// Held for its drop, which ends the task.
+    /// Stops the task when dropped.
     stop: Arc<DropGuard>,
     resource: ApiResource,
-    reader: Reader<T>,
+    builder: EntryBuilder<T>,
 }
 
 impl<T> Clone for Cache<T> {
@@ -249,18 +251,18 @@ impl<T> Clone for Cache<T> {
             synced: self.synced.clone(),
             stop: Arc::clone(&self.stop),
             resource: self.resource.clone(),
-            reader: self.reader.clone(),
+            builder: self.builder.clone(),
         }
     }
 }
 
-/// A cache that this does not keep running.
+/// A reference to a cache that does not keep it running.
 pub(crate) struct WeakCache {
     store: Weak<Store<Value>>,
     synced: watch::Receiver<Freshness>,
     stop: Weak<DropGuard>,
     resource: ApiResource,
-    reader: Reader<Value>,
+    builder: EntryBuilder<Value>,
 }
 
 impl WeakCache {
@@ -270,61 +272,63 @@ impl WeakCache {
             store: self.store.upgrade()?,
             synced: self.synced.clone(),
             resource: self.resource.clone(),
-            reader: self.reader.clone(),
+            builder: self.builder.clone(),
         })
     }
 }
 
-/// Makes entries of objects.
-struct Reader<T> {
+struct EntryBuilder<T> {
     project: fn(Value) -> Value,
-    read: Arc<Read<T>>,
-    /// Whether what objects take is bounded.
-    weighs: bool,
+    transform: Arc<Transform<T>>,
+    is_bounded: bool,
 }
 
-impl<T> Clone for Reader<T> {
+impl<T> Clone for EntryBuilder<T> {
     fn clone(&self) -> Self {
         Self {
-            read: Arc::clone(&self.read),
+            transform: Arc::clone(&self.transform),
             ..*self
         }
     }
 }
 
-impl<T> Reader<T> {
+impl<T> EntryBuilder<T> {
     fn entry(&self, object: Value) -> Entry<T> {
-        let revision = revision(&object);
+        let revision = parse_revision(&object);
         let object = (self.project)(object);
         Entry {
             revision,
-            weight: if self.weighs { weight(&object) } else { 0 },
-            object: Arc::new((self.read)(object)),
+            size: if self.is_bounded {
+                estimate_size(&object)
+            } else {
+                0
+            },
+            object: Arc::new((self.transform)(object)),
         }
     }
 }
 
-/// About what a value takes in memory.
-fn weight(value: &Value) -> usize {
-    let inside: usize = match value {
+/// Estimates a value's memory use in bytes.
+fn estimate_size(value: &Value) -> usize {
+    let heap: usize = match value {
         Value::Null | Value::Bool(_) | Value::Number(_) => 0,
         Value::String(text) => text.len(),
-        Value::Array(items) => items.iter().map(weight).sum(),
+        Value::Array(items) => items.iter().map(estimate_size).sum(),
         Value::Object(fields) => fields
             .iter()
-            .map(|(name, value)| name.len() + weight(value))
+            .map(|(name, value)| name.len() + estimate_size(value))
             .sum(),
     };
-    size_of::<Value>() + inside
+    size_of::<Value>() + heap
 }
 
-/// Whether one is older than another can be told of whole numbers alone.
-fn revision(object: &Value) -> Option<u64> {
+/// Only integer resource versions can be ordered.
+fn parse_revision(object: &Value) -> Option<u64> {
     object["metadata"]["resourceVersion"].as_str()?.parse().ok()
 }
 
-fn is_older(one: Option<u64>, other: Option<u64>) -> bool {
-    matches!((one, other), (Some(one), Some(other)) if one < other)
+fn is_older(left: Option<u64>, right: Option<u64>) -> bool {
+    matches!((left, right), (Some(left), Some(right)) if left < right)
 }
 
 impl<T> fmt::Debug for Cache<T> {
@@ -334,7 +338,7 @@ impl<T> fmt::Debug for Cache<T> {
             synced,
             stop: _,
             resource,
-            reader: _,
+            builder: _,
         } = self;
         f.debug_struct("Cache")
             .field("resource", &resource.plural)
@@ -345,9 +349,9 @@ impl<T> fmt::Debug for Cache<T> {
 }
 
 impl Cache {
-    /// Starts to fill a cache (on the current runtime).
+    /// Starts a cache on the current runtime.
     pub fn start(client: Client, resource: ApiResource, options: CacheOptions) -> Self {
-        Self::start_reading(client, resource, options, |object| object)
+        Self::start_with_transform(client, resource, options, |object| object)
     }
 
     pub(crate) fn downgrade(&self) -> WeakCache {
@@ -356,34 +360,34 @@ impl Cache {
             synced: self.synced.clone(),
             stop: Arc::downgrade(&self.stop),
             resource: self.resource.clone(),
-            reader: self.reader.clone(),
+            builder: self.builder.clone(),
         }
     }
 }
 
 impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
-    /// Starts to fill a cache that keeps of an object what `read` makes of it.
-    pub fn start_reading(
+    /// Starts a cache that stores the result of `transform` for each object.
+    pub fn start_with_transform(
         client: Client,
         resource: ApiResource,
         options: CacheOptions,
-        read: impl Fn(Value) -> T + Send + Sync + 'static,
+        transform: impl Fn(Value) -> T + Send + Sync + 'static,
     ) -> Self {
         let store = Arc::new(Store::default());
         let (synced, receiver) = watch::channel(Freshness::Empty);
         let token = CancellationToken::new();
-        let reader = Reader {
+        let builder = EntryBuilder {
             project: options.project,
-            read: Arc::new(read),
-            weighs: client.bounds().whole < usize::MAX,
+            transform: Arc::new(transform),
+            is_bounded: client.bounds().total_bytes < usize::MAX,
         };
         let reflector = Reflector {
-            held: Held::of(&client),
+            usage: MemoryUsage::new(&client),
             client,
             resource: resource.clone(),
             options,
             store: store.clone(),
-            reader: reader.clone(),
+            builder: builder.clone(),
             synced,
         };
         let stop = token.clone();
@@ -399,33 +403,30 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             synced: receiver,
             stop: Arc::new(token.drop_guard()),
             resource,
-            reader,
+            builder,
         }
     }
 
-    /// The resource it holds.
     pub fn resource(&self) -> &ApiResource {
         &self.resource
     }
 
-    /// One object.
     pub fn get(&self, namespace: Option<&str>, name: &str) -> Option<Arc<T>> {
         self.get_key(&ObjectKey::new(namespace.unwrap_or_default(), name))
     }
 
-    /// One object by its key.
     pub fn get_key(&self, key: &ObjectKey) -> Option<Arc<T>> {
         let objects = self.store.objects.read().expect("no holder panics");
         objects.get(key).map(|entry| entry.object.clone())
     }
 
-    /// All objects, ordered by namespace and name.
+    /// Returns all objects, ordered by namespace and name.
     pub fn list(&self) -> Vec<Arc<T>> {
         let objects = self.store.objects.read().expect("no holder panics");
         objects.values().map(|entry| entry.object.clone()).collect()
     }
 
-    /// All objects of one namespace, ordered by name.
+    /// Returns the objects of one namespace, ordered by name.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<T>> {
         let first = ObjectKey::new(namespace, "");
         self.store
@@ -438,19 +439,20 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             .collect()
     }
 
-    /// Waits until it [has synced](Cache::has_synced).
+    /// Waits until the cache [has synced](Cache::has_synced).
     pub async fn ready(&self) {
-        // An error means that the task is gone, which only a runtime that shuts down does.
+        // An error means that the task has ended, which happens only at runtime shutdown.
         drop(self.synced.clone().wait_for(|it| *it != Freshness::Empty).await);
     }
 
-    /// Whether the first list is in, and is no more than what the client's [`Bounds`](crate::Bounds) allow: past them a
-    /// cache is emptied, and has not synced until there is less.
+    /// Returns whether the first list has arrived and fits the client's [`Bounds`](crate::Bounds). A cache that exceeds
+    /// them is emptied, and is unsynced until the objects fit again.
     pub fn has_synced(&self) -> bool {
         *self.synced.borrow() != Freshness::Empty
     }
 
-    /// Whether it has synced and is kept current. After 30 s of failures it is not, and holds what was last known.
+    /// Returns whether the cache has synced and is current. After 30 s of failures it is not ready and holds the last
+    /// known state.
     pub fn is_ready(&self) -> bool {
         *self.synced.borrow() == Freshness::Current
     }
@@ -460,16 +462,16 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         self.synced.clone()
     }
 
-    /// How often it has listed. As long as this stays the same, it has seen every state of every object.
-    pub fn lists(&self) -> usize {
-        self.store.lists.load(Ordering::SeqCst)
+    /// Returns the number of lists so far. While it is unchanged, the cache has seen every state of every object.
+    pub fn list_count(&self) -> usize {
+        self.store.list_count.load(Ordering::SeqCst)
     }
 
-    /// Changes from now on; it begins with every object that is there.
+    /// Subscribes to changes, starting with an addition for each cached object.
     pub fn subscribe(&self) -> Changes<T> {
         let pending = Arc::new(Pending::default());
-        let mut readers = self.store.readers.lock().expect("no holder panics");
-        readers.retain(|reader| reader.strong_count() > 0);
+        let mut subscribers = self.store.subscribers.lock().expect("no holder panics");
+        subscribers.retain(|subscriber| subscriber.strong_count() > 0);
         for (key, entry) in self.store.snapshot() {
             pending.push(Change {
                 key,
@@ -477,25 +479,25 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
                 new: Some(entry.object),
             });
         }
-        readers.push(Arc::downgrade(&pending));
+        subscribers.push(Arc::downgrade(&pending));
         Changes { pending }
     }
 
-    /// Puts the answer to one's own write in at once, instead of waiting for the watch to bring it. It counts only if
-    /// the cache has the object in an older revision; whether it is older can be told of whole numbers alone. A cache
-    /// whose size is bounded waits for the watch.
+    /// Stores the response to a write immediately, without waiting for the watch. It takes effect only if the cache has
+    /// the object at an older, integer resource version. A bounded cache always waits for the watch.
     pub fn put(&self, object: Value) {
-        if self.reader.weighs {
+        if self.builder.is_bounded {
             return;
         }
-        let key = ObjectKey::of(&object);
-        let entry = self.reader.entry(object);
+        let key = ObjectKey::from_object(&object);
+        let entry = self.builder.entry(object);
         let new = entry.revision;
-        self.store.apply(key, entry, |have| have.is_some() && have < new);
+        self.store
+            .apply(key, entry, |cached| cached.is_some() && cached < new);
     }
 }
 
-/// A reader's pending changes.
+/// A subscriber's pending changes.
 pub struct Changes<T = Value> {
     pending: Arc<Pending<T>>,
 }
@@ -509,17 +511,16 @@ impl<T: PartialEq> fmt::Debug for Changes<T> {
 }
 
 impl<T: PartialEq> Changes<T> {
-    /// The next change; dropping the future loses nothing.
+    /// Waits for the next change. This is cancellation safe.
     pub async fn next(&mut self) -> Change<T> {
         loop {
             if let Some(change) = self.try_next() {
                 return change;
             }
-            self.pending.some.notified().await;
+            self.pending.notify.notified().await;
         }
     }
 
-    /// The next change if there is one now.
     pub fn try_next(&mut self) -> Option<Change<T>> {
         self.pending.lock().pop_first().map(|(_, change)| change)
     }

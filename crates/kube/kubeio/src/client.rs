@@ -1,4 +1,4 @@
-//! The verbs of the API over untyped objects.
+//! The Kubernetes API verbs for untyped objects.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,37 +18,37 @@ use tower::Service;
 
 use crate::error::{BoxError, Error};
 use crate::https::{Connection, Https, Proxy};
-use crate::options::{DeleteOptions, Form, ListOptions, Patch, Query, WatchOptions, segment};
+use crate::options::{DeleteOptions, ListOptions, Patch, Query, ResponseFormat, WatchOptions, segment};
 use crate::rate::Rate;
 use crate::retry::Retries;
 use crate::transport::{Body, Transport};
 use crate::watch::WatchStream;
 
-/// How long a server may be silent: before the headers of a response, and within any body but a watch's.
+/// How long a server may be silent, before the response headers or within any body but a watch's.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a server that is not trusted may take over one body, however steadily it sends.
+/// The total time that an untrusted server may take to send one body.
 const UNTRUSTED_BODY_TIMEOUT: Duration = Duration::from_mins(10);
-/// How much longer than the server the client waits before it gives a watch up.
+/// How long after the server-side timeout the client abandons a watch.
 const WATCH_GRACE: Duration = Duration::from_secs(15);
 
-/// How much is read of a server.
+/// Limits on how much data is read from a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// Bytes of one answer. Default 512 MiB.
-    pub answer: usize,
-    /// Bytes of a list that is read whole, and of all objects together in the watch caches of a client and its clones.
-    /// Default: any number.
-    pub whole: usize,
-    /// Objects a page when a whole list is read. Default 500.
-    pub page: u32,
+    /// The limit for one response. Default 512 MiB.
+    pub response_bytes: usize,
+    /// The limit for a complete list, and for all objects in the watch caches of a client and its clones. Default
+    /// unlimited.
+    pub total_bytes: usize,
+    /// The number of objects per page of a complete list. Default 500.
+    pub page_size: u32,
 }
 
 impl Default for Bounds {
     fn default() -> Self {
         Self {
-            answer: 512 << 20,
-            whole: usize::MAX,
-            page: 500,
+            response_bytes: 512 << 20,
+            total_bytes: usize::MAX,
+            page_size: 500,
         }
     }
 }
@@ -60,30 +60,30 @@ pub struct Client {
     server: String,
     user_agent: HeaderValue,
     bounds: Bounds,
-    /// How long reading one body may take in all.
+    /// The total time allowed for reading one body.
     body_timeout: Option<Duration>,
-    /// What the objects in its watch caches take.
-    held: Arc<AtomicUsize>,
-    /// Seeds the jitter of retries: random for a network client, fixed in this process so that simulations repeat.
+    /// The bytes used by the client's watch caches.
+    cache_bytes: Arc<AtomicUsize>,
+    /// Seeds the retry jitter: random for a network client, and fixed in-process so that simulations are reproducible.
     jitter_seed: u64,
 }
 
-/// What a client calls itself unless told otherwise. Servers name field managers after it.
+/// The default user agent. Servers derive field manager names from it.
 const USER_AGENT: HeaderValue = HeaderValue::from_static("tombolo");
 
-/// A page of a list, or all of it.
+/// One page of a list, or the complete list.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Listed {
+pub struct ListResult {
     /// The objects, with `apiVersion` and `kind` filled in.
     pub items: Vec<Value>,
-    /// The revision of the list: watch from here.
+    /// The resource version to watch from.
     pub resource_version: String,
-    /// Token of the next page, empty at the end.
+    /// The token for the next page, empty on the last.
     pub continue_token: String,
 }
 
 impl Client {
-    /// A client of a service in this process, such as the embedded API server's.
+    /// Creates a client for an in-process service, such as the embedded API server.
     pub fn from_service<S, B>(service: S) -> Self
     where
         S: Service<Request<Full<Bytes>>, Response = Response<B>> + Clone + Send + Sync + 'static,
@@ -98,50 +98,56 @@ impl Client {
             user_agent: USER_AGENT,
             bounds: Bounds::default(),
             body_timeout: None,
-            held: Arc::default(),
+            cache_bytes: Arc::default(),
             jitter_seed: 0,
         }
     }
 
-    /// A client of a server, with a token and the CA to trust.
+    /// Creates a client from a server URL, a token and a CA.
     ///
     /// # Errors
-    /// [`Error::Config`] for an address or CA that cannot be used.
+    /// [`Error::Config`] for an invalid address or CA.
     pub fn from_token(connection: &Connection) -> Result<Self, Error> {
         Self::from_config(connection.config()?)
     }
 
-    /// The same, asked at an address that the server's host was found to have: what was looked up and judged is what is
-    /// dialled, whatever its name means a moment later. No proxy is used.
+    /// Like [`Client::from_token`], but dials `address` instead of resolving the host, so that the address the caller
+    /// checked cannot change. No proxy is used.
     ///
     /// # Errors
-    /// [`Error::Config`] for an address or CA that cannot be used.
+    /// [`Error::Config`] for an invalid address or CA.
     pub fn from_token_at(connection: &Connection, address: IpAddr) -> Result<Self, Error> {
         let mut config = connection.config()?;
-        let bad = |error: http::Error| Error::Config(error.into());
+        let invalid = |error: http::Error| Error::Config(error.into());
         let mut parts = config.cluster_url.into_parts();
-        let named = parts.authority.take();
-        let named = named.ok_or_else(|| Error::Config("the server has no host".into()))?;
-        let port = named.port_u16().unwrap_or(if parts.scheme == Some(Scheme::HTTP) {
-            80
-        } else {
-            443
-        });
-        let at = SocketAddr::new(address, port).to_string();
-        parts.authority = Some(at.parse().map_err(|error: InvalidUri| bad(error.into()))?);
-        config.cluster_url = Uri::from_parts(parts).map_err(|error| bad(error.into()))?;
-        config.tls_server_name = Some(named.host().trim_matches(['[', ']']).to_owned());
-        let host = HeaderValue::try_from(named.as_str()).map_err(|error| Error::Config(error.into()))?;
+        let authority = parts.authority.take();
+        let authority = authority.ok_or_else(|| Error::Config("the server has no host".into()))?;
+        let port = authority
+            .port_u16()
+            .unwrap_or(if parts.scheme == Some(Scheme::HTTP) {
+                80
+            } else {
+                443
+            });
+        let socket = SocketAddr::new(address, port).to_string();
+        parts.authority = Some(
+            socket
+                .parse()
+                .map_err(|error: InvalidUri| invalid(error.into()))?,
+        );
+        config.cluster_url = Uri::from_parts(parts).map_err(|error| invalid(error.into()))?;
+        config.tls_server_name = Some(authority.host().trim_matches(['[', ']']).to_owned());
+        let host = HeaderValue::try_from(authority.as_str()).map_err(|error| Error::Config(error.into()))?;
         let client = Self::from_https(Https::new(config, None)?)?;
         Ok(Self {
             transport: client
                 .transport
-                .through(String::new(), HeaderMap::from_iter([(header::HOST, host)])),
+                .with_prefix(String::new(), HeaderMap::from_iter([(header::HOST, host)])),
             ..client
         })
     }
 
-    /// A client from the service account of the pod that this runs in.
+    /// Creates a client from the pod's service account.
     ///
     /// # Errors
     /// [`Error::Config`] outside of a pod.
@@ -149,12 +155,12 @@ impl Client {
         Self::from_config(kube::Config::incluster().map_err(|error| Error::Config(error.into()))?)
     }
 
-    /// A client from a `kube` configuration.
+    /// Creates a client from a `kube` configuration.
     ///
     /// # Errors
-    /// [`Error::Config`] for a configuration that cannot be used.
+    /// [`Error::Config`] for an invalid configuration.
     pub fn from_config(config: kube::Config) -> Result<Self, Error> {
-        let proxy = Proxy::of(&config)?;
+        let proxy = Proxy::from_config(&config)?;
         Self::from_https(Https::new(config, proxy)?)
     }
 
@@ -165,29 +171,29 @@ impl Client {
             user_agent: USER_AGENT,
             bounds: Bounds::default(),
             body_timeout: None,
-            held: Arc::default(),
+            cache_bytes: Arc::default(),
             jitter_seed: clock::Env::system().random_u64(),
         })
     }
 
-    /// A client of what lies behind a path of this one's server, such as a proxy's; each request carries the headers.
+    /// Returns a client that prefixes each request with `path`, such as a proxy's, and adds `headers`.
     #[must_use]
-    pub fn through(&self, path: &str, headers: HeaderMap) -> Self {
+    pub fn with_prefix(&self, path: &str, headers: HeaderMap) -> Self {
         let path = path.trim_end_matches('/').to_owned();
         Self {
             server: format!("{}{path}", self.server),
-            transport: self.transport.through(path, headers),
+            transport: self.transport.with_prefix(path, headers),
             user_agent: self.user_agent.clone(),
             bounds: self.bounds,
             body_timeout: self.body_timeout,
-            held: Arc::default(),
+            cache_bytes: Arc::default(),
             jitter_seed: self.jitter_seed,
         }
     }
 
-    /// The same client, which reads no more than that: for a server that is not to be trusted.
+    /// Applies read limits, for an untrusted server.
     #[must_use]
-    pub fn bounded(self, bounds: Bounds) -> Self {
+    pub fn with_bounds(self, bounds: Bounds) -> Self {
         Self {
             bounds,
             body_timeout: Some(UNTRUSTED_BODY_TIMEOUT),
@@ -203,20 +209,18 @@ impl Client {
         clock::SplitMix::named(self.jitter_seed, name)
     }
 
-    pub(crate) fn held(&self) -> Arc<AtomicUsize> {
-        Arc::clone(&self.held)
+    pub(crate) fn cache_bytes(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.cache_bytes)
     }
 
-    /// The same client with a bound on requests, which its clones share. Waiting counts against the deadline of a
-    /// request.
+    /// Applies a rate limit that clones share. Waiting counts against a request's timeout.
     #[must_use]
-    pub fn limited(self, rate: Rate) -> Self {
-        let transport = self.transport.limited(rate);
-        self.over(transport)
+    pub fn with_rate_limit(self, rate: Rate) -> Self {
+        let transport = self.transport.with_rate_limit(rate);
+        self.with_transport(transport)
     }
 
-    /// The same client over another carrier.
-    pub(crate) fn over(self, transport: Transport) -> Self {
+    pub(crate) fn with_transport(self, transport: Transport) -> Self {
         Self { transport, ..self }
     }
 
@@ -224,44 +228,40 @@ impl Client {
         self.transport.clone()
     }
 
-    /// The server's URL, empty for a service in this process.
+    /// Returns the server's URL, which is empty for an in-process service.
     pub fn server(&self) -> &str {
         &self.server
     }
 
-    /// The same client under another server name: what a service in this process is called from outside.
+    /// Sets the server name, such as the external URL of an in-process service.
     #[must_use]
     pub fn with_server(mut self, server: impl Into<String>) -> Self {
         self.server = server.into();
         self
     }
 
-    /// The same client under another name of its own: servers show it in their logs, and as the manager of the fields
-    /// that it writes.
+    /// Sets the user agent, which servers log and use as the default field manager.
     #[must_use]
     pub fn with_user_agent(mut self, component: &'static str) -> Self {
         self.user_agent = HeaderValue::from_static(component);
         self
     }
 
-    /// Reads one object.
+    /// Gets an object.
     ///
     /// # Errors
-    /// See [`Error`]; [`Error::is_not_found`] if there is none.
+    /// [`Error::is_not_found`] if it does not exist.
     pub async fn get(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
         name: &str,
     ) -> Result<Value, Error> {
-        self.value(Method::GET, &path(resource, namespace, Some(name), None), None)
+        self.send_json(Method::GET, &path(resource, namespace, Some(name), None), None)
             .await
     }
 
-    /// Reads one object, or `None` if there is none.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Gets an object, or `None` if it does not exist.
     pub async fn get_opt(
         &self,
         resource: &ApiResource,
@@ -275,38 +275,40 @@ impl Client {
         }
     }
 
-    /// Reads one page (or, without a limit, all) of a list.
+    /// Lists one page, or everything if there is no limit.
     ///
     /// # Errors
-    /// See [`Error`]; [`Error::is_expired`] for an old continue token.
+    /// [`Error::is_expired`] for an expired continue token.
     pub async fn list(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
         options: &ListOptions,
-    ) -> Result<Listed, Error> {
+    ) -> Result<ListResult, Error> {
         let mut items = Vec::new();
-        let keep = |item| items.push(item);
-        let (listed, _) = self.page(resource, namespace, options, keep).await?;
-        Ok(Listed { items, ..listed })
+        let collect = |item| items.push(item);
+        let (listed, _) = self.list_page(resource, namespace, options, collect).await?;
+        Ok(ListResult { items, ..listed })
     }
 
-    /// The metadata of a page of a list, and its bytes. `take` gets the items one at a time: as trees, all of them
-    /// would take many times the page's size.
-    async fn page(
+    /// Lists one page and returns its metadata and size in bytes. Items are passed to `on_item` one at a time, because
+    /// parsing them all would take many times the page's size.
+    async fn list_page(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
         options: &ListOptions,
-        mut take: impl FnMut(Value),
-    ) -> Result<(Listed, usize), Error> {
+        mut on_item: impl FnMut(Value),
+    ) -> Result<(ListResult, usize), Error> {
         let path = path(resource, namespace, None, None) + options.query().as_str();
-        let what = self.describe(&Method::GET, &path);
+        let description = self.describe(&Method::GET, &path);
         let request = request(Method::GET, &path, None, "application/json")?;
-        let response = self.answer(&what, request).await?;
-        let bytes = self.read(&what, response.into_body(), self.bounds.answer).await?;
-        let (metadata, items) = crate::nested::page(&bytes).map_err(|error| Error::Answer {
-            request: what,
+        let response = self.send_checked(&description, request).await?;
+        let bytes = self
+            .read_body(&description, response.into_body(), self.bounds.response_bytes)
+            .await?;
+        let (metadata, items) = crate::nested::page(&bytes).map_err(|error| Error::InvalidResponse {
+            request: description,
             problem: error.to_string(),
         })?;
         let api_version = resource.api_version();
@@ -317,10 +319,10 @@ impl Client {
                 item.entry("kind")
                     .or_insert_with(|| resource.kind.as_ref().into());
             }
-            take(item);
+            on_item(item);
         }
         let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
-        let listed = Listed {
+        let listed = ListResult {
             items: Vec::new(),
             resource_version: text("resourceVersion"),
             continue_token: text("continue"),
@@ -328,27 +330,24 @@ impl Client {
         Ok((listed, bytes.len()))
     }
 
-    /// Reads a whole list in pages. When the pages expire midway it is read again in one piece.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Lists everything in pages. If the continue token expires, it falls back to one unpaginated list.
     pub async fn list_all(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
         options: &ListOptions,
-    ) -> Result<Listed, Error> {
+    ) -> Result<ListResult, Error> {
         let (items, resource_version) = self
             .list_mapped(resource, namespace, options, |item| item)
             .await?;
-        Ok(Listed {
+        Ok(ListResult {
             items,
             resource_version,
             continue_token: String::new(),
         })
     }
 
-    /// What `map` makes of each item of a whole list, page by page, and the list's resource version.
+    /// Lists everything in pages, mapping each item. Also returns the list's resource version.
     pub(crate) async fn list_mapped<T>(
         &self,
         resource: &ApiResource,
@@ -357,38 +356,38 @@ impl Client {
         map: impl Fn(Value) -> T,
     ) -> Result<(Vec<T>, String), Error> {
         let mut page = ListOptions {
-            limit: self.bounds.page,
+            limit: self.bounds.page_size,
             continue_token: String::new(),
             ..options.clone()
         };
         let mut items = Vec::new();
-        let keep = |item| items.push(map(item));
-        let (mut all, mut bytes) = self.page(resource, namespace, &page, keep).await?;
+        let collect = |item| items.push(map(item));
+        let (mut all, mut bytes) = self.list_page(resource, namespace, &page, collect).await?;
         while !all.continue_token.is_empty() {
             page.continue_token.clone_from(&all.continue_token);
-            // The token fixes the revision; servers refuse to be told both.
+            // The token fixes the resource version, and servers reject requests with both.
             page.resource_version.clear();
-            let keep = |item| items.push(map(item));
-            match self.page(resource, namespace, &page, keep).await {
+            let collect = |item| items.push(map(item));
+            match self.list_page(resource, namespace, &page, collect).await {
                 Ok((next, more)) => {
                     bytes = bytes.saturating_add(more);
-                    if bytes > self.bounds.whole {
+                    if bytes > self.bounds.total_bytes {
                         return Err(Error::TooLarge {
                             request: format!("GET {}", path(resource, namespace, None, None)),
-                            limit: self.bounds.whole,
+                            limit: self.bounds.total_bytes,
                         });
                     }
                     all.continue_token = next.continue_token;
                 }
                 Err(error) if error.is_expired() => {
-                    let whole = ListOptions {
+                    let unpaged = ListOptions {
                         limit: 0,
                         continue_token: String::new(),
                         ..options.clone()
                     };
                     items.clear();
-                    let keep = |item| items.push(map(item));
-                    let (all, _) = self.page(resource, namespace, &whole, keep).await?;
+                    let collect = |item| items.push(map(item));
+                    let (all, _) = self.list_page(resource, namespace, &unpaged, collect).await?;
                     return Ok((items, all.resource_version));
                 }
                 Err(error) => return Err(error),
@@ -397,11 +396,8 @@ impl Client {
         Ok((items, all.resource_version))
     }
 
-    /// Reads one object, or all that options select, as a `meta.k8s.io/v1 Table`. A server that knows no tables sends
-    /// the object or list itself.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Gets one object, or all that `options` select, as a `meta.k8s.io/v1 Table`. A server without table support
+    /// returns the object or list itself.
     pub async fn table(
         &self,
         resource: &ApiResource,
@@ -411,7 +407,7 @@ impl Client {
     ) -> Result<Value, Error> {
         let path = path(resource, namespace, name, None) + options.query().as_str();
         let mut request = request(Method::GET, &path, None, "")?;
-        let accept = HeaderValue::from_static(Form::Tables.accept());
+        let accept = HeaderValue::from_static(ResponseFormat::Tables.accept());
         request.headers_mut().insert(header::ACCEPT, accept);
         Ok(self
             .read_value(self.describe(&Method::GET, &path), request)
@@ -419,24 +415,24 @@ impl Client {
             .0)
     }
 
-    /// Makes an object; answers it as stored.
+    /// Creates an object and returns it as stored.
     ///
     /// # Errors
-    /// See [`Error`]; [`Error::is_already_exists`] if the name is taken.
+    /// [`Error::is_already_exists`] if the name is taken.
     pub async fn create(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
         object: &Value,
     ) -> Result<Value, Error> {
-        self.value(Method::POST, &path(resource, namespace, None, None), Some(object))
+        self.send_json(Method::POST, &path(resource, namespace, None, None), Some(object))
             .await
     }
 
-    /// Replaces an object; answers it as stored.
+    /// Replaces an object and returns it as stored.
     ///
     /// # Errors
-    /// See [`Error`]; [`Error::is_conflict`] if `metadata.resourceVersion` is given and no longer true.
+    /// [`Error::is_conflict`] if `metadata.resourceVersion` is set and outdated.
     pub async fn replace(
         &self,
         resource: &ApiResource,
@@ -444,7 +440,7 @@ impl Client {
         name: &str,
         object: &Value,
     ) -> Result<Value, Error> {
-        self.value(
+        self.send_json(
             Method::PUT,
             &path(resource, namespace, Some(name), None),
             Some(object),
@@ -452,10 +448,7 @@ impl Client {
         .await
     }
 
-    /// Makes an object and answers it as stored, or the one of its name that somebody else made meanwhile.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Creates an object, or gets the existing one with that name.
     pub async fn create_or_get(
         &self,
         resource: &ApiResource,
@@ -466,14 +459,11 @@ impl Client {
             Err(error) if error.is_already_exists() => {
                 self.get(resource, namespace, meta::name(object)).await
             }
-            answer => answer,
+            result => result,
         }
     }
 
-    /// Changes a part of an object or of a subresource of it; answers it as stored.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Patches an object or its subresource and returns it as stored.
     pub async fn patch(
         &self,
         resource: &ApiResource,
@@ -488,11 +478,8 @@ impl Client {
             .await
     }
 
-    /// Tries to make an object: checked and completed by the server, but not stored; answers what would be.
-    ///
-    /// # Errors
-    /// As those of [`Client::create`].
-    pub async fn try_create(
+    /// Like [`Client::create`], but as a server-side dry run. Returns the object that would be stored.
+    pub async fn dry_run_create(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -501,14 +488,11 @@ impl Client {
         let mut query = Query::default();
         query.add("dryRun", "All");
         let path = path(resource, namespace, None, None) + query.as_str();
-        self.value(Method::POST, &path, Some(object)).await
+        self.send_json(Method::POST, &path, Some(object)).await
     }
 
-    /// Tries to change a part of an object: checked and completed by the server, but not stored; answers what would be.
-    ///
-    /// # Errors
-    /// As those of [`Client::patch`].
-    pub async fn try_patch(
+    /// Like [`Client::patch`], but as a server-side dry run. Returns the object that would be stored.
+    pub async fn dry_run_patch(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -523,10 +507,7 @@ impl Client {
             .await
     }
 
-    /// Posts to a subresource (`serviceaccounts/token`, `pods/eviction`…); answers what the server says.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Posts to a subresource, such as `serviceaccounts/token` or `pods/eviction`, and returns the response.
     pub async fn create_subresource(
         &self,
         resource: &ApiResource,
@@ -535,7 +516,7 @@ impl Client {
         subresource: &str,
         body: &Value,
     ) -> Result<Value, Error> {
-        self.value(
+        self.send_json(
             Method::POST,
             &path(resource, namespace, Some(name), Some(subresource)),
             Some(body),
@@ -543,10 +524,10 @@ impl Client {
         .await
     }
 
-    /// Deletes an object. With finalizers or a grace period it may live on for a while.
+    /// Deletes an object. Finalizers or a grace period may delay its removal.
     ///
     /// # Errors
-    /// See [`Error`]; [`Error::is_not_found`] if there is none.
+    /// [`Error::is_not_found`] if it does not exist.
     pub async fn delete(
         &self,
         resource: &ApiResource,
@@ -555,14 +536,15 @@ impl Client {
         options: &DeleteOptions,
     ) -> Result<(), Error> {
         let path = path(resource, namespace, Some(name), None);
-        self.value(Method::DELETE, &path, Some(&options.body())).await?;
+        self.send_json(Method::DELETE, &path, Some(&options.body()))
+            .await?;
         Ok(())
     }
 
     /// Starts a watch.
     ///
     /// # Errors
-    /// See [`Error`]; [`Error::is_expired`] if the revision is too old.
+    /// [`Error::is_expired`] if the resource version is too old.
     pub async fn watch(
         &self,
         resource: &ApiResource,
@@ -570,95 +552,82 @@ impl Client {
         options: &WatchOptions,
     ) -> Result<WatchStream, Error> {
         let path = path(resource, namespace, None, None) + options.query().as_str();
-        self.watch_path(&path, options.form, options.timeout).await
+        self.watch_path(&path, options.format, options.timeout).await
     }
 
-    /// Starts a watch at any path, whose query asks for `timeout`; zero for none.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Starts a watch at any path. `timeout` is the one in the path's query, or zero for none.
     pub async fn watch_path(
         &self,
         path: &str,
-        form: crate::Form,
+        form: crate::ResponseFormat,
         timeout: Duration,
     ) -> Result<WatchStream, Error> {
-        let what = self.describe(&Method::GET, path);
+        let description = self.describe(&Method::GET, path);
         let mut request = request(Method::GET, path, None, "")?;
         let accept = HeaderValue::from_static(form.accept());
         request.headers_mut().insert(header::ACCEPT, accept);
-        let response = self.answer(&what, request).await?;
+        let response = self.send_checked(&description, request).await?;
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout + WATCH_GRACE);
-        Ok(WatchStream::new(what, response.into_body(), deadline))
+        Ok(WatchStream::new(description, response.into_body(), deadline))
     }
 
-    /// Reads any path as JSON, such as `/version`.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Gets any path as JSON, such as `/version`.
     pub async fn get_path(&self, path: &str) -> Result<Value, Error> {
-        self.value(Method::GET, path, None).await
+        self.send_json(Method::GET, path, None).await
     }
 
-    /// Asks for a path and hands its answer on piece by piece, however large it is. The stream ends with
-    /// [`Error::Transport`] if the answer breaks off.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Streams the response to a GET of any size. The stream ends with [`Error::Transport`] if the response is cut off.
     pub async fn download(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
-        let what = self.describe(&Method::GET, path);
+        let description = self.describe(&Method::GET, path);
         let request = request(Method::GET, path, None, "")?;
-        let body = self.answer(&what, request).await?.into_body();
-        let broken = move |source| Error::Transport {
-            request: what.clone(),
+        let body = self.send_checked(&description, request).await?.into_body();
+        let transport_error = move |source| Error::Transport {
+            request: description.clone(),
             source,
         };
-        Ok(body.into_data_stream().map_err(broken).boxed())
+        Ok(body.into_data_stream().map_err(transport_error).boxed())
     }
 
-    /// Sends any request and reads the whole answer, whatever its status.
+    /// Sends any request and reads the complete response, whatever its status.
     ///
     /// # Errors
     /// [`Error::Transport`], [`Error::Timeout`] or [`Error::TooLarge`].
     pub async fn request(&self, request: Request<Vec<u8>>) -> Result<Response<Bytes>, Error> {
-        self.request_at_most(request, self.bounds.answer).await
+        self.request_at_most(request, self.bounds.response_bytes).await
     }
 
-    /// Sends any request and reads an answer of at most `limit` bytes: for whoever answers and is not to be trusted.
-    ///
-    /// # Errors
-    /// [`Error::Transport`], [`Error::Timeout`] or [`Error::TooLarge`].
+    /// Like [`Client::request`], but reads at most `limit` bytes, for untrusted servers.
     pub async fn request_at_most(
         &self,
         request: Request<Vec<u8>>,
         limit: usize,
     ) -> Result<Response<Bytes>, Error> {
-        let what = self.describe(request.method(), request.uri().path());
+        let description = self.describe(request.method(), request.uri().path());
         let request = request.map(|body| Full::new(Bytes::from(body)));
-        let response = self.send(&what, request).await?;
+        let response = self.send(&description, request).await?;
         let (parts, body) = response.into_parts();
-        let bytes = self.read(&what, body, limit).await?;
+        let bytes = self.read_body(&description, body, limit).await?;
         Ok(Response::from_parts(parts, bytes))
     }
 
-    /// Sends a proxy's request once, on an HTTP/1.1 connection of its own, which may be upgraded. The body of the answer
-    /// is not read.
+    /// Sends a proxied request without retries, on a dedicated HTTP/1.1 connection that may be upgraded. The response
+    /// body is not read.
     ///
     /// # Errors
     /// [`Error::Transport`] or [`Error::Timeout`].
     pub async fn forward(&self, request: Request<Bytes>) -> Result<Response<Body>, Error> {
-        let what = self.describe(request.method(), request.uri().path());
+        let description = self.describe(request.method(), request.uri().path());
         let mut request = request.map(Full::new);
         request.extensions_mut().insert(crate::https::Dedicated);
         let sent = tokio::time::timeout(REQUEST_TIMEOUT, self.transport.send(request)).await;
-        sent.map_err(|_| timeout(&what, REQUEST_TIMEOUT))?
+        sent.map_err(|_| timeout(&description, REQUEST_TIMEOUT))?
             .map_err(|source| Error::Transport {
-                request: what,
+                request: description,
                 source,
             })
     }
 
-    /// A request as errors name it: the method and the URL, without a user name or password.
+    /// Describes a request for errors: the method and the URL, without a user name or password.
     fn describe(&self, method: &Method, path: &str) -> String {
         let Some((scheme, rest)) = self.server.split_once("://") else {
             return format!("{method} {}{path}", self.server);
@@ -668,7 +637,7 @@ impl Client {
         format!("{method} {scheme}://{host}{prefix}{path}")
     }
 
-    async fn value(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Error> {
+    async fn send_json(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Error> {
         self.send_value(method, path, body, "application/json").await
     }
 
@@ -679,25 +648,35 @@ impl Client {
         body: Option<&Value>,
         content_type: &'static str,
     ) -> Result<Value, Error> {
-        let what = self.describe(&method, path);
+        let description = self.describe(&method, path);
         let request = request(method, path, body, content_type)?;
-        Ok(self.read_value(what, request).await?.0)
+        Ok(self.read_value(description, request).await?.0)
     }
 
-    /// A successful answer as JSON, and its bytes.
-    async fn read_value(&self, what: String, request: Request<Full<Bytes>>) -> Result<(Value, usize), Error> {
-        let response = self.answer(&what, request).await?;
-        let bytes = self.read(&what, response.into_body(), self.bounds.answer).await?;
-        let value = crate::nested::response(&bytes).map_err(|error| Error::Answer {
-            request: what,
+    /// Returns a successful response as JSON, with its size in bytes.
+    async fn read_value(
+        &self,
+        description: String,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(Value, usize), Error> {
+        let response = self.send_checked(&description, request).await?;
+        let bytes = self
+            .read_body(&description, response.into_body(), self.bounds.response_bytes)
+            .await?;
+        let value = crate::nested::response(&bytes).map_err(|error| Error::InvalidResponse {
+            request: description,
             problem: error.to_string(),
         })?;
         Ok((value, bytes.len()))
     }
 
-    /// A successful answer, its body unread.
-    async fn answer(&self, what: &str, request: Request<Full<Bytes>>) -> Result<Response<Body>, Error> {
-        let response = self.send(what, request).await?;
+    /// Sends a request and converts a failure status to an error. A successful body is left unread.
+    async fn send_checked(
+        &self,
+        description: &str,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Body>, Error> {
+        let response = self.send(description, request).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -707,7 +686,9 @@ impl Client {
             .get(header::RETRY_AFTER)
             .and_then(|value| value.to_str().ok())
             .and_then(|value| value.parse().ok());
-        let bytes = self.read(what, response.into_body(), self.bounds.answer).await?;
+        let bytes = self
+            .read_body(description, response.into_body(), self.bounds.response_bytes)
+            .await?;
         let mut error = ApiError::from_body(code, &bytes);
         if let (0, Some(seconds)) = (error.retry_after_seconds, retry_after) {
             error.retry_after_seconds = seconds;
@@ -715,7 +696,11 @@ impl Client {
         Err(Error::Api(error))
     }
 
-    async fn send(&self, what: &str, mut request: Request<Full<Bytes>>) -> Result<Response<Body>, Error> {
+    async fn send(
+        &self,
+        description: &str,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Body>, Error> {
         request
             .headers_mut()
             .entry(header::USER_AGENT)
@@ -724,57 +709,57 @@ impl Client {
         loop {
             let sending = self.transport.send(request.clone());
             let outcome = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
-            let outcome = outcome.map_err(|_| timeout(what, REQUEST_TIMEOUT))?;
-            let Some(pause) = retries.pause(request.method(), &outcome) else {
+            let outcome = outcome.map_err(|_| timeout(description, REQUEST_TIMEOUT))?;
+            let Some(pause) = retries.delay(request.method(), &outcome) else {
                 return outcome.map_err(|source| Error::Transport {
-                    request: what.to_owned(),
+                    request: description.to_owned(),
                     source,
                 });
             };
             drop(outcome);
-            tracing::debug!(request = what, ?pause, "retrying a request");
+            tracing::debug!(request = description, ?pause, "retrying a request");
             tokio::time::sleep(pause).await;
         }
     }
 
-    /// Reads a body of at most `limit` bytes. A slow link is waited for as long as data keeps coming.
-    async fn read(&self, what: &str, mut body: Body, limit: usize) -> Result<Bytes, Error> {
+    /// Reads a body of at most `limit` bytes. A slow link is tolerated as long as data keeps arriving.
+    async fn read_body(&self, description: &str, mut body: Body, limit: usize) -> Result<Bytes, Error> {
         let started = Instant::now();
-        let mut all = BytesMut::new();
+        let mut buffer = BytesMut::new();
         while let Some(frame) = tokio::time::timeout(REQUEST_TIMEOUT, body.frame())
             .await
-            .map_err(|_| timeout(what, REQUEST_TIMEOUT))?
+            .map_err(|_| timeout(description, REQUEST_TIMEOUT))?
         {
-            if let Some(whole) = self.body_timeout.filter(|whole| started.elapsed() > *whole) {
-                return Err(timeout(what, whole));
+            if let Some(max_time) = self.body_timeout.filter(|max_time| started.elapsed() > *max_time) {
+                return Err(timeout(description, max_time));
             }
             let frame = frame.map_err(|source| Error::Transport {
-                request: what.to_owned(),
+                request: description.to_owned(),
                 source,
             })?;
             let Ok(data) = frame.into_data() else {
                 continue;
             };
-            if all.len() + data.len() > limit {
+            if buffer.len() + data.len() > limit {
                 return Err(Error::TooLarge {
-                    request: what.to_owned(),
+                    request: description.to_owned(),
                     limit,
                 });
             }
-            all.extend_from_slice(&data);
+            buffer.extend_from_slice(&data);
         }
-        Ok(all.freeze())
+        Ok(buffer.freeze())
     }
 }
 
-fn timeout(what: &str, limit: Duration) -> Error {
+fn timeout(description: &str, limit: Duration) -> Error {
     Error::Timeout {
-        request: what.to_owned(),
+        request: description.to_owned(),
         limit,
     }
 }
 
-/// The path of a collection, an object or a subresource.
+/// Returns the path of a collection, an object or a subresource.
 fn path(
     resource: &ApiResource,
     namespace: Option<&str>,
@@ -805,10 +790,12 @@ fn request(
         builder = builder.header(header::CONTENT_TYPE, content_type);
     }
     let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
-    builder.body(Full::new(bytes)).map_err(|error| Error::Answer {
-        request: path.to_owned(),
-        problem: error.to_string(),
-    })
+    builder
+        .body(Full::new(bytes))
+        .map_err(|error| Error::InvalidResponse {
+            request: path.to_owned(),
+            problem: error.to_string(),
+        })
 }
 
 #[cfg(test)]
@@ -816,24 +803,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fake::{Fake, json_answer};
+    use crate::fake::{FakeServer, json_response};
 
     #[tokio::test]
-    async fn what_is_tried_is_marked_as_a_dry_run() {
-        let (fake, object) = (Fake::default(), json!({"metadata": {"name": "a"}}));
+    async fn dry_runs_set_the_query_parameter() {
+        let (fake, object) = (FakeServer::default(), json!({"metadata": {"name": "a"}}));
         let client = fake.client();
         let pods = ApiResource::namespaced("", "v1", "pods", "Pod");
         for _ in 0..3 {
-            fake.answer(json_answer(&object));
+            fake.respond(json_response(&object));
         }
-        client.try_create(&pods, Some("n"), &object).await.unwrap();
+        client.dry_run_create(&pods, Some("n"), &object).await.unwrap();
         let apply = Patch::Apply {
             manager: "m".into(),
             force: true,
         };
         for patch in [Patch::Merge, apply] {
-            let tried = client.try_patch(&pods, Some("n"), "a", patch, &object).await;
-            assert_eq!(tried.unwrap(), object);
+            let result = client.dry_run_patch(&pods, Some("n"), "a", patch, &object).await;
+            assert_eq!(result.unwrap(), object);
         }
         assert_eq!(
             fake.requests(),

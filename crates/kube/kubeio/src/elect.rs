@@ -15,25 +15,23 @@ use crate::error::Error;
 
 const LEASES: ApiResource = ApiResource::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
 
-/// Which Lease, and how long things may take.
+/// The Lease and timing of a leader election.
 #[derive(Debug, Clone)]
 pub struct ElectorConfig {
-    /// The Lease's namespace.
     pub namespace: String,
-    /// The Lease's name.
     pub name: String,
-    /// Who we are; unique among the candidates (`HOST_UUID`).
+    /// Unique among the candidates, such as `HOST_UUID`.
     pub identity: String,
-    /// How long others respect a record that is not renewed. Default 15 s.
+    /// How long other candidates wait before taking over a Lease that is not renewed. Default 15 s.
     pub lease_duration: Duration,
     /// How long the leader tries to renew before it gives up. Default 10 s.
     pub renew_deadline: Duration,
-    /// Between two tries. Default 2 s.
+    /// The interval between attempts. Default 2 s.
     pub retry_period: Duration,
 }
 
 impl ElectorConfig {
-    /// The usual timing: 15 s, 10 s, 2 s.
+    /// Uses the default timing.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>, identity: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -46,23 +44,22 @@ impl ElectorConfig {
     }
 }
 
-/// What a leader knows about its leadership.
+/// One term of leadership.
 #[derive(Debug, Clone)]
 pub struct Leadership {
-    /// The Lease as it was when it was won; its UID and annotations do not change while it exists.
+    /// The Lease as it was acquired. Its UID and annotations do not change while it exists.
     pub lease: Value,
-    /// Cancelled when the leadership is lost or not wanted any more.
+    /// Cancelled when leadership is lost, and at shutdown.
     pub lost: CancellationToken,
 }
 
 impl Leadership {
-    /// The UID of the Lease.
     pub fn lease_uid(&self) -> &str {
         self.lease["metadata"]["uid"].as_str().unwrap_or_default()
     }
 }
 
-/// A candidate.
+/// A candidate in a leader election.
 #[derive(Debug)]
 pub struct Elector {
     client: Client,
@@ -70,7 +67,7 @@ pub struct Elector {
     config: ElectorConfig,
 }
 
-/// The record that was seen last, and when (by our own monotonic clock) it last changed.
+/// The last observed record, and when it last changed by the local monotonic clock.
 #[derive(Debug)]
 struct Observed {
     spec: Value,
@@ -87,14 +84,13 @@ impl Observed {
 }
 
 impl Elector {
-    /// A candidate that does not run yet.
     pub fn new(client: Client, env: Env, config: ElectorConfig) -> Self {
         Self { client, env, config }
     }
 
-    /// Competes for the Lease, runs `work` while it holds it, and competes again when it lost it, until `shutdown`;
-    /// then `work` is told by its token, awaited, and the Lease released. When `work` ends by itself the Lease is
-    /// released and this returns what it returned.
+    /// Acquires the Lease, runs `work` while holding it, and competes again after losing it. At `shutdown`, it cancels
+    /// the token of `work`, awaits it and releases the Lease. If `work` ends by itself, it releases the Lease and
+    /// returns the output.
     pub async fn run<F, R, T>(&self, shutdown: &CancellationToken, mut work: F) -> Option<T>
     where
         F: FnMut(Leadership) -> R,
@@ -116,13 +112,13 @@ impl Elector {
                 biased;
                 () = shutdown.cancelled() => {
                     lost.cancel();
-                    let ended = work.await;
+                    let output = work.await;
                     self.release().await;
-                    return Some(ended);
+                    return Some(output);
                 }
-                ended = &mut work => {
+                output = &mut work => {
                     self.release().await;
-                    return Some(ended);
+                    return Some(output);
                 }
                 () = self.renew(lease) => {
                     tracing::warn!(lease = %self.config.name, "leadership lost: the Lease was taken, or the API server did not renew it in time");
@@ -133,8 +129,8 @@ impl Elector {
         }
     }
 
-    /// Does `work` until `shutdown`, with an election only while leading, as often as that is won; its token says when
-    /// to stop. Without an election it does `work` once.
+    /// Runs `work` until `shutdown`: once per leadership term with an election, and once without. The token passed to
+    /// `work` signals when to stop.
     pub async fn lead<F, R>(
         election: Option<ElectorConfig>,
         client: &Client,
@@ -154,16 +150,15 @@ impl Elector {
         }
     }
 
-    /// Tries until the Lease is ours.
     async fn acquire(&self) -> Value {
-        let (mut observed, mut is_told) = (None, false);
+        let (mut observed, mut has_warned) = (None, false);
         loop {
             match self.try_once(&mut observed).await {
                 Ok(Some(lease)) => return lease,
                 Ok(None) => {}
-                // Waiting mends neither a missing namespace nor a missing right.
-                Err(error) if !is_told && (error.is_not_found() || error.is_forbidden()) => {
-                    is_told = true;
+                // Retrying does not fix a missing namespace or missing RBAC permissions.
+                Err(error) if !has_warned && (error.is_not_found() || error.is_forbidden()) => {
+                    has_warned = true;
                     tracing::warn!(
                         namespace = %self.config.namespace, lease = %self.config.name, error = %runtime::Chain(&error),
                         "cannot acquire the leader election Lease: are its namespace and RBAC objects installed?"
@@ -171,21 +166,21 @@ impl Elector {
                 }
                 Err(error) => tracing::debug!(lease = %self.config.name, %error, "cannot try for the lease"),
             }
-            // client-go's jitter: up to 1.2 times the period more.
+            // client-go's jitter: up to 1.2 times the period is added.
             let period = self.config.retry_period;
-            let share = u32::try_from(self.env.random_u64() % 1_200).expect("below 1200");
-            tokio::time::sleep(period + period * share / 1_000).await;
+            let jitter = u32::try_from(self.env.random_u64() % 1_200).expect("below 1200");
+            tokio::time::sleep(period + period * jitter / 1_000).await;
         }
     }
 
-    /// Returns when the Lease is no longer ours.
+    /// Renews the Lease until it is lost.
     async fn renew(&self, lease: Value) {
         let mut observed = Some(Observed::now(&lease));
         let mut renewed = Instant::now();
         loop {
             tokio::time::sleep(self.config.retry_period).await;
-            let left = self.config.renew_deadline.saturating_sub(renewed.elapsed());
-            match tokio::time::timeout(left, self.try_once(&mut observed)).await {
+            let remaining = self.config.renew_deadline.saturating_sub(renewed.elapsed());
+            match tokio::time::timeout(remaining, self.try_once(&mut observed)).await {
                 Ok(Ok(Some(_))) => renewed = Instant::now(),
                 Ok(Ok(None)) => return,
                 Ok(Err(error)) => {
@@ -199,8 +194,8 @@ impl Elector {
         }
     }
 
-    /// One try to take or renew the Lease: `Some` if it is ours now, `None` if it is another's. A conflict is an error:
-    /// it does not say whose the Lease is.
+    /// Makes one attempt to acquire or renew the Lease. Returns `None` if another candidate holds it. A conflict is an
+    /// error, because it does not reveal the holder.
     async fn try_once(&self, observed: &mut Option<Observed>) -> Result<Option<Value>, Error> {
         let ElectorConfig {
             namespace,
@@ -242,7 +237,7 @@ impl Elector {
         Ok(Some(lease))
     }
 
-    /// Gives the Lease back, so that another need not wait.
+    /// Releases the Lease, so that the next candidate need not wait.
     async fn release(&self) {
         let ElectorConfig {
             namespace,
@@ -275,7 +270,8 @@ impl Elector {
     }
 }
 
-/// The record to write, or `None` while another candidate holds the Lease. `age` is how long ago we saw it change.
+/// Returns the record to write, or `None` while another candidate holds the Lease. `age` is the time since the record
+/// was seen to change.
 fn next_record(spec: &Value, config: &ElectorConfig, now: Timestamp, age: Duration) -> Option<Value> {
     let holder = spec["holderIdentity"].as_str().unwrap_or_default();
     let transitions = spec["leaseTransitions"].as_u64().unwrap_or(0);
@@ -286,8 +282,8 @@ fn next_record(spec: &Value, config: &ElectorConfig, now: Timestamp, age: Durati
         }
         return Some(record);
     }
-    let respected = Duration::from_secs(spec["leaseDurationSeconds"].as_u64().unwrap_or(0));
-    if !holder.is_empty() && age < respected.max(Duration::from_secs(1)) {
+    let lease_duration = Duration::from_secs(spec["leaseDurationSeconds"].as_u64().unwrap_or(0));
+    if !holder.is_empty() && age < lease_duration.max(Duration::from_secs(1)) {
         return None;
     }
     Some(record(
@@ -315,7 +311,7 @@ fn record(
     })
 }
 
-/// `metav1.MicroTime`: six digits after the second.
+/// Formats a `metav1.MicroTime`, with six fractional digits.
 fn micro_time(time: Timestamp) -> String {
     format!("{time:.6}")
 }

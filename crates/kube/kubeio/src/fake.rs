@@ -1,4 +1,4 @@
-//! A scripted server for tests: answers in the order they were put in, and requests as they came.
+//! A scripted server for tests, which sends queued responses in order and records requests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -15,53 +15,51 @@ use tokio::sync::{Notify, mpsc};
 use crate::client::Client;
 use crate::error::BoxError;
 
-type Answer = Response<UnsyncBoxBody<Bytes, BoxError>>;
+type FakeResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
-/// The scripted server; clones share it. A request without an answer waits for one.
+/// Clones share the script. A request waits until a response is queued.
 #[derive(Clone, Default)]
-pub(crate) struct Fake {
+pub(crate) struct FakeServer {
     shared: Arc<Shared>,
 }
 
 #[derive(Default)]
 struct Shared {
-    answers: Mutex<VecDeque<Result<Answer, BoxError>>>,
+    responses: Mutex<VecDeque<Result<FakeResponse, BoxError>>>,
     requests: Mutex<Vec<(String, Value)>>,
-    more: Notify,
+    notify: Notify,
 }
 
-impl Fake {
-    /// Puts the answer to a further request in.
-    pub(crate) fn answer(&self, answer: Answer) {
-        self.shared.answers.lock().unwrap().push_back(Ok(answer));
-        self.shared.more.notify_waiters();
+impl FakeServer {
+    pub(crate) fn respond(&self, respond: FakeResponse) {
+        self.shared.responses.lock().unwrap().push_back(Ok(respond));
+        self.shared.notify.notify_waiters();
     }
 
-    /// Lets a further request fail without an answer.
+    /// Queues a transport error.
     pub(crate) fn fail(&self, kind: std::io::ErrorKind) {
         let error = std::io::Error::from(kind);
-        self.shared.answers.lock().unwrap().push_back(Err(error.into()));
-        self.shared.more.notify_waiters();
+        self.shared.responses.lock().unwrap().push_back(Err(error.into()));
+        self.shared.notify.notify_waiters();
     }
 
-    /// Puts a watch stream in.
+    /// Queues a watch stream.
     pub(crate) fn stream(&self) -> Stream {
         let (sender, receiver) = mpsc::unbounded_channel();
         let frames = futures::stream::unfold(receiver, |mut receiver| async {
             let item: Option<Result<Bytes, BoxError>> = receiver.recv().await;
             item.map(|item| (item.map(Frame::data), receiver))
         });
-        self.answer(Response::new(UnsyncBoxBody::new(StreamBody::new(frames.boxed()))));
+        self.respond(Response::new(UnsyncBoxBody::new(StreamBody::new(frames.boxed()))));
         Stream { sender }
     }
 
-    /// Method and path of each request so far.
+    /// Returns the method and path of each request so far.
     pub(crate) fn requests(&self) -> Vec<String> {
         let requests = self.shared.requests.lock().unwrap();
         requests.iter().map(|(line, _)| line.clone()).collect()
     }
 
-    /// The body of the request at an index.
     pub(crate) fn body(&self, index: usize) -> Value {
         self.shared.requests.lock().unwrap()[index].1.clone()
     }
@@ -76,11 +74,11 @@ impl Fake {
                 let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
                 shared.requests.lock().unwrap().push((line, body));
                 loop {
-                    let more = shared.more.notified();
-                    if let Some(answer) = shared.answers.lock().unwrap().pop_front() {
-                        return answer;
+                    let notify = shared.notify.notified();
+                    if let Some(response) = shared.responses.lock().unwrap().pop_front() {
+                        return response;
                     }
-                    more.await;
+                    notify.await;
                 }
             }
         }))
@@ -107,7 +105,7 @@ impl Stream {
     }
 }
 
-pub(crate) fn json_answer(value: &Value) -> Answer {
+pub(crate) fn json_response(value: &Value) -> FakeResponse {
     Response::new(
         Full::new(Bytes::from(value.to_string()))
             .map_err(Into::into)
@@ -115,11 +113,11 @@ pub(crate) fn json_answer(value: &Value) -> Answer {
     )
 }
 
-pub(crate) fn status_answer(code: u16, reason: &str) -> Answer {
+pub(crate) fn status_response(code: u16, reason: &str) -> FakeResponse {
     let status = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason, "message": reason});
-    let mut answer = json_answer(&status);
-    *answer.status_mut() = http::StatusCode::from_u16(code).unwrap();
-    answer
+    let mut response = json_response(&status);
+    *response.status_mut() = http::StatusCode::from_u16(code).unwrap();
+    response
 }
 
 pub(crate) fn object(namespace: &str, name: &str, version: &str) -> Value {

@@ -1,11 +1,11 @@
-//! Bodies of fuzz tests: each takes any bytes and must not panic.
+//! Fuzz targets. Each accepts arbitrary bytes and must not panic.
 
 use std::path::Path;
 
 use machinery::ApiError;
 use serde_json::Value;
 
-use crate::kubeconfig::{self, Choice, Kubeconfig};
+use crate::kubeconfig::{self, ConfigOverrides, Kubeconfig};
 use crate::watch::{Lines, decode};
 
 /// A watch stream that arrives in chunks; the first byte chooses their size.
@@ -24,7 +24,7 @@ pub fn fuzz_watch(bytes: &[u8]) {
     }
 }
 
-/// An answer to discovery, in any of its forms.
+/// A discovery response in any of its formats.
 pub fn fuzz_discovery(bytes: &[u8]) {
     if let Ok(value) = serde_json::from_slice(bytes) {
         crate::mapper::from_aggregated(&value);
@@ -33,17 +33,17 @@ pub fn fuzz_discovery(bytes: &[u8]) {
     }
 }
 
-/// The body of a failed answer: it can be said again, and a page that is no `Status` is cut.
+/// An error body: it must round-trip, and one that is not a `Status` must be truncated.
 pub fn fuzz_failure(bytes: &[u8]) {
     let error = ApiError::from_body(500, bytes);
-    let said = serde_json::to_vec(&error.to_value()).expect("a tree of JSON can be written to memory");
-    assert_eq!(ApiError::from_body(error.code, &said), error);
+    let encoded = serde_json::to_vec(&error.to_value()).expect("a tree of JSON can be written to memory");
+    assert_eq!(ApiError::from_body(error.code, &encoded), error);
     let is_status = serde_json::from_slice::<Value>(bytes).is_ok_and(|value| value["kind"] == "Status");
     assert!(is_status || error.message.chars().count() <= 1_024);
 }
 
-/// Kubeconfig files, parted by lines `=====`: of the entries with one name the first counts, as does the first current
-/// context; a file that is read twice changes nothing; paths are meant from the file's folder.
+/// Kubeconfig files separated by `=====` lines. The first entry with a name wins, as does the first current context.
+/// Merging a file twice changes nothing, and paths are relative to the file's directory.
 pub fn fuzz_kubeconfig(bytes: &[u8]) {
     let parts = bytes.split_inclusive(|byte| *byte == b'\n');
     let mut files: Vec<Vec<u8>> = vec![Vec::new()];
@@ -96,7 +96,7 @@ pub fn fuzz_kubeconfig(bytes: &[u8]) {
     let config = Kubeconfig(merged);
     let names = config.0.contexts.iter().map(|entry| Some(entry.name.clone()));
     for context in names.chain([None]) {
-        let choice = Choice { context, user: None };
+        let choice = ConfigOverrides { context, user: None };
         drop(
             config
                 .context(&choice)

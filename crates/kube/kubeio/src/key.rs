@@ -1,4 +1,4 @@
-//! What names an object within its resource.
+//! The key that identifies an object within its resource.
 
 use std::fmt;
 
@@ -7,14 +7,11 @@ use serde_json::Value;
 /// Namespace and name of an object; the namespace of a cluster-scoped one is empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
-    /// The namespace, empty for cluster-scoped objects.
     pub namespace: String,
-    /// The name.
     pub name: String,
 }
 
 impl ObjectKey {
-    /// A key from its parts.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -22,13 +19,12 @@ impl ObjectKey {
         }
     }
 
-    /// An object's key.
-    pub fn of(object: &Value) -> Self {
+    pub fn from_object(object: &Value) -> Self {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
         Self::new(text("namespace"), text("name"))
     }
 
-    /// The namespace as the client's verbs take it.
+    /// Returns the namespace in the form that the client's methods take.
     pub fn namespace(&self) -> Option<&str> {
         Some(self.namespace.as_str()).filter(|namespace| !namespace.is_empty())
     }

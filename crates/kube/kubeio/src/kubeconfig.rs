@@ -1,5 +1,5 @@
-//! Kubeconfigs as kubectl reads them: several files as one, a context chosen from what they hold. What changes in a
-//! file later is `reload`'s business.
+//! Loads kubeconfigs as kubectl does: merges several files and selects a context. `reload` handles later changes to the
+//! files.
 
 use std::fmt::Display;
 use std::io::ErrorKind;
@@ -14,124 +14,128 @@ use crate::client::Client;
 use crate::error::{BoxError, Error};
 use crate::https::{Https, Proxy, server_url};
 
-/// The namespace of a context that names none.
-const USUAL_NAMESPACE: &str = "default";
+const DEFAULT_NAMESPACE: &str = "default";
 
-/// One or more kubeconfig files, read as one.
+/// One or more merged kubeconfig files.
 #[derive(Debug, Clone)]
 pub struct Kubeconfig(pub(crate) kube::config::Kubeconfig);
 
-/// What of a kubeconfig is to be used, where it is not what its current context says.
+/// Overrides of a kubeconfig's current context.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Choice {
-    /// The context.
+pub struct ConfigOverrides {
     pub context: Option<String>,
-    /// The user, in place of the context's.
+    /// Replaces the context's user.
     pub user: Option<String>,
 }
 
-/// What a context of a kubeconfig says.
+/// A resolved kubeconfig context.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// A client of its cluster.
     pub client: Client,
-    /// The namespace of what names none.
+    /// The default namespace.
     pub namespace: String,
-    /// The cluster's URL, as it is written.
+    /// The cluster's URL, as written.
     pub server: String,
-    /// The cluster's certificate authority (PEM), if it names one.
-    pub authority: Option<Vec<u8>>,
+    /// The cluster's CA, if the kubeconfig has one.
+    pub ca_pem: Option<Vec<u8>>,
 }
 
 impl Kubeconfig {
-    /// Reads files as one: the first to set a value, or to hold an entry of a name, wins, and paths are meant from the
-    /// folder of the file that they stand in. Of several, those that are not there are passed over
+    /// Merges files. The first to set a value or a named entry wins, and paths are relative to the file that contains
+    /// them. Missing files are skipped
     /// (<https://kubernetes.io/docs/concepts/configuration/organize-cluster-access-kubeconfig/>).
     ///
     /// # Errors
-    /// [`Error::Config`] for a file that cannot be read or understood, or if none is there.
+    /// [`Error::Config`] if a file is unreadable or malformed, or if none exists.
     pub fn read(files: &[PathBuf]) -> Result<Self, Error> {
         let mut merged: Option<kube::config::Kubeconfig> = None;
         let mut missing = None;
         for file in files {
-            let of_file = |problem: &dyn Display| unusable(format!("{}: {problem}", file.display()));
+            let file_error = |problem: &dyn Display| config_error(format!("{}: {problem}", file.display()));
             let bytes = match std::fs::read(file) {
                 Ok(bytes) => bytes,
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     missing = missing.or(Some(file));
                     continue;
                 }
-                Err(error) => return Err(of_file(&error)),
+                Err(error) => return Err(file_error(&error)),
             };
             let read =
-                parse(&bytes, file.parent().unwrap_or(Path::new(""))).map_err(|error| of_file(&error))?;
+                parse(&bytes, file.parent().unwrap_or(Path::new(""))).map_err(|error| file_error(&error))?;
             merged = Some(match merged {
                 None => read,
-                Some(before) => before.merge(read).map_err(|error| of_file(&error))?,
+                Some(before) => before.merge(read).map_err(|error| file_error(&error))?,
             });
         }
         merged.map(Self).ok_or_else(|| match missing {
-            Some(file) if files.len() == 1 => unusable(format!("{} does not exist", file.display())),
-            _ => unusable("none of its files exists"),
+            Some(file) if files.len() == 1 => config_error(format!("{} does not exist", file.display())),
+            _ => config_error("none of its files exists"),
         })
     }
 
-    /// A kubeconfig that is already parsed. Its programs are run and its files read, so check one from an object first.
+    /// Wraps a parsed kubeconfig. Using it runs its plugins and reads its files, so validate one that comes from an API
+    /// object first.
     ///
     /// # Errors
     /// [`Error::Config`] if it is not a kubeconfig.
     pub fn from_value(value: serde_json::Value) -> Result<Self, Error> {
         // The parser's message may quote a credential.
         let parsed = serde_json::from_value(value).map(Self);
-        parsed.map_err(|_| unusable("a field of the kubeconfig has the wrong type"))
+        parsed.map_err(|_| config_error("a field of the kubeconfig has the wrong type"))
     }
 
-    /// What a choice leads to; nothing is asked of the cluster yet. The user's exec plugin is run, if there is one.
+    /// Resolves a context without contacting the cluster. Runs the user's exec plugin, if any.
     ///
     /// # Errors
-    /// [`Error::Config`] if there is no such context or user, or what it says cannot be used.
-    pub async fn choose(&self, choice: &Choice) -> Result<Target, Error> {
-        let context = self.context(choice)?;
+    /// [`Error::Config`] if the context or user is missing or invalid.
+    pub async fn resolve(&self, overrides: &ConfigOverrides) -> Result<Target, Error> {
+        let context = self.context(overrides)?;
         let cluster = self.cluster(context)?;
-        if let Some(user) = &choice.user
+        if let Some(user) = &overrides.user
             && !self.0.auth_infos.iter().any(|entry| entry.name == *user)
         {
             let known = self.0.auth_infos.iter().map(|entry| entry.name.as_str());
             return Err(unknown("user", user, known));
         }
         let options = KubeConfigOptions {
-            context: choice.context.clone(),
+            context: overrides.context.clone(),
             cluster: None,
-            user: choice.user.clone(),
+            user: overrides.user.clone(),
         };
         server_url(cluster.server.as_deref().unwrap_or_default())?;
         let config = kube::Config::from_custom_kubeconfig(self.0.clone(), &options).await;
-        let mut config = config.map_err(unusable)?;
+        let mut config = config.map_err(config_error)?;
         // `kube` falls back on HTTPS_PROXY without regard to NO_PROXY.
         config.proxy_url.take_if(|_| cluster.proxy_url.is_none());
-        let proxy = Proxy::of(&config)?;
+        let proxy = Proxy::from_config(&config)?;
         let https = Https::new(config, proxy)?;
         https.log_in().await?;
         let namespace = context.namespace.as_deref().filter(|name| !name.is_empty());
         Ok(Target {
             client: Client::from_https(https)?,
-            namespace: namespace.unwrap_or(USUAL_NAMESPACE).to_owned(),
+            namespace: namespace.unwrap_or(DEFAULT_NAMESPACE).to_owned(),
             server: cluster.server.clone().unwrap_or_default(),
-            authority: authority(cluster)?,
+            ca_pem: read_ca(cluster)?,
         })
     }
 
-    /// A kubeconfig of one context, `name`, with the user of a choice and a server that is a path below the choice's.
+    /// Returns a kubeconfig with the single context `name`, which has the selected user and the selected server with
+    /// `path` appended.
     ///
     /// # Errors
     /// [`Error::Config`] if there is no such context or cluster.
-    pub fn below(&self, choice: &Choice, path: &str, name: &str) -> Result<serde_json::Value, Error> {
-        let context = self.context(choice)?;
+    pub fn with_server_path(
+        &self,
+        overrides: &ConfigOverrides,
+        path: &str,
+        name: &str,
+    ) -> Result<serde_json::Value, Error> {
+        let context = self.context(overrides)?;
         let mut cluster = self.cluster(context)?.clone();
         cluster.server = cluster
             .server
             .map(|server| format!("{}{path}", server.trim_end_matches('/')));
-        let user = choice.user.as_ref().or(context.user.as_ref());
+        let user = overrides.user.as_ref().or(context.user.as_ref());
         let user = self.0.auth_infos.iter().find(|entry| Some(&entry.name) == user);
         Ok(serde_json::json!({
             "apiVersion": "v1", "kind": "Config", "current-context": name,
@@ -141,12 +145,12 @@ impl Kubeconfig {
         }))
     }
 
-    pub(crate) fn context(&self, choice: &Choice) -> Result<&Context, Error> {
+    pub(crate) fn context(&self, overrides: &ConfigOverrides) -> Result<&Context, Error> {
         let known = || self.0.contexts.iter().map(|entry| entry.name.as_str());
-        let chosen = choice.context.as_ref().or(self.0.current_context.as_ref());
+        let chosen = overrides.context.as_ref().or(self.0.current_context.as_ref());
         let name = chosen.ok_or_else(|| {
-            let known = listed(known());
-            unusable(format!(
+            let known = quoted_list(known());
+            config_error(format!(
                 "it has no current-context: choose one of its contexts ({known})"
             ))
         })?;
@@ -166,18 +170,18 @@ impl Kubeconfig {
     }
 }
 
-/// One file's text. Paths in it are relative to its folder, and an empty string is an unset field, as in Go.
-pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubeconfig, BoxError> {
-    let mut read = kube::config::Kubeconfig::from_yaml(&text(bytes)?).map_err(redacted)?;
-    read.current_context = read.current_context.filter(|name| !name.is_empty());
+/// Parses one file. Its paths are relative to `dir`, and an empty string is an unset field, as in Go.
+pub(crate) fn parse(bytes: &[u8], dir: &Path) -> Result<kube::config::Kubeconfig, BoxError> {
+    let mut config = kube::config::Kubeconfig::from_yaml(&decode_text(bytes)?).map_err(redacted)?;
+    config.current_context = config.current_context.filter(|name| !name.is_empty());
     let absolute = |path: &mut Option<String>| {
         if let Some(path) = path
-            && let Some(joined) = folder.join(&path).to_str()
+            && let Some(joined) = dir.join(&path).to_str()
         {
             joined.clone_into(path);
         }
     };
-    for cluster in read
+    for cluster in config
         .clusters
         .iter_mut()
         .filter_map(|entry| entry.cluster.as_mut())
@@ -190,7 +194,7 @@ pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubecon
         ]);
         absolute(&mut cluster.certificate_authority);
     }
-    for user in read
+    for user in config
         .auth_infos
         .iter_mut()
         .filter_map(|entry| entry.auth_info.as_mut())
@@ -210,7 +214,7 @@ pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubecon
         absolute(&mut user.client_certificate);
         absolute(&mut user.client_key);
         absolute(&mut user.token_file);
-        // A bare name is looked for among the programs of the system.
+        // A bare command name is looked up on PATH.
         if let Some(exec) = &mut user.exec
             && exec
                 .command
@@ -220,10 +224,10 @@ pub(crate) fn parse(bytes: &[u8], folder: &Path) -> Result<kube::config::Kubecon
             absolute(&mut exec.command);
         }
     }
-    Ok(read)
+    Ok(config)
 }
 
-/// Only the position of a parse error: the parser's message quotes the lines around it, credentials included.
+/// Keeps only the position of a parse error, because the parser's message quotes nearby lines, including credentials.
 fn redacted(error: KubeconfigError) -> BoxError {
     let KubeconfigError::Parse(error) = error else {
         return error.into();
@@ -244,8 +248,8 @@ fn unset_empty<const N: usize>(fields: [&mut Option<String>; N]) {
     }
 }
 
-/// UTF-8, or UTF-16 behind a byte order mark, as editors on Windows save it.
-fn text(bytes: &[u8]) -> Result<String, BoxError> {
+/// Decodes UTF-8, or UTF-16 with a byte order mark, as Windows editors save it.
+fn decode_text(bytes: &[u8]) -> Result<String, BoxError> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
@@ -259,11 +263,11 @@ fn text(bytes: &[u8]) -> Result<String, BoxError> {
     Ok(String::from_utf16(&units)?)
 }
 
-fn authority(cluster: &Cluster) -> Result<Option<Vec<u8>>, Error> {
+fn read_ca(cluster: &Cluster) -> Result<Option<Vec<u8>>, Error> {
     if let Some(data) = &cluster.certificate_authority_data {
         let decoded = STANDARD.decode(data);
         return decoded.map(Some).map_err(|error| {
-            unusable(format!(
+            config_error(format!(
                 "its certificate-authority-data is not valid base64: {error}"
             ))
         });
@@ -271,16 +275,17 @@ fn authority(cluster: &Cluster) -> Result<Option<Vec<u8>>, Error> {
     let Some(file) = &cluster.certificate_authority else {
         return Ok(None);
     };
-    let read = std::fs::read(file);
-    read.map(Some)
-        .map_err(|error| unusable(format!("the certificate-authority {file}: {error}")))
+    let contents = std::fs::read(file);
+    contents
+        .map(Some)
+        .map_err(|error| config_error(format!("the certificate-authority {file}: {error}")))
 }
 
-fn unusable(problem: impl Into<BoxError>) -> Error {
+fn config_error(problem: impl Into<BoxError>) -> Error {
     Error::Config(problem.into())
 }
 
-fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
+fn quoted_list<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<String> = names.map(|name| format!("{name:?}")).collect();
     if names.is_empty() {
         "none".to_owned()
@@ -290,8 +295,8 @@ fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 fn unknown<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>) -> Error {
-    let known = listed(known);
-    unusable(format!("there is no {what} {name:?}; available: {known}"))
+    let known = quoted_list(known);
+    config_error(format!("there is no {what} {name:?}; available: {known}"))
 }
 
 #[cfg(test)]
@@ -313,52 +318,52 @@ mod tests {
         - {name: b, cluster: {server: 'http://two:2', certificate-authority: keys/ca}}
         users: [{name: v, user: {token: two}}]";
 
-    fn write(folder: &Path, name: &str, text: &str) -> PathBuf {
-        let path = folder.join(name);
+    fn write(dir: &Path, name: &str, text: &str) -> PathBuf {
+        let path = dir.join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, text).unwrap();
         path
     }
 
-    /// Server and namespace, or what is wrong.
-    async fn choose(files: &[PathBuf], context: Option<&str>) -> Result<String, String> {
-        let choice = Choice {
+    /// Returns the server and namespace, or the error.
+    async fn resolve(files: &[PathBuf], context: Option<&str>) -> Result<String, String> {
+        let overrides = ConfigOverrides {
             context: context.map(ToOwned::to_owned),
             user: None,
         };
-        let told = |error: Error| std::error::Error::source(&error).unwrap().to_string();
-        let chosen = Kubeconfig::read(files).map_err(told)?.choose(&choice).await;
+        let cause = |error: Error| std::error::Error::source(&error).unwrap().to_string();
+        let chosen = Kubeconfig::read(files).map_err(cause)?.resolve(&overrides).await;
         chosen
             .map(|target| format!("{} {}", target.server, target.namespace))
-            .map_err(told)
+            .map_err(cause)
     }
 
     #[tokio::test]
-    async fn files_are_read_as_one_and_the_first_to_set_something_wins() {
-        let folder = tempfile::tempdir().unwrap();
-        let one = write(folder.path(), "one/config", ONE);
-        let two = write(folder.path(), "two/config", TWO);
-        write(folder.path(), "two/keys/ca", "# No certificate.\n");
-        let empty = write(folder.path(), "empty", "");
+    async fn merges_files_and_the_first_value_wins() {
+        let dir = tempfile::tempdir().unwrap();
+        let one = write(dir.path(), "one/config", ONE);
+        let two = write(dir.path(), "two/config", TWO);
+        write(dir.path(), "two/keys/ca", "# No certificate.\n");
+        let empty = write(dir.path(), "empty", "");
         let blank = write(
-            folder.path(),
+            dir.path(),
             "blank",
             "current-context: ''\ncontexts: null\nclusters: null",
         );
-        let gone = folder.path().join("gone");
+        let missing = dir.path().join("gone");
         let list = |files: &[&PathBuf]| files.iter().copied().cloned().collect::<Vec<_>>();
 
-        let both = list(&[&gone, &blank, &empty, &one, &two]);
-        assert_eq!(choose(&both, None).await.unwrap(), "http://one:1/ shop");
+        let both = list(&[&missing, &blank, &empty, &one, &two]);
+        assert_eq!(resolve(&both, None).await.unwrap(), "http://one:1/ shop");
         assert_eq!(
-            choose(&both, Some("there")).await.unwrap(),
+            resolve(&both, Some("there")).await.unwrap(),
             "http://two:2 default",
             "the path of its authority is meant from its own folder"
         );
-        let turned = list(&[&two, &one]);
-        assert_eq!(choose(&turned, None).await.unwrap(), "http://two:2 other");
+        let reversed = list(&[&two, &one]);
+        assert_eq!(resolve(&reversed, None).await.unwrap(), "http://two:2 other");
         let alone = list(&[&one]);
-        for (files, context, complaint) in [
+        for (files, context, message) in [
             (
                 &alone,
                 None,
@@ -369,11 +374,11 @@ mod tests {
                 Some("there"),
                 "there is no context \"there\"; available: \"here\"",
             ),
-            (&list(&[&gone, &gone]), None, "none of its files exists"),
+            (&list(&[&missing, &missing]), None, "none of its files exists"),
             (
-                &list(&[&gone]),
+                &list(&[&missing]),
                 None,
-                &format!("{} does not exist", gone.display()),
+                &format!("{} does not exist", missing.display()),
             ),
             (
                 &list(&[&empty]),
@@ -381,21 +386,21 @@ mod tests {
                 "there is no context \"x\"; available: none",
             ),
         ] {
-            assert_eq!(choose(files, context).await.unwrap_err(), complaint);
+            assert_eq!(resolve(files, context).await.unwrap_err(), message);
         }
     }
 
     #[tokio::test]
-    async fn a_file_of_the_list_that_makes_no_sense_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let one = write(folder.path(), "one", ONE);
-        let odd = write(folder.path(), "odd", "contexts: 7");
-        let complaint = choose(&[one, odd.clone()], None).await.unwrap_err();
-        assert!(complaint.starts_with(&odd.display().to_string()), "{complaint}");
+    async fn error_names_the_malformed_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let one = write(dir.path(), "one", ONE);
+        let malformed = write(dir.path(), "odd", "contexts: 7");
+        let message = resolve(&[one, malformed.clone()], None).await.unwrap_err();
+        assert!(message.starts_with(&malformed.display().to_string()), "{message}");
     }
 
     #[test]
-    fn what_editors_put_before_a_text_is_no_part_of_it() {
+    fn decodes_byte_order_marks() {
         let unit = |unit: u16| unit.to_be_bytes();
         let wide = |order: fn([u8; 2]) -> [u8; 2]| -> Vec<u8> {
             std::iter::once(0xfeff)
@@ -405,31 +410,31 @@ mod tests {
         };
         let (big, little) = (wide(|pair| pair), wide(|[high, low]| [low, high]));
         for bytes in [&b"kind: Config"[..], b"\xef\xbb\xbfkind: Config", &big, &little] {
-            assert_eq!(text(bytes).unwrap(), "kind: Config");
+            assert_eq!(decode_text(bytes).unwrap(), "kind: Config");
         }
-        for (bytes, complaint) in [
+        for (bytes, message) in [
             (&big[..big.len() - 1], "it is truncated UTF-16"),
             (b"\xff\xfe\x00", "it is truncated UTF-16"),
             (b"\xfe\xff\xd8\x00", "invalid utf-16: lone surrogate found"),
             (b"\xff", "invalid utf-8 sequence of 1 bytes from index 0"),
         ] {
-            assert_eq!(text(bytes).unwrap_err().to_string(), complaint);
+            assert_eq!(decode_text(bytes).unwrap_err().to_string(), message);
         }
     }
 
     #[tokio::test]
-    async fn a_user_is_chosen_by_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = [write(folder.path(), "one", ONE), write(folder.path(), "two", TWO)];
+    async fn overrides_the_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [write(dir.path(), "one", ONE), write(dir.path(), "two", TWO)];
         let kubeconfig = Kubeconfig::read(&files).unwrap();
-        let choice = |user: &str| Choice {
+        let overrides = |user: &str| ConfigOverrides {
             context: Some("here".into()),
             user: Some(user.into()),
         };
-        kubeconfig.choose(&choice("v")).await.unwrap();
-        let complaint = kubeconfig.choose(&choice("w")).await.unwrap_err();
-        let complaint = std::error::Error::source(&complaint).unwrap().to_string();
-        assert_eq!(complaint, "there is no user \"w\"; available: \"u\", \"v\"");
+        kubeconfig.resolve(&overrides("v")).await.unwrap();
+        let message = kubeconfig.resolve(&overrides("w")).await.unwrap_err();
+        let message = std::error::Error::source(&message).unwrap().to_string();
+        assert_eq!(message, "there is no user \"w\"; available: \"u\", \"v\"");
     }
 
     #[test]

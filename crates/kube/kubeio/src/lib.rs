@@ -1,8 +1,8 @@
-//! Kubernetes as the roles see it: a client of untyped objects, a watch cache, a work queue, leader election,
-//! events, kubeconfigs and the map from kinds to resources; and the [`controller`] runtime that is built of them.
+//! Kubernetes client machinery: a client for untyped objects, a watch cache, a work queue, leader election, events,
+//! kubeconfigs, a REST mapper, and the [`controller`] runtime built on them.
 //!
-//! A [`Client`] speaks to a server in this process ([`Client::from_service`]) or over HTTPS; nothing above knows
-//! which. No business rules here, no rule of any kind of object.
+//! A [`Client`] talks to an in-process server ([`Client::from_service`]) or over HTTPS, and its callers cannot tell
+//! which. This crate has no business logic and no rules for specific kinds.
 
 mod cache;
 mod client;
@@ -29,18 +29,20 @@ mod watch;
 mod fake;
 
 pub use cache::{Cache, CacheOptions, Change, Changes};
-pub use client::{Bounds, Client, Listed};
+pub use client::{Bounds, Client, ListResult};
 pub use elect::{Elector, ElectorConfig, Leadership};
 pub use error::{BoxError, Error};
 pub use https::{Connection, Dialer, Trust};
 pub use key::ObjectKey;
-pub use kubeconfig::{Choice, Kubeconfig, Target};
+pub use kubeconfig::{ConfigOverrides, Kubeconfig, Target};
 pub use mapper::{Discovered, Discovery, Mapper};
-pub use options::{DeleteOptions, DryRun, Form, ListOptions, Patch, Propagation, WatchOptions, query_string};
+pub use options::{
+    DeleteOptions, DryRun, ListOptions, Patch, Propagation, ResponseFormat, WatchOptions, query_string,
+};
 pub use queue::{Outcome, Queue, QueueOptions};
 pub use rate::Rate;
 pub use recorder::{EventType, Recorder};
-pub use retry::until_answered;
+pub use retry::poll_until_some;
 pub use tokio_util::sync::CancellationToken;
 pub use transport::Body;
 pub use validation::FieldValidation;

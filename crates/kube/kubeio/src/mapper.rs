@@ -1,4 +1,4 @@
-//! From kinds to resources, by discovery.
+//! API discovery, and the mapping from kinds to resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,26 +17,22 @@ use crate::error::Error;
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
-/// A mapper makes one discovery request in this time, on average.
+/// The average interval between a mapper's discovery requests.
 const REQUEST_PERIOD: Duration = Duration::from_millis(200);
-/// How far it may be ahead of that: enough for a CRD and its first object to follow each other at once.
+/// The burst allowance, enough for a CRD and its first object to be applied back to back.
 const BURST: Duration = Duration::from_secs(2);
 
-/// Resources that a server may have; more are not believed.
+/// A server that reports more resources is rejected.
 const MAX_RESOURCES: usize = 20_000;
 
-/// One resource as a server describes it.
+/// A resource as discovery describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Discovered {
-    /// How to address it.
     pub resource: ApiResource,
-    /// What it can do.
     pub verbs: Vec<String>,
-    /// Short names.
     pub short_names: Vec<String>,
-    /// Categories.
     pub categories: Vec<String>,
-    /// Its subresources' names (`status`, `scale`…).
+    /// Subresource names, such as `status` and `scale`.
     pub subresources: Vec<String>,
 }
 
@@ -45,16 +41,16 @@ pub struct Discovered {
 pub struct Discovery {
     /// The resources, preferred groups and versions first.
     pub resources: Vec<Discovered>,
-    /// The group versions that could not be read: their server is away.
+    /// The group versions whose server is unavailable.
     pub failed: Vec<String>,
 }
 
 impl Client {
-    /// Asks the server what it serves, in one round trip where it can answer so. A group whose server is away is
-    /// named in [`Discovery::failed`]; the others are there.
+    /// Discovers the server's resources, using aggregated discovery if it is supported. Unavailable groups are listed
+    /// in [`Discovery::failed`].
     ///
     /// # Errors
-    /// See [`Error`]; only if the roots of discovery cannot be read.
+    /// Fails only if `/api` or `/apis` cannot be read.
     pub async fn discover(&self) -> Result<Discovery, Error> {
         self.discover_counting(&mut 0).await
     }
@@ -63,16 +59,16 @@ impl Client {
         let mut discovery = Discovery::default();
         for root in ["/api", "/apis"] {
             *requests += 1;
-            let answer = self.read_discovery(root).await?;
-            if answer["kind"] == "APIGroupDiscoveryList" {
-                let part = from_aggregated(&answer);
+            let document = self.read_discovery(root).await?;
+            if document["kind"] == "APIGroupDiscoveryList" {
+                let part = from_aggregated(&document);
                 discovery.resources.extend(part.resources);
                 discovery.failed.extend(part.failed);
                 continue;
             }
-            for version in from_group_list(&answer) {
+            for version in from_group_list(&document) {
                 if discovery.resources.len() > MAX_RESOURCES {
-                    return Err(Error::Answer {
+                    return Err(Error::InvalidResponse {
                         request: format!("GET {root}"),
                         problem: format!("more than {MAX_RESOURCES} resources"),
                     });
@@ -99,7 +95,7 @@ impl Client {
         let request = Request::get(path)
             .header(header::ACCEPT, AGGREGATED)
             .body(Vec::new())
-            .map_err(|error| Error::Answer {
+            .map_err(|error| Error::InvalidResponse {
                 request: path.to_owned(),
                 problem: error.to_string(),
             })?;
@@ -110,7 +106,7 @@ impl Client {
                 response.body(),
             )));
         }
-        serde_json::from_slice(response.body()).map_err(|error| Error::Answer {
+        serde_json::from_slice(response.body()).map_err(|error| Error::InvalidResponse {
             request: format!("GET {path}"),
             problem: error.to_string(),
         })
@@ -133,7 +129,7 @@ fn texts(value: &Value, field: &str) -> Vec<String> {
         .collect()
 }
 
-/// From an `APIGroupDiscoveryList`.
+/// Parses an `APIGroupDiscoveryList`.
 pub(crate) fn from_aggregated(list: &Value) -> Discovery {
     let mut discovery = Discovery::default();
     for item in array(list, "items") {
@@ -167,7 +163,7 @@ pub(crate) fn from_aggregated(list: &Value) -> Discovery {
     discovery
 }
 
-/// The group versions of an `APIVersions` or `APIGroupList`, the preferred version of a group first.
+/// Returns the group versions of an `APIVersions` or `APIGroupList`, each group's preferred version first.
 pub(crate) fn from_group_list(list: &Value) -> Vec<String> {
     let mut versions = texts(list, "versions");
     for group in array(list, "groups") {
@@ -175,26 +171,26 @@ pub(crate) fn from_group_list(list: &Value) -> Vec<String> {
         let rest = array(group, "versions")
             .iter()
             .map(|version| text(version, "groupVersion"));
-        let mut of_group: Vec<&str> = std::iter::once(preferred)
+        let mut group_versions: Vec<&str> = std::iter::once(preferred)
             .chain(rest.filter(|version| *version != preferred))
             .collect();
-        of_group.retain(|version| !version.is_empty());
-        versions.extend(of_group.into_iter().map(str::to_owned));
+        group_versions.retain(|version| !version.is_empty());
+        versions.extend(group_versions.into_iter().map(str::to_owned));
     }
     versions
 }
 
-/// From an `APIResourceList`.
+/// Parses an `APIResourceList`.
 pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
     let (group, version) = split_api_version(text(list, "groupVersion"));
     let mut subresources: BTreeMap<&str, (Vec<String>, bool)> = BTreeMap::new();
     let mut found = Vec::new();
     for resource in array(list, "resources") {
         if let Some((parent, subresource)) = text(resource, "name").split_once('/') {
-            let (of_parent, _) = subresources
+            let (names, _) = subresources
                 .entry(parent)
                 .or_insert_with(|| (Vec::new(), resource["namespaced"].as_bool().unwrap_or(false)));
-            of_parent.push(subresource.to_owned());
+            names.push(subresource.to_owned());
             continue;
         }
         found.push(Discovered {
@@ -212,15 +208,15 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
         });
     }
     for resource in &mut found {
-        if let Some((of_it, _)) = subresources.remove(&*resource.resource.plural) {
-            resource.subresources = of_it;
+        if let Some((names, _)) = subresources.remove(&*resource.resource.plural) {
+            resource.subresources = names;
         }
     }
-    // Who is not there itself, only what is below: as the aggregated form has it, a resource that can do nothing.
+    // A parent that has only subresources becomes a resource without verbs, as in aggregated discovery.
     found.extend(
         subresources
             .into_iter()
-            .map(|(parent, (lone, namespaced))| Discovered {
+            .map(|(parent, (names, namespaced))| Discovered {
                 resource: ApiResource {
                     group: group.to_owned().into(),
                     version: version.to_owned().into(),
@@ -231,46 +227,46 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
                 verbs: Vec::new(),
                 short_names: Vec::new(),
                 categories: Vec::new(),
-                subresources: lone,
+                subresources: names,
             }),
     );
     found
 }
 
-/// Answers which resource a kind is, asking the server again when it does not know. Clones share what is known.
+/// Maps kinds to resources, rerunning discovery for unknown kinds. Clones share the cache.
 ///
-/// Rediscovery is limited to five requests a second on average; beyond that, the last discovery answers.
+/// Rediscovery is limited to five requests per second on average. Beyond that, the last result is used.
 #[derive(Debug, Clone)]
 pub struct Mapper {
     client: Client,
-    known: Arc<Mutex<Known>>,
-    /// Until when the requests so far use up the rate. Held during a discovery, so that there is one at a time.
+    cached: Arc<Mutex<CachedDiscovery>>,
+    /// The time until which past requests use up the rate limit. Locked during discovery, so that only one runs at a
+    /// time.
     spent_until: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
-/// The last discovery.
 #[derive(Debug, Default)]
-struct Known {
+struct CachedDiscovery {
     resources: BTreeMap<Gvk, ApiResource>,
-    /// The kinds that are to be discovered again.
-    doubted: BTreeSet<Gvk>,
+    /// The kinds to rediscover.
+    stale: BTreeSet<Gvk>,
     /// As [`Discovery::failed`].
     failed: Vec<String>,
 }
 
-impl Known {
-    fn certain(&self, kind: &Gvk) -> Option<ApiResource> {
+impl CachedDiscovery {
+    fn get_fresh(&self, kind: &Gvk) -> Option<ApiResource> {
         self.resources
             .get(kind)
-            .filter(|_| !self.doubted.contains(kind))
+            .filter(|_| !self.stale.contains(kind))
             .cloned()
     }
 
     fn update(&mut self, discovery: Discovery) {
-        let doubted = std::mem::take(&mut self.doubted);
-        // A group whose server is away keeps what was known of it.
+        let stale = std::mem::take(&mut self.stale);
+        // A group whose server is unavailable keeps its last known resources.
         self.resources
-            .retain(|kind, _| discovery.failed.contains(&kind.api_version()) && !doubted.contains(kind));
+            .retain(|kind, _| discovery.failed.contains(&kind.api_version()) && !stale.contains(kind));
         for Discovered { resource, .. } in discovery.resources {
             let kind = Gvk {
                 group: resource.group.to_string(),
@@ -284,40 +280,39 @@ impl Known {
 }
 
 impl Mapper {
-    /// A mapper that knows nothing yet.
     pub fn new(client: Client) -> Self {
         Self {
             client,
-            known: Arc::default(),
+            cached: Arc::default(),
             spent_until: Arc::default(),
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().expect("no holder panics")
+    fn cached(&self) -> MutexGuard<'_, CachedDiscovery> {
+        self.cached.lock().expect("no holder panics")
     }
 
-    /// The resource of a kind; `None` if the server serves no such kind.
+    /// Returns the resource for a kind, or `None` if the server does not serve it.
     ///
     /// # Errors
-    /// See [`Error`]; also when the kind's group could not be read.
+    /// Fails if discovery does, or if the kind's group is unavailable.
     pub async fn resource(&self, kind: &Gvk) -> Result<Option<ApiResource>, Error> {
-        if let Some(resource) = self.known().certain(kind) {
+        if let Some(resource) = self.cached().get_fresh(kind) {
             return Ok(Some(resource));
         }
         let mut spent_until = self.spent_until.lock().await;
         let now = Instant::now();
         let from = spent_until.map_or(now, |until| until.max(now));
-        if self.known().certain(kind).is_none() && from <= now + BURST {
+        if self.cached().get_fresh(kind).is_none() && from <= now + BURST {
             let mut requests = 0;
             let discovery = self.client.discover_counting(&mut requests).await?;
             *spent_until = Some(from + REQUEST_PERIOD * requests);
-            self.known().update(discovery);
+            self.cached().update(discovery);
         }
-        let known = self.known();
-        let found = known.resources.get(kind).cloned();
-        if found.is_none() && known.failed.contains(&kind.api_version()) {
-            return Err(Error::Answer {
+        let cached = self.cached();
+        let found = cached.resources.get(kind).cloned();
+        if found.is_none() && cached.failed.contains(&kind.api_version()) {
+            return Err(Error::InvalidResponse {
                 request: "discovery".to_owned(),
                 problem: format!("the API server for {} is unavailable", kind.api_version()),
             });
@@ -325,16 +320,16 @@ impl Mapper {
         Ok(found)
     }
 
-    /// Has a kind discovered again: its CRD may be gone or have changed.
-    pub fn forget(&self, kind: &Gvk) {
-        self.known().doubted.insert(kind.clone());
+    /// Marks a kind for rediscovery, because its CRD may have been changed or deleted.
+    pub fn invalidate(&self, kind: &Gvk) {
+        self.cached().stale.insert(kind.clone());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Fake, json_answer, status_answer};
+    use crate::fake::{FakeServer, json_response, status_response};
     use serde_json::json;
 
     fn gvk(api_version: &str, kind: &str) -> Gvk {
@@ -342,16 +337,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reads_the_aggregated_form_and_asks_again_only_for_the_unknown() {
-        let fake = Fake::default();
+    async fn reads_aggregated_discovery_and_refreshes_only_for_unknown_kinds() {
+        let fake = FakeServer::default();
         let widgets = json!({"kind": "APIGroupDiscoveryList", "items": [{"metadata": {"name": "x.io"}, "versions": [
             {"version": "v1", "freshness": "Current", "resources": [{"resource": "widgets", "scope": "Cluster",
               "responseKind": {"group": "x.io", "version": "v1", "kind": "Widget"}, "verbs": ["get"],
               "subresources": [{"subresource": "status"}]}]},
             {"version": "v2", "freshness": "Stale"}]}]});
         let core = json!({"kind": "APIGroupDiscoveryList", "items": []});
-        for answer in [&core, &widgets, &core, &widgets, &core, &widgets] {
-            fake.answer(json_answer(answer));
+        for document in [&core, &widgets, &core, &widgets, &core, &widgets] {
+            fake.respond(json_response(document));
         }
         let mapper = Mapper::new(fake.client());
         for _ in 0..3 {
@@ -368,24 +363,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_missing_kind_is_rediscovered_at_a_limited_rate() {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         let serve = |kind: &str| {
-            fake.answer(json_answer(
+            fake.respond(json_response(
                 &json!({"kind": "APIVersions", "versions": vec!["v1"; 58]}),
             ));
             for _ in 0..58 {
-                fake.answer(json_answer(
+                fake.respond(json_response(
                     &json!({"groupVersion": "v1", "resources": [{"name": "things", "kind": kind}]}),
                 ));
             }
-            fake.answer(json_answer(&json!({"kind": "APIGroupList"})));
+            fake.respond(json_response(&json!({"kind": "APIGroupList"})));
         };
         let (mapper, start) = (Mapper::new(fake.client()), Instant::now());
         let (old, new) = (gvk("v1", "Old"), gvk("v1", "New"));
         serve("Old");
         serve("New");
         assert_eq!(mapper.resource(&new).await.unwrap(), None);
-        mapper.forget(&old);
+        mapper.invalidate(&old);
         assert!(
             mapper.resource(&old).await.unwrap().is_some(),
             "the limit hides no kind"
@@ -406,12 +401,12 @@ mod tests {
             let mut offered = request.headers()[header::ACCEPT].to_str().unwrap().split(',');
             let beta = "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
             Ok::<_, Error>(if offered.any(|it| it == beta) {
-                json_answer(
+                json_response(
                     &json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2beta1",
                     "items": [{"versions": [{"version": "v1", "resources": [{"resource": "pods"}]}]}]}),
                 )
             } else {
-                status_answer(406, "NotAcceptable")
+                status_response(406, "NotAcceptable")
             })
         });
         let discovery = Client::from_service(server).discover().await.unwrap();
@@ -419,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_only_subresources_is_a_resource_that_can_do_nothing() {
+    fn subresource_only_parent_has_no_verbs() {
         let resource =
             |name: &str| json!({"name": name, "kind": "Machine", "namespaced": true, "verbs": ["update"]});
         let list = json!({"kind": "APIResourceList", "groupVersion": "subresources.example.io/v1", "resources":
@@ -432,18 +427,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reads_the_old_form_and_survives_a_group_that_fails() {
-        let fake = Fake::default();
-        fake.answer(json_answer(&json!({"kind": "APIVersions", "versions": ["v1"]})));
-        fake.answer(json_answer(
+    async fn reads_legacy_discovery_and_tolerates_a_failed_group() {
+        let fake = FakeServer::default();
+        fake.respond(json_response(&json!({"kind": "APIVersions", "versions": ["v1"]})));
+        fake.respond(json_response(
             &json!({"kind": "APIResourceList", "groupVersion": "v1", "resources": [
             {"name": "pods", "kind": "Pod", "namespaced": true, "verbs": ["get"], "shortNames": ["po"]},
             {"name": "pods/log", "kind": "Pod", "namespaced": true, "verbs": ["get"]}]}),
         ));
-        fake.answer(json_answer(&json!({"kind": "APIGroupList", "groups": [
+        fake.respond(json_response(&json!({"kind": "APIGroupList", "groups": [
             {"name": "a", "versions": [{"groupVersion": "a/v1"}, {"groupVersion": "a/v2"}], "preferredVersion": {"groupVersion": "a/v2"}}]})));
-        fake.answer(status_answer(503, "ServiceUnavailable"));
-        fake.answer(json_answer(
+        fake.respond(status_response(503, "ServiceUnavailable"));
+        fake.respond(json_response(
             &json!({"kind": "APIResourceList", "groupVersion": "a/v1", "resources": [
             {"name": "things", "kind": "Thing", "namespaced": false, "verbs": []}]}),
         ));

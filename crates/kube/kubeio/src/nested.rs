@@ -1,6 +1,6 @@
-//! Objects that nest deeper than the 128 levels that are parsed. Kubernetes stores 10,000, and code that walks values
-//! recursively cannot afford that. Such an object is left out of lists and watches with a warning, as if no selector
-//! matched it, and the others are unaffected.
+//! Handles objects that nest deeper than the parser's limit of 128 levels. Kubernetes stores up to 10,000, which
+//! recursive code cannot afford. Such an object is omitted from lists and watches with a warning, as if no selector
+//! matched it, and other objects are unaffected.
 
 use machinery::meta;
 use machinery::raw::{self, Fields};
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use crate::key::ObjectKey;
 use crate::watch::{Decoded, WatchEvent};
 
-/// Parses a response. Of a list, the items that are too deep are left out.
+/// Parses a response, omitting list items that are too deep.
 pub(crate) fn response(bytes: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice(bytes).or_else(|error| list(bytes).ok_or(error))
 }
 
-/// The metadata of a list, and its items, which are parsed as they are taken.
+/// Returns a list's metadata and an iterator that parses its items lazily.
 pub(crate) fn page(bytes: &[u8]) -> serde_json::Result<(Value, impl Iterator<Item = Value>)> {
     let fields = Fields::from_json(bytes)?;
     let metadata = fields.parse("metadata")?;
@@ -26,7 +26,7 @@ fn list(bytes: &[u8]) -> Option<Value> {
     let mut fields = Fields::from_json(bytes).ok()?;
     let items = raw::items(fields.0.remove("items")?).ok()?;
     let mut list = parsable(fields);
-    // Search answers with a list whose kind is `CollectionResource`.
+    // Search returns a list whose kind is `CollectionResource`.
     if !meta::kind(&list).ends_with("List") && meta::kind(&list) != "CollectionResource" {
         return None;
     }
@@ -35,7 +35,7 @@ fn list(bytes: &[u8]) -> Option<Value> {
     Some(list)
 }
 
-/// The event of a line that could not be parsed whole.
+/// Decodes a watch line that could not be parsed completely.
 pub(crate) fn event(line: &[u8]) -> Option<Decoded> {
     let fields = Fields::from_json(line).ok()?;
     let kind: String = fields.parse("type").ok()?;
@@ -44,7 +44,7 @@ pub(crate) fn event(line: &[u8]) -> Option<Decoded> {
         .as_ref()
         .err()
         .filter(|_| kind != "DELETED")
-        .map(ObjectKey::of);
+        .map(ObjectKey::from_object);
     let event = match (kind.as_str(), object) {
         ("ADDED", Ok(object)) => WatchEvent::Added(object),
         ("MODIFIED", Ok(object)) => WatchEvent::Modified(object),
@@ -68,7 +68,7 @@ pub fn object(text: &str) -> Result<Value, Value> {
         let outer = parsable(outer);
         let stub = json!({"apiVersion": outer["apiVersion"], "kind": outer["kind"], "metadata": metadata});
         tracing::warn!(
-            kind = meta::kind(&stub), object = %ObjectKey::of(&stub), %error,
+            kind = meta::kind(&stub), object = %ObjectKey::from_object(&stub), %error,
             "ignoring an object that cannot be parsed (the limit is 128 levels of nesting)"
         );
         stub

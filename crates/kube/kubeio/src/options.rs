@@ -1,9 +1,8 @@
-//! Parameters of the verbs, and how they are written into a URL.
+//! Request options and their URL encoding.
 
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// What a list selects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListOptions {
     /// Label selector, empty for everything.
@@ -14,12 +13,12 @@ pub struct ListOptions {
     pub limit: u32,
     /// Token of the next page.
     pub continue_token: String,
-    /// The revision asked for, empty for the newest.
+    /// Empty for the most recent.
     pub resource_version: String,
 }
 
 impl ListOptions {
-    /// Everything that matches a label selector.
+    /// Selects by a label selector.
     pub fn labels(selector: impl Into<String>) -> Self {
         Self {
             label_selector: selector.into(),
@@ -40,32 +39,29 @@ impl ListOptions {
     }
 }
 
-/// What a watch selects and from where.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WatchOptions {
     /// Label selector, empty for everything.
     pub label_selector: String,
     /// Field selector, empty for everything.
     pub field_selector: String,
-    /// Changes after this revision; empty starts with the present objects.
+    /// Watches changes after this version. Empty starts with the existing objects.
     pub resource_version: String,
-    /// How long the server keeps the stream; the client gives up a little later. Zero is the server's choice.
+    /// The server-side timeout. The client gives up a little later. Zero lets the server choose.
     pub timeout: Duration,
-    /// What the server is to send.
-    pub form: Form,
+    pub format: ResponseFormat,
 }
 
-/// In which form objects are sent.
+/// The format in which the server sends objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Form {
-    /// As they are.
+pub enum ResponseFormat {
     #[default]
     Objects,
-    /// As rows of a `meta.k8s.io/v1 Table`, with the objects' metadata; servers that know no tables send objects.
+    /// Rows of a `meta.k8s.io/v1 Table`, with the objects' metadata. Servers without table support send objects.
     Tables,
 }
 
-impl Form {
+impl ResponseFormat {
     pub(crate) fn accept(self) -> &'static str {
         match self {
             Self::Objects => "application/json",
@@ -89,44 +85,41 @@ impl WatchOptions {
     }
 }
 
-/// What becomes of the objects that a deleted one owns.
+/// The deletion propagation policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
-    /// They go after it.
+    /// Dependents are deleted after their owner.
     Background,
-    /// They go before it.
+    /// Dependents are deleted before their owner.
     Foreground,
-    /// They stay.
+    /// Dependents are kept.
     Orphan,
 }
 
-/// Conditions and manner of a deletion.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
-    /// What becomes of dependents; the resource's default if `None`.
+    /// `None` uses the resource's default.
     pub propagation: Option<Propagation>,
-    /// Only if the object has this UID.
+    /// A precondition on the object's UID.
     pub uid: Option<String>,
-    /// Only if the object has this revision.
+    /// A precondition on the object's resource version.
     pub resource_version: Option<String>,
-    /// Grace period; the resource's default if `None`.
+    /// `None` uses the resource's default.
     pub grace_period_seconds: Option<u32>,
-    /// Whether it is only tried.
     pub dry_run: DryRun,
 }
 
-/// Whether a change is made, or only tried by the server.
+/// Whether a request is a server-side dry run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DryRun {
-    /// It is made.
     #[default]
     No,
-    /// It is tried: all checks, no change.
+    /// Runs all checks but persists nothing.
     All,
 }
 
 impl DeleteOptions {
-    /// Dependents go after the object.
+    /// Deletes dependents in the background.
     pub fn background() -> Self {
         Self {
             propagation: Some(Propagation::Background),
@@ -159,7 +152,7 @@ impl DeleteOptions {
     }
 }
 
-/// The four ways to change a part of an object.
+/// A patch type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Patch {
     /// RFC 6902.
@@ -218,7 +211,7 @@ impl Query {
     }
 }
 
-/// `?key=value&…` with the values escaped and the empty ones left out.
+/// Returns `?key=value&…`, escaping the values and omitting empty ones.
 pub fn query_string(parameters: &[(&str, &str)]) -> String {
     let mut query = Query::default();
     for (key, value) in parameters {
@@ -227,28 +220,28 @@ pub fn query_string(parameters: &[(&str, &str)]) -> String {
     query.0
 }
 
-/// A name as one segment of a path. Names are plain by rule; hostile ones must not leave their segment.
+/// Escapes a name as one path segment. Valid names need no escaping, but hostile ones must not leave their segment.
 pub(crate) fn segment(name: &str) -> String {
     let mut text = String::with_capacity(name.len());
     escape(name, ":@$&+,;=!*'()", &mut text);
-    // A dot segment would be taken as a way up.
+    // A dot segment would be resolved as a relative path.
     if matches!(text.as_str(), "." | "..") {
         text = text.replace('.', "%2E");
     }
     text
 }
 
-fn escape(text: &str, also_plain: &str, into: &mut String) {
+fn escape(text: &str, also_allowed: &str, out: &mut String) {
     for byte in text.bytes() {
-        let plain = byte.is_ascii_alphanumeric()
+        let is_allowed = byte.is_ascii_alphanumeric()
             || matches!(byte, b'-' | b'.' | b'_' | b'~')
-            || also_plain.as_bytes().contains(&byte);
-        if plain {
-            into.push(char::from(byte));
+            || also_allowed.as_bytes().contains(&byte);
+        if is_allowed {
+            out.push(char::from(byte));
         } else {
-            into.push('%');
+            out.push('%');
             for nibble in [byte >> 4, byte & 15] {
-                into.push(
+                out.push(
                     char::from_digit(u32::from(nibble), 16)
                         .expect("a nibble is a hex digit")
                         .to_ascii_uppercase(),
@@ -263,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_what_would_leave_its_place() {
+    fn escapes_query_values_and_path_segments() {
         let options = ListOptions {
             label_selector: "a in (b,c),!d".into(),
             limit: 5,

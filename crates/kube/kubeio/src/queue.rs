@@ -1,6 +1,6 @@
-//! The work queue of a controller: an item is in it once, is worked on by one worker at a time, and comes back
-//! later and later while it fails. Its rules are client-go's `workqueue`; time is tokio's, so a paused runtime
-//! makes it deterministic.
+//! A controller's work queue, with the semantics of client-go's `workqueue`: items are deduplicated, processed by one
+//! worker at a time, and retried with exponential backoff. It uses Tokio's clock, so a paused runtime makes it
+//! deterministic.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -32,14 +32,14 @@ impl Default for QueueOptions {
     }
 }
 
-/// What became of an item.
+/// The result of processing an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// Nothing is left to do until something changes.
     Done,
-    /// It failed: again, after a delay that grows.
+    /// Retry with backoff.
     Retry,
-    /// Look again after this time; the failures so far are forgotten.
+    /// Requeue after this delay, and reset the backoff.
     After(Duration),
 }
 
@@ -71,13 +71,13 @@ struct Shared<K> {
 struct State<K> {
     /// Waiting for a worker, in order.
     ready: VecDeque<K>,
-    /// In `ready`, or added again while being worked on; and since when.
+    /// Items in `ready` or re-added during processing, with the time they were added.
     dirty: BTreeMap<K, Instant>,
-    /// With a worker now, and since when.
+    /// Items being processed, with their start time.
     processing: BTreeMap<K, Instant>,
-    /// To be added at a time, with a sequence number that keeps equal times in order.
+    /// Items by due time, with a sequence number that orders equal times.
     delayed: BTreeMap<(Instant, u64), K>,
-    /// Where in `delayed` an item is; at most once.
+    /// Each delayed item's key in `delayed`.
     delayed_at: BTreeMap<K, (Instant, u64)>,
     failures: BTreeMap<K, u32>,
     sequence: u64,
@@ -156,7 +156,6 @@ impl<K: Ord + Clone> Default for Queue<K> {
 }
 
 impl<K: Ord + Clone> Queue<K> {
-    /// An empty queue.
     pub fn new(options: QueueOptions) -> Self {
         Self::with_metrics(options, None)
     }
@@ -185,13 +184,13 @@ impl<K: Ord + Clone> Queue<K> {
         self.shared.state.lock().expect("no holder panics")
     }
 
-    /// Adds an item, unless it waits already. One that is being worked on comes again afterwards.
+    /// Adds an item unless it is already queued. An item being processed is requeued when it is done.
     pub fn add(&self, item: K) {
         self.state().add(item);
         self.shared.changed.notify_waiters();
     }
 
-    /// Adds an item after a delay; the earliest of several times counts.
+    /// Adds an item after a delay. The earliest of several due times wins.
     pub fn add_after(&self, item: K, delay: Duration) {
         if delay.is_zero() {
             return self.add(item);
@@ -218,38 +217,37 @@ impl<K: Ord + Clone> Queue<K> {
         self.state().failures.remove(item);
     }
 
-    /// How often in a row an item was added by [`Queue::add_rate_limited`].
+    /// Returns the number of consecutive [`Queue::add_rate_limited`] calls for an item.
     pub fn failures(&self, item: &K) -> u32 {
         self.state().failures.get(item).copied().unwrap_or(0)
     }
 
-    /// How many items wait for a worker now.
+    /// Returns the number of items ready for a worker.
     pub fn len(&self) -> usize {
         self.state().ready.len()
     }
 
-    /// Whether no item waits for a worker now.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether nothing waits, is delayed or is being worked on.
+    /// Returns whether no item is ready, delayed or being processed.
     pub fn is_idle(&self) -> bool {
         let state = self.state();
         state.ready.is_empty() && state.delayed.is_empty() && state.processing.is_empty()
     }
 
-    /// Ends the queue: waiting and future [`Queue::get`]s answer `None`, additions are ignored.
+    /// Closes the queue: pending and future [`Queue::get`] calls return `None`, and additions are ignored.
     pub fn close(&self) {
         self.state().closed = true;
         self.shared.changed.notify_waiters();
     }
 
-    /// The next item, as soon as there is one; `None` once the queue is closed. Say [`Queue::done`] afterwards.
+    /// Waits for the next item, or returns `None` once the queue is closed. Call [`Queue::done`] after processing it.
     pub async fn get(&self) -> Option<K> {
         loop {
             let mut changed = std::pin::pin!(self.shared.changed.notified());
-            // Registered before the state is looked at, so that no addition is missed.
+            // Register before checking the state, so that no addition is missed.
             changed.as_mut().enable();
             let next = {
                 let mut state = self.state();
@@ -275,13 +273,13 @@ impl<K: Ord + Clone> Queue<K> {
         }
     }
 
-    /// The worker is done with an item; if it was added meanwhile it is ready again.
+    /// Marks an item as processed. If it was added meanwhile, it becomes ready again.
     pub fn done(&self, item: &K) {
         self.state().finish(item);
         self.shared.changed.notify_waiters();
     }
 
-    /// Works on items with up to `workers` at a time until `shutdown`, then waits for those under way.
+    /// Processes items with `workers` concurrent workers until `shutdown`, then waits for those in progress.
     pub async fn serve<F, R>(&self, workers: usize, shutdown: &CancellationToken, work: F)
     where
         F: Fn(K) -> R,
@@ -317,14 +315,14 @@ impl<K: Ord + Clone> Queue<K> {
 mod tests {
     use super::*;
 
-    async fn waits(queue: &Queue<&'static str>) -> (Option<&'static str>, Duration) {
+    async fn timed_get(queue: &Queue<&'static str>) -> (Option<&'static str>, Duration) {
         let start = Instant::now();
         let item = queue.get().await;
         (item, start.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_item_waits_only_once() {
+    async fn deduplicates_items() {
         let queue = Queue::default();
         for item in ["a", "b", "a", "a"] {
             queue.add(item);
@@ -335,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_item_added_while_worked_on_comes_again_afterwards() {
+    async fn requeues_an_item_added_during_processing() {
         let queue = Queue::default();
         queue.add("a");
         assert_eq!(queue.get().await, Some("a"));
@@ -350,12 +348,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_earliest_delay_counts() {
+    async fn earliest_delay_wins() {
         let queue = Queue::default();
         queue.add_after("a", Duration::from_secs(5));
         queue.add_after("a", Duration::from_secs(2));
         queue.add_after("a", Duration::from_secs(9));
-        assert_eq!(waits(&queue).await, (Some("a"), Duration::from_secs(2)));
+        assert_eq!(timed_get(&queue).await, (Some("a"), Duration::from_secs(2)));
         queue.done(&"a");
         assert!(queue.is_idle());
     }
@@ -368,13 +366,16 @@ mod tests {
         });
         for expected in [100, 200, 350, 350] {
             queue.add_rate_limited("a");
-            assert_eq!(waits(&queue).await, (Some("a"), Duration::from_millis(expected)));
+            assert_eq!(
+                timed_get(&queue).await,
+                (Some("a"), Duration::from_millis(expected))
+            );
             queue.done(&"a");
         }
         assert_eq!(queue.failures(&"a"), 4);
         queue.forget(&"a");
         queue.add_rate_limited("a");
-        assert_eq!(waits(&queue).await, (Some("a"), Duration::from_millis(100)));
+        assert_eq!(timed_get(&queue).await, (Some("a"), Duration::from_millis(100)));
     }
 
     #[tokio::test(start_paused = true)]
@@ -386,11 +387,11 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(1)).await;
             adder.add("soon");
         });
-        assert_eq!(waits(&queue).await, (Some("soon"), Duration::from_secs(1)));
+        assert_eq!(timed_get(&queue).await, (Some("soon"), Duration::from_secs(1)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn closing_ends_the_waiting() {
+    async fn close_wakes_waiting_workers() {
         let queue: Queue<&str> = Queue::default();
         let closer = queue.clone();
         tokio::spawn(async move { closer.close() });
@@ -400,17 +401,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn serving_retries_and_ends_with_the_token() {
+    async fn serve_retries_and_stops_on_shutdown() {
         let queue = Queue::default();
         let shutdown = CancellationToken::new();
         queue.add("a");
-        let seen = Mutex::new(Vec::new());
+        let processed = Mutex::new(Vec::new());
         let start = Instant::now();
         queue
             .serve(2, &shutdown, |item| {
-                let mut seen = seen.lock().unwrap();
-                seen.push((item, start.elapsed().as_millis()));
-                let outcome = match seen.len() {
+                let mut processed = processed.lock().unwrap();
+                processed.push((item, start.elapsed().as_millis()));
+                let outcome = match processed.len() {
                     1 | 2 => Outcome::Retry,
                     3 => Outcome::After(Duration::from_secs(1)),
                     _ => {
@@ -422,7 +423,7 @@ mod tests {
             })
             .await;
         assert_eq!(
-            seen.into_inner().unwrap(),
+            processed.into_inner().unwrap(),
             [("a", 0), ("a", 5), ("a", 15), ("a", 1015)]
         );
     }

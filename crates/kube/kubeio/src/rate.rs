@@ -1,26 +1,24 @@
-//! How many requests a server gets from one client: a generic cell rate algorithm (ITU-T I.371), which is a token
-//! bucket without a timer.
+//! Client-side rate limiting with the generic cell rate algorithm (ITU-T I.371), a token bucket without a timer.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A bound on requests.
+/// A request rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// Requests a second in the long run, at least 1.
+    /// The sustained rate, at least 1.
     pub per_second: u32,
-    /// Requests at once after a pause, at least 1.
+    /// The number of requests allowed at once after a pause, at least 1.
     pub burst: u32,
 }
 
-/// Lets each request wait for its place.
 #[derive(Debug)]
 pub(crate) struct Limiter {
     interval: Duration,
     tolerance: Duration,
-    /// When the next request would be due if all came evenly.
+    /// When the next request would be due if all were evenly spaced.
     due: Mutex<Instant>,
 }
 
@@ -34,16 +32,16 @@ impl Limiter {
         }
     }
 
-    /// Waits for the next place. Whoever stops to wait leaves it to others.
+    /// Waits for the next slot. Cancelling the wait releases the slot.
     pub(crate) async fn wait(&self) {
-        let at = self.take();
-        let place = Place(self);
+        let at = self.reserve();
+        let reservation = Reservation(self);
         tokio::time::sleep_until(at).await;
-        std::mem::forget(place);
+        std::mem::forget(reservation);
     }
 
-    /// Takes the next place; says when it is.
-    fn take(&self) -> Instant {
+    /// Reserves the next slot and returns its time.
+    fn reserve(&self) -> Instant {
         let now = Instant::now();
         let mut due = self.due.lock().expect("no holder panics");
         *due = (*due).max(now) + self.interval;
@@ -51,10 +49,10 @@ impl Limiter {
     }
 }
 
-/// A place that nobody has come to yet.
-struct Place<'a>(&'a Limiter);
+/// Releases a reserved slot when dropped.
+struct Reservation<'a>(&'a Limiter);
 
-impl Drop for Place<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let mut due = self.0.due.lock().expect("no holder panics");
         *due = due.checked_sub(self.0.interval).unwrap_or(*due);
@@ -66,7 +64,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_gives_up_waiting_holds_up_nobody() {
+    async fn cancelled_waits_release_their_slots() {
         let limiter = Limiter::new(Rate {
             per_second: 10,
             burst: 1,
@@ -79,7 +77,7 @@ mod tests {
         }
         let first = waiting.remove(0);
         drop(waiting);
-        // What was still waited for is kept.
+        // The remaining waiter keeps its slot.
         first.await;
         assert_eq!(start.elapsed().as_millis(), 100);
         limiter.wait().await;
@@ -87,17 +85,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_burst_passes_and_the_rest_comes_evenly() {
+    async fn allows_a_burst_then_a_steady_rate() {
         let limiter = Limiter::new(Rate {
             per_second: 10,
             burst: 3,
         });
         let start = Instant::now();
         let waits = |count: usize| -> Vec<u128> {
-            (0..count).map(|_| (limiter.take() - start).as_millis()).collect()
+            (0..count)
+                .map(|_| (limiter.reserve() - start).as_millis())
+                .collect()
         };
         assert_eq!(waits(6), [0, 0, 0, 100, 200, 300]);
-        // After a pause the burst is there again, and no more than that.
+        // A pause restores the burst, and no more.
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(waits(4), [60_000, 60_000, 60_000, 60_100]);
     }

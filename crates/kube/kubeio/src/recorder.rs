@@ -1,4 +1,4 @@
-//! Events about objects (core/v1), written in the background and never in anybody's way.
+//! Records core/v1 Events in the background without blocking the caller.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,17 +14,14 @@ use crate::options::Patch;
 const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
 /// Kubernetes' limit for a note.
 const NOTE_LIMIT: usize = 1_024;
-/// Events that wait to be written; more are dropped and counted.
+/// The number of queued events beyond which new ones are dropped.
 const BACKLOG: usize = 256;
-/// How many events are remembered so that a repetition only raises a count.
-const REMEMBERED: usize = 512;
+/// How many events are remembered so that a repeat only increments a count.
+const MAX_RECENT: usize = 512;
 
-/// Whether an event is good or bad news.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EventType {
-    /// As it should be.
     Normal,
-    /// Somebody may have to look.
     Warning,
 }
 
@@ -43,9 +40,9 @@ pub struct Recorder {
     sender: mpsc::Sender<Entry>,
 }
 
-/// What makes two events the same one.
+/// Identifies repeats of an event.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Same {
+struct EventKey {
     uid: String,
     name: String,
     event_type: EventType,
@@ -62,28 +59,28 @@ struct Entry {
 }
 
 impl Recorder {
-    /// Starts the writer (on the current runtime); it ends with the last clone.
+    /// Starts the writer on the current runtime. It stops when the last clone is dropped.
     pub fn start(client: Client, env: Env, component: &'static str) -> Self {
         let (sender, receiver) = mpsc::channel(BACKLOG);
         let writer = Writer {
             client,
             env,
             component,
-            known: BTreeMap::new(),
+            recorded: BTreeMap::new(),
             order: VecDeque::new(),
         };
         tokio::spawn(writer.run(receiver));
         Self { sender }
     }
 
-    /// Records an event about an object (a whole one: kind, namespace, name, UID are read). Never waits: with too
-    /// many events under way this one is dropped.
+    /// Records an event about an object, of which the kind, namespace, name and UID are read. Never blocks: the event
+    /// is dropped if the backlog is full.
     pub fn record(&self, object: &Value, event_type: EventType, reason: &str, note: &str) {
         let entry = Entry {
             reference: reference(object),
             event_type,
             reason: reason.to_owned(),
-            note: shorten(note),
+            note: truncate(note),
         };
         if self.sender.try_send(entry).is_err() {
             tracing::debug!(reason, "event dropped, too many are waiting");
@@ -107,7 +104,7 @@ fn reference(object: &Value) -> Value {
     reference
 }
 
-fn shorten(note: &str) -> String {
+fn truncate(note: &str) -> String {
     if note.len() <= NOTE_LIMIT {
         return note.to_owned();
     }
@@ -118,7 +115,7 @@ fn shorten(note: &str) -> String {
     format!("{}...", &note[..end])
 }
 
-struct Known {
+struct RecordedEvent {
     namespace: String,
     name: String,
     count: u64,
@@ -128,8 +125,8 @@ struct Writer {
     client: Client,
     env: Env,
     component: &'static str,
-    known: BTreeMap<Same, Known>,
-    order: VecDeque<Same>,
+    recorded: BTreeMap<EventKey, RecordedEvent>,
+    order: VecDeque<EventKey>,
 }
 
 impl Writer {
@@ -141,22 +138,22 @@ impl Writer {
 
     async fn write(&mut self, entry: Entry) {
         let now = self.env.now();
-        let same = Same {
+        let key = EventKey {
             uid: entry.reference["uid"].as_str().unwrap_or_default().to_owned(),
             name: entry.reference["name"].as_str().unwrap_or_default().to_owned(),
             event_type: entry.event_type,
             reason: entry.reason.clone(),
             note: entry.note.clone(),
         };
-        if let Some(known) = self.known.get_mut(&same) {
-            known.count += 1;
-            let patch = json!({"count": known.count, "lastTimestamp": seconds(now)});
+        if let Some(recorded) = self.recorded.get_mut(&key) {
+            recorded.count += 1;
+            let patch = json!({"count": recorded.count, "lastTimestamp": seconds(now)});
             let result = self
                 .client
                 .patch(
                     &EVENTS,
-                    Some(&known.namespace),
-                    &known.name,
+                    Some(&recorded.namespace),
+                    &recorded.name,
                     None,
                     Patch::Merge,
                     &patch,
@@ -164,10 +161,10 @@ impl Writer {
                 .await;
             match result {
                 Ok(_) => return,
-                // Events expire: then it is made anew.
+                // The Event has expired, so create it again.
                 Err(error) if error.is_not_found() => {
-                    self.known.remove(&same);
-                    self.order.retain(|other| other != &same);
+                    self.recorded.remove(&key);
+                    self.order.retain(|other| other != &key);
                 }
                 Err(error) => {
                     tracing::debug!(reason = %entry.reason, %error, "event not updated");
@@ -179,24 +176,24 @@ impl Writer {
             .as_str()
             .unwrap_or("default")
             .to_owned();
-        let name = format!("{}.{:016x}", same.name, self.env.random_u64());
+        let name = format!("{}.{:016x}", key.name, self.env.random_u64());
         let event = event(&entry, self.component, &namespace, &name, now);
         match self.client.create(&EVENTS, Some(&namespace), &event).await {
-            Ok(_) => self.remember(same, namespace, name),
+            Ok(_) => self.remember(key, namespace, name),
             Err(error) => tracing::debug!(reason = %entry.reason, %error, "event not written"),
         }
     }
 
-    fn remember(&mut self, same: Same, namespace: String, name: String) {
-        if self.order.len() >= REMEMBERED
+    fn remember(&mut self, key: EventKey, namespace: String, name: String) {
+        if self.order.len() >= MAX_RECENT
             && let Some(oldest) = self.order.pop_front()
         {
-            self.known.remove(&oldest);
+            self.recorded.remove(&oldest);
         }
-        self.order.push_back(same.clone());
-        self.known.insert(
-            same,
-            Known {
+        self.order.push_back(key.clone());
+        self.recorded.insert(
+            key,
+            RecordedEvent {
                 namespace,
                 name,
                 count: 1,
@@ -221,7 +218,7 @@ fn event(entry: &Entry, component: &str, namespace: &str, name: &str, now: Times
     })
 }
 
-/// `metav1.Time`: whole seconds.
+/// Formats a `metav1.Time`, in whole seconds.
 fn seconds(time: Timestamp) -> String {
     format!("{time:.0}")
 }
@@ -229,13 +226,13 @@ fn seconds(time: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Fake, json_answer, status_answer};
+    use crate::fake::{FakeServer, json_response, status_response};
 
     fn subject() -> Value {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "a", "name": "x", "uid": "u"}})
     }
 
-    async fn requests(fake: &Fake, count: usize) {
+    async fn requests(fake: &FakeServer, count: usize) {
         while fake.requests().len() < count {
             tokio::task::yield_now().await;
         }
@@ -250,38 +247,38 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn repetitions_raise_the_count_and_an_expired_event_is_made_anew() {
-        let fake = Fake::default();
+    async fn counts_repeats_and_recreates_an_expired_event() {
+        let fake = FakeServer::default();
         for answer in [
-            json_answer(&json!({})),
-            json_answer(&json!({})),
-            status_answer(404, "NotFound"),
-            json_answer(&json!({})),
+            json_response(&json!({})),
+            json_response(&json!({})),
+            status_response(404, "NotFound"),
+            json_response(&json!({})),
         ] {
-            fake.answer(answer);
+            fake.respond(answer);
         }
         let recorder = Recorder::start(fake.client(), Env::system(), "tester");
         for _ in 0..3 {
             recorder.record(&subject(), EventType::Normal, "Done", "all well");
         }
         requests(&fake, 4).await;
-        let seen = fake.requests();
+        let sent = fake.requests();
         assert!(
-            seen[0].starts_with("POST /api/v1/namespaces/a/events"),
-            "{seen:?}"
+            sent[0].starts_with("POST /api/v1/namespaces/a/events"),
+            "{sent:?}"
         );
-        assert!(seen[1].starts_with("PATCH"), "{seen:?}");
+        assert!(sent[1].starts_with("PATCH"), "{sent:?}");
         assert_eq!(fake.body(1)["count"], 2);
-        assert!(seen[3].starts_with("POST"), "{seen:?}");
+        assert!(sent[3].starts_with("POST"), "{sent:?}");
         assert_eq!(fake.body(0)["involvedObject"]["uid"], "u");
         assert_eq!(fake.body(0)["source"]["component"], "tester");
     }
 
     #[test]
-    fn notes_are_cut_at_a_character() {
+    fn truncates_notes_at_a_character_boundary() {
         let long = "ü".repeat(1_000);
-        let note = shorten(&long);
+        let note = truncate(&long);
         assert!(note.len() <= NOTE_LIMIT && note.ends_with("..."));
-        assert_eq!(shorten("short"), "short");
+        assert_eq!(truncate("short"), "short");
     }
 }

@@ -1,4 +1,4 @@
-//! A client from a file that somebody rewrites while the process runs, such as a kubeconfig whose certificate ends.
+//! A client that reloads its kubeconfig when the file is rewritten, for example to rotate a certificate.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -9,69 +9,65 @@ use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::error::{BoxError, Error};
-use crate::kubeconfig::{Choice, Kubeconfig};
+use crate::kubeconfig::{ConfigOverrides, Kubeconfig};
 use crate::transport::Transport;
 
-/// Between two looks at the files.
-const LOOK_PERIOD: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Client {
-    /// A client from a kubeconfig's file (its current context), whose paths are meant from its folder. When the file
-    /// or a certificate or key that it names changes, requests from the next minute on go by what they say then; what
-    /// cannot be used changes nothing. The name of the server stays.
+    /// Creates a client from a kubeconfig file's current context, with paths relative to the file. If the file or a
+    /// certificate or key that it references changes, requests use the new contents within a minute. Invalid contents
+    /// are ignored, and the reported server name does not change.
     ///
     /// # Errors
-    /// [`Error::Config`] for a file that cannot be used.
+    /// [`Error::Config`] for an invalid file.
     pub async fn from_kubeconfig_file(path: &Path) -> Result<Self, Error> {
         Self::from_kubeconfig_files(vec![path.to_owned()]).await
     }
 
-    /// The same from several files that are merged, as those of `$KUBECONFIG` are.
-    ///
-    /// # Errors
-    /// [`Error::Config`] for files that cannot be used.
+    /// Like [`Client::from_kubeconfig_file`], but merges several files, as for `$KUBECONFIG`.
     pub async fn from_kubeconfig_files(paths: Vec<PathBuf>) -> Result<Self, Error> {
-        let seen = look_at_all(&paths);
+        let contents = read_all(&paths);
         let client = load(paths.clone()).await?;
-        let (carriers, carrier) = watch::channel(client.transport());
+        let (transports, transport) = watch::channel(client.transport());
         let load = |paths| async { Ok(load(paths).await?.transport()) };
-        tokio::spawn(follow(paths, seen, carriers, load));
-        Ok(client.over(Transport::latest(carrier)))
+        tokio::spawn(poll_files(paths, contents, transports, load));
+        Ok(client.with_transport(Transport::latest(transport)))
     }
 }
 
 async fn load(paths: Vec<PathBuf>) -> Result<Client, Error> {
     let kubeconfig = Kubeconfig::read(&paths)?;
-    Ok(kubeconfig.choose(&Choice::default()).await?.client)
+    Ok(kubeconfig.resolve(&ConfigOverrides::default()).await?.client)
 }
 
 /// A file that cannot be read counts as empty here; loading reports it.
-fn look_at_all(paths: &[PathBuf]) -> Vec<Vec<u8>> {
+fn read_all(paths: &[PathBuf]) -> Vec<Vec<u8>> {
     paths
         .iter()
-        .flat_map(|path| look(path).unwrap_or_default())
+        .flat_map(|path| read_files(path).unwrap_or_default())
         .collect()
 }
 
-/// What is in a kubeconfig's file, and in those that it names. Files with tokens are left to the client below.
-fn look(path: &Path) -> Result<Vec<Vec<u8>>, BoxError> {
-    let mut seen = vec![std::fs::read(path)?];
+/// Reads a kubeconfig and the files that it references. The transport reloads token files itself.
+fn read_files(path: &Path) -> Result<Vec<Vec<u8>>, BoxError> {
+    let mut contents = vec![std::fs::read(path)?];
     let config = Parsed::read_from(path).unwrap_or_default();
     let clusters = config.clusters.iter().flat_map(|named| &named.cluster);
     let users = config.auth_infos.iter().flat_map(|named| &named.auth_info);
     let named = clusters
         .flat_map(|cluster| &cluster.certificate_authority)
         .chain(users.flat_map(|user| user.client_certificate.iter().chain(&user.client_key)));
-    // One that is not there may be another context's.
-    seen.extend(named.map(|file| std::fs::read(file).unwrap_or_default()));
-    Ok(seen)
+    // A missing file may belong to another context.
+    contents.extend(named.map(|file| std::fs::read(file).unwrap_or_default()));
+    Ok(contents)
 }
 
-/// Looks at files until nobody uses what they say any more.
-async fn follow<F, R>(
+/// Polls the files until the last client is dropped.
+async fn poll_files<F, R>(
     paths: Vec<PathBuf>,
-    mut seen: Vec<Vec<u8>>,
-    carriers: watch::Sender<Transport>,
+    mut contents: Vec<Vec<u8>>,
+    transports: watch::Sender<Transport>,
     load: F,
 ) where
     F: Fn(Vec<PathBuf>) -> R,
@@ -80,18 +76,18 @@ async fn follow<F, R>(
     loop {
         tokio::select! {
             biased;
-            () = carriers.closed() => return,
-            () = tokio::time::sleep(LOOK_PERIOD) => {}
+            () = transports.closed() => return,
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        let now = look_at_all(&paths);
-        if now == seen {
+        let current = read_all(&paths);
+        if current == contents {
             continue;
         }
         match load(paths.clone()).await {
-            Ok(carrier) => {
+            Ok(transport) => {
                 tracing::info!(?paths, "kubeconfig changed, using its new credential");
-                carriers.send_replace(carrier);
-                seen = now;
+                transports.send_replace(transport);
+                contents = current;
             }
             Err(error) => {
                 tracing::warn!(?paths, error = %runtime::Chain(&*error), "kubeconfig changed, but the new one is invalid");
@@ -105,22 +101,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fake::{Fake, json_answer};
+    use crate::fake::{FakeServer, json_response};
 
-    /// A carrier whose server answers with a text.
-    fn saying(text: &str) -> Transport {
-        let fake = Fake::default();
+    fn responding_with(text: &str) -> Transport {
+        let fake = FakeServer::default();
         for _ in 0..10 {
-            fake.answer(json_answer(&json!({"says": text})));
+            fake.respond(json_response(&json!({"says": text})));
         }
         fake.client().transport()
     }
 
     #[tokio::test]
-    async fn the_files_that_a_kubeconfig_names_are_looked_for_in_its_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("kubeconfig");
-        let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+    async fn polls_referenced_files_relative_to_the_kubeconfig() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig");
+        let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
         let config = json!({
             "clusters": [
                 {"name": "c", "cluster": {"server": "http://127.0.0.1:1"}},
@@ -135,10 +130,10 @@ mod tests {
         });
         write("kubeconfig", &config.to_string());
         write("token", "secret");
-        std::fs::create_dir(folder.path().join("keys")).unwrap();
+        std::fs::create_dir(dir.path().join("keys")).unwrap();
         Client::from_kubeconfig_file(&path).await.unwrap();
-        let mut seen = look(&path).unwrap();
-        for (name, is_news) in [
+        let mut contents = read_files(&path).unwrap();
+        for (name, is_changed) in [
             ("keys/ca", true),
             ("crt", true),
             ("key", true),
@@ -146,28 +141,30 @@ mod tests {
             ("other", false),
         ] {
             write(name, "new");
-            let now = look(&path).unwrap();
-            assert_eq!(now != seen, is_news, "{name}");
-            seen = now;
+            let current = read_files(&path).unwrap();
+            assert_eq!(current != contents, is_changed, "{name}");
+            contents = current;
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_go_by_what_the_file_says_last_and_can_be_used() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("kubeconfig");
+    async fn requests_use_the_last_valid_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig");
         std::fs::write(&path, "one").unwrap();
-        let (carriers, carrier) = watch::channel(saying("one"));
+        let (transports, transport) = watch::channel(responding_with("one"));
         let load = |paths: Vec<PathBuf>| async move {
             let text = std::fs::read_to_string(&paths[0])?;
             if text == "junk" {
                 return Err(BoxError::from("junk"));
             }
-            Ok(saying(&text))
+            Ok(responding_with(&text))
         };
-        let seen = look(&path).unwrap();
-        let following = tokio::spawn(follow(vec![path.clone()], seen, carriers, load));
-        let client = Fake::default().client().over(Transport::latest(carrier));
+        let contents = read_files(&path).unwrap();
+        let polling = tokio::spawn(poll_files(vec![path.clone()], contents, transports, load));
+        let client = FakeServer::default()
+            .client()
+            .with_transport(Transport::latest(transport));
         for (text, expected) in [
             (Some("two"), "two"),
             (Some("junk"), "two"),
@@ -178,10 +175,10 @@ mod tests {
                 Some(text) => std::fs::write(&path, text).unwrap(),
                 None => std::fs::remove_file(&path).unwrap(),
             }
-            tokio::time::sleep(LOOK_PERIOD * 2).await;
+            tokio::time::sleep(POLL_INTERVAL * 2).await;
             assert_eq!(client.get_path("/x").await.unwrap()["says"], expected, "{text:?}");
         }
         drop(client);
-        following.await.unwrap();
+        polling.await.unwrap();
     }
 }

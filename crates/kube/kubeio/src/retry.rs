@@ -1,4 +1,4 @@
-//! Asking again: when the client repeats a request by itself, and a loop for callers that wait for a server.
+//! The client's automatic retries, and a polling loop for callers that wait for a server.
 
 use std::io;
 use std::time::Duration;
@@ -9,39 +9,39 @@ use http::{Method, Response, StatusCode, header};
 use crate::https::NotSent;
 use crate::{Body, BoxError, Client, Error};
 
-/// How often one request is repeated, as in client-go.
+/// The limit for one request, as in client-go.
 const MAX_RETRIES: u32 = 10;
-/// How long the pauses of one request may take together, whatever the server asks for.
-const MAX_PAUSES: Duration = Duration::from_secs(60);
+/// The limit for one request, regardless of `Retry-After`.
+const MAX_TOTAL_DELAY: Duration = Duration::from_secs(60);
 
 /// The retries of one request so far.
 #[derive(Debug, Default)]
 pub(crate) struct Retries {
     count: u32,
-    paused: Duration,
+    total_delay: Duration,
 }
 
 impl Retries {
-    /// The pause before the request is sent again; `None` if this outcome is final.
-    pub(crate) fn pause(
+    /// Returns the delay before the next attempt, or `None` if this outcome is final.
+    pub(crate) fn delay(
         &mut self,
         method: &Method,
         outcome: &Result<Response<Body>, BoxError>,
     ) -> Option<Duration> {
-        let pause = match outcome {
+        let delay = match outcome {
             Ok(response) => retry_after(response)?,
             // One GOAWAY is routine; a series means that the server is in trouble.
-            Err(error) if causes(error).any(is_unprocessed) => FIRST * u32::from(self.count >= 2),
-            Err(error) if method == Method::GET && is_connection_lost(error) => FIRST,
+            Err(error) if causes(error).any(is_unprocessed) => INITIAL_DELAY * u32::from(self.count >= 2),
+            Err(error) if method == Method::GET && is_connection_lost(error) => INITIAL_DELAY,
             Err(_) => return None,
         };
         self.count += 1;
-        self.paused += pause;
-        (self.count <= MAX_RETRIES && self.paused <= MAX_PAUSES).then_some(pause)
+        self.total_delay += delay;
+        (self.count <= MAX_RETRIES && self.total_delay <= MAX_TOTAL_DELAY).then_some(delay)
     }
 }
 
-/// The `Retry-After` of a 429 or 5xx, in seconds.
+/// Returns the `Retry-After` of a 429 or 5xx.
 fn retry_after(response: &Response<Body>) -> Option<Duration> {
     let status = response.status();
     let seconds = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?;
@@ -78,19 +78,23 @@ fn is_connection_lost(error: &BoxError) -> bool {
         })
 }
 
-/// The first pause after a failure.
-const FIRST: Duration = Duration::from_secs(1);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 
-/// Asks until there is something, for ever, with pauses that double from a second up to `longest`. `None` is no answer
-/// yet; a failure is told (at debug level) as what is asked for `what`.
-pub async fn until_answered<T, F>(what: &str, longest: Duration, env: &Env, mut ask: impl FnMut() -> F) -> T
+/// Polls until the result is `Some`, with delays that double from one second up to `max_delay`. Errors are logged at
+/// debug level with `what`.
+pub async fn poll_until_some<T, F>(
+    what: &str,
+    max_delay: Duration,
+    env: &Env,
+    mut poll: impl FnMut() -> F,
+) -> T
 where
     F: Future<Output = Result<Option<T>, Error>>,
 {
-    let mut backoff = Backoff::new(FIRST, longest);
+    let mut backoff = Backoff::new(INITIAL_DELAY, max_delay);
     loop {
-        match ask().await {
-            Ok(Some(answer)) => return answer,
+        match poll().await {
+            Ok(Some(value)) => return value,
             Ok(None) => {}
             Err(error) => tracing::debug!(error = %runtime::Chain(&error), what, "no answer yet"),
         }
@@ -99,9 +103,9 @@ where
 }
 
 impl Client {
-    /// The version of the server (`gitVersion`), asked until it answers; empty if it names none.
-    pub async fn await_version(&self, longest: Duration, env: &Env) -> String {
-        until_answered("the server's version", longest, env, || async {
+    /// Polls until the server returns its `gitVersion`, which is empty if it has none.
+    pub async fn await_version(&self, max_delay: Duration, env: &Env) -> String {
+        poll_until_some("the server's version", max_delay, env, || async {
             let version = self.get_path("/version").await?;
             Ok(Some(
                 version["gitVersion"].as_str().unwrap_or_default().to_owned(),

@@ -1,4 +1,4 @@
-//! What carries a request, and the ways to wrap it. The network's carrier is `https`.
+//! The abstraction that sends requests, and its wrappers. The network transport is in `https`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,13 +15,12 @@ use crate::error::BoxError;
 use crate::https::Dedicated;
 use crate::rate::{Limiter, Rate};
 
-/// The body of an answer.
+/// A response body.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
 type SendFn =
     dyn Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, BoxError>> + Send + Sync;
 
-/// Something that answers requests.
 #[derive(Clone)]
 pub(crate) struct Transport {
     send: Arc<SendFn>,
@@ -34,7 +33,7 @@ impl fmt::Debug for Transport {
 }
 
 impl Transport {
-    fn of(
+    fn new(
         send: impl Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, BoxError>>
         + Send
         + Sync
@@ -43,7 +42,7 @@ impl Transport {
         Self { send: Arc::new(send) }
     }
 
-    /// A service in this process. It is cloned for each request.
+    /// Wraps an in-process service, which is cloned for each request.
     pub(crate) fn service<S, B>(service: S) -> Self
     where
         S: Service<Request<Full<Bytes>>, Response = Response<B>> + Clone + Send + Sync + 'static,
@@ -52,7 +51,7 @@ impl Transport {
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        Self::of(move |request| {
+        Self::new(move |request| {
             let service = service.clone();
             Box::pin(async move {
                 let response = service.oneshot(request).await.map_err(Into::into)?;
@@ -61,11 +60,11 @@ impl Transport {
         })
     }
 
-    /// What lies behind a path of this server; each request carries the headers. Such requests get connections of
-    /// their own, so that what one member sends or withholds does not hold up the others.
-    pub(crate) fn through(&self, prefix: String, headers: HeaderMap) -> Self {
+    /// Prefixes each request's path and adds `headers`. Such requests use dedicated connections, so that one slow
+    /// member does not block the others.
+    pub(crate) fn with_prefix(&self, prefix: String, headers: HeaderMap) -> Self {
         let inner = Arc::clone(&self.send);
-        Self::of(move |mut request| {
+        Self::new(move |mut request| {
             let rest = request.uri().path_and_query().map_or("/", |path| path.as_str());
             match Uri::try_from(format!("{prefix}{rest}")) {
                 Ok(uri) => *request.uri_mut() = uri,
@@ -77,8 +76,8 @@ impl Transport {
         })
     }
 
-    /// The same, with every request passing through `middleware`, which is given the function that sends it on.
-    pub(crate) fn wrapped(
+    /// Passes each request to `middleware`, with the function that sends it.
+    pub(crate) fn with_middleware(
         &self,
         middleware: impl Fn(Request<Full<Bytes>>, &SendFn) -> BoxFuture<'static, Result<Response<Body>, BoxError>>
         + Send
@@ -86,13 +85,12 @@ impl Transport {
         + 'static,
     ) -> Self {
         let inner = Arc::clone(&self.send);
-        Self::of(move |request| middleware(request, &*inner))
+        Self::new(move |request| middleware(request, &*inner))
     }
 
-    /// The same, with a bound on requests.
-    pub(crate) fn limited(&self, rate: Rate) -> Self {
+    pub(crate) fn with_rate_limit(&self, rate: Rate) -> Self {
         let (inner, limiter) = (Arc::clone(&self.send), Arc::new(Limiter::new(rate)));
-        Self::of(move |request| {
+        Self::new(move |request| {
             let (inner, limiter) = (Arc::clone(&inner), Arc::clone(&limiter));
             Box::pin(async move {
                 limiter.wait().await;
@@ -101,10 +99,10 @@ impl Transport {
         })
     }
 
-    /// Whichever carrier is there when a request is sent.
-    pub(crate) fn latest(carriers: watch::Receiver<Self>) -> Self {
-        Self::of(move |request| {
-            let send = Arc::clone(&carriers.borrow().send);
+    /// Sends each request with the channel's current transport.
+    pub(crate) fn latest(transports: watch::Receiver<Self>) -> Self {
+        Self::new(move |request| {
+            let send = Arc::clone(&transports.borrow().send);
             send(request)
         })
     }

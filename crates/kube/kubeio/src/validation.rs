@@ -7,19 +7,19 @@ use http::{Method, Uri};
 
 use crate::client::Client;
 
-/// What a server does with unknown and duplicate fields (the `fieldValidation` parameter).
+/// How a server treats unknown and duplicate fields (the `fieldValidation` parameter).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// It refuses the request.
+    /// Rejects the request.
     Strict,
-    /// It drops them and sends a warning; the server's default.
+    /// Drops them with a warning. This is the server's default.
     Warn,
-    /// It drops them silently.
+    /// Drops them silently.
     Ignore,
 }
 
 impl Client {
-    /// The same client, which asks for this validation in every create, update and patch.
+    /// Requests this validation in every create, update and patch.
     #[must_use]
     pub fn with_field_validation(self, validation: FieldValidation) -> Self {
         let value = match validation {
@@ -27,7 +27,7 @@ impl Client {
             FieldValidation::Warn => "Warn",
             FieldValidation::Ignore => "Ignore",
         };
-        let transport = self.transport().wrapped(move |mut request, send| {
+        let transport = self.transport().with_middleware(move |mut request, send| {
             if [Method::POST, Method::PUT, Method::PATCH].contains(request.method()) {
                 let separator = if request.uri().query().is_some() { '&' } else { '?' };
                 match Uri::try_from(format!("{}{separator}fieldValidation={value}", request.uri())) {
@@ -37,14 +37,14 @@ impl Client {
             }
             send(request)
         });
-        self.over(transport)
+        self.with_transport(transport)
     }
 
-    /// The same client, which passes the text of every `Warning` header to `handler`, also of failed requests.
+    /// Passes the text of every `Warning` header to `handler`, including those of failed requests.
     #[must_use]
     pub fn with_warning_handler(self, handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
         let handler = Arc::new(handler);
-        let transport = self.transport().wrapped(move |request, send| {
+        let transport = self.transport().with_middleware(move |request, send| {
             let (response, handler) = (send(request), Arc::clone(&handler));
             Box::pin(async move {
                 let response = response.await?;
@@ -56,7 +56,7 @@ impl Client {
                 Ok(response)
             })
         });
-        self.over(transport)
+        self.with_transport(transport)
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
 
     use super::*;
     use crate::Patch;
-    use crate::fake::{Fake, json_answer};
+    use crate::fake::{FakeServer, json_response};
 
     #[test]
     fn reads_the_texts_of_warning_headers() {
@@ -103,15 +103,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_writes_ask_for_validation() {
-        let (fake, object) = (Fake::default(), json!({}));
+        let (fake, object) = (FakeServer::default(), json!({}));
         let client = fake.client().with_field_validation(FieldValidation::Strict);
         let nodes = ApiResource::cluster("", "v1", "nodes", "Node");
         for _ in 0..3 {
-            fake.answer(json_answer(&object));
+            fake.respond(json_response(&object));
         }
         client.get(&nodes, None, "a").await.unwrap();
         client.create(&nodes, None, &object).await.unwrap();
-        let patched = client.try_patch(&nodes, None, "a", Patch::Merge, &object);
+        let patched = client.dry_run_patch(&nodes, None, "a", Patch::Merge, &object);
         patched.await.unwrap();
         assert_eq!(
             fake.requests(),

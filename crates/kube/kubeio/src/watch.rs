@@ -13,24 +13,22 @@ use crate::error::Error;
 use crate::key::ObjectKey;
 use crate::transport::Body;
 
-/// The longest line that is taken; an object of the largest size that servers store fits several times.
+/// The longest accepted line, several times the size of the largest object that servers store.
 pub(crate) const MAX_LINE: usize = 16 << 20;
 
-/// One change.
 #[derive(Debug, Clone, PartialEq)]
 pub enum WatchEvent {
-    /// An object appeared (or was there at the start).
+    /// An object was created, or existed when the watch started.
     Added(Value),
-    /// An object changed.
     Modified(Value),
-    /// An object went; its last state.
+    /// The last state of a deleted object.
     Deleted(Value),
-    /// Nothing before this revision is still to come.
+    /// All events up to this resource version have been sent.
     Bookmark(String),
 }
 
 impl WatchEvent {
-    /// The revision that a watch can resume from after this event.
+    /// Returns the resource version from which a watch can resume after this event.
     pub fn resource_version(&self) -> &str {
         match self {
             Self::Added(object) | Self::Modified(object) | Self::Deleted(object) => {
@@ -41,10 +39,10 @@ impl WatchEvent {
     }
 }
 
-/// An event, and the object that it hides because that nests too deep.
+/// An event, with the key of the object that it skips for nesting too deep.
 pub(crate) type Decoded = (WatchEvent, Option<ObjectKey>);
 
-/// Cuts a stream of bytes into lines of bounded length.
+/// Splits a byte stream into lines of bounded length.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     buffer: BytesMut,
@@ -60,7 +58,7 @@ impl Lines {
         self.buffer.extend_from_slice(chunk);
     }
 
-    /// The next whole line, without its end and without blank ones.
+    /// Returns the next complete, non-blank line, without its terminator.
     pub(crate) fn next_line(&mut self) -> Option<Result<Bytes, TooLong>> {
         loop {
             let Some(end) = self.buffer[self.searched..]
@@ -83,24 +81,22 @@ impl Lines {
     }
 }
 
-/// Why a line is no event.
 #[derive(Debug)]
 pub(crate) enum LineError {
     /// The server reports a failure in the stream.
     Api(Box<ApiError>),
-    /// It is not what the API promises.
     Malformed(String),
 }
 
-/// One line of a watch stream.
+/// Decodes one line of a watch stream.
 pub(crate) fn decode(line: &[u8]) -> Result<Decoded, LineError> {
     match serde_json::from_slice(line) {
-        Ok(event) => Ok((read(event)?, None)),
+        Ok(event) => Ok((parse_event(event)?, None)),
         Err(error) => crate::nested::event(line).ok_or_else(|| LineError::Malformed(error.to_string())),
     }
 }
 
-fn read(mut event: Value) -> Result<WatchEvent, LineError> {
+fn parse_event(mut event: Value) -> Result<WatchEvent, LineError> {
     let object = event.get_mut("object").map(Value::take).unwrap_or_default();
     if !object.is_object() {
         return Err(LineError::Malformed("an event without an object".to_owned()));
@@ -161,13 +157,14 @@ impl WatchStream {
         }
     }
 
-    /// The next event; `None` when the server (or the deadline) ended the stream in good order. After an error the
-    /// stream is over. Dropping the future loses nothing.
+    /// Waits for the next event, or returns `None` when the server or the deadline ends the stream cleanly. An error
+    /// ends the stream. This is cancellation safe.
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
         Some(self.next_with_skipped().await?.map(|(event, _)| event))
     }
 
-    /// The same, with the object that exists but is skipped because it [nests too deep](crate::nested).
+    /// Like [`WatchStream::next`], but also returns the key of an object that was skipped because it [nests too
+    /// deep](crate::nested).
     pub async fn next_with_skipped(&mut self) -> Option<Result<(WatchEvent, Option<ObjectKey>), Error>> {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -206,9 +203,9 @@ impl WatchStream {
             let event = match line {
                 Ok(line) => decode(&line).map_err(|error| match error {
                     LineError::Api(error) => Error::Api(*error),
-                    LineError::Malformed(problem) => self.unusable(problem),
+                    LineError::Malformed(problem) => self.invalid_response(problem),
                 }),
-                Err(TooLong) => Err(self.unusable(format!("a line longer than {MAX_LINE} bytes"))),
+                Err(TooLong) => Err(self.invalid_response(format!("a line longer than {MAX_LINE} bytes"))),
             };
             let failed = event.is_err();
             self.events.push_back(event);
@@ -219,8 +216,8 @@ impl WatchStream {
         }
     }
 
-    fn unusable(&self, problem: String) -> Error {
-        Error::Answer {
+    fn invalid_response(&self, problem: String) -> Error {
+        Error::InvalidResponse {
             request: self.request.clone(),
             problem,
         }
@@ -232,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cuts_lines_wherever_chunks_end() {
+    fn splits_lines_across_chunks() {
         let text = b"{\"a\":1}\n\n{\"b\":2}\r\n{\"c\"";
         for size in 1..text.len() {
             let mut lines = Lines::default();
@@ -252,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_line_without_end() {
+    fn rejects_an_overlong_line() {
         let mut lines = Lines::default();
         lines.push(&vec![b'x'; MAX_LINE]);
         assert_eq!(lines.next_line(), None);
@@ -261,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_events_from_errors() {
+    fn distinguishes_events_from_errors() {
         assert!(matches!(
             decode(br#"{"type":"ADDED","object":{"kind":"Pod"}}"#),
             Ok((WatchEvent::Added(_), None))
@@ -270,9 +267,9 @@ mod tests {
             decode(br#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"7"}}}"#),
             Ok((WatchEvent::Bookmark(version), None)) if version == "7"
         ));
-        let gone =
+        let expired =
             br#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"old"}}"#;
-        let Err(LineError::Api(error)) = decode(gone) else {
+        let Err(LineError::Api(error)) = decode(expired) else {
             panic!("an error event")
         };
         assert!(Error::Api(*error).is_expired());

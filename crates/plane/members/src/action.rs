@@ -59,7 +59,9 @@ impl Action {
     /// The pod that it makes.
     pub(crate) fn made_pod(&self) -> Option<ObjectKey> {
         match self {
-            Self::Create { resource, object, .. } if **resource == PODS => Some(ObjectKey::of(object)),
+            Self::Create { resource, object, .. } if **resource == PODS => {
+                Some(ObjectKey::from_object(object))
+            }
             Self::Create { .. } | Self::Patch { .. } | Self::Bind { .. } | Self::Delete { .. } => None,
         }
     }

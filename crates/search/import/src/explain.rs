@@ -84,7 +84,7 @@ pub fn explain(
     for other in others {
         let (kind, key, wanted) = (
             meta::kind(&other),
-            ObjectKey::of(&other),
+            ObjectKey::from_object(&other),
             policy::qualified(group, name),
         );
         out.fail(&format!(
@@ -141,7 +141,7 @@ impl Explanation {
             let key = ObjectKey::new(&wanted.namespace, &wanted.name);
             objects
                 .iter()
-                .find(|it| ObjectKey::of(it) == key && is_of(it, &wanted.group, &wanted.resource))
+                .find(|it| ObjectKey::from_object(it) == key && is_of(it, &wanted.group, &wanted.resource))
                 .cloned()
         };
         let token = Token {

@@ -242,7 +242,7 @@ impl Policy<'_> {
         let failed = |message: String| Verdict::Failed(Problem::new(FAILED_RECONCILE, message));
         sources
             .into_iter()
-            .map(|it| (ObjectKey::of(it), judge(it).unwrap_or_else(failed)))
+            .map(|it| (ObjectKey::from_object(it), judge(it).unwrap_or_else(failed)))
             .collect()
     }
 

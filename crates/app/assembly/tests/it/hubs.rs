@@ -14,7 +14,7 @@ use assembly::{
     BackupSource, ControlPlane, ExistingFile, HttpsHub, MemberConfig, UpConfig, start_member, up,
 };
 use clock::Env;
-use kubeio::{Choice, Client, DeleteOptions, Kubeconfig, ListOptions, Patch};
+use kubeio::{Client, ConfigOverrides, DeleteOptions, Kubeconfig, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Supervisor};
 use serde_json::{Value, json};
@@ -81,14 +81,14 @@ impl Hub {
         })
         .await;
         let files = Kubeconfig::read(&[kubeconfig]).unwrap();
-        let target = files.choose(&Choice::default()).await.unwrap();
+        let target = files.resolve(&ConfigOverrides::default()).await.unwrap();
         Self {
             stop,
             running,
             client: target.client,
             connector: HttpsHub {
                 url: target.server,
-                ca_pem: target.authority.map(|pem| String::from_utf8(pem).unwrap()),
+                ca_pem: target.ca_pem.map(|pem| String::from_utf8(pem).unwrap()),
             },
         }
     }

@@ -130,7 +130,7 @@ async fn follow(
 ) -> Result<Option<kubeio::Error>, Error> {
     let mut events = match hub
         .client
-        .watch_path(path, kubeio::Form::Objects, WATCH_TIMEOUT)
+        .watch_path(path, kubeio::ResponseFormat::Objects, WATCH_TIMEOUT)
         .await
     {
         Ok(events) => events,

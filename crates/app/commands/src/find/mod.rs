@@ -200,7 +200,7 @@ pub async fn search_kubeconfig(
         .map_err(search_error)?;
     let (kubeconfig, choice) = &hub.source;
     let document = kubeconfig
-        .below(choice, &path, cluster.unwrap_or("search"))
+        .with_server_path(choice, &path, cluster.unwrap_or("search"))
         .map_err(Error::hub("cannot copy the kubeconfig"))?;
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
 }

@@ -51,10 +51,10 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
     headers.insert("impersonate-extra-clusternet-token", token);
     let proxy = format!("{}/proxy/direct", api::proxies::SOCKETS.path(None, Some(id)));
     let bounds = Bounds {
-        answer: MAX_RESPONSE_BYTES,
+        response_bytes: MAX_RESPONSE_BYTES,
         ..Bounds::default()
     };
-    Ok(hub.client.through(&proxy, headers).bounded(bounds))
+    Ok(hub.client.with_prefix(&proxy, headers).with_bounds(bounds))
 }
 
 async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Error> {

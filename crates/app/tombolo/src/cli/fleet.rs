@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use commands::{ClusterSelector, Format, HubLocation, HubUrl, Namespaces, SelectBy, SubscriptionName};
-use kubeio::Choice;
+use kubeio::ConfigOverrides;
 
 use super::SummaryArgs;
 use super::write::{PrintArgs, RecursiveArgs, ValidateArgs};
@@ -52,7 +52,7 @@ impl From<&HubArgs> for HubLocation {
             data_dir: args.data_dir().map(Path::to_owned),
             kubeconfig_env: args.environment.clone(),
             home: args.home.clone(),
-            choice: Choice {
+            choice: ConfigOverrides {
                 context: args.context.clone(),
                 user: args.user.clone(),
             },

@@ -30,11 +30,11 @@ pub(super) async fn discover(server: &str, token: &str) -> Result<String, BoxErr
 async fn cluster_info(server: String) -> Result<Value, BoxError> {
     let client = Client::from_token(&Connection {
         server,
-        trust: Trust::Anything,
+        trust: Trust::Insecure,
         token: String::new(),
     })?;
-    let client = client.bounded(Bounds {
-        answer: 2 << 20,
+    let client = client.with_bounds(Bounds {
+        response_bytes: 2 << 20,
         ..Bounds::default()
     });
     let info = client.get_path("/api/v1/namespaces/kube-public/configmaps/cluster-info");

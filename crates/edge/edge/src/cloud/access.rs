@@ -5,7 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubeio::{BoxError, Choice, Client, Kubeconfig};
+use kubeio::{BoxError, Client, ConfigOverrides, Kubeconfig};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
@@ -52,7 +52,11 @@ impl Access {
 
     /// What the current context of a kubeconfig says, and its server. The CA is empty if it names none.
     pub(crate) fn from_kubeconfig(path: &Path) -> Result<(Self, String), BoxError> {
-        let mut config = Kubeconfig::read(&[path.to_owned()])?.below(&Choice::default(), "", "node")?;
+        let mut config = Kubeconfig::read(&[path.to_owned()])?.with_server_path(
+            &ConfigOverrides::default(),
+            "",
+            "node",
+        )?;
         let mut cluster = config["clusters"][0]["cluster"].take();
         let mut user = config["users"][0]["user"].take();
         inline(&mut cluster, "certificate-authority")?;

@@ -108,7 +108,7 @@ impl Shell {
         };
         let sets = self.sets.list().into_iter();
         sets.filter(|set| affects_all || !set["spec"]["rollout"].is_null())
-            .map(|set| ObjectKey::of(&set))
+            .map(|set| ObjectKey::from_object(&set))
             .collect()
     }
 

@@ -105,7 +105,11 @@ fn only(informer: &Cache) -> Option<Arc<Value>> {
 }
 
 fn all_keys(informer: &Cache) -> Vec<ObjectKey> {
-    informer.list().iter().map(|it| ObjectKey::of(it)).collect()
+    informer
+        .list()
+        .iter()
+        .map(|it| ObjectKey::from_object(it))
+        .collect()
 }
 
 fn by_label(object: &Value) -> Vec<ObjectKey> {
@@ -118,7 +122,7 @@ fn by_membership(node: &Value) -> Vec<ObjectKey> {
 
 /// The exposed Gateways, each parsed once per change.
 fn exposed(gateways: &Cache) -> Index<(), Option<Arc<Gateway>>> {
-    Index::keeping(gateways, if_exposed, |gateway| read(gateway).map(Arc::new))
+    Index::with_values(gateways, if_exposed, |gateway| read(gateway).map(Arc::new))
 }
 
 fn if_exposed(gateway: &Value) -> Vec<()> {
@@ -135,7 +139,7 @@ async fn elect(host: Host) {
     };
     let nodes = host.context.informer(NODES, options);
     let (members, own_services) = (Index::new(&nodes, by_membership), Index::new(&services, by_label));
-    let subnets = Index::keeping(&gateways, |_| vec![()], |it| Arc::new(Subnets::of(it)));
+    let subnets = Index::with_values(&gateways, |_| vec![()], |it| Arc::new(Subnets::of(it)));
     let overlapping = |change: &Change| {
         let own: Vec<Subnets> = change.states().map(Subnets::of).collect();
         if matches!(&own[..], [old, new] if old == new) {

@@ -49,7 +49,7 @@ async fn run(host: Host) {
             .list()
             .into_iter()
             .filter(|it| node::pool(it) == Some(&change.key.name));
-        members.map(|it| ObjectKey::of(&it)).collect()
+        members.map(|it| ObjectKey::from_object(&it)).collect()
     };
     let plan = async |key: ObjectKey| -> Result<Plan, Error> {
         let (cached, job) = (nodes.get_key(&key), by_node.find(&key).pop());

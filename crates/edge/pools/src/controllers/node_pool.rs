@@ -82,7 +82,7 @@ async fn node_attributes(host: &Host) {
         return;
     }
     let (pools, nodes) = (host.pools(), host.nodes());
-    let by_pool = Index::keeping(&nodes, pool_of, |_| ());
+    let by_pool = Index::with_values(&nodes, pool_of, |_| ());
     Controller::new("nodepool-attributes-controller", &host.context)
         .workers(host.workers)
         .watches_changes(&nodes, |change| {

@@ -35,7 +35,7 @@ impl Watches {
         owner: &Value,
         wanted: [(ApiResource, CacheOptions, Filter); N],
     ) -> Option<[Cache; N]> {
-        let (key, uid) = (ObjectKey::of(owner), machinery::meta::uid(owner));
+        let (key, uid) = (ObjectKey::from_object(owner), machinery::meta::uid(owner));
         let mut active = self.active();
         if active.get(&key).is_none_or(|(its, _)| its != uid) {
             let watches = wanted.map(|(resource, options, filter)| {
@@ -80,6 +80,6 @@ pub(super) fn on_readiness(
         .list()
         .iter()
         .filter(|owner| matters(owner))
-        .map(|owner| ObjectKey::of(owner))
+        .map(|owner| ObjectKey::from_object(owner))
         .collect()
 }

@@ -91,7 +91,7 @@ impl World {
                 .find(|it| it.kind == meta::kind(&object))
                 .unwrap();
             plane
-                .create(&resource, ObjectKey::of(&object).namespace(), &object)
+                .create(&resource, ObjectKey::from_object(&object).namespace(), &object)
                 .await;
         }
         Self { plane, env }

@@ -22,7 +22,7 @@ use edge_api::raven::{INTERNAL_SERVICE, PROXY_USER, SERVER_USER};
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use kubeio::{BoxError, Cache, CacheOptions, CancellationToken, Choice, Client, Kubeconfig};
+use kubeio::{BoxError, Cache, CacheOptions, CancellationToken, Client, ConfigOverrides, Kubeconfig};
 use machinery::ApiError;
 use rest::listen::{Handle, Limits};
 use rest::negotiate::Encoding;
@@ -101,7 +101,8 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &Current) -> Result
     let client = client_of(agent, user).await?;
     let service = watch_one(&client, SERVICES, INTERNAL_SERVICE);
     let authentication = watch_one(&client, CONFIG_MAPS, "extension-apiserver-authentication");
-    let nodes = Cache::start_reading(client.clone(), NODES, CacheOptions::default(), route::Node::read);
+    let nodes =
+        Cache::start_with_transform(client.clone(), NODES, CacheOptions::default(), route::Node::read);
     tokio::join!(service.ready(), authentication.ready(), nodes.ready());
     let client_ca = || data(&authentication, "client-ca-file").unwrap_or_else(|| agent.root_ca());
 
@@ -176,7 +177,7 @@ async fn client_of(agent: &Agent, user: &Identity) -> Result<Client, BoxError> {
             "client-key-data": STANDARD.encode(user.key_pem.expose()),
         }}],
     }))?;
-    Ok(kubeconfig.choose(&Choice::default()).await?.client)
+    Ok(kubeconfig.resolve(&ConfigOverrides::default()).await?.client)
 }
 
 fn serving_names(agent: &Agent, service: &Cache) -> Wanted {

@@ -312,7 +312,7 @@ impl Deployer {
             // A Base without a Subscription records nothing, and would apply the override.
             users.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID).is_some());
             for base in &users {
-                self.queue.add(Job::Base(ObjectKey::of(base)));
+                self.queue.add(Job::Base(ObjectKey::from_object(base)));
             }
         }
         let states = [&change.old, &change.new].into_iter().flatten();
@@ -358,7 +358,7 @@ impl Deployer {
                 .cache(&apps::BASES)
                 .list_namespace(&change.key.namespace)
             {
-                self.queue.add(Job::Base(ObjectKey::of(&base)));
+                self.queue.add(Job::Base(ObjectKey::from_object(&base)));
             }
         }
         // A wave may be waiting for this heartbeat.
@@ -433,7 +433,8 @@ impl Deployer {
     fn enqueue_deleted_descriptions(&self, namespace: &str) {
         for description in self.shared.cache(&apps::DESCRIPTIONS).list_namespace(namespace) {
             if meta::is_deleting(&description) {
-                self.queue.add(Job::Description(ObjectKey::of(&description)));
+                self.queue
+                    .add(Job::Description(ObjectKey::from_object(&description)));
             }
         }
     }
@@ -509,7 +510,7 @@ impl Deployer {
                         .iter()
                         .filter(|it| distribution::deferred::needs_secret(it, &change.key.name))
                     {
-                        self.queue.add(Job::Base(ObjectKey::of(base)));
+                        self.queue.add(Job::Base(ObjectKey::from_object(base)));
                     }
                 }
             }
@@ -537,7 +538,7 @@ impl Deployer {
         let owner = uid_key(object, labels::SUBSCRIPTION_UID);
         let indexes = self.indexes();
         for subscription in indexes.subscriptions.find(&owner) {
-            if indexes.has_rollout_state(&ObjectKey::of(&subscription)) {
+            if indexes.has_rollout_state(&ObjectKey::from_object(&subscription)) {
                 self.enqueue_batched(&subscription, Job::Rollout);
             }
         }
@@ -565,8 +566,10 @@ impl Deployer {
 
     /// Queues a job for a Subscription, with a delay that batches its clusters' reports.
     pub(super) fn enqueue_batched(&self, subscription: &Value, job: fn(ObjectKey) -> Job) {
-        self.queue
-            .add_after(job(ObjectKey::of(subscription)), batch_delay(subscription));
+        self.queue.add_after(
+            job(ObjectKey::from_object(subscription)),
+            batch_delay(subscription),
+        );
     }
 }
 
@@ -592,7 +595,7 @@ fn delivered_metadata(template: &Value) -> Option<[Value; 2]> {
 }
 
 fn template_job(template: &Value) -> Job {
-    let key = ObjectKey::of(template);
+    let key = ObjectKey::from_object(template);
     if meta::kind(template) == distribution::feed::HELM_CHART {
         Job::Chart(key)
     } else {

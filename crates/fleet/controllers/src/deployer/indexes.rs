@@ -46,7 +46,7 @@ impl Indexes {
         Self {
             subscriptions: Index::new(shared.cache(&apps::SUBSCRIPTIONS), subscription_keys),
             bases: Index::new(shared.cache(&apps::BASES), base_keys),
-            descriptions: Index::keeping(shared.cache(&apps::DESCRIPTIONS), description_keys, |it| {
+            descriptions: Index::with_values(shared.cache(&apps::DESCRIPTIONS), description_keys, |it| {
                 Arc::new(ReplicaCounts::new(it))
             }),
             releases: Index::new(shared.cache(&apps::HELM_RELEASES), release_keys),

@@ -126,7 +126,7 @@ impl Deployer {
     }
 
     pub(super) fn inventory_of(&self, subscription: &Value) -> Option<Arc<Value>> {
-        let key = ObjectKey::of(subscription);
+        let key = ObjectKey::from_object(subscription);
         self.shared.cache(&apps::FEED_INVENTORIES).get_key(&key)
     }
 
@@ -306,7 +306,7 @@ impl Deployer {
     fn remaining_stateful_feed(&self, description: &Arc<Value>) -> Option<Feed> {
         let uid =
             meta::label(description, labels::SUBSCRIPTION_UID).filter(|_| meta::is_deleting(description))?;
-        let job = Job::Description(ObjectKey::of(description));
+        let job = Job::Description(ObjectKey::from_object(description));
         self.waits.begin(uid, &job);
         let mut found = self.indexes().subscriptions.find(&IndexKey::Uid(uid.to_owned()));
         let subscription = found.pop().filter(|it| !meta::is_deleting(it));
@@ -405,7 +405,7 @@ impl Deployer {
             subscription: &object,
             descriptions: &tallies,
             bases: &bases,
-            is_outdated: &|base| self.rendering.is_outdated(&ObjectKey::of(base)),
+            is_outdated: &|base| self.rendering.is_outdated(&ObjectKey::from_object(base)),
             cluster: &|namespace, name| {
                 self.shared
                     .cache(&clusters::MANAGED_CLUSTERS)

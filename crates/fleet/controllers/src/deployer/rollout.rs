@@ -141,7 +141,7 @@ impl Deployer {
         rendered: &[(&Feed, &Value)],
         version: Option<&Version>,
     ) -> EffectiveOverrides {
-        let key = ObjectKey::of(base);
+        let key = ObjectKey::from_object(base);
         let globalizations = version.map_or_else(
             || {
                 let keys: BTreeSet<IndexKey> = rendered.iter().map(|(feed, _)| feed_key(feed)).collect();
@@ -227,7 +227,7 @@ impl Deployer {
         let Some(subscription) = subscription else {
             return BaseSource::Current;
         };
-        let key = ObjectKey::of(subscription);
+        let key = ObjectKey::from_object(subscription);
         let index_key = subscription_key(&key.namespace, &key.name);
         let rollouts = self.indexes().rollouts.find(&index_key);
         let has_synced = self.shared.cache(&rollouts::ROLLOUTS).has_synced();

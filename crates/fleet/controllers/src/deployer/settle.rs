@@ -186,7 +186,7 @@ impl Deployer {
         let mut keys = std::collections::BTreeSet::new();
         for object in affected {
             if meta::kind(&object) == apps::SUBSCRIPTIONS.kind {
-                keys.insert(ObjectKey::of(&object));
+                keys.insert(ObjectKey::from_object(&object));
                 continue;
             }
             let feed =

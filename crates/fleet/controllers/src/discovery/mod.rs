@@ -60,7 +60,7 @@ pub(crate) async fn run(context: &Context) {
 
 /// Waits until Clusters and ClusterResourceSets are served.
 async fn preferred(context: &Context) -> (ApiResource, ApiResource) {
-    kubeio::until_answered(
+    kubeio::poll_until_some(
         "the kinds of Cluster API",
         DISCOVERY_PERIOD,
         context.env(),

@@ -27,7 +27,10 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
         let is_add_or_delete = change.old.is_none() || change.new.is_none();
         let mut found = members.list_namespace(&change.key.namespace);
         found.retain(|member| shared.cluster_init || (is_add_or_delete && meta::is_deleting(member)));
-        found.iter().map(|member| ObjectKey::of(member)).collect()
+        found
+            .iter()
+            .map(|member| ObjectKey::from_object(member))
+            .collect()
     };
     let controller = Controller::new("clusterlifecycle", &shared.context)
         .workers(workers)

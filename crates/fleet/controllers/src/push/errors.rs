@@ -65,7 +65,7 @@ impl DeliveryErrors {
     /// Queues every Description in a namespace.
     pub(super) fn enqueue_namespace(&self, namespace: &str) {
         for description in self.shared.cache(&apps::DESCRIPTIONS).list_namespace(namespace) {
-            self.queue.add(ObjectKey::of(&description));
+            self.queue.add(ObjectKey::from_object(&description));
         }
     }
 

@@ -36,9 +36,9 @@ const WORKERS: usize = 2;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Limits on reads from a member, which may be hostile and must not starve the others of memory.
 const BOUNDS: Bounds = Bounds {
-    answer: 16 << 20,
-    whole: 128 << 20,
-    page: 50,
+    response_bytes: 16 << 20,
+    total_bytes: 128 << 20,
+    page_size: 50,
 };
 
 /// Pushes until `stop` is cancelled, then finishes the reconciles in progress.
@@ -74,7 +74,7 @@ pub(crate) async fn run(
                 }
                 change = namespaces.next() => {
                     for cluster in shared.cache(&clusters::MANAGED_CLUSTERS).list_namespace(&change.key.name) {
-                        pusher.sync(&ObjectKey::of(&cluster));
+                        pusher.sync(&ObjectKey::from_object(&cluster));
                     }
                 }
                 change = descriptions.next() => errors.enqueue(change.key),
@@ -320,9 +320,9 @@ async fn connect(member: &Member<'_>, published: &Cache, changes: &mut Changes) 
             Ok(route) => match route.client(&shared.client) {
                 Ok(client) => {
                     errors.set(namespace, None);
-                    let client = client.with_user_agent(names::CONTROLLERS).bounded(BOUNDS);
+                    let client = client.with_user_agent(names::CONTROLLERS).with_bounds(BOUNDS);
                     let client = match link.rate {
-                        Some(rate) => client.limited(rate),
+                        Some(rate) => client.with_rate_limit(rate),
                         None => client,
                     };
                     return (route, client);

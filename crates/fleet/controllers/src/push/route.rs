@@ -133,7 +133,7 @@ impl Route {
                 token.set_sensitive(true);
                 let headers =
                     HeaderMap::from_iter([(USER, HeaderValue::from_static(PROXY_USER)), (TOKEN, token)]);
-                Ok(hub.through(&path, headers))
+                Ok(hub.with_prefix(&path, headers))
             }
             Self::Direct { server, ca, token } => Client::from_token(&Connection {
                 server: server.clone(),

@@ -94,7 +94,7 @@ async fn reconcile_request(shared: &Shared, request: &Value, name: &str, retries
         }
         Ok(Next::Done) => {
             let requests = shared.cache(&clusters::REGISTRATION_REQUESTS);
-            let latest = requests.get_key(&ObjectKey::of(request));
+            let latest = requests.get_key(&ObjectKey::from_object(request));
             if let Some(approved) = latest.filter(|it| it["status"]["result"] == "Approved") {
                 let namespace = approved["status"]["dedicatedNamespace"].as_str();
                 tracing::info!(target: "joined::hub", name, namespace, "member cluster joined");
@@ -122,7 +122,7 @@ async fn converge(
     plan: fn(&plan::View) -> distribution::Plan,
     is_applicable: impl Fn(&Value) -> bool,
 ) -> Result<Next, Error> {
-    let key = ObjectKey::of(request);
+    let key = ObjectKey::from_object(request);
     let mut cluster_namespace = request["status"]["dedicatedNamespace"]
         .as_str()
         .map(str::to_owned);

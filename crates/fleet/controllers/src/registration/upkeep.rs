@@ -137,7 +137,7 @@ impl Grants {
                 }
                 _ = ca.next() => {
                     for request in shared.cache(&clusters::REGISTRATION_REQUESTS).list() {
-                        queue.add(ObjectKey::of(&request));
+                        queue.add(ObjectKey::from_object(&request));
                     }
                     continue;
                 }

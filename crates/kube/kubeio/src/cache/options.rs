@@ -2,16 +2,16 @@
 
 use serde_json::Value;
 
-/// What a cache holds.
+/// The selection and projection of a cache.
 #[derive(Debug, Clone)]
 pub struct CacheOptions {
-    /// Only this namespace.
+    /// `None` means all namespaces.
     pub namespace: Option<String>,
-    /// Only what matches this label selector; empty for everything.
+    /// Empty selects everything.
     pub label_selector: String,
-    /// Only what matches this field selector; empty for everything.
+    /// Empty selects everything.
     pub field_selector: String,
-    /// Cuts an object down to what the readers need.
+    /// Reduces an object to the fields that readers need.
     pub project: fn(Value) -> Value,
 }
 
@@ -26,14 +26,14 @@ impl Default for CacheOptions {
     }
 }
 
-/// One function with one address, by which informers that keep whole objects are recognized as equal.
+/// Not inlined, so that its single address identifies informers without a projection as equal.
 #[inline(never)]
 fn unchanged(object: Value) -> Value {
     object
 }
 
 impl CacheOptions {
-    /// Whether two caches with these options hold the same.
+    /// Returns whether caches with these two options hold the same objects.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         let Self {
             namespace,
@@ -47,7 +47,7 @@ impl CacheOptions {
             && std::ptr::fn_addr_eq(*project, other.project)
     }
 
-    /// One namespace.
+    /// Selects one namespace.
     pub fn namespace(namespace: impl Into<String>) -> Self {
         Self {
             namespace: Some(namespace.into()),
@@ -55,7 +55,7 @@ impl CacheOptions {
         }
     }
 
-    /// What matches a label selector.
+    /// Selects by a label selector.
     pub fn labels(selector: impl Into<String>) -> Self {
         Self {
             label_selector: selector.into(),

@@ -1,4 +1,4 @@
-//! The one writer of a cache: lists, watches, and recovers by the rules of client-go's reflector.
+//! The writer of a cache: lists, watches, and recovers like client-go's reflector.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,94 +12,91 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{CacheOptions, Freshness, Objects, Reader, Store, is_older, revision};
+use super::{CacheOptions, EntryBuilder, Freshness, Objects, Store, is_older, parse_revision};
 use crate::client::Client;
 use crate::error::Error;
 use crate::key::ObjectKey;
 use crate::options::{ListOptions, WatchOptions};
 use crate::watch::WatchEvent;
 
-/// How long one watch is asked to last.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(290);
 const RETRY_BASE: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(15);
-/// Before what was too much is looked at again.
-const TOO_MUCH_PAUSE: Duration = Duration::from_mins(5);
-/// For how long attempts may fail before the cache warns and is not ready.
+/// The delay before retrying a list that exceeded the size limit.
+const TOO_LARGE_DELAY: Duration = Duration::from_mins(5);
+/// How long requests may fail before the cache warns and becomes not ready.
 const STALE_AFTER: Duration = Duration::from_secs(30);
-/// A watch that ends sooner, without an event, has failed.
-const SHORTEST_WATCH: Duration = Duration::from_secs(1);
+/// A watch that ends sooner without an event counts as failed.
+const MIN_WATCH_DURATION: Duration = Duration::from_secs(1);
 
-/// The one writer.
 pub(super) struct Reflector<T> {
     pub(super) client: Client,
     pub(super) resource: ApiResource,
     pub(super) options: CacheOptions,
     pub(super) store: Arc<Store<T>>,
-    pub(super) reader: Reader<T>,
+    pub(super) builder: EntryBuilder<T>,
     pub(super) synced: watch::Sender<Freshness>,
-    pub(super) held: Held,
+    pub(super) usage: MemoryUsage,
 }
 
-/// What objects take, as far as that is bounded.
-pub(super) struct Held {
-    /// Those of this cache.
-    own: AtomicUsize,
-    /// Those of all caches of the client.
-    all: Arc<AtomicUsize>,
+/// The bytes that the objects of bounded caches use.
+pub(super) struct MemoryUsage {
+    cache_bytes: AtomicUsize,
+    /// The total over all caches of the client.
+    client_bytes: Arc<AtomicUsize>,
 }
 
-impl Held {
-    pub(super) fn of(client: &Client) -> Self {
+impl MemoryUsage {
+    pub(super) fn new(client: &Client) -> Self {
         Self {
-            own: AtomicUsize::new(0),
-            all: client.held(),
+            cache_bytes: AtomicUsize::new(0),
+            client_bytes: client.cache_bytes(),
         }
     }
 
-    /// Counts one object in another's place; answers what all take then.
-    fn change(&self, before: usize, now: usize) -> usize {
-        self.own.fetch_add(now, Ordering::Relaxed);
-        self.own.fetch_sub(before, Ordering::Relaxed);
-        self.all.fetch_add(now, Ordering::Relaxed);
-        self.all
+    /// Replaces one object's size with another's and returns the client's total.
+    fn replace(&self, before: usize, after: usize) -> usize {
+        self.cache_bytes.fetch_add(after, Ordering::Relaxed);
+        self.cache_bytes.fetch_sub(before, Ordering::Relaxed);
+        self.client_bytes.fetch_add(after, Ordering::Relaxed);
+        self.client_bytes
             .fetch_sub(before, Ordering::Relaxed)
             .saturating_sub(before)
     }
 
     fn clear(&self) {
-        self.change(self.own.load(Ordering::Relaxed), 0);
+        self.replace(self.cache_bytes.load(Ordering::Relaxed), 0);
     }
 }
 
-impl Drop for Held {
+impl Drop for MemoryUsage {
     fn drop(&mut self) {
         self.clear();
     }
 }
 
-/// Where the reflector is in the protocol.
 enum Step {
-    /// At the start, and after the revision was lost: list, which leads to `Watch`.
+    /// List, at the start and after the resource version is lost.
     List,
-    /// After a list or a watch that ended: watch from the revision.
-    Watch { from: String },
+    /// Watch from a resource version, after a list or a finished watch.
+    Watch { resource_version: String },
 }
 
-/// The failures since a watch last worked. A list does not end them: one whose watch fails would be repeated at once.
+/// The failures since the last successful watch. A list does not reset them, or a failing watch would cause immediate
+/// relists.
 struct Failures {
     since: Instant,
     /// When the cache was last known to be current.
-    current: Instant,
+    last_current: Instant,
     backoff: Backoff,
     is_logged: bool,
 }
 
 impl Failures {
-    fn none() -> Self {
+    fn new() -> Self {
         Self {
             since: Instant::now(),
-            current: Instant::now(),
+            last_current: Instant::now(),
             backoff: Backoff::new(RETRY_BASE, RETRY_MAX),
             is_logged: false,
         }
@@ -108,33 +105,33 @@ impl Failures {
 
 impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
     pub(super) async fn run(self) {
-        let (mut step, mut failures) = (Step::List, Failures::none());
+        let (mut step, mut failures) = (Step::List, Failures::new());
         let mut jitter = self.client.jitter(&self.resource.plural);
         loop {
             let result;
             (step, result) = match step {
                 Step::List => match self.list().await {
-                    Ok(from) => {
-                        failures.current = Instant::now();
-                        (Step::Watch { from }, Ok(()))
+                    Ok(resource_version) => {
+                        failures.last_current = Instant::now();
+                        (Step::Watch { resource_version }, Ok(()))
                     }
                     Err(error) => (Step::List, Err(error)),
                 },
-                Step::Watch { from } => self.watch(from, &mut failures).await,
+                Step::Watch { resource_version } => self.watch(resource_version, &mut failures).await,
             };
             match result {
                 Ok(()) => {}
-                // What is known of a server that is trusted stays.
-                Err(error) if self.reader.weighs && error.is_too_large() => {
+                // Only a bounded cache is emptied. An unbounded one keeps its last known state.
+                Err(error) if self.builder.is_bounded && error.is_too_large() => {
                     tracing::warn!(
                         resource = %self.resource.plural, error = %Chain(&error),
                         "the list exceeds the watch cache's size limit; the cache stays empty"
                     );
-                    self.set(Freshness::Empty);
+                    self.set_freshness(Freshness::Empty);
                     self.store.replace_all(Objects::new());
-                    self.held.clear();
+                    self.usage.clear();
                     step = Step::List;
-                    tokio::time::sleep(TOO_MUCH_PAUSE).await;
+                    tokio::time::sleep(TOO_LARGE_DELAY).await;
                 }
                 Err(error) => {
                     self.report(&error, &mut failures);
@@ -145,15 +142,15 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         }
     }
 
-    fn set(&self, freshness: Freshness) {
+    fn set_freshness(&self, freshness: Freshness) {
         self.synced
-            .send_if_modified(|now| std::mem::replace(now, freshness) != freshness);
+            .send_if_modified(|current| std::mem::replace(current, freshness) != freshness);
     }
 
-    /// Warns once of failures that go on.
+    /// Logs a failure, and warns once if failures persist.
     fn report(&self, error: &Error, failures: &mut Failures) {
-        if failures.current.elapsed() >= STALE_AFTER && *self.synced.borrow() == Freshness::Current {
-            self.set(Freshness::Stale);
+        if failures.last_current.elapsed() >= STALE_AFTER && *self.synced.borrow() == Freshness::Current {
+            self.set_freshness(Freshness::Stale);
         }
         let (resource, error) = (&self.resource.plural, Chain(error));
         if failures.since.elapsed() >= STALE_AFTER && !failures.is_logged {
@@ -164,7 +161,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         }
     }
 
-    /// Replaces everything; returns the resource version to watch from.
+    /// Replaces all objects and returns the resource version to watch from.
     async fn list(&self) -> Result<String, Error> {
         let options = ListOptions {
             label_selector: self.options.label_selector.clone(),
@@ -172,35 +169,39 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             ..ListOptions::default()
         };
         let namespace = self.options.namespace.as_deref();
-        let entry = |object: Value| (ObjectKey::of(&object), self.reader.entry(object));
-        let (entries, from) = self
+        let entry = |object: Value| (ObjectKey::from_object(&object), self.builder.entry(object));
+        let (entries, resource_version) = self
             .client
             .list_mapped(&self.resource, namespace, &options, entry)
             .await?;
         let objects: Objects<T> = entries.into_iter().collect();
-        self.held.clear();
+        self.usage.clear();
         for entry in objects.values() {
-            self.hold(entry.weight, 0)?;
+            self.account(entry.size, 0)?;
         }
         self.store.replace_all(objects);
-        self.set(Freshness::Current);
-        Ok(from)
+        self.set_freshness(Freshness::Current);
+        Ok(resource_version)
     }
 
-    async fn watch(&self, mut from: String, failures: &mut Failures) -> (Step, Result<(), Error>) {
+    async fn watch(
+        &self,
+        mut resource_version: String,
+        failures: &mut Failures,
+    ) -> (Step, Result<(), Error>) {
         let options = WatchOptions {
             label_selector: self.options.label_selector.clone(),
             field_selector: self.options.field_selector.clone(),
-            resource_version: from.clone(),
+            resource_version: resource_version.clone(),
             timeout: WATCH_TIMEOUT,
             ..WatchOptions::default()
         };
         let namespace = self.options.namespace.as_deref();
         let mut stream = match self.client.watch(&self.resource, namespace, &options).await {
             Ok(stream) => stream,
-            Err(error) => return (after(&error, from), Err(error)),
+            Err(error) => return (next_step(&error, resource_version), Err(error)),
         };
-        self.set(Freshness::Current);
+        self.set_freshness(Freshness::Current);
         let (started, mut has_events) = (Instant::now(), false);
         let result = loop {
             let event = match stream.next().await {
@@ -211,61 +212,63 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             has_events = true;
             let version = event.resource_version();
             if !version.is_empty() {
-                version.clone_into(&mut from);
+                version.clone_into(&mut resource_version);
             }
-            if let Err(error) = self.take(event) {
+            if let Err(error) = self.apply_event(event) {
                 return (Step::List, Err(error));
             }
         };
-        let has_worked = has_events || started.elapsed() >= SHORTEST_WATCH;
+        let has_worked = has_events || started.elapsed() >= MIN_WATCH_DURATION;
         if has_worked {
-            *failures = Failures::none();
+            *failures = Failures::new();
         }
         match result {
-            Ok(()) if has_worked => (Step::Watch { from }, result),
-            // A stream that is cut says nothing against its resource version.
-            Err(Error::Transport { .. }) if has_worked && !from.is_empty() => (Step::Watch { from }, result),
-            Err(error) => (after(&error, from), Err(error)),
+            Ok(()) if has_worked => (Step::Watch { resource_version }, result),
+            // A broken stream does not invalidate its resource version.
+            Err(Error::Transport { .. }) if has_worked && !resource_version.is_empty() => {
+                (Step::Watch { resource_version }, result)
+            }
+            Err(error) => (next_step(&error, resource_version), Err(error)),
             Ok(()) => {
                 let request = format!("watch {}", self.resource.plural);
                 let problem = "the watch closed immediately".to_owned();
-                (Step::List, Err(Error::Answer { request, problem }))
+                (Step::List, Err(Error::InvalidResponse { request, problem }))
             }
         }
     }
 
-    /// What came before the answer to one's own write, which was [put in](super::Cache::put), changes nothing any more: else
-    /// who wrote would see an older state after a newer one, and take their own write for undone.
-    fn take(&self, event: WatchEvent) -> Result<(), Error> {
+    /// Ignores events older than a write response stored by [`Cache::put`](super::Cache::put). Otherwise the writer
+    /// would see an older state after a newer one and assume that its write was undone.
+    fn apply_event(&self, event: WatchEvent) -> Result<(), Error> {
         match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                let key = ObjectKey::of(&object);
-                let entry = self.reader.entry(object);
-                let (new, weight) = (entry.revision, entry.weight);
-                match self.store.apply(key, entry, |have| !is_older(new, have)) {
-                    Some(before) => self.hold(weight, before),
+                let key = ObjectKey::from_object(&object);
+                let entry = self.builder.entry(object);
+                let (new, size) = (entry.revision, entry.size);
+                match self.store.apply(key, entry, |cached| !is_older(new, cached)) {
+                    Some(before) => self.account(size, before),
                     None => Ok(()),
                 }
             }
             WatchEvent::Deleted(object) => {
-                let new = revision(&object);
-                let gone = self
+                let new = parse_revision(&object);
+                let removed = self
                     .store
-                    .delete(ObjectKey::of(&object), |have| !is_older(new, have));
-                self.held.change(gone.unwrap_or(0), 0);
+                    .delete(ObjectKey::from_object(&object), |cached| !is_older(new, cached));
+                self.usage.replace(removed.unwrap_or(0), 0);
                 Ok(())
             }
             WatchEvent::Bookmark(_) => Ok(()),
         }
     }
 
-    /// Counts an object in place of one that took `before`.
+    /// Accounts for an object that replaces one of `before` bytes.
     ///
     /// # Errors
-    /// It is too much.
-    fn hold(&self, weight: usize, before: usize) -> Result<(), Error> {
-        let limit = self.client.bounds().whole;
-        if self.held.change(before, weight) > limit {
+    /// [`Error::TooLarge`] if the client's limit is exceeded.
+    fn account(&self, size: usize, before: usize) -> Result<(), Error> {
+        let limit = self.client.bounds().total_bytes;
+        if self.usage.replace(before, size) > limit {
             let request = format!("watch {}", self.resource.plural);
             return Err(Error::TooLarge { request, limit });
         }
@@ -273,15 +276,15 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
     }
 }
 
-/// Any error of a watch leads to a list, but for those that say only that the server is down or busy.
-fn after(error: &Error, from: String) -> Step {
+/// Any watch error causes a relist, unless it only means that the server is down or throttling.
+fn next_step(error: &Error, resource_version: String) -> Step {
     let first: &dyn std::error::Error = error;
     let is_refused = iter::successors(Some(first), |cause| cause.source())
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused);
     let is_throttled = error.api().is_some_and(|status| status.code == 429);
-    if (is_refused || is_throttled) && !from.is_empty() {
-        Step::Watch { from }
+    if (is_refused || is_throttled) && !resource_version.is_empty() {
+        Step::Watch { resource_version }
     } else {
         Step::List
     }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::ListOptions;
-use crate::fake::{Fake, json_answer, object, status_answer};
+use crate::fake::{FakeServer, json_response, object, status_response};
 use serde_json::json;
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
@@ -13,14 +13,14 @@ fn names(cache: &Cache) -> Vec<String> {
     cache
         .list()
         .iter()
-        .map(|object| ObjectKey::of(object).to_string())
+        .map(|object| ObjectKey::from_object(object).to_string())
         .collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_then_follows_the_watch_and_tells_readers() {
-    let fake = Fake::default();
-    fake.answer(json_answer(&list(
+async fn lists_then_watches_and_notifies_subscribers() {
+    let fake = FakeServer::default();
+    fake.respond(json_response(&list(
         "5",
         vec![object("a", "x", "3"), object("a", "y", "4")],
     )));
@@ -44,9 +44,9 @@ async fn lists_then_follows_the_watch_and_tells_readers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resumes_where_a_broken_watch_stood() {
-    let fake = Fake::default();
-    fake.answer(json_answer(&list("5", vec![])));
+async fn resumes_a_broken_watch() {
+    let fake = FakeServer::default();
+    fake.respond(json_response(&list("5", vec![])));
     let first = fake.stream();
     let second = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
@@ -57,50 +57,50 @@ async fn resumes_where_a_broken_watch_stood() {
     first.fail();
     second.event("ADDED", &object("a", "z", "13"));
     assert_eq!(changes.next().await.key.name, "z");
-    let seen = fake.requests();
-    assert!(seen[2].contains("resourceVersion=12"), "{seen:?}");
+    let requests = fake.requests();
+    assert!(requests[2].contains("resourceVersion=12"), "{requests:?}");
     assert_eq!(names(&cache), ["a/x", "a/z"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_again_when_its_revision_is_gone_and_tells_the_difference() {
-    let fake = Fake::default();
-    fake.answer(json_answer(&list(
+async fn relists_after_410_and_notifies_the_diff() {
+    let fake = FakeServer::default();
+    fake.respond(json_response(&list(
         "5",
         vec![object("a", "x", "3"), object("a", "y", "4")],
     )));
-    fake.answer(status_answer(410, "Expired"));
+    fake.respond(status_response(410, "Expired"));
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     cache.ready().await;
     let mut changes = cache.subscribe();
     changes.next().await;
     changes.next().await;
-    fake.answer(json_answer(&list(
+    fake.respond(json_response(&list(
         "50",
         vec![object("a", "y", "4"), object("a", "z", "44")],
     )));
     fake.stream();
-    let mut told = [changes.next().await, changes.next().await];
-    told.sort_by(|a, b| a.key.cmp(&b.key));
-    assert_eq!(told[0].key.name, "x");
-    assert_eq!(told[0].new, None);
-    assert_eq!(told[1].key.name, "z");
+    let mut received = [changes.next().await, changes.next().await];
+    received.sort_by(|a, b| a.key.cmp(&b.key));
+    assert_eq!(received[0].key.name, "x");
+    assert_eq!(received[0].new, None);
+    assert_eq!(received[1].key.name, "z");
     assert!(changes.try_next().is_none(), "y did not change");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_sees_only_the_latest_state() {
+async fn slow_subscriber_sees_only_the_latest_state() {
     let store = Store::default();
     let apply = |object: Value| {
         let entry = Entry {
-            revision: revision(&object),
-            weight: 0,
+            revision: parse_revision(&object),
+            size: 0,
             object: Arc::new(object.clone()),
         };
-        store.apply(ObjectKey::of(&object), entry, |_| true);
+        store.apply(ObjectKey::from_object(&object), entry, |_| true);
     };
     let pending = Arc::new(Pending::default());
-    store.readers.lock().unwrap().push(Arc::downgrade(&pending));
+    store.subscribers.lock().unwrap().push(Arc::downgrade(&pending));
     let mut changes = Changes { pending };
     for version in ["1", "2", "3"] {
         apply(object("a", "x", version));
@@ -116,13 +116,13 @@ async fn a_slow_reader_sees_only_the_latest_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pages_are_followed_and_an_expired_page_means_one_whole_list() {
-    let fake = Fake::default();
+async fn expired_page_falls_back_to_a_full_list() {
+    let fake = FakeServer::default();
     let mut first = list("5", vec![object("a", "x", "3")]);
     first["metadata"]["continue"] = json!("next");
-    fake.answer(json_answer(&first));
-    fake.answer(status_answer(410, "Expired"));
-    fake.answer(json_answer(&list(
+    fake.respond(json_response(&first));
+    fake.respond(status_response(410, "Expired"));
+    fake.respond(json_response(&list(
         "8",
         vec![object("a", "x", "3"), object("a", "y", "7")],
     )));
@@ -144,9 +144,9 @@ async fn pages_are_followed_and_an_expired_page_means_one_whole_list() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_clone_dropped_ends_the_task() {
-    let fake = Fake::default();
-    fake.answer(json_answer(&list("5", vec![])));
+async fn dropping_the_last_clone_stops_the_task() {
+    let fake = FakeServer::default();
+    fake.respond(json_response(&list("5", vec![])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     cache.ready().await;
@@ -155,34 +155,37 @@ async fn the_last_clone_dropped_ends_the_task() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bounded_cache_is_emptied_by_too_much_and_filled_again_by_less() {
+async fn bounded_cache_empties_over_its_limit_and_refills() {
     let bounds = crate::Bounds {
-        answer: 16 << 10,
-        whole: 4 << 10,
-        page: 2,
+        response_bytes: 16 << 10,
+        total_bytes: 4 << 10,
+        page_size: 2,
     };
-    let fat = |name: &str, version: &str| {
-        let mut fat = object("a", name, version);
-        fat["data"] = json!("x".repeat(2 << 10));
-        fat
+    let large = |name: &str, version: &str| {
+        let mut large = object("a", name, version);
+        large["data"] = json!("x".repeat(2 << 10));
+        large
     };
-    let fake = Fake::default();
-    fake.answer(json_answer(&list("5", vec![object("a", "x", "3")])));
+    let fake = FakeServer::default();
+    fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
-    let cache = Cache::start(fake.client().bounded(bounds), PODS, CacheOptions::default());
+    let cache = Cache::start(fake.client().with_bounds(bounds), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();
-    // One more of them fits in the place of another, not beside it.
+    // A large object fits as a replacement for another, but not in addition to it.
     for (name, version, expected) in [("y", "6", "y"), ("y", "7", "y"), ("z", "8", "x")] {
-        watch.event("MODIFIED", &fat(name, version));
+        watch.event("MODIFIED", &large(name, version));
         while changes.next().await.key.name != expected {}
     }
     assert!(!cache.is_ready());
     assert_eq!(names(&cache), Vec::<String>::new());
 
-    // A list of too many, one that is too long, and one that is not.
-    fake.answer(json_answer(&list("9", vec![fat("y", "7"), fat("z", "8")])));
-    fake.answer(json_answer(&list("9", vec![json!("x".repeat(bounds.answer))])));
-    fake.answer(json_answer(&list("9", vec![fat("y", "7")])));
+    // A list over the total limit, one over the response limit, and one that fits.
+    fake.respond(json_response(&list("9", vec![large("y", "7"), large("z", "8")])));
+    fake.respond(json_response(&list(
+        "9",
+        vec![json!("x".repeat(bounds.response_bytes))],
+    )));
+    fake.respond(json_response(&list("9", vec![large("y", "7")])));
     fake.stream();
     cache.ready().await;
     assert_eq!(names(&cache), ["a/y"]);
@@ -190,38 +193,38 @@ async fn a_bounded_cache_is_emptied_by_too_much_and_filled_again_by_less() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pages_that_are_too_much_together_are_no_list() {
+async fn rejects_pages_whose_total_is_too_large() {
     let bounds = crate::Bounds {
-        whole: 200,
+        total_bytes: 200,
         ..crate::Bounds::default()
     };
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let mut page = list("5", vec![object("a", "x", "3")]);
     page["metadata"]["continue"] = json!("next");
     for _ in 0..2 {
-        fake.answer(json_answer(&page));
+        fake.respond(json_response(&page));
     }
-    let client = fake.client().bounded(bounds);
+    let client = fake.client().with_bounds(bounds);
     let error = client.list_all(&PODS, None, &ListOptions::default()).await;
     assert!(error.unwrap_err().is_too_large());
 }
 
 #[tokio::test(start_paused = true)]
-async fn keeps_what_its_reader_makes_of_an_object() {
+async fn stores_the_transformed_object() {
     let labelled = |version: &str, label: &str| {
         let mut object = object("a", "x", version);
         object["metadata"]["labels"] = json!({"k": label});
         object
     };
-    let fake = Fake::default();
-    fake.answer(json_answer(&list("5", vec![labelled("3", "one")])));
+    let fake = FakeServer::default();
+    fake.respond(json_response(&list("5", vec![labelled("3", "one")])));
     let watch = fake.stream();
-    let read = |object: Value| object["metadata"]["labels"]["k"].as_str().map(str::to_owned);
-    let cache = Cache::start_reading(fake.client(), PODS, CacheOptions::default(), read);
+    let transform = |object: Value| object["metadata"]["labels"]["k"].as_str().map(str::to_owned);
+    let cache = Cache::start_with_transform(fake.client(), PODS, CacheOptions::default(), transform);
     let mut changes = cache.subscribe();
     let label = |state: Option<Arc<Option<String>>>| state.and_then(|it| Option::clone(&it));
     assert_eq!(label(changes.next().await.new).as_deref(), Some("one"));
-    // The first differs only in what is not kept.
+    // The first event differs only in fields that the transform drops.
     watch.event("MODIFIED", &labelled("6", "one"));
     watch.event("MODIFIED", &labelled("7", "two"));
     let change = changes.next().await;
@@ -236,16 +239,16 @@ async fn keeps_what_its_reader_makes_of_an_object() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_from_before_ones_own_write_change_nothing() {
-    let fake = Fake::default();
-    fake.answer(json_answer(&list("5", vec![object("a", "x", "3")])));
+async fn ignores_events_older_than_a_put() {
+    let fake = FakeServer::default();
+    fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();
     changes.next().await;
     cache.put(object("a", "x", "9"));
     changes.next().await;
-    // Someone else's write, and a deletion after which the object came again, both before ours.
+    // Another client's write, a deletion and a recreation, all older than the put.
     watch.event("MODIFIED", &object("a", "x", "6"));
     watch.event("DELETED", &object("a", "x", "7"));
     watch.event("ADDED", &object("a", "x", "8"));
@@ -258,59 +261,59 @@ async fn events_from_before_ones_own_write_change_nothing() {
     assert_eq!(changes.next().await.new, None);
 }
 
-/// The watch brings something while an own answer is read: that counts, whatever it is.
+/// A watch event that arrives while `put` transforms its object wins.
 #[tokio::test(start_paused = true)]
-async fn an_own_answer_undoes_nothing_that_came_while_it_was_read() {
-    type Meanwhile = fn(&Store<Value>);
-    let gone: Meanwhile = |store| {
+async fn put_does_not_undo_a_concurrent_event() {
+    type Race = fn(&Store<Value>);
+    let deleted: Race = |store| {
         store.delete(ObjectKey::new("a", "x"), |_| true);
     };
-    let newer: Meanwhile = |store| {
+    let newer: Race = |store| {
         let entry = Entry {
             revision: Some(9),
-            weight: 0,
+            size: 0,
             object: Arc::new(object("a", "x", "9")),
         };
         store.apply(ObjectKey::new("a", "x"), entry, |_| true);
     };
-    for (meanwhile, expected) in [(gone, None), (newer, Some("9"))] {
-        let fake = Fake::default();
-        fake.answer(json_answer(&list("5", vec![object("a", "x", "3")])));
+    for (race, expected) in [(deleted, None), (newer, Some("9"))] {
+        let fake = FakeServer::default();
+        fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
         let _watch = fake.stream();
         let store = Arc::new(std::sync::OnceLock::<Arc<Store<Value>>>::new());
-        let its_store = Arc::clone(&store);
-        let read = move |object: Value| {
+        let shared_store = Arc::clone(&store);
+        let transform = move |object: Value| {
             if object["metadata"]["resourceVersion"] == "8" {
-                meanwhile(its_store.get().unwrap());
+                race(shared_store.get().unwrap());
             }
             object
         };
-        let cache = Cache::start_reading(fake.client(), PODS, CacheOptions::default(), read);
+        let cache = Cache::start_with_transform(fake.client(), PODS, CacheOptions::default(), transform);
         cache.ready().await;
         store.set(Arc::clone(&cache.store)).ok().unwrap();
         cache.put(object("a", "x", "8"));
-        let kept = cache.get(Some("a"), "x");
+        let cached = cache.get(Some("a"), "x");
         let version = |it: &Arc<Value>| it["metadata"]["resourceVersion"].as_str().map(str::to_owned);
-        assert_eq!(kept.as_ref().and_then(version).as_deref(), expected);
+        assert_eq!(cached.as_ref().and_then(version).as_deref(), expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bounded_cache_counts_what_the_watch_brings_alone() {
+async fn bounded_cache_ignores_put() {
     let bounds = crate::Bounds {
-        whole: 4 << 10,
+        total_bytes: 4 << 10,
         ..crate::Bounds::default()
     };
-    let fake = Fake::default();
-    fake.answer(json_answer(&list("5", vec![object("a", "x", "3")])));
+    let fake = FakeServer::default();
+    fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
-    let cache = Cache::start(fake.client().bounded(bounds), PODS, CacheOptions::default());
+    let cache = Cache::start(fake.client().with_bounds(bounds), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();
     changes.next().await;
-    let mut fat = object("a", "x", "8");
-    fat["data"] = json!("x".repeat(2 << 10));
-    cache.put(fat);
-    // What was never counted in is not counted out.
+    let mut large = object("a", "x", "8");
+    large["data"] = json!("x".repeat(2 << 10));
+    cache.put(large);
+    // The size of the ignored put must not be subtracted.
     watch.event("MODIFIED", &object("a", "x", "9"));
     assert_eq!(changes.next().await.object()["metadata"]["resourceVersion"], "9");
     watch.event("ADDED", &object("a", "y", "10"));

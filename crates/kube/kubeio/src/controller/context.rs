@@ -1,4 +1,4 @@
-//! What the controllers of a process share while it leads: the client, the informers, the recorder, the metrics.
+//! The state that a process's controllers share while it leads: the client, informers, recorder and metrics.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,23 +13,20 @@ use super::Metrics;
 use crate::cache::WeakCache;
 use crate::{Cache, CacheOptions, Client, Elector, ElectorConfig, Queue, QueueOptions, Recorder};
 
-/// Runs controllers, with a leader election if there is one.
+/// Runs controllers, with optional leader election.
 #[derive(Debug, Clone)]
 pub struct Manager {
-    /// The cluster that the controllers work on.
     pub client: Client,
-    /// Wall time and randomness.
     pub env: Env,
-    /// The source of events, and the field manager of what is applied.
+    /// The event source, and the field manager for server-side apply.
     pub component: &'static str,
-    /// The Lease to hold while working. Default none.
+    /// The leader election settings. Default `None`.
     pub election: Option<ElectorConfig>,
-    /// Where the queues are counted.
     pub metrics: Metrics,
 }
 
 impl Manager {
-    /// A manager without an election.
+    /// Creates a manager without leader election.
     pub fn new(client: Client, env: Env, component: &'static str) -> Self {
         Self {
             client,
@@ -40,7 +37,7 @@ impl Manager {
         }
     }
 
-    /// Runs `controllers` until `shutdown`; with an election, once for each term as the leader, with a new context.
+    /// Runs `controllers` until `shutdown`. With leader election, they run once per term, each time with a new context.
     pub async fn run<R: Future<Output = ()>>(
         &self,
         shutdown: &CancellationToken,
@@ -53,7 +50,7 @@ impl Manager {
 
 type Informers = BTreeMap<ApiResource, Vec<(CacheOptions, WeakCache)>>;
 
-/// One cluster as its controllers see it. Clones share everything.
+/// The controllers' shared access to one cluster. Clones share everything.
 #[derive(Clone)]
 pub struct Context {
     pub(super) manager: Manager,
@@ -78,7 +75,7 @@ impl Context {
         }
     }
 
-    /// The context of another cluster, which stops with this one.
+    /// Returns a context for another cluster, which stops with this one.
     #[must_use]
     pub fn for_cluster(&self, client: Client) -> Self {
         let manager = Manager {
@@ -88,23 +85,22 @@ impl Context {
         Self::start(manager, self.stop.clone())
     }
 
-    /// For what a plan needs and no informer has.
+    /// Returns the client, for reads that no informer covers.
     pub fn client(&self) -> &Client {
         &self.manager.client
     }
 
-    /// Wall time and randomness.
     pub fn env(&self) -> &Env {
         &self.manager.env
     }
 
-    /// Cancelled at shutdown, and when the leadership is lost.
+    /// Returns a token that is cancelled at shutdown and when leadership is lost.
     pub fn stop(&self) -> &CancellationToken {
         &self.stop
     }
 
-    /// The informer of a resource. All who ask with equal options share one list and watch, which ends with the last
-    /// clone. It keeps trying while the resource is not served.
+    /// Returns the informer for a resource. Callers with equal options share one list and watch, which stops with the
+    /// last clone. It keeps retrying while the resource is not served.
     pub fn informer(&self, resource: ApiResource, options: CacheOptions) -> Cache {
         let mut informers = self.informers();
         informers.retain(|_, all| {
@@ -112,8 +108,9 @@ impl Context {
             !all.is_empty()
         });
         let all = informers.entry(resource.clone()).or_default();
-        let mut same = all.iter().filter(|(its, _)| its.is_same(&options));
-        same.find_map(|(_, informer)| informer.upgrade())
+        let mut matching = all.iter().filter(|(other, _)| other.is_same(&options));
+        matching
+            .find_map(|(_, informer)| informer.upgrade())
             .unwrap_or_else(|| {
                 let informer = Cache::start(self.client().clone(), resource, options.clone());
                 all.push((options, informer.downgrade()));
@@ -121,7 +118,7 @@ impl Context {
             })
     }
 
-    /// A queue that is counted under `name`, for a loop that is no [`Controller`](super::Controller).
+    /// Creates a queue with metrics under `name`, for a loop that is not a [`Controller`](super::Controller).
     pub fn queue<K: Ord + Clone>(&self, name: &'static str, options: QueueOptions) -> Queue<K> {
         Queue::with_metrics(options, Some(self.manager.metrics.queue(name)))
     }

@@ -12,19 +12,17 @@ use crate::{DeleteOptions, Error, EventType, ObjectKey, Patch};
 
 /// The action at which a plan stopped.
 #[derive(Debug)]
-pub struct Failed {
-    /// What was tried.
+pub struct FailedAction {
     pub action: Action,
-    /// Why it failed.
     pub error: Error,
 }
 
-/// Whether a write failed only because it was planned from a state that has changed since.
+/// Returns whether a write failed only because it was planned from a stale state.
 pub fn is_stale(error: &Error) -> bool {
     error.is_conflict() || error.is_already_exists() || error.is_not_found()
 }
 
-/// For each object that a plan has patched: the resource version that it was planned from, and the one it has now.
+/// For each object that a plan has patched, the resource version it was planned from and its current one.
 type Versions = BTreeMap<Target, (String, String)>;
 
 impl Context {
@@ -32,51 +30,48 @@ impl Context {
     /// version, do not conflict with each other.
     ///
     /// # Errors
-    /// That of the first action that fails; the rest is not tried.
+    /// Returns the error of the first action that fails, and skips the rest.
     pub async fn execute(&self, plan: Plan) -> Result<Next, Error> {
         let executed = self.execute_actions(plan.actions).await;
         executed.map(|()| plan.next).map_err(|failed| failed.error)
     }
 
-    /// The same, for a caller that reports which action failed.
-    ///
-    /// # Errors
-    /// The first action that fails.
-    pub async fn execute_actions(&self, actions: Vec<Action>) -> Result<(), Box<Failed>> {
+    /// Like [`Context::execute`], but the error identifies the action that failed.
+    pub async fn execute_actions(&self, actions: Vec<Action>) -> Result<(), Box<FailedAction>> {
         let mut versions = Versions::new();
         for action in actions {
-            if let Err(error) = self.act(&action, &mut versions).await {
-                return Err(Box::new(Failed { action, error }));
+            if let Err(error) = self.execute_action(&action, &mut versions).await {
+                return Err(Box::new(FailedAction { action, error }));
             }
         }
         Ok(())
     }
 
     /// Records an event.
-    pub fn record(&self, about: &Value, kind: EventKind, reason: &str, note: &str) {
+    pub fn record(&self, object: &Value, kind: EventKind, reason: &str, note: &str) {
         let kind = match kind {
             EventKind::Normal => EventType::Normal,
             EventKind::Warning => EventType::Warning,
         };
-        self.recorder.record(about, kind, reason, note);
+        self.recorder.record(object, kind, reason, note);
     }
 
     /// Records a warning event for an error, unless it [is stale](is_stale).
-    pub fn record_error(&self, about: &Value, reason: &str, error: &Error) {
+    pub fn record_error(&self, object: &Value, reason: &str, error: &Error) {
         if !is_stale(error) {
-            self.record(about, EventKind::Warning, reason, &Chain(error).to_string());
+            self.record(object, EventKind::Warning, reason, &Chain(error).to_string());
         }
     }
 
-    async fn act(&self, action: &Action, versions: &mut Versions) -> Result<(), Error> {
+    async fn execute_action(&self, action: &Action, versions: &mut Versions) -> Result<(), Error> {
         let client = self.client();
         match action {
             Action::Create { resource, object } => {
-                let key = ObjectKey::of(object);
+                let key = ObjectKey::from_object(object);
                 self.observe(resource, client.create(resource, key.namespace(), object).await?);
             }
             Action::Apply { resource, object } => {
-                let key = ObjectKey::of(object);
+                let key = ObjectKey::from_object(object);
                 let apply = Patch::Apply {
                     manager: self.manager.component.to_owned(),
                     force: true,
@@ -95,15 +90,15 @@ impl Context {
                 if !target.uid.is_empty() {
                     meta::ensure_metadata(&mut patch).insert("uid".to_owned(), json!(target.uid));
                 }
-                if let Some((_, now)) = versions.get(target).filter(|(from, _)| from == planned) {
-                    patch["metadata"]["resourceVersion"] = json!(now);
+                if let Some((_, current)) = versions.get(target).filter(|(from, _)| from == planned) {
+                    patch["metadata"]["resourceVersion"] = json!(current);
                 }
                 let (namespace, name) = (namespace(target), &target.name);
                 let patched = client.patch(resource, namespace, name, *subresource, Patch::Merge, &patch);
                 let patched = patched.await?;
                 if !planned.is_empty() {
-                    let now = meta::resource_version(&patched).to_owned();
-                    versions.insert(target.clone(), (planned.to_owned(), now));
+                    let current = meta::resource_version(&patched).to_owned();
+                    versions.insert(target.clone(), (planned.to_owned(), current));
                 }
                 self.observe(resource, patched);
             }
@@ -121,11 +116,11 @@ impl Context {
                 }
             }
             Action::Event {
-                about,
+                about: object,
                 kind,
                 reason,
                 note,
-            } => self.record(about, *kind, reason, note),
+            } => self.record(object, *kind, reason, note),
         }
         Ok(())
     }

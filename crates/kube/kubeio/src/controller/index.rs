@@ -12,7 +12,7 @@ use crate::{Cache, Changes, ObjectKey};
 pub struct Index<K, V = Arc<Value>> {
     informer: Cache,
     keys: fn(&Value) -> Vec<K>,
-    keep: fn(&Arc<Value>) -> V,
+    derive: fn(&Arc<Value>) -> V,
     state: Mutex<State<K, V>>,
 }
 
@@ -28,19 +28,19 @@ impl<K, V> fmt::Debug for Index<K, V> {
 }
 
 impl<K: Ord> Index<K> {
-    /// Indexes each object under the keys that `keys` gives for it.
+    /// Indexes each object under the keys that `keys` returns for it.
     pub fn new(informer: &Cache, keys: fn(&Value) -> Vec<K>) -> Self {
-        Self::keeping(informer, keys, Arc::clone)
+        Self::with_values(informer, keys, Arc::clone)
     }
 }
 
 impl<K: Ord, V: Clone> Index<K, V> {
-    /// The same, holding what `keep` derives from an object, which is computed once for each change.
-    pub fn keeping(informer: &Cache, keys: fn(&Value) -> Vec<K>, keep: fn(&Arc<Value>) -> V) -> Self {
+    /// Like [`Index::new`], but stores the result of `derive`, which is computed once per change.
+    pub fn with_values(informer: &Cache, keys: fn(&Value) -> Vec<K>, derive: fn(&Arc<Value>) -> V) -> Self {
         Self {
             informer: informer.clone(),
             keys,
-            keep,
+            derive,
             state: Mutex::new(State {
                 changes: informer.subscribe(),
                 objects: BTreeMap::new(),
@@ -53,19 +53,18 @@ impl<K: Ord, V: Clone> Index<K, V> {
         drop(self.current());
     }
 
-    /// The objects with a key, ordered by namespace and name.
+    /// Returns the objects with a key, ordered by namespace and name.
     pub fn find(&self, key: &K) -> Vec<V> {
         let state = self.current();
         let found = state.objects.get(key).into_iter();
         found.flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// Whether any object has a key.
     pub fn has(&self, key: &K) -> bool {
         self.current().objects.contains_key(key)
     }
 
-    /// The names of the objects with any of these keys.
+    /// Returns the object keys of the objects with any of these index keys.
     pub fn keys(&self, keys: &[K]) -> BTreeSet<ObjectKey> {
         let state = self.current();
         let found = keys.iter().filter_map(|key| state.objects.get(key));
@@ -84,10 +83,10 @@ impl<K: Ord, V: Clone> Index<K, V> {
                 }
             }
             if let Some(new) = &change.new {
-                let kept = (self.keep)(new);
+                let value = (self.derive)(new);
                 for key in (self.keys)(new) {
                     let objects = state.objects.entry(key).or_default();
-                    objects.insert(change.key.clone(), kept.clone());
+                    objects.insert(change.key.clone(), value.clone());
                 }
             }
         }

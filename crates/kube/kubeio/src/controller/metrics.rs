@@ -29,7 +29,7 @@ struct Series {
     retries: Counter,
     queue_duration: Histogram,
     work_duration: Histogram,
-    /// When each reconcile that is under way began.
+    /// The start time of each running reconcile.
     running: Mutex<Vec<Instant>>,
 }
 
@@ -45,7 +45,7 @@ impl Series {
 }
 
 impl Metrics {
-    /// All series in the text format, without the closing `# EOF`.
+    /// Renders all series in the text format, without the closing `# EOF`.
     pub fn render(&self) -> String {
         let (mut registry, mut text) = (Registry::default(), String::new());
         registry.register_collector(Box::new(self.clone()));
@@ -53,7 +53,7 @@ impl Metrics {
         text
     }
 
-    /// The series of a name, which one queue has at a time. Counters go on from one leadership term to the next.
+    /// Returns the series for a name, which one queue uses at a time. Counters persist across leadership terms.
     pub(super) fn queue(&self, name: &'static str) -> QueueMetrics {
         let mut queues = self.queues.lock().expect("no holder panics");
         let series = queues.entry(name).or_insert_with(|| {
@@ -122,7 +122,7 @@ impl Collector for Metrics {
     }
 }
 
-/// A queue's end of its series. The gauges go back to zero with the queue.
+/// A queue's handle to its series. Dropping it resets the gauges.
 #[derive(Debug)]
 pub(crate) struct QueueMetrics(Arc<Series>);
 

@@ -64,7 +64,7 @@ use serde_json::Value;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use context::{Context, Manager};
-pub use execute::{Failed, is_stale};
+pub use execute::{FailedAction, is_stale};
 pub use index::Index;
 pub use metrics::Metrics;
 pub(crate) use metrics::QueueMetrics;
@@ -92,12 +92,12 @@ impl<K> fmt::Debug for Controller<'_, K> {
 }
 
 impl Controller<'_, ObjectKey> {
-    /// Reconciles each object of an informer when it appears, changes or goes.
+    /// Reconciles each object of an informer when it is added, updated or deleted.
     pub fn reconciles(self, informer: &Cache) -> Self {
         self.watches_changes(informer, |change| vec![change.key.clone()])
     }
 
-    /// Reconciles the controlling owner of each object that changes, if that is an `owner`.
+    /// Reconciles the controlling owner of each object that changes, if it is of the resource `owner`.
     pub fn owns(self, informer: &Cache, owner: &ApiResource) -> Self {
         let owner = owner.clone();
         self.watches(informer, move |object| {
@@ -116,7 +116,7 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
         Self::with_backoff(name, context, backoff)
     }
 
-    /// The same with another back-off.
+    /// Like [`Controller::new`], with a different backoff.
     pub fn with_backoff(name: &'static str, context: &Context, backoff: QueueOptions) -> Self {
         Self {
             name,
@@ -128,24 +128,25 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
         }
     }
 
-    /// How many keys are reconciled at a time.
+    /// Sets how many keys are reconciled concurrently.
     pub fn workers(self, workers: usize) -> Self {
         Self { workers, ..self }
     }
 
-    /// Reconciles the keys that `map` gives for the old and for the new state of each object that changes.
+    /// Reconciles the keys that `map` returns for the old and the new state of each object that changes.
     pub fn watches(self, informer: &Cache, map: impl Fn(&Value) -> Vec<K> + Send + 'a) -> Self {
         self.watches_changes(informer, move |change| change.states().flat_map(&map).collect())
     }
 
-    /// Reconciles the keys that `map` gives for a change: for filters that compare the two states.
+    /// Reconciles the keys that `map` returns for a change, for filters that compare the two states.
     pub fn watches_changes(mut self, informer: &Cache, map: impl Fn(&Change) -> Vec<K> + Send + 'a) -> Self {
         let route = route(informer.clone(), self.queue.clone(), map);
         self.watches.push((informer.clone(), Box::pin(route)));
         self
     }
 
-    /// Calls `report` whenever a reconcile fails, to record an event, say. The failure is logged and retried anyway.
+    /// Calls `report` whenever a reconcile fails, for example to record an event. The failure is still logged and
+    /// retried.
     pub fn on_error(self, report: impl Fn(&K, &Error) + Send + Sync + 'a) -> Self {
         Self {
             on_error: Box::new(report),
@@ -160,8 +161,8 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
         }
     }
 
-    /// Waits until the watched informers have synced, then plans and executes until the context is stopped. Reconciles
-    /// that are under way then are finished.
+    /// Waits until the watched informers have synced, then plans and executes until the context is stopped. Running
+    /// reconciles are allowed to finish.
     pub async fn run<R>(self, plan: impl Fn(K) -> R)
     where
         R: Future<Output = Result<Plan, Error>>,
@@ -219,13 +220,14 @@ pub struct Handle<K = ObjectKey> {
 }
 
 impl<K: Ord + Clone + Send + Sync + 'static> Handle<K> {
-    /// Reconciles a key.
+    /// Enqueues a key.
     pub fn add(&self, key: K) {
         self.queue.add(key);
     }
 
-    /// Watches an informer until the result is dropped, as [`Controller::watches`] does. Nothing waits for it: its CRD
-    /// may appear later, or go. `owner` is reconciled whenever [`Cache::is_ready`] changes.
+    /// Watches an informer like [`Controller::watches`], until the result is dropped. The controller does not wait for
+    /// it to sync, because its CRD may be created or deleted later. `owner` is reconciled whenever [`Cache::is_ready`]
+    /// changes.
     pub fn watch(&self, owner: K, informer: Cache, map: impl Fn(&Value) -> Vec<K> + Send + 'static) -> Watch {
         let (queue, stop) = (self.queue.clone(), CancellationToken::new());
         let map = move |change: &Change| change.states().flat_map(&map).collect();
@@ -246,7 +248,7 @@ impl<K: Ord + Clone + Send + Sync + 'static> Handle<K> {
     }
 }
 
-/// A watch that was started at run time. Dropping it ends it, and its informer too unless that has other users.
+/// A watch started at run time. Dropping it stops it, and also its informer unless that has other users.
 #[derive(Debug)]
 #[must_use]
 pub struct Watch {
@@ -255,13 +257,13 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// What is watched. An informer that is not ready says nothing about which objects exist.
+    /// Returns the informer. While it is not ready, a missing object may still exist.
     pub fn informer(&self) -> &Cache {
         &self.informer
     }
 }
 
-/// The key of an object's controlling owner, if that is an `owner` in any version.
+/// Returns the key of an object's controlling owner, if that is any version of the resource `owner`.
 pub fn controller_key(object: &Value, owner: &ApiResource) -> Option<ObjectKey> {
     let reference = meta::controller(object)?;
     let (group, _) = machinery::resource::split_api_version(&reference.api_version);
@@ -273,7 +275,7 @@ pub fn controller_key(object: &Value, owner: &ApiResource) -> Option<ObjectKey> 
     (group == owner.group && reference.kind == owner.kind).then(|| ObjectKey::new(namespace, &reference.name))
 }
 
-/// Queues the keys of an informer's changes, for ever.
+/// Enqueues the keys of an informer's changes forever.
 async fn route<K: Ord + Clone>(informer: Cache, queue: Queue<K>, map: impl Fn(&Change) -> Vec<K>) {
     let mut changes = informer.subscribe();
     loop {

@@ -7,25 +7,25 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::CacheOptions;
-use crate::fake::{Fake, Stream, json_answer, object, status_answer};
+use crate::fake::{FakeServer, Stream, json_response, object, status_response};
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 const SETS: ApiResource = ApiResource::namespaced("apps", "v1", "daemonsets", "DaemonSet");
 
-fn context(fake: &Fake) -> Context {
+fn context(fake: &FakeServer) -> Context {
     let manager = Manager::new(fake.client(), Env::system(), "tester");
     Context::start(manager, CancellationToken::new())
 }
 
-fn serve(fake: &Fake, items: &[Value]) -> Stream {
-    fake.answer(json_answer(
+fn serve(fake: &FakeServer, items: &[Value]) -> Stream {
+    fake.respond(json_response(
         &json!({"metadata": {"resourceVersion": "5"}, "items": items}),
     ));
     fake.stream()
 }
 
 /// An informer that has listed and watches.
-async fn pods(fake: &Fake, context: &Context, items: &[Value]) -> (Cache, Stream) {
+async fn pods(fake: &FakeServer, context: &Context, items: &[Value]) -> (Cache, Stream) {
     let stream = serve(fake, items);
     let informer = context.informer(PODS, CacheOptions::default());
     informer.ready().await;
@@ -48,7 +48,7 @@ fn scrape(context: &Context) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn equal_informers_share_one_watch_until_the_last_is_dropped() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let (first, stream) = pods(&fake, &context, &[object("a", "x", "3")]).await;
     let second = context.informer(PODS, CacheOptions::default());
@@ -68,16 +68,16 @@ async fn equal_informers_share_one_watch_until_the_last_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn executes_in_order_and_stops_at_the_first_conflict() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let mut pod = object("a", "x", "3");
     pod["metadata"]["uid"] = json!("u");
     let (informer, _stream) = pods(&fake, &context, &[pod.clone()]).await;
     for (name, version) in [("x", "6"), ("x", "7"), ("y", "8"), ("y", "9")] {
-        fake.answer(json_answer(&object("a", name, version)));
+        fake.respond(json_response(&object("a", name, version)));
     }
-    fake.answer(status_answer(404, "NotFound"));
-    fake.answer(status_answer(409, "Conflict"));
+    fake.respond(status_response(404, "NotFound"));
+    fake.respond(status_response(409, "Conflict"));
     let other = object("a", "y", "");
     let plan = Plan::from_iter([
         Action::add_finalizer(&PODS, &pod, "f").unwrap(),
@@ -122,13 +122,13 @@ async fn executes_in_order_and_stops_at_the_first_conflict() {
 
 #[tokio::test(start_paused = true)]
 async fn retries_with_back_off_requeues_and_counts() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let pod = object("a", "x", "3");
     let (informer, _stream) = pods(&fake, &context, std::slice::from_ref(&pod)).await;
-    fake.answer(status_answer(409, "Conflict"));
-    fake.answer(status_answer(500, "InternalError"));
-    fake.answer(json_answer(&pod));
+    fake.respond(status_response(409, "Conflict"));
+    fake.respond(status_response(500, "InternalError"));
+    fake.respond(json_response(&pod));
     let (start, times, errors) = (Instant::now(), Mutex::new(Vec::new()), Mutex::new(Vec::new()));
     let (context, pod, times) = (&context, &pod, &times);
     Controller::new("test", context)
@@ -166,7 +166,7 @@ async fn retries_with_back_off_requeues_and_counts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_object_that_changes_owner_wakes_both_and_moves_in_the_index() {
+async fn owner_change_enqueues_both_owners_and_updates_the_index() {
     let owned = |api_version: &str, owner: &str, version: &str| {
         let mut pod = object("a", "x", version);
         pod["metadata"]["ownerReferences"] =
@@ -174,7 +174,7 @@ async fn an_object_that_changes_owner_wakes_both_and_moves_in_the_index() {
         pod
     };
     assert_eq!(controller_key(&owned("other.io/v1", "one", "3"), &SETS), None);
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let (informer, stream) = pods(&fake, &context, &[owned("apps/v1", "one", "3")]).await;
     let index = Index::new(&informer, |pod| Vec::from_iter(controller_key(pod, &SETS)));
@@ -190,16 +190,16 @@ async fn an_object_that_changes_owner_wakes_both_and_moves_in_the_index() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_is_added_at_run_time_waits_for_its_crd_and_ends_when_dropped() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let controller = Controller::new("test", &context);
     let handle = controller.handle();
     let mut keys = spawn(controller);
-    fake.answer(status_answer(404, "NotFound"));
+    fake.respond(status_response(404, "NotFound"));
     let stream = serve(&fake, &[]);
     let informer = context.informer(PODS, CacheOptions::default());
     let watch = handle.watch(ObjectKey::new("", "policy"), informer, |it| {
-        vec![ObjectKey::of(it)]
+        vec![ObjectKey::from_object(it)]
     });
     assert_eq!(keys.recv().await.unwrap(), "policy");
     assert!(watch.informer().is_ready());

@@ -1,5 +1,5 @@
 use super::*;
-use crate::fake::{Fake, json_answer, status_answer};
+use crate::fake::{FakeServer, json_response, status_response};
 
 fn config() -> ElectorConfig {
     ElectorConfig::new("system", "agent", "me")
@@ -27,16 +27,16 @@ fn decides_as_client_go_does() {
 
 #[tokio::test(start_paused = true)]
 async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
-    let fake = Fake::default();
-    fake.answer(status_answer(404, "NotFound"));
-    fake.answer(json_answer(&lease("me", "1")));
+    let fake = FakeServer::default();
+    fake.respond(status_response(404, "NotFound"));
+    fake.respond(json_response(&lease("me", "1")));
     let shutdown = CancellationToken::new();
     let elector = Elector::new(fake.client(), Env::system(), config());
     let stop = shutdown.clone();
     let uid = elector
         .run(&shutdown, |leadership| {
-            fake.answer(json_answer(&lease("me", "1")));
-            fake.answer(json_answer(&lease("", "2")));
+            fake.respond(json_response(&lease("me", "1")));
+            fake.respond(json_response(&lease("", "2")));
             stop.cancel();
             async move {
                 leadership.lost.cancelled().await;
@@ -54,19 +54,19 @@ async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn works_with_and_without_an_election() {
     for election in [None, Some(config())] {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         let elected = election.is_some();
         if elected {
-            fake.answer(status_answer(404, "NotFound"));
-            fake.answer(json_answer(&lease("me", "1")));
+            fake.respond(status_response(404, "NotFound"));
+            fake.respond(json_response(&lease("me", "1")));
         }
         let shutdown = CancellationToken::new();
         let mut times = 0;
         Elector::lead(election, &fake.client(), &Env::system(), &shutdown, |stop| {
             times += 1;
             if elected {
-                fake.answer(json_answer(&lease("me", "1")));
-                fake.answer(json_answer(&lease("", "2")));
+                fake.respond(json_response(&lease("me", "1")));
+                fake.respond(json_response(&lease("", "2")));
             }
             shutdown.cancel();
             async move { stop.cancelled().await }
@@ -78,25 +78,25 @@ async fn works_with_and_without_an_election() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn takes_a_lease_that_nobody_renews_after_its_duration() {
-    let fake = Fake::default();
+async fn acquires_an_expired_lease() {
+    let fake = FakeServer::default();
     let elector = Elector::new(fake.client(), Env::system(), config());
     let start = Instant::now();
     let mut observed = None;
-    fake.answer(json_answer(&lease("other", "1")));
+    fake.respond(json_response(&lease("other", "1")));
     assert!(elector.try_once(&mut observed).await.unwrap().is_none());
     tokio::time::advance(Duration::from_secs(15)).await;
-    fake.answer(json_answer(&lease("other", "1")));
-    fake.answer(json_answer(&lease("me", "2")));
+    fake.respond(json_response(&lease("other", "1")));
+    fake.respond(json_response(&lease("me", "2")));
     assert!(elector.try_once(&mut observed).await.unwrap().is_some());
     assert_eq!(start.elapsed(), Duration::from_secs(15));
 }
 
 #[tokio::test(start_paused = true)]
 async fn gives_up_after_the_renew_deadline() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     for _ in 0..20 {
-        fake.answer(status_answer(500, "InternalError"));
+        fake.respond(status_response(500, "InternalError"));
     }
     let elector = Elector::new(fake.client(), Env::system(), config());
     let start = Instant::now();
@@ -111,13 +111,13 @@ async fn gives_up_after_the_renew_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn conflicts_are_retried_until_the_renew_deadline() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     for is_conflict in [true, false, true, true, true, true, true] {
-        fake.answer(json_answer(&lease("me", "1")));
-        fake.answer(if is_conflict {
-            status_answer(409, "Conflict")
+        fake.respond(json_response(&lease("me", "1")));
+        fake.respond(if is_conflict {
+            status_response(409, "Conflict")
         } else {
-            json_answer(&lease("me", "2"))
+            json_response(&lease("me", "2"))
         });
     }
     let start = Instant::now();

@@ -1,4 +1,4 @@
-//! Which credential of a kubeconfig's user is sent, and when it is renewed, as in client-go.
+//! Selects and renews the credential of a kubeconfig user, as client-go does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,6 @@ use crate::error::BoxError;
 /// How long the content of a `tokenFile` is used before the file is read again.
 const TOKEN_FILE_PERIOD: SignedDuration = SignedDuration::from_mins(1);
 
-/// What a request is authenticated with.
 #[derive(Default)]
 pub(super) struct Credential {
     pub(super) authorization: Option<HeaderValue>,
@@ -29,7 +28,7 @@ pub(super) struct Credential {
 }
 
 impl Credential {
-    /// The server answered 401: the next request asks the source again.
+    /// Marks the credential for renewal after a 401.
     pub(super) fn reject(&self) {
         self.rejected.store(true, Ordering::Relaxed);
     }
@@ -39,7 +38,7 @@ impl Credential {
     }
 }
 
-/// The credential of one user over time.
+/// A user's current credential and its source.
 pub(super) struct Credentials {
     source: Option<Arc<Source>>,
     current: Arc<Mutex<Arc<Credential>>>,
@@ -155,7 +154,7 @@ fn data_or_file(field: &str, data: Option<&str>, file: Option<&str>) -> Result<O
 }
 
 /// The legacy parts of a user, which `kube` handles: basic authentication and `auth-provider`.
-pub(super) fn left_to_kube(user: &AuthInfo) -> Result<AuthInfo, BoxError> {
+pub(super) fn legacy_auth(user: &AuthInfo) -> Result<AuthInfo, BoxError> {
     // `kube` panics on a token that cannot be a header.
     if let Some(token) = user
         .auth_provider

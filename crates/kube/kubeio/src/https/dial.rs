@@ -27,10 +27,10 @@ use super::proxy::{Protocol, Proxy};
 use super::{Connection, tls};
 use crate::error::{BoxError, Error};
 
-/// For TCP. The addresses of a name share it, so that a silent one leaves time for the next.
-const TCP_DEADLINE: Duration = Duration::from_secs(10);
+/// Split among a host's addresses, so that an unresponsive one leaves time for the next.
+const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// For TCP, proxy and TLS together.
-pub(super) const DIAL_DEADLINE: Duration = Duration::from_secs(20);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection to the server or to a proxy.
 type Hop = MaybeHttpsStream<TokioIo<TcpStream>>;
@@ -50,13 +50,13 @@ impl fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// A dialer for the server of a connection. The token is not used.
+    /// Creates a dialer for a connection's server. The token is not used.
     ///
     /// # Errors
-    /// [`Error::Config`] for an address, CA or proxy that cannot be used.
+    /// [`Error::Config`] for an invalid address, CA or proxy.
     pub fn new(connection: &Connection) -> Result<Self, Error> {
         let config = connection.config()?;
-        Self::from_config(&config, Proxy::of(&config)?).map_err(Error::Config)
+        Self::from_config(&config, Proxy::from_config(&config)?).map_err(Error::Config)
     }
 
     pub(super) fn from_config(config: &kube::Config, proxy: Option<Proxy>) -> Result<Self, BoxError> {
@@ -71,7 +71,7 @@ impl Dialer {
                     HttpsConnectorBuilder::new().with_tls_config(tls::for_proxy(config, &proxy.address)?);
                 let connector = tls.https_or_http().enable_http1();
                 let connector = connector.wrap_connector(tcp(GaiResolver::new()));
-                Route::Through(Arc::new((proxy, connector)))
+                Route::Proxied(Arc::new((proxy, connector)))
             }
         };
         Ok(Self {
@@ -90,8 +90,8 @@ impl Dialer {
         stream.map(TokioIo::new).map_err(io::Error::other)
     }
 
-    /// The same dialer with a client certificate. `self` must have none.
-    pub(super) fn presenting(&self, certificate: Option<Arc<CertifiedKey>>) -> Self {
+    /// Returns a copy with a client certificate. `self` must have none.
+    pub(super) fn with_certificate(&self, certificate: Option<Arc<CertifiedKey>>) -> Self {
         let mut dialer = self.clone();
         // A resumed session would keep the identity of an earlier certificate.
         dialer.tls.resumption = Resumption::default();
@@ -126,15 +126,14 @@ fn tcp<R>(resolver: R) -> HttpConnector<R> {
     let mut connector = HttpConnector::new_with_resolver(resolver);
     connector.enforce_http(false);
     connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(TCP_DEADLINE));
+    connector.set_connect_timeout(Some(TCP_TIMEOUT));
     connector
 }
 
-/// How bytes get to the server.
 #[derive(Clone)]
 pub(super) enum Route {
     Direct,
-    Through(Arc<(Proxy, HttpsConnector<HttpConnector>)>),
+    Proxied(Arc<(Proxy, HttpsConnector<HttpConnector>)>),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -154,11 +153,11 @@ impl Service<Uri> for Route {
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        let Self::Through(through) = self else {
+        let Self::Proxied(proxied) = self else {
             let connecting = tcp(GaiResolver::new()).call(server);
             return Box::pin(async { Ok(MaybeHttpsStream::Http(connecting.await?)) });
         };
-        let (proxy, connector) = (**through).clone();
+        let (proxy, connector) = (**proxied).clone();
         Box::pin(async move {
             let address = proxy.address.authority().map(ToString::to_string);
             handshake(proxy, connector, server).await.map_err(|source| {
@@ -175,14 +174,14 @@ async fn handshake(
     connector: HttpsConnector<HttpConnector>,
     server: Uri,
 ) -> Result<Hop, BoxError> {
-    let usual_port = if server.scheme_str() == Some("http") {
+    let default_port = if server.scheme_str() == Some("http") {
         80
     } else {
         443
     };
     let (host, port) = (
         server.host().unwrap_or_default(),
-        server.port_u16().unwrap_or(usual_port),
+        server.port_u16().unwrap_or(default_port),
     );
     let server = Uri::try_from(format!("{host}:{port}"))?;
     match proxy.protocol {
@@ -192,7 +191,7 @@ async fn handshake(
                 let basic = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
                 tunnel = tunnel.with_auth(HeaderValue::try_from(basic)?);
             }
-            // hyper-util does not say which status it was.
+            // hyper-util does not expose the status code.
             tunnel.call(server).await.map_err(|error| match error.to_string().ends_with("unsuccessful") {
                 true => "the HTTP proxy refused CONNECT: check its user name and password, and that it allows this host and port".into(),
                 false => error.into(),
@@ -226,7 +225,7 @@ mod tests {
         let resolver = tower::service_fn(move |_| std::future::ready(io::Result::Ok(addresses.into_iter())));
 
         let connecting = tcp(resolver).call(Uri::from_static("https://two.test"));
-        let stream = tokio::time::timeout(DIAL_DEADLINE, connecting).await.unwrap();
+        let stream = tokio::time::timeout(DIAL_TIMEOUT, connecting).await.unwrap();
         assert_eq!(stream.unwrap().inner().peer_addr().unwrap(), addresses[1]);
     }
 }

@@ -13,7 +13,7 @@ use super::credentials::{Credential, bearer};
 use super::tls;
 use crate::error::BoxError;
 
-/// Runs the plugin and waits for it. Its stderr is ours, so that prompts and errors reach the user.
+/// Runs the plugin and waits for it. It inherits stderr, so that prompts and errors reach the user.
 pub(super) fn run(plugin: &ExecConfig) -> Result<Credential, BoxError> {
     let command = plugin
         .command
@@ -63,17 +63,17 @@ fn output(plugin: &ExecConfig, command: &str, api_version: &str) -> Result<Vec<u
 
 /// Reads an `ExecCredential`. No error quotes the output, which holds the secret.
 fn parse(stdout: &[u8], api_version: &str) -> Result<Credential, BoxError> {
-    let read = serde_json::from_slice(stdout)
+    let parsed = serde_json::from_slice(stdout)
         .ok()
         .or_else(|| codec::yaml::parse_one(str::from_utf8(stdout).ok()?).ok());
-    let read: Value = read
+    let parsed: Value = parsed
         .filter(Value::is_object)
         .ok_or("its output is not an ExecCredential")?;
-    if read["apiVersion"] != api_version {
-        let found = &read["apiVersion"];
+    if parsed["apiVersion"] != api_version {
+        let found = &parsed["apiVersion"];
         return Err(format!("it returned apiVersion {found}, but exec.apiVersion is {api_version:?}").into());
     }
-    let field = |name: &str| read["status"][name].as_str().filter(|text| !text.is_empty());
+    let field = |name: &str| parsed["status"][name].as_str().filter(|text| !text.is_empty());
     let certificate = match (field("clientCertificateData"), field("clientKeyData")) {
         (Some(chain), Some(key)) => Some(tls::client_certificate(chain.as_bytes(), key.as_bytes())?),
         (None, None) if field("token").is_some() => None,

@@ -13,7 +13,7 @@ use crate::error::BoxError;
 use crate::transport::Body;
 
 /// Asks for gzip, unless the caller chose an encoding and so decodes it too. Returns whether it asked.
-pub(super) fn offer(headers: &mut HeaderMap) -> bool {
+pub(super) fn accept_gzip(headers: &mut HeaderMap) -> bool {
     let Entry::Vacant(entry) = headers.entry(ACCEPT_ENCODING) else {
         return false;
     };
@@ -47,11 +47,11 @@ struct Decoding {
 }
 
 impl Decoding {
-    /// One `write` fills the decoder's buffer at most once, so the reader's size limit acts before memory is spent.
+    /// One `write` fills the decoder's buffer at most once, so the reader's size limit applies before memory is spent.
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, BoxError> {
         while self.input.is_empty() {
             let Some(frame) = self.body.frame().await else {
-                // Verifies the checksum, and so that nothing is missing.
+                // Verifies the checksum, which detects truncation.
                 self.decoder.try_finish()?;
                 return Ok(None);
             };
@@ -59,7 +59,7 @@ impl Decoding {
         }
         match self.decoder.write(&self.input)? {
             0 => return Err("data follows the end of the gzip stream".into()),
-            taken => self.input.advance(taken),
+            consumed => self.input.advance(consumed),
         }
         self.decoder.flush()?;
         let output = std::mem::take(self.decoder.get_mut());

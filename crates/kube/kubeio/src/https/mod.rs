@@ -36,9 +36,9 @@ pub enum Trust {
     /// By the operating system's CA certificates.
     System,
     /// By the operating system's CA certificates and these (PEM).
-    SystemAnd(Vec<u8>),
-    /// Not at all: anybody between can read the token.
-    Anything,
+    SystemAndCa(Vec<u8>),
+    /// Not at all, so a man in the middle can read the token.
+    Insecure,
 }
 
 /// How to reach an API server with a bearer token.
@@ -46,7 +46,6 @@ pub enum Trust {
 pub struct Connection {
     /// `https://HOST[:PORT][/PREFIX]`.
     pub server: String,
-    /// How its certificate is verified.
     pub trust: Trust,
     /// The bearer token; empty for none.
     pub token: String,
@@ -63,12 +62,12 @@ impl fmt::Debug for Connection {
 impl Connection {
     pub(crate) fn config(&self) -> Result<kube::Config, Error> {
         let mut config = kube::Config::new(server_url(&self.server)?);
-        let given = |pem| tls::ca_bundle(pem).map_err(Error::Config);
+        let parse_cas = |pem| tls::ca_bundle(pem).map_err(Error::Config);
         match &self.trust {
-            Trust::Ca(pem) => config.root_cert = Some(given(pem)?),
+            Trust::Ca(pem) => config.root_cert = Some(parse_cas(pem)?),
             Trust::System => {}
-            Trust::SystemAnd(pem) => config.root_cert = Some([given(pem)?, tls::system_cas()].concat()),
-            Trust::Anything => config.accept_invalid_certs = true,
+            Trust::SystemAndCa(pem) => config.root_cert = Some([parse_cas(pem)?, tls::system_cas()].concat()),
+            Trust::Insecure => config.accept_invalid_certs = true,
         }
         if !self.token.is_empty() {
             config.auth_info.token = Some(self.token.clone().into());
@@ -89,7 +88,7 @@ pub(crate) fn server_url(server: &str) -> Result<Uri, Error> {
     })
 }
 
-/// One server and one user.
+/// The HTTPS transport for one server and one user.
 pub(crate) struct Https {
     config: kube::Config,
     dialer: Dialer,
@@ -99,7 +98,7 @@ pub(crate) struct Https {
 }
 
 impl Https {
-    /// Checks a configuration. Nothing is dialled and no plugin is run yet.
+    /// Validates a configuration, without dialling or running a plugin.
     pub(crate) fn new(config: kube::Config, proxy: Option<Proxy>) -> Result<Self, Error> {
         server_url(&config.cluster_url.to_string())?;
         let dialer = Dialer::from_config(&config, proxy).map_err(Error::Config)?;
@@ -127,7 +126,7 @@ impl Https {
     pub(crate) fn into_transport(self) -> Result<Transport, Error> {
         let unusable = |error: kube::Error| Error::Config(error.into());
         let mut legacy = kube::Config::new(self.config.cluster_url.clone());
-        legacy.auth_info = credentials::left_to_kube(&self.config.auth_info).map_err(Error::Config)?;
+        legacy.auth_info = credentials::legacy_auth(&self.config.auth_info).map_err(Error::Config)?;
         let layers = ServiceBuilder::new()
             .layer(self.config.base_uri_layer())
             .option_layer(legacy.auth_layer().map_err(unusable)?)
@@ -145,7 +144,7 @@ impl Https {
             headers.insert(header::AUTHORIZATION, authorization.clone());
         }
         let compress = !self.config.disable_compression && request.method() == Method::GET;
-        let compress = compress && gzip::offer(request.headers_mut());
+        let compress = compress && gzip::accept_gzip(request.headers_mut());
         let response = self.pool(&credential).send(request).await?;
         if response.status() == StatusCode::UNAUTHORIZED {
             credential.reject();
@@ -157,13 +156,13 @@ impl Https {
         })
     }
 
-    /// A new client certificate needs new connections. Requests under way finish on the old ones.
+    /// A new client certificate needs new connections. Requests in flight finish on the old ones.
     fn pool(&self, credential: &Credential) -> Arc<Pool> {
         let mut pool = self.pool.lock().expect("no holder panics");
-        let wanted = &credential.certificate;
-        if pool.0.as_ref().map(|key| &key.cert) != wanted.as_ref().map(|key| &key.cert) {
-            let dialer = self.dialer.presenting(wanted.clone());
-            *pool = (wanted.clone(), Arc::new(Pool::new(dialer)));
+        let certificate = &credential.certificate;
+        if pool.0.as_ref().map(|key| &key.cert) != certificate.as_ref().map(|key| &key.cert) {
+            let dialer = self.dialer.with_certificate(certificate.clone());
+            *pool = (certificate.clone(), Arc::new(Pool::new(dialer)));
         }
         Arc::clone(&pool.1)
     }

@@ -22,18 +22,18 @@ use hyper_util::client::legacy::connect::Connection as _;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tower::Service;
 
-use super::dial::{Alpn, DIAL_DEADLINE, Dialer, Route};
+use super::dial::{Alpn, DIAL_TIMEOUT, Dialer, Route};
 use crate::error::BoxError;
 use crate::transport::Body;
 
 /// How long an HTTP/1.1 connection may be silent before it counts as dead. A watch gets a bookmark every minute or so.
-const SILENCE: Duration = Duration::from_secs(150);
-/// The silence after which an HTTP/2 connection is pinged, and how long the answer may take: those of client-go.
+const READ_TIMEOUT: Duration = Duration::from_secs(150);
+/// The idle time before an HTTP/2 ping, and the timeout of its reply, as in client-go.
 const PING_PERIOD: Duration = Duration::from_secs(30);
-const PING_DEADLINE: Duration = Duration::from_secs(15);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often an HTTP/2 connection is checked for being unused, and closed if so.
 const IDLE_PERIOD: Duration = Duration::from_secs(90);
-/// How much a server may send ahead on one stream, and on all of a connection together.
+/// The flow control windows of a stream and of a connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
@@ -65,7 +65,7 @@ impl std::error::Error for DialError {
 type Driver =
     http2::Connection<MaybeHttpsStream<<Route as Service<Uri>>::Response>, Full<Bytes>, TokioExecutor>;
 /// Yields the new connection, or `None` if the server does not speak HTTP/2.
-type Dialing = Shared<BoxFuture<'static, Result<Option<Multiplexed>, DialError>>>;
+type Dialing = Shared<BoxFuture<'static, Result<Option<Http2Connection>, DialError>>>;
 
 pub(super) struct Pool {
     http1: legacy::Client<TimeoutConnector<HttpsConnector<Route>>, Full<Bytes>>,
@@ -75,26 +75,25 @@ pub(super) struct Pool {
 
 #[derive(Default)]
 struct State {
-    open: Vec<Multiplexed>,
+    open: Vec<Http2Connection>,
     /// One dial at a time, however many requests wait.
     dialing: Option<Dialing>,
     http1_only: bool,
 }
 
-/// An HTTP/2 connection.
 #[derive(Clone)]
-struct Multiplexed {
+struct Http2Connection {
     sender: http2::SendRequest<Full<Bytes>>,
-    /// Owned by the connection's task, and gone once it takes no more requests.
+    /// Owned by the connection's task, and dropped once it accepts no more requests.
     driver: Weak<Mutex<Driver>>,
     /// Whether it was used in this idle period. Each open stream holds a strong reference, as does the task.
     used: Weak<AtomicBool>,
 }
 
-/// The right to one stream.
+/// A reservation of one stream.
 struct Slot {
     sender: http2::SendRequest<Full<Bytes>>,
-    held: Arc<AtomicBool>,
+    guard: Arc<AtomicBool>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -104,9 +103,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Pool {
     pub(super) fn new(dialer: Dialer) -> Self {
         let mut http1 = TimeoutConnector::new(dialer.connector(Alpn::Http1));
-        http1.set_connect_timeout(Some(DIAL_DEADLINE));
-        http1.set_read_timeout(Some(SILENCE));
-        // A request on a connection that was idle restarts the time.
+        http1.set_connect_timeout(Some(DIAL_TIMEOUT));
+        http1.set_read_timeout(Some(READ_TIMEOUT));
+        // A request on an idle connection resets the read timeout.
         http1.set_reset_reader_on_write(true);
         Self {
             http1: legacy::Client::builder(TokioExecutor::new())
@@ -121,14 +120,14 @@ impl Pool {
         self: Arc<Self>,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Body>, BoxError> {
-        let shares =
+        let use_http2 =
             request.uri().scheme_str() == Some("https") && request.extensions().get::<Dedicated>().is_none();
-        let slot = if shares {
+        let slot = if use_http2 {
             self.slot(request.uri()).await?
         } else {
             None
         };
-        let Some(Slot { mut sender, held }) = slot else {
+        let Some(Slot { mut sender, guard }) = slot else {
             let response = self.http1.request(request).await?;
             return Ok(response.map(|body| Body::new(body.map_err(BoxError::from))));
         };
@@ -140,19 +139,20 @@ impl Pool {
         Ok(response.map(|body| {
             Body::new(body.map_err(move |error| {
                 // The closure holds the slot until the body is dropped.
-                let _held = &held;
+                let _guard = &guard;
                 BoxError::from(error)
             }))
         }))
     }
 
-    /// A stream on the oldest connection that has one free; `None` if the server does not speak HTTP/2.
+    /// Reserves a stream on the oldest connection that has one free. Returns `None` if the server does not speak
+    /// HTTP/2.
     async fn slot(self: &Arc<Self>, server: &Uri) -> Result<Option<Slot>, BoxError> {
         loop {
             let dialing = {
                 let mut state = lock(&self.state);
                 state.open.retain(|connection| !connection.sender.is_closed());
-                let free = state.open.iter().find_map(Multiplexed::take_slot);
+                let free = state.open.iter().find_map(Http2Connection::take_slot);
                 if free.is_some() || state.http1_only {
                     return Ok(free);
                 }
@@ -166,11 +166,11 @@ impl Pool {
         }
     }
 
-    /// Dials in a task, so that it goes on when the request that started it is cancelled.
+    /// Dials in a task, so that cancelling the initiating request does not abort it.
     fn dial(self: &Arc<Self>, server: Uri) -> Dialing {
         let pool = Arc::clone(self);
         let task = tokio::spawn(async move {
-            let opened = Multiplexed::open(pool.connector.clone(), server).await;
+            let opened = Http2Connection::open(pool.connector.clone(), server).await;
             let mut state = lock(&pool.state);
             state.dialing = None;
             state.http1_only = matches!(opened, Ok(None));
@@ -183,17 +183,17 @@ impl Pool {
     }
 }
 
-impl Multiplexed {
+impl Http2Connection {
     async fn open(mut connector: HttpsConnector<Route>, server: Uri) -> Result<Option<Self>, BoxError> {
-        let stream = tokio::time::timeout(DIAL_DEADLINE, connector.call(server)).await;
-        let stream = stream.map_err(|_| format!("no TLS handshake within {DIAL_DEADLINE:?}"))??;
+        let stream = tokio::time::timeout(DIAL_TIMEOUT, connector.call(server)).await;
+        let stream = stream.map_err(|_| format!("no TLS handshake within {DIAL_TIMEOUT:?}"))??;
         if !stream.connected().is_negotiated_h2() {
             return Ok(None);
         }
         let (sender, driver) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_PERIOD)
-            .keep_alive_timeout(PING_DEADLINE)
+            .keep_alive_timeout(PING_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(stream)
@@ -220,7 +220,7 @@ impl Multiplexed {
         Ok(Some(connection))
     }
 
-    /// What the server allows, which is taken to be 100 until it says; 0 once the connection is closed.
+    /// Returns the server's stream limit, assumed to be 100 until it sends one, or 0 once the connection is closed.
     fn stream_limit(&self) -> usize {
         let driver = self.driver.upgrade();
         driver.map_or(0, |driver| lock(&driver).current_max_send_streams())
@@ -228,9 +228,9 @@ impl Multiplexed {
 
     fn take_slot(&self) -> Option<Slot> {
         let streams = self.used.strong_count().checked_sub(1)?;
-        let held = self.used.upgrade().filter(|_| streams < self.stream_limit())?;
-        held.store(true, Ordering::Relaxed);
+        let guard = self.used.upgrade().filter(|_| streams < self.stream_limit())?;
+        guard.store(true, Ordering::Relaxed);
         let sender = self.sender.clone();
-        Some(Slot { sender, held })
+        Some(Slot { sender, guard })
     }
 }

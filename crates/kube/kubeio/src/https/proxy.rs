@@ -27,8 +27,8 @@ pub(super) enum Protocol {
 }
 
 impl Proxy {
-    /// The proxy for the server of a configuration, if it has one.
-    pub(crate) fn of(config: &kube::Config) -> Result<Option<Self>, Error> {
+    /// Returns the proxy for a configuration's server, if any.
+    pub(crate) fn from_config(config: &kube::Config) -> Result<Option<Self>, Error> {
         let proxy = match &config.proxy_url {
             Some(url) => Self::parse("proxy-url", &url.to_string()).map(Some),
             None => Self::from_variables(&config.cluster_url, |name| std::env::var(name).ok()),
@@ -53,7 +53,7 @@ impl Proxy {
                 "{field}: \"{scheme}://{host}\" is not a URL with the scheme http, https or socks5 and a host"
             )
         };
-        let (protocol, transport, usual_port) = match scheme.to_ascii_lowercase().as_str() {
+        let (protocol, transport, default_port) = match scheme.to_ascii_lowercase().as_str() {
             "http" => (Protocol::Connect, "http", 80),
             "https" => (Protocol::Connect, "https", 443),
             "socks5" | "socks5h" => (Protocol::Socks5, "http", 1080),
@@ -61,7 +61,10 @@ impl Proxy {
         };
         let parsed = Uri::try_from(format!("{transport}://{host}")).map_err(|_| invalid())?;
         let name = parsed.host().filter(|name| !name.is_empty());
-        let (name, port) = (name.ok_or_else(invalid)?, parsed.port_u16().unwrap_or(usual_port));
+        let (name, port) = (
+            name.ok_or_else(invalid)?,
+            parsed.port_u16().unwrap_or(default_port),
+        );
         let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         Ok(Self {
@@ -106,13 +109,13 @@ fn ip(host: &str) -> Option<IpAddr> {
 }
 
 fn in_network(address: IpAddr, network: &str, bits: &str) -> Option<bool> {
-    let (same, all) = match (address, ip(network)?) {
+    let (common_bits, max_bits) = match (address, ip(network)?) {
         (IpAddr::V4(one), IpAddr::V4(other)) => ((one.to_bits() ^ other.to_bits()).leading_zeros(), 32),
         (IpAddr::V6(one), IpAddr::V6(other)) => ((one.to_bits() ^ other.to_bits()).leading_zeros(), 128),
         _ => return None,
     };
     let bits: u32 = bits.parse().ok()?;
-    Some(bits <= all && same >= bits)
+    Some(bits <= max_bits && common_bits >= bits)
 }
 
 #[cfg(test)]
@@ -120,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_proxy_is_read_as_go_reads_it() {
+    fn parses_no_proxy_like_go() {
         for (host, no_proxy, exempt) in [
             ("api.example.com", "", false),
             ("localhost:6443", "", true),

@@ -1,4 +1,4 @@
-//! How requests are spread over connections, and what is reported when there is none.
+//! Tests connection pooling and connection errors.
 
 use futures::future::try_join_all;
 use kubeio::{Client, ListOptions, WatchOptions, WatchStream};
@@ -18,7 +18,7 @@ async fn watches(client: &Client, count: usize) -> Vec<WatchStream> {
 }
 
 #[tokio::test]
-async fn a_full_connection_is_followed_by_another_and_no_more() {
+async fn opens_a_connection_only_when_the_others_are_full() {
     let server = Server::echoing().await;
     let client = server.client(json!({})).await;
     let _held = watches(&client, 1_050).await;
@@ -27,7 +27,7 @@ async fn a_full_connection_is_followed_by_another_and_no_more() {
 }
 
 #[tokio::test]
-async fn the_limit_is_the_servers_and_finished_streams_make_room() {
+async fn uses_the_servers_stream_limit_and_reuses_slots() {
     for (streams, connections) in [(5, 3), (250, 1)] {
         let server = Server::start(
             Options {
@@ -59,7 +59,7 @@ async fn a_server_without_http2_gets_a_connection_for_each_watch() {
     .await;
     let client = server.client(json!({})).await;
     let _held = watches(&client, 3).await;
-    // The first one found out the protocol.
+    // The first connection negotiated the protocol.
     assert_eq!(server.connections(), 1 + 3);
 }
 

@@ -12,7 +12,7 @@ use crate::server::{Server, chain, client, rerun};
 
 const V1: &str = "client.authentication.k8s.io/v1";
 
-/// An exec plugin that prints what the test last gave it, and notes its input at each run.
+/// An exec plugin that prints the test's latest output and records its input on each run.
 struct Plugin(TempDir);
 
 impl Plugin {
@@ -50,14 +50,14 @@ async fn authorization(client: &Client) -> Value {
     client.get_path("/").await.unwrap()["authorization"].take()
 }
 
-async fn be_rejected(client: &Client) {
+async fn provoke_401(client: &Client) {
     assert!(client.get_path("/401").await.unwrap_err().is_unauthorized());
 }
 
 #[tokio::test]
 async fn the_credential_is_chosen_as_kubectl_chooses_it() {
     let (server, plugin) = (Server::echoing().await, Plugin::new(json!({"token": "exec"})));
-    let (file, gone) = (plugin.0.path().join("token"), plugin.0.path().join("gone"));
+    let (file, missing) = (plugin.0.path().join("token"), plugin.0.path().join("gone"));
     std::fs::write(&file, "file\n").unwrap();
     for (user, expected) in [
         (json!({"tokenFile": file}), json!("Bearer file")),
@@ -66,7 +66,7 @@ async fn the_credential_is_chosen_as_kubectl_chooses_it() {
             json!("Bearer file"),
         ),
         (
-            json!({"tokenFile": gone, "token": "inline"}),
+            json!({"tokenFile": missing, "token": "inline"}),
             json!("Bearer inline"),
         ),
         (
@@ -104,7 +104,7 @@ async fn a_token_file_is_read_again_after_a_401() {
     let client = server.client(json!({"tokenFile": file.path()})).await;
     for content in ["two", ""] {
         std::fs::write(&file, content).unwrap();
-        be_rejected(&client).await;
+        provoke_401(&client).await;
         assert_eq!(authorization(&client).await, "Bearer two");
     }
 }
@@ -117,7 +117,7 @@ async fn a_plugin_runs_once_and_again_after_a_401_or_expiry() {
         let clients = [
             client.clone(),
             client.clone(),
-            client.through("/member", HeaderMap::new()),
+            client.with_prefix("/member", HeaderMap::new()),
         ];
         assert_eq!(join_all(clients.iter().map(authorization)).await, [token; 3]);
         assert_eq!(plugin.runs().len(), runs);
@@ -128,7 +128,7 @@ async fn a_plugin_runs_once_and_again_after_a_401_or_expiry() {
     assert_eq!(spec["cluster"]["server"], client.server());
 
     plugin.returns(json!({"token": "two", "expirationTimestamp": "2001-01-01T00:00:00Z"}));
-    be_rejected(&client).await;
+    provoke_401(&client).await;
     assert_eq!(authorization(&client).await, "Bearer two");
 
     plugin.returns(json!({"token": "three", "expirationTimestamp": "3001-01-01T00:00:00Z"}));
@@ -181,7 +181,7 @@ async fn a_plugins_stderr_reaches_the_user() {
 
 #[tokio::test]
 async fn a_bad_field_is_named_and_no_secret_is_shown() {
-    let fine = json!({"server": "http://127.0.0.1:1"});
+    let valid = json!({"server": "http://127.0.0.1:1"});
     let with = |field: &str, value: &str| json!({"server": "http://127.0.0.1:1", field: value});
     let missing =
         json!({"apiVersion": V1, "command": "no-such-plugin", "installHint": "Install it with apt."});
@@ -230,7 +230,7 @@ async fn a_bad_field_is_named_and_no_secret_is_shown() {
         ),
     ];
     let clusters = clusters.map(|(cluster, expected)| (cluster, json!({}), expected));
-    let users = users.map(|(user, expected)| (fine.clone(), user, expected));
+    let users = users.map(|(user, expected)| (valid.clone(), user, expected));
     for (cluster, user, expected) in clusters.into_iter().chain(users) {
         let error = client(cluster, user).await.unwrap_err();
         assert!(error.contains(expected) && !error.contains("secret"), "{error}");
@@ -241,7 +241,7 @@ async fn a_bad_field_is_named_and_no_secret_is_shown() {
     ] {
         let connection = Connection {
             server: server.into(),
-            trust: Trust::Anything,
+            trust: Trust::Insecure,
             token: token.into(),
         };
         let error = chain(Client::from_token(&connection).unwrap_err());

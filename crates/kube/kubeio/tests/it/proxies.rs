@@ -15,7 +15,7 @@ use crate::server::{Identity, NAME, Server, chain, client, rerun};
 const LOGIN: &str = "user:p%40ss";
 const BASIC: &str = "Proxy-Authorization: Basic dXNlcjpwQHNz\r\n";
 
-/// A proxy that demands [`LOGIN`], notes the targets that it is asked for, and connects all to one server.
+/// A proxy that requires [`LOGIN`], records the requested targets, and connects all of them to one server.
 struct Proxy {
     address: SocketAddr,
     ca: String,
@@ -57,11 +57,11 @@ async fn relay(
 ) -> std::io::Result<()> {
     let target = if scheme == "socks5" {
         stream.read_u8().await?;
-        counted(&mut stream).await?;
+        read_field(&mut stream).await?;
         stream.write_all(&[5, 2]).await?;
         stream.read_u8().await?;
         assert_eq!(
-            [counted(&mut stream).await?, counted(&mut stream).await?],
+            [read_field(&mut stream).await?, read_field(&mut stream).await?],
             ["user", "p@ss"]
         );
         stream.write_all(&[1, 0]).await?;
@@ -70,7 +70,7 @@ async fn relay(
             [5, 1, 0, 3],
             "connect by name"
         );
-        let target = format!("{}:{}", counted(&mut stream).await?, stream.read_u16().await?);
+        let target = format!("{}:{}", read_field(&mut stream).await?, stream.read_u16().await?);
         stream.write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await?;
         target
     } else {
@@ -101,7 +101,7 @@ async fn relay(
 }
 
 /// A SOCKS field: its length, then its bytes.
-async fn counted(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<String> {
+async fn read_field(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<String> {
     let mut bytes = vec![0; stream.read_u8().await?.into()];
     stream.read_exact(&mut bytes).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -119,7 +119,7 @@ async fn proxy_url_is_used_for_shared_and_dedicated_connections() {
             "certificate-authority-data": base64::engine::general_purpose::STANDARD.encode(server.ca.clone() + &proxy.ca),
         });
         let client = client(cluster, json!({"token": "t"})).await.unwrap();
-        for client in [client.through("/member", HeaderMap::new()), client] {
+        for client in [client.with_prefix("/member", HeaderMap::new()), client] {
             assert_eq!(
                 client.get_path("/").await.unwrap()["authorization"],
                 "Bearer t",

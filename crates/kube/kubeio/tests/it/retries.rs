@@ -1,4 +1,4 @@
-//! Which requests the client repeats.
+//! Tests which requests the client retries.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use crate::server::{Identity, body, client, cluster};
 
 #[tokio::test(start_paused = true)]
 async fn retry_after_is_obeyed_within_bounds() {
-    // The failure, how often it is given; then the final status, the requests and the seconds that passed.
+    // The failure and its count, then the final status, the number of requests and the elapsed seconds.
     for (status, retry_after, times, expected) in [
         (429, Some("2"), 3, (200, 4, 6)),
         (503, Some("1"), 1, (200, 2, 1)),
@@ -30,14 +30,15 @@ async fn retry_after_is_obeyed_within_bounds() {
         (403, Some("1"), 1, (403, 1, 0)),
     ] {
         let bodies = Arc::new(Mutex::new(Vec::new()));
-        let seen = Arc::clone(&bodies);
+        let received = Arc::clone(&bodies);
         let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
-            let seen = Arc::clone(&seen);
+            let received = Arc::clone(&received);
             async move {
                 let sent = request.into_body().collect().await?.to_bytes();
-                let mut seen = seen.lock().unwrap();
-                seen.push(sent);
-                let mut response = Response::builder().status(if seen.len() > times { 200 } else { status });
+                let mut received = received.lock().unwrap();
+                received.push(sent);
+                let mut response =
+                    Response::builder().status(if received.len() > times { 200 } else { status });
                 if let Some(seconds) = retry_after {
                     response = response.header("retry-after", seconds);
                 }
@@ -46,10 +47,10 @@ async fn retry_after_is_obeyed_within_bounds() {
         }));
         let start = Instant::now();
         let response = client.request(Request::post("/").body(b"object".to_vec()).unwrap());
-        let got = response.await.unwrap().status().as_u16();
+        let final_status = response.await.unwrap().status().as_u16();
         let bodies = bodies.lock().unwrap();
         assert_eq!(
-            (got, bodies.len(), start.elapsed().as_secs()),
+            (final_status, bodies.len(), start.elapsed().as_secs()),
             expected,
             "{status} {retry_after:?}"
         );
@@ -100,7 +101,7 @@ impl Frames {
         }
     }
 
-    async fn answer(&mut self) {
+    async fn respond(&mut self) {
         let stream = self.request().await;
         self.send(HEADERS, END_HEADERS | END_STREAM, stream, &OK).await;
     }
@@ -140,7 +141,7 @@ async fn a_write_after_goaway_is_repeated_and_the_watch_before_it_goes_on() {
         old.request().await;
         old.go_away(watch).await;
         let mut new = Frames::accept(&listener, &identity).await;
-        new.answer().await;
+        new.respond().await;
         old.send(DATA, 0, watch, b"event").await;
         (old, new)
     };
@@ -159,7 +160,7 @@ async fn a_write_on_a_refused_stream_is_repeated() {
         let mut frames = Frames::accept(&listener, &identity).await;
         let stream = frames.request().await;
         frames.send(RST_STREAM, 0, stream, &7_u32.to_be_bytes()).await;
-        frames.answer().await;
+        frames.respond().await;
         frames
     };
     let (_frames, response) = tokio::join!(server, send(&client, Method::POST));
@@ -167,7 +168,7 @@ async fn a_write_on_a_refused_stream_is_repeated() {
 }
 
 #[tokio::test]
-async fn of_requests_that_the_server_may_have_processed_only_reads_are_repeated() {
+async fn retries_only_reads_if_the_server_may_have_processed_them() {
     for (method, repeated) in [
         (Method::GET, true),
         (Method::POST, false),
@@ -180,7 +181,7 @@ async fn of_requests_that_the_server_may_have_processed_only_reads_are_repeated(
             lost.go_away(stream).await;
             lost.0.shutdown().await.unwrap();
             let mut next = Frames::accept(&listener, &identity).await;
-            next.answer().await;
+            next.respond().await;
             std::future::pending::<()>().await;
         });
         let outcome = send(&client, method.clone()).await;

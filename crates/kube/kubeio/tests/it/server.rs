@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use kubeio::{Body, BoxError, Choice, Client, Kubeconfig};
+use kubeio::{Body, BoxError, Client, ConfigOverrides, Kubeconfig};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -64,7 +64,6 @@ pub(crate) struct Server {
     accepted: Arc<AtomicUsize>,
 }
 
-/// How a server speaks.
 pub(crate) struct Options {
     pub(crate) identity: Identity,
     pub(crate) alpn: &'static [&'static str],
@@ -82,7 +81,7 @@ impl Default for Options {
 }
 
 impl Server {
-    /// A server that answers with [`echo`].
+    /// Starts a server that responds with [`echo`].
     pub(crate) async fn echoing() -> Self {
         Self::start(Options::default(), echo).await
     }
@@ -90,7 +89,7 @@ impl Server {
     /// The client's certificate, if it sent one, is an extension of each request.
     pub(crate) async fn start(
         options: Options,
-        answer: impl Fn(Request<Incoming>) -> Response<Body> + Clone + Send + Sync + 'static,
+        handler: impl Fn(Request<Incoming>) -> Response<Body> + Clone + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (acceptor, accepted) = (
@@ -116,12 +115,12 @@ impl Server {
                     .1
                     .peer_certificates()
                     .map(|chain| chain[0].clone());
-                let (answer, http) = (answer.clone(), http.clone());
+                let (handler, http) = (handler.clone(), http.clone());
                 let service = hyper::service::service_fn(move |mut request| {
                     if let Some(certificate) = &presented {
                         request.extensions_mut().insert(certificate.clone());
                     }
-                    std::future::ready(Ok::<_, Infallible>(answer(request)))
+                    std::future::ready(Ok::<_, Infallible>(handler(request)))
                 });
                 tokio::spawn(
                     async move { http.serve_connection(TokioIo::new(stream), service).await.is_ok() },
@@ -135,7 +134,7 @@ impl Server {
         self.accepted.load(Ordering::Relaxed)
     }
 
-    /// Its `cluster` in a kubeconfig, with more or other fields.
+    /// Returns the server's kubeconfig `cluster`, with `fields` added or replaced.
     pub(crate) fn cluster(&self, fields: Value) -> Value {
         let mut cluster = cluster(self.address, &self.ca);
         cluster
@@ -165,14 +164,18 @@ pub(crate) async fn client(cluster: Value, user: Value) -> Result<Client, String
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, config.to_string()).unwrap();
     let kubeconfig = Kubeconfig::read(&[file.path().to_owned()]).map_err(chain)?;
-    Ok(kubeconfig.choose(&Choice::default()).await.map_err(chain)?.client)
+    Ok(kubeconfig
+        .resolve(&ConfigOverrides::default())
+        .await
+        .map_err(chain)?
+        .client)
 }
 
 pub(crate) fn chain(error: kubeio::Error) -> String {
     runtime::Chain(&error).to_string()
 }
 
-/// Returns the request's credentials. `/401` is refused, and a watch never ends.
+/// Returns the request's credentials. `/401` is rejected, and a watch never ends.
 pub(crate) fn echo(request: Request<Incoming>) -> Response<Body> {
     if request
         .uri()
@@ -182,14 +185,14 @@ pub(crate) fn echo(request: Request<Incoming>) -> Response<Body> {
         return Response::new(Body::new(StreamBody::new(futures::stream::pending())));
     }
     let certificate = request.extensions().get::<CertificateDer<'static>>();
-    let seen = json!({
+    let credentials = json!({
         "authorization": request.headers().get("authorization").map(|value| value.to_str().unwrap()),
         "certificate": certificate.map(|der| STANDARD.encode(der)),
     });
     let status = if request.uri().path() == "/401" { 401 } else { 200 };
     Response::builder()
         .status(status)
-        .body(body(seen.to_string()))
+        .body(body(credentials.to_string()))
         .unwrap()
 }
 
@@ -211,7 +214,7 @@ pub(crate) async fn rerun(test: &str, variables: &[(&str, &str)]) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Takes any client certificate, so that tests can see which one was sent.
+/// Accepts any client certificate, so that tests can see which one was sent.
 #[derive(Debug)]
 struct AnyClient;
 

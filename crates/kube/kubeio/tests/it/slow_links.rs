@@ -32,12 +32,12 @@ async fn length(client: &Client) -> Result<usize, Error> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_deadline_is_on_silence_unless_the_server_is_not_trusted() {
+async fn only_untrusted_servers_have_a_total_body_timeout() {
     let steady = trickling(Duration::from_secs(59), 100);
     assert_eq!(length(&steady).await.unwrap(), 100);
     for (client, seconds) in [
         (trickling(Duration::from_secs(61), 1), 60),
-        (steady.bounded(Bounds::default()), 600),
+        (steady.with_bounds(Bounds::default()), 600),
     ] {
         let error = length(&client).await.unwrap_err();
         assert!(
@@ -53,8 +53,8 @@ fn gzip(plain: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// Sends the bytes in pieces as gzip to a client that accepts it, and `plain` to others.
-async fn serving(compressed: Vec<u8>, piece: usize) -> Server {
+/// Sends `compressed` in chunks to clients that accept gzip, and `plain` to others.
+async fn serving(compressed: Vec<u8>, chunk: usize) -> Server {
     Server::start(Options::default(), move |request| {
         if request
             .headers()
@@ -64,8 +64,8 @@ async fn serving(compressed: Vec<u8>, piece: usize) -> Server {
             return Response::new(body("plain"));
         }
         let frames = compressed
-            .chunks(piece)
-            .map(|piece| Ok(Frame::data(Bytes::copy_from_slice(piece))));
+            .chunks(chunk)
+            .map(|chunk| Ok(Frame::data(Bytes::copy_from_slice(chunk))));
         let body = Body::new(StreamBody::new(stream::iter(frames.collect::<Vec<_>>())));
         Response::builder()
             .header("content-encoding", "gzip")
@@ -78,8 +78,8 @@ async fn serving(compressed: Vec<u8>, piece: usize) -> Server {
 #[tokio::test]
 async fn responses_are_compressed_unless_the_kubeconfig_says_not_to() {
     let list = json!((0..30_000).map(|n| format!("pod-{}", n % 7)).collect::<Vec<_>>());
-    for piece in [7, 1 << 20] {
-        let server = serving(gzip(list.to_string().as_bytes()), piece).await;
+    for chunk in [7, 1 << 20] {
+        let server = serving(gzip(list.to_string().as_bytes()), chunk).await;
         assert_eq!(server.client(json!({})).await.get_path("/").await.unwrap(), list);
         let plain = client(server.cluster(json!({"disable-compression": true})), json!({}));
         assert_eq!(length(&plain.await.unwrap()).await.unwrap(), "plain".len());
@@ -90,10 +90,10 @@ async fn responses_are_compressed_unless_the_kubeconfig_says_not_to() {
 async fn the_size_limit_counts_decompressed_bytes() {
     let server = serving(gzip(&vec![b' '; 1 << 20]), 1 << 20).await;
     let bounds = Bounds {
-        answer: 100_000,
+        response_bytes: 100_000,
         ..Bounds::default()
     };
-    let error = length(&server.client(json!({})).await.bounded(bounds))
+    let error = length(&server.client(json!({})).await.with_bounds(bounds))
         .await
         .unwrap_err();
     assert!(error.is_too_large(), "{error}");
@@ -101,10 +101,10 @@ async fn the_size_limit_counts_decompressed_bytes() {
 
 #[tokio::test]
 async fn damaged_gzip_is_an_error() {
-    let whole = gzip(b"[1, 2, 3]");
+    let intact = gzip(b"[1, 2, 3]");
     for damaged in [
-        whole[..whole.len() - 3].to_vec(),
-        [&whole, &b"more"[..]].concat(),
+        intact[..intact.len() - 3].to_vec(),
+        [&intact, &b"more"[..]].concat(),
         b"not gzip at all".to_vec(),
     ] {
         let server = serving(damaged, 1 << 20).await;

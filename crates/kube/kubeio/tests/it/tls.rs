@@ -1,4 +1,4 @@
-//! Which certificates work.
+//! Tests which certificates are accepted.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -37,7 +37,7 @@ async fn an_x509_v1_client_certificate_is_sent_if_its_key_matches() {
     );
 }
 
-fn own_ca(name: &str, change: fn(&mut CertificateParams)) -> Identity {
+fn self_signed(name: &str, change: fn(&mut CertificateParams)) -> Identity {
     let (mut params, key) = (
         CertificateParams::new([name.to_owned()]).unwrap(),
         KeyPair::generate().unwrap(),
@@ -54,26 +54,26 @@ fn own_ca(name: &str, change: fn(&mut CertificateParams)) -> Identity {
 
 #[tokio::test]
 async fn a_server_certificate_that_is_its_own_ca_is_checked_like_any_other() {
-    let here = |change| own_ca("127.0.0.1", change);
-    for (identity, refusal) in [
-        (here(|_| {}), None),
-        (own_ca("other.test", |_| {}), Some("not valid for name")),
+    let local = |change| self_signed("127.0.0.1", change);
+    for (identity, expected_error) in [
+        (local(|_| {}), None),
+        (self_signed("other.test", |_| {}), Some("not valid for name")),
         (
-            here(|params| params.not_after = date_time_ymd(2001, 1, 1)),
+            local(|params| params.not_after = date_time_ymd(2001, 1, 1)),
             Some("Expired"),
         ),
         (
-            here(|params| params.not_before = date_time_ymd(3001, 1, 1)),
+            local(|params| params.not_before = date_time_ymd(3001, 1, 1)),
             Some("NotValidYet"),
         ),
         (
-            here(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+            local(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
             Some("InvalidPurpose"),
         ),
         (
             Identity {
-                ca: here(|_| {}).ca,
-                ..here(|_| {})
+                ca: local(|_| {}).ca,
+                ..local(|_| {})
             },
             Some("invalid peer certificate"),
         ),
@@ -87,7 +87,7 @@ async fn a_server_certificate_that_is_its_own_ca_is_checked_like_any_other() {
         )
         .await;
         let outcome = server.client(json!({})).await.get_path("/").await.map_err(chain);
-        match refusal {
+        match expected_error {
             None => assert!(outcome.is_ok(), "{outcome:?}"),
             Some(cause) => assert!(
                 outcome.as_ref().is_err_and(|error| error.contains(cause)),
@@ -126,8 +126,8 @@ async fn a_ca_can_be_trusted_beside_those_of_the_system() {
     for (trust, expected) in [
         (Trust::System, [true, false]),
         (Trust::Ca(private.ca.clone().into()), [false, true]),
-        (Trust::SystemAnd(private.ca.clone().into()), [true, true]),
-        (Trust::Anything, [true, true]),
+        (Trust::SystemAndCa(private.ca.clone().into()), [true, true]),
+        (Trust::Insecure, [true, true]),
     ] {
         for (address, works) in [public.clone(), private.address.to_string()].iter().zip(expected) {
             let connection = Connection {

@@ -71,7 +71,7 @@ pub(super) async fn run(host: &Host) {
     let shared_resources = host
         .context
         .informer(CLUSTER_SYNC_RESOURCES, CacheOptions::default());
-    let dependents = Arc::new(Index::keeping(&host.lifecycles, dependencies, |_| ()));
+    let dependents = Arc::new(Index::with_values(&host.lifecycles, dependencies, |_| ()));
     let controller = Controller::new("import-lifecycle", &host.context)
         .workers(WORKERS)
         .reconciles(&host.lifecycles)
@@ -105,7 +105,7 @@ fn keys(informer: &Cache, matches: impl Fn(&Value) -> bool) -> Vec<ObjectKey> {
         .list()
         .iter()
         .filter(|it| matches(it))
-        .map(|it| ObjectKey::of(it))
+        .map(|it| ObjectKey::from_object(it))
         .collect()
 }
 
@@ -243,7 +243,7 @@ impl Lifecycles<'_> {
         let map = move |object: &Value| {
             Vec::from_iter(dependents.keys(&[Dependency {
                 resource: name.clone(),
-                key: ObjectKey::of(object),
+                key: ObjectKey::from_object(object),
             }]))
         };
         let informer = self

@@ -54,7 +54,12 @@ pub(super) async fn run(host: &Host) {
         .reconciles(&host.policies)
         .watches_changes(&host.lifecycles, |change| match (&change.old, &change.new) {
             // A policy may be waiting for its name.
-            (Some(_), None) => host.policies.list().iter().map(|it| ObjectKey::of(it)).collect(),
+            (Some(_), None) => host
+                .policies
+                .list()
+                .iter()
+                .map(|it| ObjectKey::from_object(it))
+                .collect(),
             (Some(old), Some(new))
                 if old["spec"] == new["spec"] && meta::controller(old) == meta::controller(new) =>
             {

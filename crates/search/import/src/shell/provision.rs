@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kubeio::{Bounds, Choice, Error, Kubeconfig, ObjectKey, Patch};
+use kubeio::{Bounds, ConfigOverrides, Error, Kubeconfig, ObjectKey, Patch};
 use runtime::Chain;
 use search_api::check_kubeconfig;
 use serde_json::json;
@@ -41,27 +41,27 @@ async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -
             Error::Transport { .. }
             | Error::Timeout { .. }
             | Error::TooLarge { .. }
-            | Error::Answer { .. } => error.to_string(),
+            | Error::InvalidResponse { .. } => error.to_string(),
         };
         format!("cannot {doing} with spec.adminKubeConfig: {why}")
     };
     let kubeconfig =
         Kubeconfig::from_value(request.kubeconfig.clone()).map_err(|it| failed("connect", it))?;
     let target = kubeconfig
-        .choose(&Choice::default())
+        .resolve(&ConfigOverrides::default())
         .await
         .map_err(|it| failed("connect", it))?;
     let bounds = || Bounds {
-        answer: MAX_ANSWER,
+        response_bytes: MAX_ANSWER,
         ..Bounds::default()
     };
-    let client = target.client.bounded(bounds());
+    let client = target.client.with_bounds(bounds());
     let discovery = client
         .discover()
         .await
         .map_err(|it| failed("discover resources", it))?;
     for (resource, object) in request.manifests(&discovery) {
-        let key = ObjectKey::of(&object);
+        let key = ObjectKey::from_object(&object);
         let apply = Patch::Apply {
             manager: NAMESPACE.to_owned(),
             force: true,
@@ -74,8 +74,8 @@ async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -
     if let Some(current) = current {
         let probe = async {
             let kubeconfig = Kubeconfig::from_value(request.account_kubeconfig(current))?;
-            let client = kubeconfig.choose(&Choice::default()).await?.client;
-            client.bounded(bounds()).get_path("/version").await
+            let client = kubeconfig.resolve(&ConfigOverrides::default()).await?.client;
+            client.with_bounds(bounds()).get_path("/version").await
         };
         if !probe.await.is_err_and(|error| error.is_unauthorized()) {
             return Ok(current.clone());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::Env;
-use kubeio::{CancellationToken, Choice, Client, Kubeconfig, ListOptions, Patch};
+use kubeio::{CancellationToken, Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
 use machinery::ApiResource;
 use rest::pki::{Pki, ServingCertificate, server_config};
 use search_api::{CLUSTER_SYNC_RESOURCES, PEDIA_CLUSTERS};
@@ -72,7 +72,11 @@ fn kubeconfig_of(cluster: &Value) -> Value {
 
 async fn client_of(cluster: &Value) -> Client {
     let kubeconfig = Kubeconfig::from_value(kubeconfig_of(cluster)).unwrap();
-    kubeconfig.choose(&Choice::default()).await.unwrap().client
+    kubeconfig
+        .resolve(&ConfigOverrides::default())
+        .await
+        .unwrap()
+        .client
 }
 
 async fn may_list(cluster: &Value, resource: &ApiResource) -> bool {

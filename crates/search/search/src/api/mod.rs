@@ -101,7 +101,7 @@ impl Api {
         shutdown: CancellationToken,
     ) -> Self {
         let clusters =
-            Cache::start_reading(host.clone(), PEDIA_CLUSTERS, CacheOptions::default(), |object| {
+            Cache::start_with_transform(host.clone(), PEDIA_CLUSTERS, CacheOptions::default(), |object| {
                 Cluster::of(&object)
             });
         Self(Arc::new(Server {

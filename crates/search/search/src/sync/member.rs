@@ -118,7 +118,7 @@ fn through_hub(host: &Client, id: &str, token: &str) -> Result<Client, String> {
             token,
         ),
     ]);
-    Ok(host.through(
+    Ok(host.with_prefix(
         &format!("/apis/proxies.clusternet.io/v1alpha1/sockets/{id}/proxy/direct"),
         headers,
     ))

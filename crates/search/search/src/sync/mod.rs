@@ -287,7 +287,11 @@ impl Manager {
             inherited: report::paused(&cluster["status"]),
             stop: stop.clone(),
         };
-        let (mut changes, queue, key) = (report.clone(), self.queue.clone(), ObjectKey::of(cluster));
+        let (mut changes, queue, key) = (
+            report.clone(),
+            self.queue.clone(),
+            ObjectKey::from_object(cluster),
+        );
         tokio::spawn(async move {
             while changes.changed().await.is_ok() {
                 tokio::time::sleep(REPORT_DELAY).await;

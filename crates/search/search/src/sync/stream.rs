@@ -268,13 +268,13 @@ impl Syncer {
             for item in items {
                 match kubeio::nested::object(item) {
                     Ok(object) => {
-                        let key = ObjectKey::of(&object);
+                        let key = ObjectKey::from_object(&object);
                         if let Some(record) = self.record(&key, object) {
                             see(&key);
                             changes.push(Change::Put(record));
                         }
                     }
-                    Err(stub) => self.skip(&ObjectKey::of(&stub)),
+                    Err(stub) => self.skip(&ObjectKey::from_object(&stub)),
                 }
             }
             drop(body);
@@ -360,14 +360,14 @@ impl Syncer {
                 key
             }
             (None, WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
-                let key = ObjectKey::of(&object);
+                let key = ObjectKey::from_object(&object);
                 if let Some(record) = self.record(&key, object) {
                     return Some(Change::Put(record));
                 }
                 key
             }
             (None, WatchEvent::Deleted(object)) => {
-                let key = ObjectKey::of(&object);
+                let key = ObjectKey::from_object(&object);
                 self.unstored.remove(&shortened(&key));
                 key
             }
@@ -451,7 +451,7 @@ fn shortened(key: &ObjectKey) -> ObjectKey {
 }
 
 fn unusable(path: &str, problem: String) -> Failure {
-    Failure::Member(kubeio::Error::Answer {
+    Failure::Member(kubeio::Error::InvalidResponse {
         request: format!("GET {path}"),
         problem,
     })

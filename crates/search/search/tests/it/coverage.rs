@@ -1,7 +1,7 @@
 //! An answer is complete, or says what is missing.
 
 use catalog::{Batch, Change, Cursor};
-use kubeio::{Form, WatchEvent};
+use kubeio::{ResponseFormat, WatchEvent};
 use machinery::{ApiResource, meta};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
@@ -173,10 +173,10 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
     assert_eq!(got.body["apiVersion"], "example.io/v1alpha1");
 
     let path = format!("{API}/resources/apis/example.io/v1/widgets?watch=1&sendInitialEvents=false");
-    let watch = host
-        .plane
-        .client
-        .watch_path(&path, Form::Objects, std::time::Duration::from_mins(1));
+    let watch =
+        host.plane
+            .client
+            .watch_path(&path, ResponseFormat::Objects, std::time::Duration::from_mins(1));
     let mut events = watch.await.unwrap();
     add_widget(&b, "v1beta1", "later").await;
     let Some(Ok(WatchEvent::Added(added))) = events.next().await else {

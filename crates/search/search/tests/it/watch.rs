@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kubeio::{Form, WatchEvent, WatchStream};
+use kubeio::{ResponseFormat, WatchEvent, WatchStream};
 use machinery::meta;
 
 use crate::fleet::{API, CONFIG_MAPS, Host, Rules, key, two_members};
@@ -11,7 +11,7 @@ async fn watch(host: &Host, query: &str) -> WatchStream {
     let path = format!("{API}/resources/api/v1/configmaps?watch=true&{query}");
     host.plane
         .client
-        .watch_path(&path, Form::Objects, Duration::from_mins(1))
+        .watch_path(&path, ResponseFormat::Objects, Duration::from_mins(1))
         .await
         .unwrap()
 }

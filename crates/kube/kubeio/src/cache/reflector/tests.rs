@@ -2,23 +2,23 @@ use serde_json::json;
 
 use super::*;
 use crate::Cache;
-use crate::fake::{Fake, json_answer, object, status_answer};
+use crate::fake::{FakeServer, json_response, object, status_response};
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 
-fn list(fake: &Fake, next: &str, items: &[Value]) {
+fn list(fake: &FakeServer, next: &str, items: &[Value]) {
     let metadata = json!({"resourceVersion": "5", "continue": next});
-    fake.answer(json_answer(
+    fake.respond(json_response(
         &json!({"kind": "PodList", "metadata": metadata, "items": items}),
     ));
 }
 
-fn start(fake: &Fake) -> Cache {
+fn start(fake: &FakeServer) -> Cache {
     Cache::start(fake.client(), PODS, CacheOptions::default())
 }
 
-/// Advances paused time until there have been so many requests.
-async fn requests(fake: &Fake, count: usize) -> Vec<String> {
+/// Advances paused time until `count` requests have arrived.
+async fn requests(fake: &FakeServer, count: usize) -> Vec<String> {
     while fake.requests().len() < count {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -27,10 +27,14 @@ async fn requests(fake: &Fake, count: usize) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
-    type Failure = fn(&Fake);
+    type Failure = fn(&FakeServer);
     let cases: [(&str, Failure, bool); 8] = [
-        ("504", |it| it.answer(status_answer(504, "Timeout")), true),
-        ("500", |it| it.answer(status_answer(500, "InternalError")), true),
+        ("504", |it| it.respond(status_response(504, "Timeout")), true),
+        (
+            "500",
+            |it| it.respond(status_response(500, "InternalError")),
+            true,
+        ),
         (
             "504 event",
             |it| {
@@ -45,12 +49,12 @@ async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
         ("refused", |it| it.fail(io::ErrorKind::ConnectionRefused), false),
         (
             "429",
-            |it| it.answer(status_answer(429, "TooManyRequests")),
+            |it| it.respond(status_response(429, "TooManyRequests")),
             false,
         ),
     ];
     for (case, fail, lists) in cases {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         list(&fake, "", &[]);
         fail(&fake);
         let _cache = start(&fake);
@@ -64,14 +68,18 @@ async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_always_fails_does_not_cause_a_storm_of_lists() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     for _ in 0..8 {
         list(&fake, "", &[]);
-        fake.answer(status_answer(403, "Forbidden"));
+        fake.respond(status_response(403, "Forbidden"));
     }
-    let (_cache, begin) = (start(&fake), Instant::now());
+    let (_cache, started) = (start(&fake), Instant::now());
     requests(&fake, 16).await;
-    assert!(begin.elapsed() > Duration::from_secs(12), "{:?}", begin.elapsed());
+    assert!(
+        started.elapsed() > Duration::from_secs(12),
+        "{:?}",
+        started.elapsed()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -81,17 +89,17 @@ async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recover
         .with_writer(log.reopen().unwrap())
         .with_max_level(tracing::Level::WARN);
     let _tracing = runtime::trace_thread(subscriber.finish());
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     list(&fake, "", &[object("a", "x", "3")]);
     for _ in 0..14 {
         fake.fail(io::ErrorKind::ConnectionRefused);
     }
     let _stream = fake.stream();
-    let (cache, begin) = (start(&fake), Instant::now());
+    let (cache, started) = (start(&fake), Instant::now());
     cache.ready().await;
     let mut readiness = cache.readiness();
     readiness.wait_for(|it| *it == Freshness::Stale).await.unwrap();
-    assert!(begin.elapsed() >= STALE_AFTER);
+    assert!(started.elapsed() >= STALE_AFTER);
     assert!(!cache.is_ready() && cache.has_synced());
     assert_eq!(cache.list().len(), 1);
     readiness.changed().await.unwrap();
@@ -107,10 +115,10 @@ async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recover
 
 #[tokio::test(start_paused = true)]
 async fn a_page_is_projected_before_the_next_is_requested() {
-    let (fake, read) = (Fake::default(), Arc::new(AtomicUsize::new(0)));
+    let (fake, read) = (FakeServer::default(), Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&read);
     let count = move |_| counter.fetch_add(1, Ordering::SeqCst);
-    let cache = Cache::start_reading(fake.client(), PODS, CacheOptions::default(), count);
+    let cache = Cache::start_with_transform(fake.client(), PODS, CacheOptions::default(), count);
     for page in 1..=6 {
         let pods: Vec<Value> = (0..500)
             .map(|n| object("a", &format!("{page}-{n}"), "3"))
@@ -133,9 +141,14 @@ async fn an_object_that_is_too_deep_affects_no_other() {
         }
         object
     };
-    let names =
-        |cache: &Cache| -> Vec<String> { cache.list().iter().map(|it| ObjectKey::of(it).name).collect() };
-    let fake = Fake::default();
+    let names = |cache: &Cache| -> Vec<String> {
+        cache
+            .list()
+            .iter()
+            .map(|it| ObjectKey::from_object(it).name)
+            .collect()
+    };
+    let fake = FakeServer::default();
     list(
         &fake,
         "",
@@ -161,22 +174,22 @@ async fn an_object_that_is_too_deep_affects_no_other() {
 #[tokio::test(start_paused = true)]
 async fn jitter_differs_between_network_clients_and_repeats_in_process() {
     let time_of_retries = async |client: Client| {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         let mut times = Vec::new();
-        let begin = Instant::now();
+        let started = Instant::now();
         let _cache = Cache::start(
-            client.over(fake.client().transport()),
+            client.with_transport(fake.client().transport()),
             PODS,
             CacheOptions::default(),
         );
         for count in 2..8 {
-            fake.answer(status_answer(500, "InternalError"));
+            fake.respond(status_response(500, "InternalError"));
             requests(&fake, count).await;
-            times.push(begin.elapsed());
+            times.push(started.elapsed());
         }
         times
     };
-    let local = || Fake::default().client();
+    let local = || FakeServer::default().client();
     assert_eq!(time_of_retries(local()).await, time_of_retries(local()).await);
     // Its transport is replaced before any request.
     let network = || Client::from_config(kube::Config::new("http://127.0.0.1".parse().unwrap())).unwrap();
@@ -185,7 +198,7 @@ async fn jitter_differs_between_network_clients_and_repeats_in_process() {
 
 #[tokio::test]
 async fn a_refused_connection_is_recognized_through_the_real_transport() {
-    // Bound, so that nobody else gets the port, and not listening.
+    // Bound to reserve the port, but not listening.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let url = format!("http://{}", socket.local_addr().unwrap());
@@ -195,7 +208,7 @@ async fn a_refused_connection_is_recognized_through_the_real_transport() {
         .await
         .unwrap_err();
     assert!(
-        matches!(after(&error, "5".to_owned()), Step::Watch { .. }),
+        matches!(next_step(&error, "5".to_owned()), Step::Watch { .. }),
         "{error:?}"
     );
 }
