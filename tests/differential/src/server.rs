@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use apiserver::authn::{self, Anonymous, Authenticator};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::{self, Facts};
-use apiserver::controllers::{Local, follow_configuration};
+use apiserver::bootstrap_policy::{self, BootstrapConfig};
+use apiserver::controllers::{LoopbackClient, start_config_controllers};
 use apiserver::tokens::TokenKeys;
 use apiserver::{ApiServer, Config};
 use base64::Engine as _;
@@ -68,19 +68,19 @@ impl Server {
             source: store.clone(),
             env: env.clone(),
             tokens: Arc::new(tokens),
-            client_authorities_pem: None,
+            client_cas_pem: None,
             front_proxy: None,
             anonymous: Anonymous::Allowed,
         })?;
         let mut config = Config::new(store.clone(), env, Arc::new(Rbac::new(store)));
         config.authenticator = Some(Arc::new(authenticator));
         let server = ApiServer::start(config).await?;
-        let facts = Facts {
+        let facts = BootstrapConfig {
             front_proxy: Some(ServingCertificate::new(&pki.front_proxy)?),
-            ..Facts::of(&pki, ([127, 0, 0, 1], 443).into())
+            ..BootstrapConfig::from_pki(&pki, ([127, 0, 0, 1], 443).into())
         };
-        bootstrap_policy::ensure(&Local::new(&server), &facts).await?;
-        follow_configuration(&server, &facts, &Default::default()).await?;
+        bootstrap_policy::ensure(&LoopbackClient::new(&server), &facts).await?;
+        start_config_controllers(&server, &facts, &Default::default()).await?;
         Ok(Self::Ours(server))
     }
 

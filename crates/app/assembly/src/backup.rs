@@ -347,7 +347,7 @@ async fn unpack_into(
         path: dir.join(STORE_DIR),
         source,
     })?;
-    let annotated = apiserver::starting(hold_orphans(&store, &pki, env)).await;
+    let annotated = apiserver::during_startup(hold_orphans(&store, &pki, env)).await;
     store.close().await;
     Ok((contents, annotated?))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::install::{HubClusterOptions, roles};
 use api::kubernetes as k8s;
 use api::names;
-use apiserver::controllers::ROOM_PERIOD;
+use apiserver::controllers::DISK_FULL_RETRY;
 use clock::Env;
 use hub::Hub;
 use kubeio::Client;
@@ -60,7 +60,7 @@ pub(crate) async fn prepare(
     let retry = async move {
         while let Err(error) = install(&administrator, objects).await {
             tracing::warn!(error = %Chain(&error), "cannot create the hub's system objects yet");
-            tokio::time::sleep(ROOM_PERIOD).await;
+            tokio::time::sleep(DISK_FULL_RETRY).await;
         }
     };
     tasks.spawn("preparation", async move {
@@ -71,7 +71,7 @@ pub(crate) async fn prepare(
 }
 
 async fn install(administrator: &Client, objects: impl Fn() -> Vec<Value>) -> Result<EnsureCounts, Error> {
-    apiserver::starting(ensure(administrator, &manifest_resources(), &objects())).await
+    apiserver::during_startup(ensure(administrator, &manifest_resources(), &objects())).await
 }
 
 /// A role that can run in a process of its own instead.

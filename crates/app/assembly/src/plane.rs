@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use api::install::limits;
 use apiserver::authn::{self, Anonymous, Authenticator, Oidc};
-use apiserver::authz::{Rbac, WithNodes};
-use apiserver::bootstrap_policy::{Components, Facts};
-use apiserver::controllers::govern;
+use apiserver::authz::{NodeAuthorizer, Rbac};
+use apiserver::bootstrap_policy::{BootstrapConfig, Components};
+use apiserver::controllers::start_all;
 use apiserver::{ApiServer, PodBackend};
 use clock::Env;
 use clock::disk::{Disk, SystemDisk};
@@ -109,10 +109,10 @@ impl ControlPlane {
         let (listener, address) = bind(listen)?;
         let url = format!("https://{address}");
         let front_proxy = ServingCertificate::new(&pki.front_proxy)?;
-        let facts = Facts {
+        let facts = BootstrapConfig {
             components,
             front_proxy: Some(front_proxy.clone()),
-            ..Facts::of(&pki, address)
+            ..BootstrapConfig::from_pki(&pki, address)
         };
         let (trusted, ca_updates) = watch::channel(pki.trusted_pem.clone());
         let mut controllers = BuiltinControllers::start(server.clone(), facts, tasks.shutdown()).await?;
@@ -237,7 +237,7 @@ pub(crate) fn open_keys_offline(data_dir: &Path, env: &Env) -> Result<SystemDisk
 /// The built-in controllers of every control plane, which also publish the trusted CAs.
 struct BuiltinControllers {
     server: Arc<ApiServer>,
-    facts: Facts,
+    facts: BootstrapConfig,
     shutdown: CancellationToken,
     running: (CancellationToken, TaskTracker),
 }
@@ -245,11 +245,11 @@ struct BuiltinControllers {
 impl BuiltinControllers {
     async fn start(
         server: Arc<ApiServer>,
-        facts: Facts,
+        facts: BootstrapConfig,
         shutdown: &CancellationToken,
     ) -> Result<Self, Error> {
         let stop = shutdown.child_token();
-        let running = apiserver::starting(govern(&server, facts.clone(), &stop))
+        let running = apiserver::during_startup(start_all(&server, facts.clone(), &stop))
             .await
             .map_err(|source| Error::Object {
                 object: "a default object".into(),
@@ -267,13 +267,13 @@ impl BuiltinControllers {
     async fn restart_on_ca_change(&mut self, mut ca_updates: watch::Receiver<String>) {
         while let Some(Ok(())) = self.shutdown.run_until_cancelled(ca_updates.changed()).await {
             let pem = ca_updates.borrow_and_update().clone();
-            if let Some(authenticator) = self.server.gate().authenticator()
-                && let Err(error) = authenticator.trust(&pem)
+            if let Some(authenticator) = self.server.auth().authenticator()
+                && let Err(error) = authenticator.set_client_cas(&pem)
             {
                 tracing::error!(error = %Chain(&error), "cannot trust client certificates of the other CA");
             }
-            self.facts.authority_pem = Some(pem.clone());
-            self.facts.client_authorities_pem = Some(pem);
+            self.facts.ca_pem = Some(pem.clone());
+            self.facts.client_cas_pem = Some(pem);
             self.stop().await;
             while let Err(error) = self.restart().await {
                 tracing::error!(error = %Chain(&error), "cannot update the trusted CAs");
@@ -322,15 +322,15 @@ pub(crate) async fn start_api_server(
     let mut authenticator = Authenticator::new(authn::Config {
         source: store.clone(),
         env: env.clone(),
-        tokens: Arc::new(apiserver::tokens::TokenKeys::of(pki)?),
-        client_authorities_pem: Some(pki.trusted_pem.clone()),
+        tokens: Arc::new(apiserver::tokens::TokenKeys::from_pki(pki)?),
+        client_cas_pem: Some(pki.trusted_pem.clone()),
         front_proxy: Some(front_proxy),
         anonymous: Anonymous::Allowed,
     })?;
     if let Some(config) = settings.oidc.clone() {
-        authenticator.accept(Oidc::new(config, store.clone()).map_err(Error::Oidc)?);
+        authenticator.set_oidc(Oidc::new(config, store.clone()).map_err(Error::Oidc)?);
     }
-    let authorizer = WithNodes::new(store.clone(), Rbac::new(store.clone()));
+    let authorizer = NodeAuthorizer::new(store.clone(), Rbac::new(store.clone()));
     let config = apiserver::Config {
         authenticator: Some(Arc::new(authenticator)),
         pods,
@@ -344,7 +344,7 @@ pub(crate) async fn start_api_server(
 #[cfg(test)]
 mod tests {
     use api::kubernetes::NAMESPACES;
-    use apiserver::controllers::ROOM_PERIOD;
+    use apiserver::controllers::DISK_FULL_RETRY;
     use clock::disk::SimDisk;
     use serde_json::json;
 
@@ -361,13 +361,15 @@ mod tests {
             .unwrap();
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
         let mut tasks = Supervisor::new(CancellationToken::new());
-        let _running = govern(&server, Facts::default(), tasks.shutdown()).await.unwrap();
+        let _running = start_all(&server, BootstrapConfig::default(), tasks.shutdown())
+            .await
+            .unwrap();
         let objects = || vec![json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "ours"}})];
         crate::hub_roles::prepare(&client, objects, &mut tasks)
             .await
             .unwrap();
         for has_space in [false, true] {
-            tokio::time::sleep(ROOM_PERIOD * 2).await;
+            tokio::time::sleep(DISK_FULL_RETRY * 2).await;
             for name in ["kube-public", "ours"] {
                 let found = client.get_opt(&NAMESPACES, None, name).await.unwrap();
                 assert_eq!(found.is_some(), has_space, "{name}");

@@ -1,13 +1,13 @@
-//! A control plane that forgets everything when it ends: `serve [ADDRESS] [KUBECONFIG]`.
+//! An in-memory control plane: `serve [ADDRESS] [KUBECONFIG]`.
 //!
-//! It serves over TLS with RBAC and writes an administrator's kubeconfig to the second argument's file.
+//! It serves TLS with RBAC and writes an administrator's kubeconfig to `KUBECONFIG`.
 
 use std::error::Error;
 use std::sync::Arc;
 
 use apiserver::authn::{self, Anonymous, Authenticator};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::Facts;
+use apiserver::bootstrap_policy::BootstrapConfig;
 use apiserver::tokens::TokenKeys;
 use apiserver::{ApiServer, Config, controllers};
 use rest::pki::{Pki, ServingCertificate, server_config};
@@ -35,7 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         source: store.clone(),
         env: env.clone(),
         tokens,
-        client_authorities_pem: Some(pki.ca.certificate_pem().to_owned()),
+        client_cas_pem: Some(pki.ca.certificate_pem().to_owned()),
         front_proxy: None,
         anonymous: Anonymous::Allowed,
     })?;
@@ -45,11 +45,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let shutdown = CancellationToken::new();
     let listener = tokio::net::TcpListener::bind(&address).await?;
     let url = format!("https://{}", listener.local_addr()?);
-    let facts = Facts {
+    let bootstrap = BootstrapConfig {
         front_proxy: Some(ServingCertificate::new(&pki.front_proxy)?),
-        ..Facts::of(&pki, listener.local_addr()?)
+        ..BootstrapConfig::from_pki(&pki, listener.local_addr()?)
     };
-    let tasks = controllers::govern(&server, facts, &shutdown).await?;
+    let tasks = controllers::start_all(&server, bootstrap, &shutdown).await?;
     std::fs::write(&file, pki.admin_kubeconfig("example", &url).to_text())?;
     let tls = server_config(
         ServingCertificate::new(&pki.serving)?,

@@ -1,4 +1,4 @@
-//! What stands behind pods and nodes, which the server itself does not run.
+//! The backend for pods and nodes, which the server does not run itself.
 
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -6,13 +6,13 @@ use rest::{Body, RequestInfo, UserInfo};
 use serde_json::Value;
 
 /// What a connecting request is about: a pod, node or service.
-pub struct Subject {
+pub struct ConnectTarget {
     /// As it was stored when the request came.
     pub object: Value,
     latest: Box<dyn Fn() -> BoxFuture<'static, Option<Value>> + Send + Sync>,
 }
 
-impl Subject {
+impl ConnectTarget {
     /// An object, and how to look at it again.
     pub fn new(
         object: Value,
@@ -39,7 +39,7 @@ pub trait PodBackend: Send + Sync {
         &self,
         info: RequestInfo,
         user: UserInfo,
-        subject: Subject,
+        target: ConnectTarget,
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>>;
 }

@@ -1,4 +1,4 @@
-//! What a source refuses, in Kubernetes' words.
+//! Maps source errors to Kubernetes API errors.
 
 use machinery::{ApiError, Cause, Reason};
 use source::Error;
@@ -12,7 +12,7 @@ pub(crate) const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
 
 /// A source's error about one object of a resource.
-pub(crate) fn of_object(served: &Served, name: &str, error: Error) -> ApiError {
+pub(crate) fn for_object(served: &Served, name: &str, error: Error) -> ApiError {
     match error {
         Error::AlreadyExists(_) => ApiError::already_exists(&served.group, &served.plural, name),
         Error::NotFound(_) => ApiError::not_found(&served.group, &served.plural, name),
@@ -22,21 +22,27 @@ pub(crate) fn of_object(served: &Served, name: &str, error: Error) -> ApiError {
         | Error::Full
         | Error::TooLarge { .. }
         | Error::Unconvertible(_)
-        | Error::Closed(_)) => of_source(other),
+        | Error::Closed(_)) => from_source(other),
     }
 }
 
 /// A source's error that is about no object that the client named.
-pub(crate) fn of_source(error: Error) -> ApiError {
+pub(crate) fn from_source(error: Error) -> ApiError {
     match error {
-        Error::Expired { asked, oldest } => ApiError::new(
+        Error::Expired {
+            asked: requested,
+            oldest,
+        } => ApiError::new(
             Reason::Expired,
-            format!("too old resource version: {asked} ({oldest})"),
+            format!("too old resource version: {requested} ({oldest})"),
         ),
-        Error::Future { asked, newest } => {
+        Error::Future {
+            asked: requested,
+            newest,
+        } => {
             let mut error = ApiError::new(
                 Reason::Timeout,
-                format!("Timeout: Too large resource version: {asked}, current: {newest}"),
+                format!("Timeout: Too large resource version: {requested}, current: {newest}"),
             );
             error.retry_after_seconds = 1;
             error.causes.push(Cause {

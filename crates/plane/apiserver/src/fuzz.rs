@@ -1,4 +1,4 @@
-//! Bodies of fuzz targets: each takes any bytes and must not panic.
+//! Fuzz targets. Each takes any bytes and must not panic.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use rest::options::{DeleteOptions, ForwardOptions, ListOptions, LogOptions, WriteOptions, WriteVerb};
@@ -50,7 +50,7 @@ pub fn fuzz_impersonation(bytes: &[u8]) {
             headers.append(name, value);
         }
     }
-    let Ok(wanted) = impersonate::take(&mut headers) else {
+    let Ok(requested) = impersonate::take_headers(&mut headers) else {
         return;
     };
     assert!(
@@ -58,12 +58,12 @@ pub fn fuzz_impersonation(bytes: &[u8]) {
             .keys()
             .all(|name| !name.as_str().starts_with("impersonate-"))
     );
-    let Some(impersonate::Wanted {
+    let Some(impersonate::Impersonation {
         name,
         uid,
         groups,
         extra,
-    }) = wanted
+    }) = requested
     else {
         return;
     };

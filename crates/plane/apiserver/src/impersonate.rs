@@ -1,5 +1,5 @@
-//! Acting as somebody else, where that is allowed: the `Impersonate-*` headers, each value of which the caller must
-//! have the verb `impersonate` for. Extra keys are percent-decoded, as proxies' credentials arrive in them.
+//! Handles the `Impersonate-*` headers. The caller needs the `impersonate` verb for each value. Extra keys are
+//! percent-decoded, because proxies' credentials arrive in them.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ const MAX_VALUES: usize = 512;
 
 /// What a request's headers ask for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct Impersonation {
     pub(crate) name: String,
     pub(crate) uid: String,
     pub(crate) groups: Vec<String>,
@@ -39,20 +39,20 @@ pub async fn apply(
     caller: UserInfo,
     headers: &mut HeaderMap,
 ) -> Result<UserInfo, ApiError> {
-    let Some(wanted) = take(headers)? else {
+    let Some(requested) = take_headers(headers)? else {
         return Ok(caller);
     };
-    let account = service_account(&wanted.name);
-    for attributes in actions(&wanted, account) {
+    let account = service_account(&requested.name);
+    for attributes in required_permissions(&requested, account) {
         require(authorizer, &caller, &attributes).await?;
     }
-    let user = become_user(wanted);
+    let user = into_user(requested);
     audit::impersonated(&user);
     Ok(user)
 }
 
 /// Takes the headers out of a request.
-pub(crate) fn take(headers: &mut HeaderMap) -> Result<Option<Wanted>, ApiError> {
+pub(crate) fn take_headers(headers: &mut HeaderMap) -> Result<Option<Impersonation>, ApiError> {
     let ours: Vec<HeaderName> = headers
         .keys()
         .filter(|name| name.as_str().starts_with("impersonate-"))
@@ -61,7 +61,7 @@ pub(crate) fn take(headers: &mut HeaderMap) -> Result<Option<Wanted>, ApiError> 
     if ours.is_empty() {
         return Ok(None);
     }
-    let mut wanted = Wanted::default();
+    let mut requested = Impersonation::default();
     let mut count = 0;
     for name in ours {
         let mut values = Vec::new();
@@ -78,9 +78,9 @@ pub(crate) fn take(headers: &mut HeaderMap) -> Result<Option<Wanted>, ApiError> 
             )));
         }
         match name.as_str() {
-            USER => wanted.name = values.swap_remove(0),
-            UID => wanted.uid = values.swap_remove(0),
-            GROUP => wanted.groups = values,
+            USER => requested.name = values.swap_remove(0),
+            UID => requested.uid = values.swap_remove(0),
+            GROUP => requested.groups = values,
             other => {
                 if let Some(key) = other.strip_prefix(EXTRA).map(extra_key) {
                     // Whoever passes it on in a header would break that.
@@ -89,15 +89,15 @@ pub(crate) fn take(headers: &mut HeaderMap) -> Result<Option<Wanted>, ApiError> 
                             "the header {name} stands for a key with control characters: leave them out"
                         )));
                     }
-                    wanted.extra.entry(key).or_default().extend(values);
+                    requested.extra.entry(key).or_default().extend(values);
                 }
             }
         }
     }
-    if !wanted.name.is_empty() {
-        return Ok(Some(wanted));
+    if !requested.name.is_empty() {
+        return Ok(Some(requested));
     }
-    if wanted == Wanted::default() {
+    if requested == Impersonation::default() {
         return Ok(None);
     }
     Err(ApiError::bad_request(
@@ -106,19 +106,19 @@ pub(crate) fn take(headers: &mut HeaderMap) -> Result<Option<Wanted>, ApiError> 
 }
 
 /// Everything that the caller must be allowed to do.
-fn actions(wanted: &Wanted, account: Option<(&str, &str)>) -> Vec<Attributes> {
+fn required_permissions(requested: &Impersonation, account: Option<(&str, &str)>) -> Vec<Attributes> {
     let on = |group: &str, resource: &str, namespace: &str, name: &str| {
         Attributes::resource("impersonate", group, resource, namespace, name)
     };
     let mut all = vec![match account {
         Some((namespace, name)) => on("", "serviceaccounts", namespace, name),
-        None => on("", "users", "", &wanted.name),
+        None => on("", "users", "", &requested.name),
     }];
-    all.extend(wanted.groups.iter().map(|group| on("", "groups", "", group)));
-    if !wanted.uid.is_empty() {
-        all.push(on(AUTHENTICATION, "uids", "", &wanted.uid));
+    all.extend(requested.groups.iter().map(|group| on("", "groups", "", group)));
+    if !requested.uid.is_empty() {
+        all.push(on(AUTHENTICATION, "uids", "", &requested.uid));
     }
-    for (key, values) in &wanted.extra {
+    for (key, values) in &requested.extra {
         let resource = format!("userextras/{key}");
         let resource = resource.trim_end_matches('/');
         all.extend(values.iter().map(|value| on(AUTHENTICATION, resource, "", value)));
@@ -126,13 +126,13 @@ fn actions(wanted: &Wanted, account: Option<(&str, &str)>) -> Vec<Attributes> {
     all
 }
 
-fn become_user(wanted: Wanted) -> UserInfo {
-    let Wanted {
+fn into_user(requested: Impersonation) -> UserInfo {
+    let Impersonation {
         name,
         uid,
         mut groups,
         extra,
-    } = wanted;
+    } = requested;
     if let (true, Some((namespace, account))) = (groups.is_empty(), service_account(&name)) {
         groups = UserInfo::service_account(namespace, account).groups;
     }
@@ -188,23 +188,23 @@ mod tests {
         Rbac::new(Arc::new(source))
     }
 
-    async fn check(pairs: &[(&'static str, &str)], want: &str) {
+    async fn check(pairs: &[(&'static str, &str)], expected: &str) {
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             headers.append(*name, HeaderValue::from_str(value).unwrap());
         }
-        let got = match apply(&rbac(), UserInfo::anonymous(), &mut headers).await {
+        let actual = match apply(&rbac(), UserInfo::anonymous(), &mut headers).await {
             Ok(user) => {
                 assert!(headers.is_empty());
                 format!("{} [{}] {:?}", user.name, user.groups.join(" "), user.extra)
             }
             Err(error) => format!("{} {}", error.code, error.message),
         };
-        assert_eq!(got, want, "{pairs:?}");
+        assert_eq!(actual, expected, "{pairs:?}");
     }
 
     #[tokio::test]
-    async fn acts_for_whom_the_caller_may() {
+    async fn impersonates_when_authorized() {
         check(&[], "system:anonymous [system:unauthenticated] {}").await;
         check(&[(USER, "clusternet")], "clusternet [system:authenticated] {}").await;
         check(&[(USER, "jörg")], "jörg [system:authenticated] {}").await;
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refuses_whom_it_may_not() {
+    async fn rejects_unauthorized_impersonation() {
         check(
             &[(USER, "root")],
             r#"403 users "root" is forbidden: User "system:anonymous" cannot impersonate resource "users" in API group "" at the cluster scope"#,

@@ -1,19 +1,19 @@
-//! The Kubernetes REST protocol over any [`source::ObjectSource`]: requests in, objects as stored bytes out.
+//! Serves the Kubernetes REST protocol over any [`source::ObjectSource`].
 //!
-//! The entry type is [`ApiServer`]. A request passes through who (`authn`, `impersonate`), may they (`authz`) and
-//! what (`request_info`, `registry`, the handlers); nothing here knows what the objects are for. Listeners, keys and
-//! identities are the shell of this crate, everything else can be driven in-process through [`ApiServer::handle`].
+//! The entry type is [`ApiServer`]. A request passes through authentication (`authn`, `impersonate`), authorization
+//! (`authz`) and the handlers; none of them knows what the objects are for. Everything except listeners, keys and
+//! identities can be driven in-process through [`ApiServer::handle`].
 
-mod addresses;
 mod admission;
 mod aggregation;
+mod allocator;
 pub mod audit;
 pub mod authn;
 pub mod authz;
 mod backend;
 pub mod bootstrap_policy;
 pub mod controllers;
-mod definitions;
+mod crds;
 mod error;
 mod flow;
 pub mod fuzz;
@@ -30,6 +30,6 @@ pub mod server;
 mod stored;
 pub mod tokens;
 
-pub use self::admission::starting;
-pub use backend::{PodBackend, Subject};
+pub use self::admission::during_startup;
+pub use backend::{ConnectTarget, PodBackend};
 pub use server::{ApiServer, Config, Guard};

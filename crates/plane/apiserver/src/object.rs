@@ -1,4 +1,4 @@
-//! Objects between their JSON tree and their stored bytes.
+//! Converts objects between JSON trees and stored bytes.
 
 use std::borrow::Cow;
 
@@ -102,7 +102,7 @@ pub(crate) fn head(served: &Served, object: &Value) -> Head {
     Head {
         uid: SmolStr::new(metadata["uid"].as_str().unwrap_or_default()),
         labels: labels.into_boxed_slice(),
-        fields: crate::definitions::stamp(served)
+        fields: crate::crds::generation_field(served)
             .into_iter()
             .chain(
                 served
@@ -155,7 +155,7 @@ pub(crate) fn parse(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
 }
 
 /// The same without what its kind hides.
-pub(crate) fn shown(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
+pub(crate) fn parse_visible(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
     let mut value = parse(served, json)?;
     if let Some(hidden) = served.strategy.hidden {
         (hidden.hide)(&mut value);
@@ -164,7 +164,7 @@ pub(crate) fn shown(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
 }
 
 /// Whether an object may have fields that its kind hides.
-pub(crate) fn may_hide(served: &Served, json: &[u8]) -> bool {
+pub(crate) fn may_have_hidden_fields(served: &Served, json: &[u8]) -> bool {
     let hidden = served.strategy.hidden;
     hidden.is_some_and(|hidden| memchr::memmem::find(json, hidden.sign.as_bytes()).is_some())
 }
@@ -173,22 +173,25 @@ pub(crate) fn may_hide(served: &Served, json: &[u8]) -> bool {
 pub(crate) fn in_version<'a>(served: &Served, object: &'a Object) -> Cow<'a, [u8]> {
     const START: &[u8] = b"{\"apiVersion\":\"";
     let json = &object.json;
-    if let Some(rest) = json.strip_prefix(START).filter(|_| !may_hide(served, json)) {
-        let wanted = served.api_version.as_bytes();
-        if rest.starts_with(wanted) && rest.get(wanted.len()) == Some(&b'"') {
+    if let Some(rest) = json
+        .strip_prefix(START)
+        .filter(|_| !may_have_hidden_fields(served, json))
+    {
+        let requested = served.api_version.as_bytes();
+        if rest.starts_with(requested) && rest.get(requested.len()) == Some(&b'"') {
             return Cow::Borrowed(json);
         }
         if served.strategy.convert.is_none()
             && let Some(end) = rest.iter().position(|byte| *byte == b'"')
         {
-            let mut bytes = Vec::with_capacity(json.len() + wanted.len());
+            let mut bytes = Vec::with_capacity(json.len() + requested.len());
             bytes.extend_from_slice(START);
-            bytes.extend_from_slice(wanted);
+            bytes.extend_from_slice(requested);
             bytes.extend_from_slice(&rest[end..]);
             return Cow::Owned(bytes);
         }
     }
-    match shown(served, json) {
+    match parse_visible(served, json) {
         Ok(value) => {
             let Draft { json, splice, .. } =
                 draft_as(&served.api_version, &served.kind, &value, Head::default());
@@ -200,7 +203,7 @@ pub(crate) fn in_version<'a>(served: &Served, object: &'a Object) -> Cow<'a, [u8
 }
 
 /// Whether the stored bytes are in the version that is asked for.
-pub(crate) fn is_native(served: &Served, object: &Object) -> bool {
+pub(crate) fn is_stored_in_version(served: &Served, object: &Object) -> bool {
     matches!(in_version(served, object), Cow::Borrowed(_))
 }
 

@@ -1,6 +1,6 @@
-//! `/openapi/v3`: an index, and a document for each group and version. `/openapi/v2`: one document of everything.
+//! Serves `/openapi/v3` (an index and a document per group version) and `/openapi/v2` (one document).
 //!
-//! Documents are made when they are asked for, and kept as long as the same is served.
+//! Documents are built on demand and cached until the served resources change.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -27,7 +27,7 @@ use crate::server::ApiServer;
 const JSON: &str = "application/json";
 
 /// Answers a request below `/openapi`; `segments` are those behind it.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     server: &Arc<ApiServer>,
     segments: &[&str],
     request: &Parts,
@@ -35,7 +35,7 @@ pub(crate) async fn answer(
     let snapshot = server.registry.snapshot();
     let headers = &request.headers;
     match segments {
-        ["v2"] => version_two(server, &snapshot, headers),
+        ["v2"] => serve_v2(server, &snapshot, headers),
         ["v3"] => {
             let index = index(server, &snapshot);
             Ok(respond::json(StatusCode::OK, &index))
@@ -48,7 +48,7 @@ pub(crate) async fn answer(
             };
             let mut response = match server.group(group, version) {
                 Some(handler) => group_document(handler.as_ref(), headers).await,
-                None => version_three(server, &snapshot, group, version, headers)?,
+                None => serve_v3(server, &snapshot, group, version, headers)?,
             };
             let query = Query::parse(request.uri.query().unwrap_or_default());
             // An earlier hash comes back when a definition is changed back: no cache may keep this document for it.
@@ -67,22 +67,22 @@ pub(crate) async fn answer(
 
 /// Documents that were asked for, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Documents(Mutex<BTreeMap<String, Edition>>);
+pub(crate) struct DocumentCache(Mutex<BTreeMap<String, CacheEntry>>);
 
 /// A document, and what it depends on besides the resources that are served.
-type Edition = (String, Arc<OnceLock<Bytes>>);
+type CacheEntry = (String, Arc<OnceLock<Bytes>>);
 
-impl Documents {
+impl DocumentCache {
     fn get(&self, name: &str, make: impl FnOnce() -> Bytes) -> Bytes {
-        self.edition(name, "", make)
+        self.get_versioned(name, "", make)
     }
 
     /// Only the edition that was last asked for is kept.
-    fn edition(&self, name: &str, edition: &str, make: impl FnOnce() -> Bytes) -> Bytes {
+    fn get_versioned(&self, name: &str, get_versioned: &str, make: impl FnOnce() -> Bytes) -> Bytes {
         let mut documents = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = documents.entry(name.to_owned()).or_default();
-        if kept.0 != edition {
-            *kept = (edition.to_owned(), Arc::default());
+        if kept.0 != get_versioned {
+            *kept = (get_versioned.to_owned(), Arc::default());
         }
         let document = kept.1.clone();
         // One that takes long keeps nobody from the others.
@@ -95,15 +95,17 @@ impl Documents {
 }
 
 /// The tag of a document about some resources: changes with what is said of them, and with the program that says it.
-fn tag<'a>(content_type: &str, about: impl Iterator<Item = &'a Arc<Served>>) -> String {
+fn tag<'a>(content_type: &str, resources: impl Iterator<Item = &'a Arc<Served>>) -> String {
     let mut text = format!("{content_type} {GIT_VERSION} {}", env!("CARGO_PKG_VERSION"));
-    for served in about {
-        let stated = served.stated.get_or_init(|| match custom_kind(served) {
-            Some(kind) => etag(&format!("{kind:?}")),
-            None => served.plural.to_string(),
-        });
+    for served in resources {
+        let fingerprint = served
+            .openapi_fingerprint
+            .get_or_init(|| match custom_kind(served) {
+                Some(kind) => etag(&format!("{kind:?}")),
+                None => served.plural.to_string(),
+            });
         text.push(' ');
-        text.push_str(stated);
+        text.push_str(fingerprint);
     }
     etag(&text)
 }
@@ -113,7 +115,7 @@ fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
     let mut documents = Vec::new();
     for (group, versions) in snapshot.groups() {
         for version in versions {
-            let hash = tag(JSON, snapshot.of(&group, &version));
+            let hash = tag(JSON, snapshot.in_version(&group, &version));
             documents.push((path_of(&group, &version), hash.trim_matches('"').to_owned()));
         }
     }
@@ -126,24 +128,24 @@ fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
     documents.extend(server.aggregator.all().iter().filter_map(|one| {
         Some((
             path_of(&one.group, &one.version),
-            one.offer()?.openapi_hash.clone()?,
+            one.discovery()?.openapi_hash.clone()?,
         ))
     }));
     document_index(&documents)
 }
 
-fn version_three(
+fn serve_v3(
     server: &ApiServer,
     snapshot: &Snapshot,
     group: &str,
     version: &str,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
-    let about = || snapshot.of(group, version);
-    about().next().ok_or_else(error::no_such_path)?;
-    Ok(conditional(headers, JSON, &tag(JSON, about()), || {
+    let resources = || snapshot.in_version(group, version);
+    resources().next().ok_or_else(error::no_such_path)?;
+    Ok(conditional(headers, JSON, &tag(JSON, resources()), || {
         snapshot.documents.get(&path_of(group, version), || {
-            let custom: Vec<CustomKind<'_>> = about().filter_map(|served| custom_kind(served)).collect();
+            let custom: Vec<CustomKind<'_>> = resources().filter_map(|served| custom_kind(served)).collect();
             let mut document = v3(group, version, &custom);
             describe(server, document.pointer_mut("/components/schemas"));
             Bytes::from(document.to_string())
@@ -157,7 +159,7 @@ fn describe(server: &ApiServer, schemas: Option<&mut Value>) {
     }
 }
 
-fn version_two(
+fn serve_v2(
     server: &ApiServer,
     snapshot: &Snapshot,
     headers: &HeaderMap,
@@ -169,11 +171,15 @@ fn version_two(
     let chosen = media_type(accept, &[JSON, CONTENT_TYPE, ANSWER_CONTENT_TYPE])?;
     let content_type = if chosen == JSON { JSON } else { ANSWER_CONTENT_TYPE };
     let registered = server.aggregator.all();
-    let fragments = || registered.iter().filter_map(|one| one.offer()?.swagger.as_ref());
+    let fragments = || {
+        registered
+            .iter()
+            .filter_map(|one| one.discovery()?.swagger.as_ref())
+    };
     let edition: String = fragments().map(|fragment| fragment.tag.as_str()).collect();
     let tag = tag(&format!("{content_type}{edition}"), snapshot.all().iter());
     Ok(conditional(headers, content_type, &tag, || {
-        snapshot.documents.edition(content_type, &edition, || {
+        snapshot.documents.get_versioned(content_type, &edition, || {
             let custom: Vec<CustomKind<'_>> = snapshot
                 .all()
                 .iter()
@@ -199,21 +205,22 @@ mod tests {
     use crate::registry::Registry;
 
     #[test]
-    fn a_tag_changes_with_what_is_said_and_documents_go_with_it() {
+    fn schema_change_updates_the_tag_and_the_cache() {
         let registry = Registry::new();
         let define = |kind: &str| {
-            let definition = json!({
+            let crd = json!({
                 "spec": {"group": "example.com", "names": {"plural": "widgets", "kind": "Widget"}, "versions": [
                     {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": kind}}}]},
                 "status": {"conditions": [{"type": "Established", "status": "True"}]},
             });
-            let served = Served::versions(&definition);
+            let served = Served::versions(&crd);
             registry.set_custom("widgets.example.com", served);
             registry.snapshot()
         };
         let (first, second) = (define("object"), define("string"));
-        let tags =
-            |snapshot: &Snapshot| ["example.com", "apps"].map(|group| tag(JSON, snapshot.of(group, "v1")));
+        let tags = |snapshot: &Snapshot| {
+            ["example.com", "apps"].map(|group| tag(JSON, snapshot.in_version(group, "v1")))
+        };
         let ([one, apps], [two, same]) = (tags(&first), tags(&second));
         assert_ne!(one, two);
         assert_eq!(apps, same);

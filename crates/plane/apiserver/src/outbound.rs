@@ -1,5 +1,5 @@
-//! Calls that the server makes itself: to webhooks, aggregated API servers and identity providers, always over TLS
-//! that is verified. Knows how a Service is found, and nothing of what is said. The entry type is [`Remote`].
+//! Outbound calls to webhooks, aggregated API servers and identity providers, always over verified TLS. Resolves
+//! Services and knows nothing of the payloads. The entry type is [`Remote`].
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -76,7 +76,7 @@ pub enum Error {
 
 impl Error {
     /// With its causes, for the message of a `Status`.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn with_causes(&self) -> String {
         let chain = std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source());
         chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
     }
@@ -93,7 +93,7 @@ pub(crate) enum Address {
 
 impl Address {
     /// Of a `ServiceReference`, as webhooks and APIServices have them.
-    pub(crate) fn of_service(reference: &Value) -> Self {
+    pub(crate) fn from_service(reference: &Value) -> Self {
         let text = |field: &str| reference[field].as_str().unwrap_or_default();
         let port = reference["port"].as_u64().and_then(|port| port.try_into().ok());
         Self::Service {
@@ -103,7 +103,7 @@ impl Address {
     }
 
     /// Of a URL, with its path and query.
-    pub(crate) fn of_url(url: &str) -> Result<(Self, String), Error> {
+    pub(crate) fn from_url(url: &str) -> Result<(Self, String), Error> {
         let uri = url
             .parse::<Uri>()
             .ok()
@@ -165,18 +165,21 @@ impl Remote {
     }
 
     /// The peer of a `WebhookClientConfig`, and the path to call there.
-    pub(crate) fn of_webhook(source: Arc<dyn ObjectSource>, config: &Value) -> Result<(Self, String), Error> {
+    pub(crate) fn for_webhook(
+        source: Arc<dyn ObjectSource>,
+        config: &Value,
+    ) -> Result<(Self, String), Error> {
         let (address, path) = match config["url"].as_str() {
-            Some(url) => Address::of_url(url)?,
+            Some(url) => Address::from_url(url)?,
             None => {
                 let path = config["service"]["path"].as_str().filter(|path| !path.is_empty());
                 (
-                    Address::of_service(&config["service"]),
+                    Address::from_service(&config["service"]),
                     path.unwrap_or("/").to_owned(),
                 )
             }
         };
-        let tls = trusting(bundle(&config["caBundle"]).as_deref(), None)?;
+        let tls = tls_config(ca_bundle(&config["caBundle"]).as_deref(), None)?;
         Ok((Self::new(source, address, tls)?, path))
     }
 
@@ -203,26 +206,26 @@ impl Remote {
         timeout: Duration,
         limit: usize,
     ) -> Result<Value, Error> {
-        let question = body.map(|body| Bytes::from(body.to_string()));
-        let room = question.as_deref().map(Room::for_answer).unwrap_or_default();
+        let payload = body.map(|body| Bytes::from(body.to_string()));
+        let budget = payload.as_deref().map(Room::for_answer).unwrap_or_default();
         let request = Request::builder()
             .method(body.map_or(Method::GET, |_| Method::POST))
             .uri(path)
             .header(header::HOST, self.address.to_string())
             .header(header::ACCEPT, "application/json")
             .header(header::CONTENT_TYPE, "application/json")
-            .body(question.map_or_else(Body::empty, Into::into))
+            .body(payload.map_or_else(Body::empty, Into::into))
             .map_err(|_| Error::Address(path.to_owned()))?;
-        self.ask(request, timeout, limit, room).await
+        self.request_json(request, timeout, limit, budget).await
     }
 
-    /// Sends a request; takes an answer of JSON of at most `limit` bytes, whose tree fits in `room`.
-    pub(crate) async fn ask(
+    /// Sends a request and reads a JSON response of at most `limit` bytes, whose tree fits in `budget`.
+    pub(crate) async fn request_json(
         &self,
         request: Request<Body>,
         timeout: Duration,
         limit: usize,
-        room: Room,
+        budget: Room,
     ) -> Result<Value, Error> {
         let path = request.uri().clone();
         let call = async move {
@@ -231,7 +234,7 @@ impl Remote {
                 return Err(Error::Status(response.status()));
             }
             let answer = response.into_body().read(limit).await?;
-            let read = rest::decode::json_within(&answer, &room);
+            let read = rest::decode::json_within(&answer, &budget);
             Ok(read
                 .map_err(|error| Error::Json(serde::de::Error::custom(error.message)))?
                 .0)
@@ -260,9 +263,9 @@ impl Remote {
         let served = items(&spec["ports"]).find(|served| served["port"] == port);
         let served = served.ok_or_else(|| Error::NoPort(key.clone(), port))?;
         let resource = Resource::new("discovery.k8s.io", "endpointslices");
-        let is_its = |slice: &Object| slice.head.label(SERVICE_NAME) == Some(key.name.as_str());
+        let belongs_to_service = |slice: &Object| slice.head.label(SERVICE_NAME) == Some(key.name.as_str());
         let namespace = Some(key.namespace.as_str());
-        let slices = stored::matching(self.source.as_ref(), &resource, namespace, &is_its)
+        let slices = stored::matching(self.source.as_ref(), &resource, namespace, &belongs_to_service)
             .await?
             .objects;
         if slices.is_empty() {
@@ -299,18 +302,15 @@ fn ready_endpoints(slice: &Value, served: &Value) -> Vec<SocketAddr> {
 }
 
 /// The PEM of a `caBundle`; `None` if it is not set. One that is no text holds no certificate.
-pub(crate) fn bundle(field: &Value) -> Option<String> {
+pub(crate) fn ca_bundle(field: &Value) -> Option<String> {
     let encoded = field.as_str().filter(|encoded| !encoded.is_empty())?;
     Some(String::from_utf8_lossy(&STANDARD.decode(encoded).unwrap_or_default()).into_owned())
 }
 
 /// Trusts exactly some authorities, or those of the machine if none are given; shows `identity` if there is one.
-pub(crate) fn trusting(
-    authorities_pem: Option<&str>,
-    identity: Option<&Identity>,
-) -> Result<ClientConfig, Error> {
+pub(crate) fn tls_config(ca_pem: Option<&str>, identity: Option<&Identity>) -> Result<ClientConfig, Error> {
     let mut roots = RootCertStore::empty();
-    let Some(pem) = authorities_pem else {
+    let Some(pem) = ca_pem else {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         return Ok(pki::client_config_with_roots(roots, identity)?);
     };
@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_reached_at_its_ready_endpoints_by_the_name_of_its_port() {
+    fn resolves_ready_endpoints_by_port_name() {
         let slice = json!({
             "ports": [{"name": "metrics", "port": 9090}, {"name": "", "port": 8443}],
             "endpoints": [
@@ -343,11 +343,11 @@ mod tests {
     }
 
     #[test]
-    fn only_https_is_an_address() {
-        let (address, path) = Address::of_url("https://example.com:8443").unwrap();
+    fn accepts_only_https_urls() {
+        let (address, path) = Address::from_url("https://example.com:8443").unwrap();
         assert_eq!((address, &*path), (Address::Host("example.com:8443".into()), "/"));
         for url in ["http://example.com", "example.com", "/path", ""] {
-            assert!(Address::of_url(url).is_err(), "{url}");
+            assert!(Address::from_url(url).is_err(), "{url}");
         }
     }
 }

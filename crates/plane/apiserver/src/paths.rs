@@ -1,4 +1,4 @@
-//! Paths that are no resources: discovery, version and OpenAPI. Health and metrics are next door.
+//! Non-resource paths: discovery, version and OpenAPI. Health and metrics are served elsewhere.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::server::ApiServer;
 use crate::tokens::TokenKeys;
 
 /// Answers a request that is about no resource.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     server: &Arc<ApiServer>,
     info: &RequestInfo,
     query: &Query,
@@ -68,18 +68,21 @@ pub(crate) async fn answer(
             .ok_or_else(error::no_such_path)?,
         ["version"] => version(),
         ["openid", "v1", "jwks"] => {
-            return Ok(published("application/jwk-set+json", &tokens(server)?.jwks()));
+            return Ok(cacheable_response(
+                "application/jwk-set+json",
+                &token_keys(server)?.jwks(),
+            ));
         }
         [".well-known", "openid-configuration"] => {
-            let keys = tokens(server)?;
+            let keys = token_keys(server)?;
             let jwks_uri = format!("{}/openid/v1/jwks", keys.issuer().trim_end_matches('/'));
-            return Ok(published(
+            return Ok(cacheable_response(
                 "application/json",
                 &keys.openid_configuration(&jwks_uri),
             ));
         }
         ["openapi", "v3", ..] | ["openapi", "v2"] => {
-            return openapi::answer(server, &segments[1..], request).await;
+            return openapi::handle(server, &segments[1..], request).await;
         }
         [""] => json!({"paths": root_paths(&discovery())}),
         _ => return Err(error::no_such_path()),
@@ -121,18 +124,18 @@ fn discover(server: &ApiServer) -> Discovery {
         .map(|one| RemoteVersion {
             group: one.group.clone(),
             version: one.version.clone(),
-            resources: Box::new(move || Some(json!({"resources": one.offer()?.resources}))),
+            resources: Box::new(move || Some(json!({"resources": one.discovery()?.resources}))),
         });
     Discovery::new(stored, server.groups())
         .with_remote(proxied.collect())
         .with_priority(move |group, version| {
-            let registration = registered.iter().find(|one| one.is(group, version));
+            let registration = registered.iter().find(|one| one.serves(group, version));
             registration.map_or_else(|| local::priority(group, version), |one| one.priority)
         })
 }
 
 /// A document for whoever checks our tokens, who may keep it for an hour.
-fn published(content_type: &'static str, document: &Value) -> Response<Body> {
+fn cacheable_response(content_type: &'static str, document: &Value) -> Response<Body> {
     let mut response = respond::bytes(StatusCode::OK, content_type, document.to_string().into());
     response
         .headers_mut()
@@ -140,8 +143,8 @@ fn published(content_type: &'static str, document: &Value) -> Response<Body> {
     response
 }
 
-fn tokens(server: &ApiServer) -> Result<&TokenKeys, ApiError> {
-    let authenticator = server.gate.authenticator().ok_or_else(error::no_such_path)?;
+fn token_keys(server: &ApiServer) -> Result<&TokenKeys, ApiError> {
+    let authenticator = server.auth.authenticator().ok_or_else(error::no_such_path)?;
     Ok(authenticator.tokens())
 }
 

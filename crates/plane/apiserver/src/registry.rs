@@ -1,7 +1,7 @@
-//! What the server serves: built-in resources and those of custom resource definitions.
+//! The registry of served resources, built-in and custom.
 //!
-//! [`Served`] is one resource in one version. A [`Snapshot`] is all of them at one moment; the registry swaps
-//! snapshots when definitions change, so that a request sees one state from its start to its end.
+//! [`Served`] is one resource in one version, and a [`Snapshot`] is all of them at one moment. The registry swaps
+//! snapshots when CRDs change, so a request sees one state throughout.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, RwLock};
@@ -11,8 +11,8 @@ use rest::resource::{Descriptor, builtin, version_rank};
 use serde_json::Value;
 use smol_str::SmolStr;
 
-use crate::definitions::View;
-use crate::openapi::Documents;
+use crate::crds::View;
+use crate::openapi::DocumentCache;
 
 /// One resource in one version, as this server stores it.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub(crate) struct Served {
     /// The objects of a custom resource, in this version.
     pub(crate) view: Option<View>,
     /// Changes with what OpenAPI documents say of it. Made when it is first asked for.
-    pub(crate) stated: OnceLock<String>,
+    pub(crate) openapi_fingerprint: OnceLock<String>,
     /// An object in which nothing is set. Made when it is first asked for.
     pub(crate) empty: OnceLock<Value>,
 }
@@ -39,14 +39,14 @@ impl Served {
         Self {
             descriptor,
             view: None,
-            stated: OnceLock::new(),
+            openapi_fingerprint: OnceLock::new(),
             empty: OnceLock::new(),
         }
     }
 
     /// The versions of an established CRD, served or not.
-    pub(crate) fn versions(definition: &Value) -> Vec<Self> {
-        let versions = rest::resource::custom::versions(definition).into_iter();
+    pub(crate) fn versions(crd: &Value) -> Vec<Self> {
+        let versions = rest::resource::custom::versions(crd).into_iter();
         versions.map(|version| Self::new(Arc::new(version))).collect()
     }
 
@@ -69,7 +69,7 @@ pub(crate) struct Snapshot {
     /// Sorted by group, version and plural.
     served: Vec<Arc<Served>>,
     /// OpenAPI documents about it.
-    pub(crate) documents: Documents,
+    pub(crate) documents: DocumentCache,
 }
 
 impl Snapshot {
@@ -78,7 +78,7 @@ impl Snapshot {
         served.dedup_by(|a, b| a.sort_key() == b.sort_key());
         Self {
             served,
-            documents: Documents::default(),
+            documents: DocumentCache::default(),
         }
     }
 
@@ -97,7 +97,7 @@ impl Snapshot {
     }
 
     /// The resources of one group and version.
-    pub(crate) fn of<'a>(
+    pub(crate) fn in_version<'a>(
         &'a self,
         group: &'a str,
         version: &'a str,
@@ -108,7 +108,7 @@ impl Snapshot {
     }
 
     /// The resource of a kind in some version, preferring the given one.
-    pub(crate) fn of_kind(&self, gvk: &Gvk) -> Option<&Arc<Served>> {
+    pub(crate) fn find_kind(&self, gvk: &Gvk) -> Option<&Arc<Served>> {
         self.served.iter().find(|served| {
             served.kind == gvk.kind && served.group == gvk.group && served.version == gvk.version
         })
@@ -170,9 +170,9 @@ impl Registry {
     }
 
     /// Sets what a definition serves: nothing, if it is gone or not established.
-    pub(crate) fn set_custom(&self, definition: &str, served: Vec<Served>) {
+    pub(crate) fn set_custom(&self, crd: &str, served: Vec<Served>) {
         let mut custom = self.custom.write().expect("no holder panics");
-        custom.insert(definition.to_owned(), served.into_iter().map(Arc::new).collect());
+        custom.insert(crd.to_owned(), served.into_iter().map(Arc::new).collect());
         custom.retain(|_, served| !served.is_empty());
         let defined = custom.values().flatten();
         let all = self.builtin.iter().chain(defined).cloned().collect();

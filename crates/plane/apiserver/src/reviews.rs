@@ -1,5 +1,5 @@
-//! The kinds that are only asked and never stored: access, rules, token and self-subject reviews. Each is a function
-//! from the valid object that was posted to the object that is answered.
+//! Access, rules, token and self-subject reviews. Each maps the valid posted object to the response, and stores
+//! nothing.
 
 use machinery::selector::{FieldSelector, LabelSelector};
 use machinery::{ApiError, Reason};
@@ -8,14 +8,14 @@ use rest::user::UserInfo;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::authn::{self, Gate};
+use crate::authn::{self, AuthFilter};
 use crate::authz::{Attributes, Authorizer, Rule, RuleKind, Target, Verdict, node_name};
 use crate::error;
 use crate::handlers::timestamp;
 
 /// Answers a review of `user`'s.
-pub(crate) async fn answer(
-    gate: &Gate,
+pub(crate) async fn handle(
+    gate: &AuthFilter,
     now: jiff::Timestamp,
     user: &UserInfo,
     mut review: Value,
@@ -23,12 +23,12 @@ pub(crate) async fn answer(
     let (authorizer, spec) = (gate.authorizer(), &review["spec"]);
     review["status"] = match text(&review["kind"]) {
         "SubjectAccessReview" | "LocalSubjectAccessReview" => {
-            access(authorizer, &subject(spec), spec).await?
+            review_access(authorizer, &subject(spec), spec).await?
         }
-        "SelfSubjectAccessReview" => access(authorizer, user, spec).await?,
-        "TokenReview" => token(gate, spec, &review["status"]).await?,
+        "SelfSubjectAccessReview" => review_access(authorizer, user, spec).await?,
+        "TokenReview" => review_token(gate, spec, &review["status"]).await?,
         "SelfSubjectRulesReview" => {
-            let status = rules(authorizer, user, text(&spec["namespace"])).await?;
+            let status = review_rules(authorizer, user, text(&spec["namespace"])).await?;
             (review["metadata"], review["spec"]) = (json!({}), json!({}));
             status
         }
@@ -61,12 +61,12 @@ fn subject(spec: &Value) -> UserInfo {
 
 /// The action that a review asks about.
 fn action(spec: &Value) -> Attributes {
-    let (asked, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
-    if asked.is_null() {
+    let (attributes, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    if attributes.is_null() {
         return Attributes::path(text(&path["verb"]), text(&path["path"]));
     }
-    let field = |name: &str| text(&asked[name]).into();
-    let selector = &asked["fieldSelector"];
+    let field = |name: &str| text(&attributes[name]).into();
+    let selector = &attributes["fieldSelector"];
     let raw = FieldSelector::parse(text(&selector["rawSelector"])).ok();
     let node = requirements(selector)
         .filter(|one| one["key"] == NODE_FIELD && one["operator"] == "In")
@@ -96,7 +96,7 @@ fn only_value(requirement: &Value) -> Option<&str> {
 }
 
 /// Says if a selector is not understood in full. What is passed over only widens the question.
-fn passed_over(
+fn selector_problem(
     spec: &Value,
     name: &str,
     parses: fn(&str) -> bool,
@@ -114,7 +114,11 @@ fn passed_over(
     Some(format!("spec.resourceAttributes.{name} {how} due to parse error"))
 }
 
-async fn access(authorizer: &dyn Authorizer, user: &UserInfo, spec: &Value) -> Result<Value, ApiError> {
+async fn review_access(
+    authorizer: &dyn Authorizer,
+    user: &UserInfo,
+    spec: &Value,
+) -> Result<Value, ApiError> {
     let decision = authorizer.authorize(user, &action(spec)).await?;
     let mut status = json!({"allowed": decision.is_allowed()});
     if decision.verdict == Verdict::Denied {
@@ -122,13 +126,13 @@ async fn access(authorizer: &dyn Authorizer, user: &UserInfo, spec: &Value) -> R
     }
     let problems = [
         Some(decision.evaluation_error).filter(|problem| !problem.is_empty()),
-        passed_over(
+        selector_problem(
             spec,
             "fieldSelector",
             |raw| FieldSelector::parse(raw).is_ok(),
             |one| matches!(text(&one["operator"]), "In" | "NotIn") && only_value(one).is_some(),
         ),
-        passed_over(
+        selector_problem(
             spec,
             "labelSelector",
             |raw| LabelSelector::parse(raw).is_ok(),
@@ -136,23 +140,27 @@ async fn access(authorizer: &dyn Authorizer, user: &UserInfo, spec: &Value) -> R
         ),
     ];
     let problems: Vec<String> = problems.into_iter().flatten().collect();
-    for (field, said) in [
+    for (field, message) in [
         ("reason", decision.reason),
         ("evaluationError", problems.join("; ")),
     ] {
-        if !said.is_empty() {
-            status[field] = said.into();
+        if !message.is_empty() {
+            status[field] = message.into();
         }
     }
     Ok(status)
 }
 
-async fn rules(authorizer: &dyn Authorizer, user: &UserInfo, namespace: &str) -> Result<Value, ApiError> {
+async fn review_rules(
+    authorizer: &dyn Authorizer,
+    user: &UserInfo,
+    namespace: &str,
+) -> Result<Value, ApiError> {
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
     }
-    let rules = authorizer.rules(user, namespace).await?;
-    let (resources, paths): (Vec<Rule>, Vec<Rule>) = rules
+    let review_rules = authorizer.rules(user, namespace).await?;
+    let (resources, paths): (Vec<Rule>, Vec<Rule>) = review_rules
         .into_iter()
         .partition(|rule| rule.kind() == RuleKind::Resources);
     let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
@@ -163,9 +171,9 @@ async fn rules(authorizer: &dyn Authorizer, user: &UserInfo, namespace: &str) ->
     Ok(status)
 }
 
-async fn token(gate: &Gate, spec: &Value, sent: &Value) -> Result<Value, ApiError> {
-    let token = text(&spec["token"]);
-    if token.is_empty() {
+async fn review_token(gate: &AuthFilter, spec: &Value, sent: &Value) -> Result<Value, ApiError> {
+    let review_token = text(&spec["token"]);
+    if review_token.is_empty() {
         return Err(ApiError::bad_request(
             "token is required for TokenReview in authentication",
         ));
@@ -181,17 +189,17 @@ async fn token(gate: &Gate, spec: &Value, sent: &Value) -> Result<Value, ApiErro
         audiences = authenticator.tokens().audiences().to_vec();
     }
     match authenticator
-        .authenticate_token(token.trim_end(), &audiences)
+        .authenticate_token(review_token.trim_end(), &audiences)
         .await
     {
         Ok(found) => Ok(json!({"authenticated": true, "user": found.user, "audiences": found.audiences})),
         // "No" would make whoever asks refuse a token that may be good.
-        Err(refusal) if refusal.is_open() => Err(authn::undecided()),
-        Err(refusal) => {
+        Err(rejection) if rejection.is_inconclusive() => Err(authn::unavailable()),
+        Err(rejection) => {
             // As in Kubernetes, the rest of a status that was sent along comes back.
             let mut status = sent.as_object().cloned().unwrap_or_default();
             status.remove("authenticated");
-            status.insert("error".to_owned(), refusal.reviewed().into());
+            status.insert("error".to_owned(), rejection.review_message().into());
             Ok(status.into())
         }
     }
@@ -203,10 +211,10 @@ mod tests {
 
     use super::*;
     use crate::authz::fake::FakeSource;
-    use crate::authz::{Rbac, WithNodes};
+    use crate::authz::{NodeAuthorizer, Rbac};
 
     #[tokio::test]
-    async fn answers_what_somebody_may_and_who_asks() {
+    async fn reviews_report_permissions_and_identity() {
         let source = Arc::new(FakeSource::default());
         let rule = json!({"verbs": ["get"], "nonResourceURLs": ["/metrics"]});
         let role = json!({"metadata": {"name": "r"}, "rules": [rule]});
@@ -216,7 +224,10 @@ mod tests {
         });
         source.put("rbac.authorization.k8s.io/clusterroles", &role);
         source.put("rbac.authorization.k8s.io/clusterrolebindings", &binding);
-        let gate = Gate::new(None, Arc::new(WithNodes::new(source.clone(), Rbac::new(source))));
+        let gate = AuthFilter::new(
+            None,
+            Arc::new(NodeAuthorizer::new(source.clone(), Rbac::new(source))),
+        );
         let metrics = json!({"user": "bob", "nonResourceAttributes": {"verb": "get", "path": "/metrics"}});
         let pods_of = |nodes: &[&str]| {
             json!({"user": "system:node:n", "groups": ["system:nodes"], "resourceAttributes": {
@@ -259,8 +270,8 @@ mod tests {
                 UserInfo::new("ann", &["dev"]),
                 json!({"kind": kind, "spec": spec}),
             );
-            let answered = answer(&gate, jiff::Timestamp::UNIX_EPOCH, &ann, review).await;
-            let found = answered.map_or_else(|error| error.code.into(), |mut review| review["status"].take());
+            let response = handle(&gate, jiff::Timestamp::UNIX_EPOCH, &ann, review).await;
+            let found = response.map_or_else(|error| error.code.into(), |mut review| review["status"].take());
             assert_eq!(found, expected, "{kind} {spec}");
         }
     }

@@ -1,4 +1,4 @@
-//! Which objects a list, a watch or a collective delete means: its selectors, over heads and keys alone.
+//! The selectors of a list, watch or deletecollection, evaluated on heads and keys only.
 
 use std::cell::LazyCell;
 
@@ -7,11 +7,11 @@ use machinery::selector::{FieldSelector, LabelSelector};
 use rest::options::ListOptions;
 use source::Object;
 
-use crate::definitions::View;
+use crate::crds::View;
 use crate::registry::Served;
 
 /// What `events.k8s.io` selects by, each with its name in the core group, under which it is stored.
-const OF_EVENTS: &[(&str, &str)] = &[
+const EVENT_FIELD_ALIASES: &[(&str, &str)] = &[
     ("reason", "reason"),
     ("regarding.apiVersion", "involvedObject.apiVersion"),
     ("regarding.fieldPath", "involvedObject.fieldPath"),
@@ -25,10 +25,11 @@ const OF_EVENTS: &[(&str, &str)] = &[
 ];
 
 /// What pods are also selected by. The second is not stored: in Kubernetes too it is empty for every pod.
-const OF_PODS: &[(&str, &str)] = &[("spec.host", "spec.nodeName"), ("status.podIPs", "status.podIPs")];
+const POD_FIELD_ALIASES: &[(&str, &str)] =
+    &[("spec.host", "spec.nodeName"), ("status.podIPs", "status.podIPs")];
 
 /// Both selectors together have at most so many terms: each is held against every object and every event.
-const TERMS: usize = 500;
+const MAX_TERMS: usize = 500;
 
 /// A label and a field selector.
 #[derive(Debug, Clone)]
@@ -36,7 +37,7 @@ pub(crate) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
     /// Further names of fields, each with the stored one.
-    renamed: &'static [(&'static str, &'static str)],
+    aliases: &'static [(&'static str, &'static str)],
 }
 
 impl Selection {
@@ -46,17 +47,17 @@ impl Selection {
     /// 400 for a field that is not selectable, or too many terms.
     pub(crate) fn new(served: &Served, options: &ListOptions) -> Result<Self, ApiError> {
         let terms = options.labels.requirements().len() + options.fields.requirements().len();
-        if terms > TERMS {
+        if terms > MAX_TERMS {
             return Err(ApiError::bad_request(format!(
-                "labelSelector and fieldSelector have {terms} terms, and may have {TERMS}: \
+                "labelSelector and fieldSelector have {terms} terms, and may have {MAX_TERMS}: \
                  name many values of a label in one, as in `key notin (a,b)`"
             )));
         }
         let is_events = served.group == "events.k8s.io";
-        let renamed = if is_events {
-            OF_EVENTS
+        let aliases = if is_events {
+            EVENT_FIELD_ALIASES
         } else if served.group.is_empty() && served.plural == "pods" {
-            OF_PODS
+            POD_FIELD_ALIASES
         } else {
             &[]
         };
@@ -65,7 +66,7 @@ impl Selection {
             let known = path == "metadata.name"
                 || (path == "metadata.namespace"
                     && (served.namespaced || served.selectable.is_empty() && served.custom.is_none()))
-                || renamed.iter().any(|(known, _)| *known == path)
+                || aliases.iter().any(|(known, _)| *known == path)
                 || (!is_events && served.selectable.iter().any(|known| known == path));
             if !known {
                 return Err(ApiError::bad_request(
@@ -82,16 +83,16 @@ impl Selection {
         Ok(Self {
             labels: options.labels.clone(),
             fields: options.fields.clone(),
-            renamed,
+            aliases,
         })
     }
 
     /// Selects exactly one name.
-    pub(crate) fn name(name: &str) -> Self {
+    pub(crate) fn for_name(for_name: &str) -> Self {
         Self {
             labels: LabelSelector::everything(),
-            fields: FieldSelector::name(name),
-            renamed: &[],
+            fields: FieldSelector::name(for_name),
+            aliases: &[],
         }
     }
 
@@ -102,7 +103,7 @@ impl Selection {
 
     /// The view of a custom resource for this selection.
     pub(crate) fn view(&self, served: &Served) -> Option<View> {
-        Some(served.view()?.narrowed(self.fields.exact_name()))
+        Some(served.view()?.for_name(self.fields.exact_name()))
     }
 
     /// The one namespace that is selected, if there is only one.
@@ -119,8 +120,8 @@ impl Selection {
                 "metadata.name" => Some(object.key.name.as_str()),
                 "metadata.namespace" => Some(object.key.namespace.as_str()),
                 other => {
-                    let renamed = self.renamed.iter().find(|(name, _)| *name == other);
-                    let stored = renamed.map_or(other, |(_, stored)| stored);
+                    let aliases = self.aliases.iter().find(|(name, _)| *name == other);
+                    let stored = aliases.map_or(other, |(_, stored)| stored);
                     (*fields)
                         .clone()
                         .find_map(|(path, value)| (path == stored).then_some(value))

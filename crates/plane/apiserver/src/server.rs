@@ -1,4 +1,4 @@
-//! The server: its configuration, and the way of a request through it.
+//! The server's configuration and request pipeline.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -28,15 +28,15 @@ use rest::user::{Caller, Peer, UserInfo};
 use serde_json::{Value, json};
 use source::{Change, Object, ObjectSource, Write};
 
-use crate::addresses::Addresses;
 use crate::admission::Admission;
 use crate::aggregation::Aggregator;
+use crate::allocator::Allocator;
 use crate::audit::{self, Auditor};
-use crate::authn::{Authenticator, Gate};
+use crate::authn::{AuthFilter, Authenticator};
 use crate::authz::{Authorizer, check_binding, check_node_write, check_role};
 use crate::backend::PodBackend;
-use crate::definitions;
-use crate::flow::{Class, FlowControl, Reader, Terms};
+use crate::crds;
+use crate::flow::{BacklogAccount, Class, FlowControl, RequestLimits};
 use crate::handlers;
 use crate::paths;
 use crate::registry::{Registry, Served};
@@ -104,26 +104,26 @@ pub enum Error {
 pub struct ApiServer {
     pub(crate) config: Config,
     pub(crate) registry: Registry,
-    pub(crate) definitions: definitions::InEffect,
+    pub(crate) crds: crds::ActiveCrds,
     pub(crate) aggregator: Aggregator,
-    pub(crate) gate: Gate,
+    pub(crate) auth: AuthFilter,
     pub(crate) admission: Admission,
     pub(crate) metrics: Metrics,
     health: Health,
     auditor: OnceLock<Arc<Auditor>>,
-    pub(crate) addresses: Addresses,
+    pub(crate) allocator: Allocator,
     pub(crate) bulk: BulkLimiter,
     pub(crate) flow: Arc<FlowControl>,
-    refused: ThrottledLog,
+    rejection_log: ThrottledLog,
     groups: RwLock<Vec<Arc<dyn GroupHandler>>>,
     paths: RwLock<BTreeMap<&'static str, PathHandler>>,
 }
 
 /// What flow control has made of a request: it holds for its refusal too.
 #[derive(Default)]
-struct Sorted {
+struct Classification {
     class: Option<Arc<Class>>,
-    reader: Option<Reader>,
+    account: Option<BacklogAccount>,
 }
 
 /// Answers a `GET` of a path that is no resource.
@@ -141,28 +141,28 @@ impl ApiServer {
     /// # Errors
     /// [`Error::Source`] if they cannot be read.
     pub async fn start(config: Config) -> Result<Arc<Self>, Error> {
-        let gate = Gate::new(config.authenticator.clone(), config.authorizer.clone());
+        let auth = AuthFilter::new(config.authenticator.clone(), config.authorizer.clone());
         let (metrics, flow) = (Metrics::new(), Arc::new(FlowControl::default()));
         let measured = flow.clone();
         metrics.hook(move |text| measured.write_metrics(text));
         let server = Arc::new(Self {
             config,
             registry: Registry::new(),
-            definitions: definitions::InEffect::default(),
+            crds: crds::ActiveCrds::default(),
             aggregator: Aggregator::default(),
-            gate,
+            auth,
             admission: Admission::default(),
             metrics,
             health: Health::default(),
             auditor: OnceLock::new(),
-            addresses: Addresses::default(),
+            allocator: Allocator::default(),
             bulk: BulkLimiter::default(),
             flow,
-            refused: ThrottledLog::default(),
+            rejection_log: ThrottledLog::default(),
             groups: RwLock::default(),
             paths: RwLock::default(),
         });
-        definitions::load(&server).await?;
+        crds::load(&server).await?;
         Ok(server)
     }
 
@@ -187,8 +187,8 @@ impl ApiServer {
     }
 
     /// Authentication and authorization.
-    pub fn gate(&self) -> &Gate {
-        &self.gate
+    pub fn auth(&self) -> &AuthFilter {
+        &self.auth
     }
 
     pub(crate) fn groups(&self) -> Vec<Arc<dyn GroupHandler>> {
@@ -259,8 +259,8 @@ impl ApiServer {
         let mut info = RequestInfo::parse(request.method(), request.uri().path(), &query);
         let handler = self.group(&info.group, &info.version);
         info.stays_open = handler.is_some_and(|group| group.is_long_running(&info, &query));
-        let mut sorted = Sorted::default();
-        let answer = AssertUnwindSafe(self.answer(&info, &query, request, caller, &mut sorted))
+        let mut classification = Classification::default();
+        let answer = AssertUnwindSafe(self.process(&info, &query, request, caller, &mut classification))
             .catch_unwind()
             .await;
         let mut response = match answer {
@@ -281,23 +281,23 @@ impl ApiServer {
                 )
             }
         };
-        if let Some(class) = sorted.class {
-            class.mark(response.headers_mut());
+        if let Some(class) = classification.class {
+            class.set_headers(response.headers_mut());
         }
-        if let Some(reader) = sorted.reader {
-            response = response.map(|body| reader.count(body));
+        if let Some(account) = classification.account {
+            response = response.map(|body| account.count(body));
         }
         let status = response.status();
         // What a proxy answers is about the other end.
         if is_bad_input(status) && info.subresource != "proxy" {
             // No word of the body: it may be a secret.
             let path = info.path.chars().take(200).collect::<String>();
-            self.refused.warn(
+            self.rejection_log.warn(
                 "bad input was refused",
                 &format_args!("{status}: {} {path:?}", info.verb),
             );
         }
-        let known = if self.knows(&info) {
+        let known = if self.serves(&info) {
             ResourceLabeling::Served
         } else {
             ResourceLabeling::Unknown
@@ -308,7 +308,7 @@ impl ApiServer {
         response
     }
 
-    fn knows(&self, info: &RequestInfo) -> bool {
+    fn serves(&self, info: &RequestInfo) -> bool {
         info.is_resource_request
             && self
                 .registry
@@ -319,30 +319,30 @@ impl ApiServer {
                 })
     }
 
-    async fn answer(
+    async fn process(
         self: &Arc<Self>,
         info: &RequestInfo,
         query: &Query,
         mut request: Request<Body>,
         caller: Caller,
-        Sorted { class, reader }: &mut Sorted,
+        Classification { class, account }: &mut Classification,
     ) -> Result<Response<Body>, ApiError> {
-        let terms = Terms::of(&caller, info, query, request.body())?;
+        let limits = RequestLimits::for_request(&caller, info, query, request.body())?;
         let from = caller.ip();
-        let admitted = self.gate.admit(caller, request.headers_mut(), info).await;
-        let user = admitted.map_err(curt)?;
+        let admitted = self.auth.check(caller, request.headers_mut(), info).await;
+        let user = admitted.map_err(shorten_error)?;
         *class = self.flow.classify(info, &user);
-        *reader = self.flow.reader(terms, class.as_deref(), &user, from)?;
+        *account = self.flow.backlog_account(limits, class.as_deref(), &user, from)?;
         let backend = self.aggregator.backend_for(info);
-        let terms = backend.as_ref().map_or(terms, |_| terms.proxied());
-        let mut pass = self.flow.admit(terms, class.as_deref(), info, &user).await?;
+        let limits = backend.as_ref().map_or(limits, |_| limits.proxied());
+        let mut permit = self.flow.admit(limits, class.as_deref(), info, &user).await?;
         let name = user.name.clone();
         // Boxed, so that requests that wait in a queue are small.
-        let answer = match backend {
+        let process = match backend {
             Some(backend) => backend.forward(user, from, request).boxed(),
             None => self.route(info, query, user, request).boxed(),
         };
-        pass.run(info, self.flow.work(terms, &name, answer)).await
+        permit.run(info, self.flow.run(limits, &name, process)).await
     }
 
     async fn route(
@@ -354,7 +354,7 @@ impl ApiServer {
     ) -> Result<Response<Body>, ApiError> {
         if !info.is_resource_request {
             let (parts, _) = request.into_parts();
-            return paths::answer(self, info, query, &parts).await;
+            return paths::handle(self, info, query, &parts).await;
         }
         match self.group(&info.group, &info.version) {
             Some(group) => Ok(group.handle(info.clone(), user, request).await),
@@ -369,15 +369,15 @@ impl ApiServer {
         write: Write,
     ) -> Result<Arc<Object>, source::Error> {
         let deleted = matches!(write.change, Change::Delete);
-        let object = self.admission.configured.write(source, write).await?;
+        let object = self.admission.cache.write(source, write).await?;
         let resource = &object.key.resource;
         // The write has happened: what is left to do for definitions is healed by their controller if it fails here.
         let mut followed = Ok(false);
-        if resource.as_str() == definitions::DEFINITIONS {
-            followed = Box::pin(definitions::follow(self, &object.key.name)).await;
+        if resource.as_str() == crds::CRDS {
+            followed = Box::pin(crds::reconcile(self, &object.key.name)).await;
         } else if deleted && self.registry.snapshot().is_terminating(resource) {
             let (group, plural) = resource.as_str().split_once('/').unwrap_or_default();
-            followed = Box::pin(definitions::follow(self, &format!("{plural}.{group}"))).await;
+            followed = Box::pin(crds::reconcile(self, &format!("{plural}.{group}"))).await;
         }
         if let Err(error) = followed {
             tracing::warn!(%error, key = %object.key, "a definition could not be brought in order");
@@ -386,7 +386,7 @@ impl ApiServer {
     }
 
     /// Notes who asks for a certificate; refuses rights that the writer does not hold.
-    pub(crate) async fn settle(
+    pub(crate) async fn check_writer(
         &self,
         served: &Served,
         user: &UserInfo,
@@ -397,14 +397,14 @@ impl ApiServer {
         check_node_write(user, served.storage.as_str(), old, object)?;
         match served.storage.as_str() {
             "rbac.authorization.k8s.io/roles" | "rbac.authorization.k8s.io/clusterroles" => {
-                let authorizer = self.gate.authorizer();
+                let authorizer = self.auth.authorizer();
                 check_role(authorizer, user, &served.plural, name_in_path, old, object).await?;
             }
             "rbac.authorization.k8s.io/rolebindings" | "rbac.authorization.k8s.io/clusterrolebindings" => {
-                check_binding(self.gate.authorizer(), user, &served.plural, old, object).await?;
+                check_binding(self.auth.authorizer(), user, &served.plural, old, object).await?;
             }
             "certificates.k8s.io/certificatesigningrequests" if old.is_none() => {
-                state_requester(user, object);
+                set_requester(user, object);
             }
             _ => {}
         }
@@ -441,7 +441,7 @@ impl ApiServer {
 }
 
 /// Notes on a new CertificateSigningRequest who asks: signers rely on it, so the body has no say.
-fn state_requester(user: &UserInfo, request: &mut Value) {
+fn set_requester(user: &UserInfo, request: &mut Value) {
     let Some(spec) = request["spec"].as_object_mut() else {
         return;
     };
@@ -461,7 +461,7 @@ fn state_requester(user: &UserInfo, request: &mut Value) {
 }
 
 /// A refusal for somebody who may be anybody, and may never read it: it repeats little of what was sent.
-fn curt(mut error: ApiError) -> ApiError {
+fn shorten_error(mut error: ApiError) -> ApiError {
     for text in [
         &mut error.message,
         &mut error.name,
@@ -548,7 +548,7 @@ mod tests {
     use crate::authz::fake::FakeSource;
 
     #[tokio::test]
-    async fn a_requests_future_is_small() {
+    async fn request_future_is_small() {
         let source = Arc::new(FakeSource::default());
         let config = Config::new(source, clock::Env::system(), Arc::new(AllowAll));
         let server = ApiServer::start(config).await.unwrap();

@@ -1,4 +1,4 @@
-//! What the server reads from a source for itself, past every rule: whole lists, and objects as trees.
+//! Direct reads from a source for the server's own use, bypassing all API rules.
 
 use serde_json::Value;
 use source::{Error, ListRequest, Object, ObjectSource, Page, Resource};
@@ -27,6 +27,6 @@ pub(crate) async fn all(source: &dyn ObjectSource, resource: &Resource) -> Resul
 }
 
 /// An object in the version in which it is stored; null if it is no JSON.
-pub(crate) fn tree(object: &Object) -> Value {
+pub(crate) fn parse(object: &Object) -> Value {
     serde_json::from_slice(&object.json).unwrap_or_default()
 }

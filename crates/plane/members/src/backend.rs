@@ -1,7 +1,7 @@
 //! What answers for simulated pods: logs, and what happens on an upgraded connection (`exec`, `attach` and
 //! `portforward`, see [`crate::exec`] and [`crate::upgrade`]).
 
-use apiserver::{PodBackend, Subject};
+use apiserver::{ConnectTarget, PodBackend};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -26,7 +26,7 @@ impl PodBackend for SimulatedPods {
         &self,
         info: RequestInfo,
         _user: UserInfo,
-        subject: Subject,
+        subject: ConnectTarget,
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         let answer = match info.subresource.as_str() {
@@ -95,7 +95,7 @@ pub(crate) fn container<'a>(pod: &'a Value, wanted: &str) -> Result<&'a Value, A
     }
 }
 
-fn log(subject: Subject, options: &LogOptions) -> Result<Response<Body>, ApiError> {
+fn log(subject: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, ApiError> {
     let pod = &subject.object;
     let container = container(pod, &options.container)?.clone();
     let (container_name, pod_name) = (text(&container, "/name"), name(pod));
@@ -166,8 +166,8 @@ mod tests {
 
     use super::*;
 
-    fn subject(pod: &Value) -> Subject {
-        Subject::new(pod.clone(), || Box::pin(std::future::ready(None)))
+    fn subject(pod: &Value) -> ConnectTarget {
+        ConnectTarget::new(pod.clone(), || Box::pin(std::future::ready(None)))
     }
 
     #[tokio::test(start_paused = true)]

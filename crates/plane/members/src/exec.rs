@@ -5,7 +5,7 @@
 //! the streams of a SPDY session, as kubectl does before 1.31. A forwarded port is a SPDY session, on the connection
 //! itself or inside a WebSocket (KEP-4006 again).
 
-use apiserver::Subject;
+use apiserver::ConnectTarget;
 use futures::stream::{self, BoxStream};
 use futures::{SinkExt, StreamExt};
 use http::{Request, Response};
@@ -39,7 +39,7 @@ const FORWARDED: [&str; 1] = ["portforward.k8s.io"];
 /// Answers a request for a command, or to attach to a container.
 pub(crate) fn answer(
     info: &RequestInfo,
-    subject: Subject,
+    subject: ConnectTarget,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     runs(info, &subject.object)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use apiserver::Subject;
+use apiserver::ConnectTarget;
 use futures::stream::{self, BoxStream, StreamExt};
 use serde_json::Value;
 
@@ -37,7 +37,7 @@ pub(crate) fn printed(pod: &Value, container: &Value) -> Option<String> {
 }
 
 /// What a container says from now on, until it ends: a line a second if it `speaks`.
-pub(crate) fn later(subject: Subject, container: &Value, speaks: bool) -> BoxStream<'static, Said> {
+pub(crate) fn later(subject: ConnectTarget, container: &Value, speaks: bool) -> BoxStream<'static, Said> {
     let container = text(container, "/name").to_owned();
     let listening = Some((subject, container));
     stream::unfold(listening, move |listening| async move {
@@ -107,7 +107,7 @@ mod tests {
                     Some(running.clone()),
                     Some(running.clone()),
                 ]));
-                let subject = Subject::new(running.clone(), move || {
+                let subject = ConnectTarget::new(running.clone(), move || {
                     let next = left.lock().expect("no panic").pop();
                     std::future::ready(next.flatten()).boxed()
                 });

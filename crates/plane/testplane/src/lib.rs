@@ -115,10 +115,10 @@ impl Plane {
 
     /// Runs garbage collection and the deletion of namespaces until the token is cancelled.
     pub async fn govern(&self, stop: &CancellationToken) {
-        let facts = apiserver::bootstrap_policy::Facts::default();
+        let facts = apiserver::bootstrap_policy::BootstrapConfig::default();
         // They end with the token; nobody waits for them.
         drop(
-            apiserver::controllers::govern(&self.server, facts, stop)
+            apiserver::controllers::start_all(&self.server, facts, stop)
                 .await
                 .unwrap(),
         );

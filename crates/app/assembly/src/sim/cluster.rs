@@ -10,7 +10,7 @@ use std::time::Duration;
 use apiserver::ApiServer;
 use apiserver::authn::{self, Anonymous, Authenticator};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::Facts;
+use apiserver::bootstrap_policy::BootstrapConfig;
 use apiserver::controllers;
 use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
 use clock::disk::SimDisk;
@@ -216,7 +216,7 @@ impl Cluster {
             source: source.clone(),
             env: self.env.clone(),
             tokens: self.tokens.clone(),
-            client_authorities_pem: None,
+            client_cas_pem: None,
             front_proxy: None,
             anonymous: Anonymous::Allowed,
         })?;
@@ -231,11 +231,11 @@ impl Cluster {
             )
         })
         .await?;
-        let facts = Facts {
-            authority_pem: Some(CA_PEM.to_owned()),
-            ..Facts::default()
+        let facts = BootstrapConfig {
+            ca_pem: Some(CA_PEM.to_owned()),
+            ..BootstrapConfig::default()
         };
-        drop(controllers::govern(&server, facts, &dead).await?);
+        drop(controllers::start_all(&server, facts, &dead).await?);
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
         ensure(&client, &resources(), &self.spec.objects).await?;
         if self.spec.hub {

@@ -43,7 +43,7 @@ impl OidcArgs {
         Some(OidcConfig {
             issuer: self.oidc_issuer_url?,
             client_id: self.oidc_client_id?,
-            authorities_pem: self.oidc_ca_file,
+            ca_pem: self.oidc_ca_file,
             algorithms: self.oidc_signing_algs,
             username_claim: self.oidc_username_claim,
             username_prefix: self.oidc_username_prefix.unwrap_or_default(),

@@ -1,5 +1,5 @@
-//! The webhooks and policies in force. One that was stored before a request came in counts for that request; nothing
-//! runs in the background, and while none changes a request pays one comparison to know it.
+//! Caches the active webhooks and policies. One stored before a request arrives applies to that request. There is no
+//! background task: while nothing changes, the freshness check is one comparison.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use smol_str::SmolStr;
 use source::{Object, ObjectSource, Resource, Revision, Write};
 use tokio::sync::Mutex;
 
-use super::webhooks::Hook;
+use super::webhooks::WebhookClient;
 use crate::{error, stored};
 
 const MUTATING: &str = "mutatingwebhookconfigurations";
@@ -36,18 +36,18 @@ type Compiled<T> = BTreeMap<(SmolStr, Revision), Arc<T>>;
 pub(super) struct Configuration {
     /// So many writes had ended when it was read; `None` before the first reading.
     writes: Option<u64>,
-    mutating: Compiled<Vec<Hook>>,
-    validating: Compiled<Vec<Hook>>,
+    mutating: Compiled<Vec<WebhookClient>>,
+    validating: Compiled<Vec<WebhookClient>>,
     policies: Compiled<Policy>,
     bindings: Compiled<Binding>,
 }
 
 impl Configuration {
-    pub(super) fn mutating(&self) -> Vec<&Hook> {
+    pub(super) fn mutating(&self) -> Vec<&WebhookClient> {
         self.mutating.values().flat_map(|hooks| hooks.iter()).collect()
     }
 
-    pub(super) fn validating(&self) -> Vec<&Hook> {
+    pub(super) fn validating(&self) -> Vec<&WebhookClient> {
         self.validating.values().flat_map(|hooks| hooks.iter()).collect()
     }
 
@@ -67,7 +67,7 @@ impl Configuration {
             .collect()
     }
 
-    fn concerns(&self, request: &Request<'_>) -> bool {
+    fn may_match(&self, request: &Request<'_>) -> bool {
         let hooks = self.mutating.values().chain(self.validating.values());
         let hooks = hooks
             .flat_map(|hooks| hooks.iter())
@@ -80,14 +80,14 @@ impl Configuration {
 
 /// The configuration, read again after each write to it.
 #[derive(Debug, Default)]
-pub(crate) struct Configured {
+pub(crate) struct ConfigurationCache {
     writes_begun: AtomicU64,
     writes_ended: AtomicU64,
     current: RwLock<Arc<Configuration>>,
-    reading: Mutex<()>,
+    reload_lock: Mutex<()>,
 }
 
-impl Configured {
+impl ConfigurationCache {
     /// Makes any write, and counts those to the configuration. Such a one is not to be given up midway: until it has
     /// ended, every request looks whether anything has changed.
     pub(crate) async fn write(
@@ -105,16 +105,16 @@ impl Configured {
     }
 
     /// The configuration, if anything in it may match a request.
-    pub(super) async fn concerning(
+    pub(super) async fn for_request(
         &self,
         source: &dyn ObjectSource,
         request: &Request<'_>,
     ) -> Result<Option<Arc<Configuration>>, ApiError> {
         let mut current = self.current();
         if current.writes != Some(self.writes_begun.load(Ordering::SeqCst)) {
-            current = Box::pin(self.read(source)).await.map_err(error::of_source)?;
+            current = Box::pin(self.reload(source)).await.map_err(error::from_source)?;
         }
-        Ok(current.concerns(request).then_some(current))
+        Ok(current.may_match(request).then_some(current))
     }
 
     fn current(&self) -> Arc<Configuration> {
@@ -124,10 +124,10 @@ impl Configured {
             .clone()
     }
 
-    async fn read(&self, source: &dyn ObjectSource) -> Result<Arc<Configuration>, source::Error> {
-        let _alone = self.reading.lock().await;
+    async fn reload(&self, source: &dyn ObjectSource) -> Result<Arc<Configuration>, source::Error> {
+        let _guard = self.reload_lock.lock().await;
         let (old, writes) = (self.current(), self.writes_ended.load(Ordering::SeqCst));
-        let hooks = |configuration: &Value| Webhook::all_of(configuration).map(Hook::new).collect();
+        let hooks = |configuration: &Value| Webhook::all_of(configuration).map(WebhookClient::new).collect();
         let new = Arc::new(Configuration {
             writes: Some(writes),
             mutating: compile(source, MUTATING, &old.mutating, hooks).await?,
@@ -150,9 +150,9 @@ async fn compile<T>(
     let page = stored::all(source, &Resource::new(admission::GROUP, plural)).await?;
     let compiled = page.objects.iter().map(|object| {
         let key = (object.key.name.clone(), object.revision);
-        let anew = || Arc::new(make(&serde_json::from_slice(&object.json).unwrap_or_default()));
-        let made = old.get(&key).cloned().unwrap_or_else(anew);
-        (key, made)
+        let recompile = || Arc::new(make(&serde_json::from_slice(&object.json).unwrap_or_default()));
+        let entry = old.get(&key).cloned().unwrap_or_else(recompile);
+        (key, entry)
     });
     Ok(compiled.collect())
 }
@@ -165,18 +165,18 @@ mod tests {
     use super::*;
     use crate::authz::AllowAll;
     use crate::authz::fake::FakeSource;
-    use crate::controllers::Local;
+    use crate::controllers::LoopbackClient;
     use crate::{ApiServer, Config};
 
     #[tokio::test]
-    async fn a_write_ends_though_its_request_is_given_up() {
+    async fn write_completes_after_cancellation() {
         let source = Arc::new(FakeSource::default());
         let config = Config::new(source, clock::Env::system(), Arc::new(AllowAll));
         let server = ApiServer::start(config).await.unwrap();
-        let (api, object) = (Local::new(&server), json!({"metadata": {"name": "a"}}));
+        let (api, object) = (LoopbackClient::new(&server), json!({"metadata": {"name": "a"}}));
         let path = format!("/apis/{}/v1/{MUTATING}", admission::GROUP);
         assert!(api.create(&path, &object).now_or_never().is_none());
-        while server.admission.configured.writes_ended.load(Ordering::SeqCst) == 0 {
+        while server.admission.cache.writes_ended.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
     }

@@ -1,4 +1,4 @@
-//! The way of a request through webhooks and policies.
+//! Runs a request through admission webhooks and policies.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,8 +11,8 @@ use rest::canonical;
 use serde_json::{Value, json};
 
 use super::configuration::Configuration;
-use super::facts::Decider;
-use super::webhooks::Hook;
+use super::facts::Evaluator;
+use super::webhooks::WebhookClient;
 use crate::handlers::{Call, admit};
 use crate::registry::{Served, Snapshot};
 use crate::{audit, error};
@@ -29,7 +29,7 @@ pub(super) struct Dynamic<'a, 'c> {
     attributes: Attributes<'a>,
     /// The resource behind each endpoint of the attributes.
     versions: Vec<&'a Served>,
-    decider: Decider<'a>,
+    evaluator: Evaluator<'a>,
 }
 
 impl<'a, 'c> Dynamic<'a, 'c> {
@@ -57,7 +57,7 @@ impl<'a, 'c> Dynamic<'a, 'c> {
                 options: options(call, request.operation),
             },
             versions,
-            decider: Decider::new(call.server, call.user),
+            evaluator: Evaluator::new(call.server, call.user),
             call,
         }
     }
@@ -73,7 +73,7 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         let mut called = Vec::new();
         for (index, hook) in configuration.mutating().into_iter().enumerate() {
             if let Some(changed) = self
-                .mutate_by(hook, &format!("round_0_index_{index}"), object)
+                .call_mutating(hook, &format!("round_0_index_{index}"), object)
                 .await?
             {
                 changes += usize::from(changed);
@@ -84,14 +84,14 @@ impl<'a, 'c> Dynamic<'a, 'c> {
             return Ok(());
         }
         let before = object.clone();
-        self.decider
+        self.evaluator
             .run_mutators(&self.attributes.request, object)
             .await?;
         changes += usize::from(*object != before);
         for (index, hook, seen) in called {
             if hook.webhook.is_reinvoked && seen < changes {
                 let changed = self
-                    .mutate_by(hook, &format!("round_1_index_{index}"), object)
+                    .call_mutating(hook, &format!("round_1_index_{index}"), object)
                     .await?;
                 changes += usize::from(changed == Some(true));
             }
@@ -100,27 +100,30 @@ impl<'a, 'c> Dynamic<'a, 'c> {
     }
 
     /// Whether a webhook has changed the object; `None` if it was not called.
-    async fn mutate_by(
+    async fn call_mutating(
         &mut self,
-        hook: &Hook,
+        hook: &WebhookClient,
         turn: &str,
         object: &mut Value,
     ) -> Result<Option<bool>, ApiError> {
         let (webhook, request) = (&hook.webhook, self.attributes.request);
         let mut reviews = Reviews::new();
-        let Some(at) = self.matching(&webhook.matcher, object, &mut reviews).await? else {
+        let Some(at) = self
+            .match_endpoint(&webhook.matcher, object, &mut reviews)
+            .await?
+        else {
             return Ok(None);
         };
         let review = &reviews[&at];
         if !self
-            .decider
-            .decide(|facts| webhook.wants(&request, review, facts))
+            .evaluator
+            .evaluate(|facts| webhook.wants(&request, review, facts))
             .await?
         {
             return Ok(None);
         }
-        let (patch, remarks) = hook.call(self.call.server, request.operation, review, turn).await;
-        self.take(remarks);
+        let (patch, diagnostics) = hook.call(self.call.server, request.operation, review, turn).await;
+        self.record_diagnostics(diagnostics);
         let outcome = patch.and_then(|patch| Ok((webhook.patched(&review.object, &patch)?, patch)));
         let mutated = matches!(outcome, Ok((Some(_), _)));
         drop(reviews);
@@ -135,9 +138,12 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         };
         let note = json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
         let key = format!("patch.webhook.admission.k8s.io/{turn}");
-        audit::annotate_from(audit::Level::Request, &key, &note.to_string());
-        admit::reread(self.call, self.versions[at], object, &mut patched)?;
-        *object = self.converted(Cow::Owned(patched), at, 0).await?.into_owned();
+        audit::annotate_at_level(audit::Level::Request, &key, &note.to_string());
+        admit::normalize_mutated(self.call, self.versions[at], object, &mut patched)?;
+        *object = self
+            .convert_to_endpoint(Cow::Owned(patched), at, 0)
+            .await?
+            .into_owned();
         Ok(Some(true))
     }
 
@@ -151,46 +157,48 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         let mut reviews = Reviews::new();
         let mut denial = None;
         for (policy, bindings) in configuration.policies(&request) {
-            let Some(at) = self.matching(&policy.matcher, object, &mut reviews).await? else {
+            let Some(at) = self.match_endpoint(&policy.matcher, object, &mut reviews).await? else {
                 continue;
             };
-            let judgement = self
-                .decider
-                .decide(|facts| policy.judge(&bindings, &self.attributes, &reviews[&at], facts))
+            let evaluation = self
+                .evaluator
+                .evaluate(|facts| policy.judge(&bindings, &self.attributes, &reviews[&at], facts))
                 .await?;
-            for (binding, action) in &judgement.enforced {
-                super::counts(server).enforced(&policy.name, binding, action);
+            for (binding, action) in &evaluation.enforced {
+                super::metrics(server).record_enforcement(&policy.name, binding, action);
             }
-            self.take(judgement.remarks);
-            denial = denial.or(judgement.denial);
+            self.record_diagnostics(evaluation.remarks);
+            denial = denial.or(evaluation.denial);
         }
         denial.map_or(Ok(()), Err)?;
-        let mut wanted = Vec::new();
+        let mut matched = Vec::new();
         for hook in configuration.validating() {
-            if let Some(at) = self.matching(&hook.webhook.matcher, object, &mut reviews).await?
+            if let Some(at) = self
+                .match_endpoint(&hook.webhook.matcher, object, &mut reviews)
+                .await?
                 && self
-                    .decider
-                    .decide(|facts| hook.webhook.wants(&request, &reviews[&at], facts))
+                    .evaluator
+                    .evaluate(|facts| hook.webhook.wants(&request, &reviews[&at], facts))
                     .await?
             {
-                wanted.push((hook, at, format!("round_0_index_{}", wanted.len())));
+                matched.push((hook, at, format!("round_0_index_{}", matched.len())));
             }
         }
         let calls = Vec::from_iter(
-            wanted
+            matched
                 .iter()
                 .map(|(hook, at, turn)| hook.call(server, request.operation, &reviews[at], turn)),
         );
         let mut outcome = Ok(());
-        for (verdict, remarks) in join_all(calls).await {
-            self.take(remarks);
+        for (verdict, diagnostics) in join_all(calls).await {
+            self.record_diagnostics(diagnostics);
             outcome = outcome.and(verdict.map(drop));
         }
         outcome
     }
 
     /// The endpoint at which a matcher matches, if it does; the review for that is among `reviews` then.
-    async fn matching<'o>(
+    async fn match_endpoint<'o>(
         &mut self,
         matcher: &Matcher,
         object: &'o Value,
@@ -200,22 +208,22 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         'a: 'o,
     {
         let found = self
-            .decider
-            .decide(|facts| matcher.matches(&self.attributes, object, facts))
+            .evaluator
+            .evaluate(|facts| matcher.matches(&self.attributes, object, facts))
             .await?;
         if let Some(at) = found
             && let Entry::Vacant(place) = reviews.entry(at)
         {
             let mut review = self.attributes.review(at, object);
-            review.object = self.converted(review.object, 0, at).await?;
-            review.old = self.converted(review.old, 0, at).await?;
+            review.object = self.convert_to_endpoint(review.object, 0, at).await?;
+            review.old = self.convert_to_endpoint(review.old, 0, at).await?;
             place.insert(review);
         }
         Ok(found)
     }
 
     /// An object of one endpoint as another has it.
-    async fn converted<'o>(
+    async fn convert_to_endpoint<'o>(
         &self,
         object: Cow<'o, Value>,
         from: usize,
@@ -226,8 +234,11 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         }
         let (mut object, served) = (object.into_owned(), self.versions[to]);
         if let Some(view) = served.view() {
-            let converted = view.convert(vec![object], &served.api_version).await;
-            object = converted.map_err(error::of_source)?.pop().unwrap_or_default();
+            let convert_to_endpoint = view.convert(vec![object], &served.api_version).await;
+            object = convert_to_endpoint
+                .map_err(error::from_source)?
+                .pop()
+                .unwrap_or_default();
         } else if let Some(convert) = served.strategy.convert {
             convert(&mut object, &served.api_version);
         }
@@ -236,14 +247,14 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         Ok(Cow::Owned(object))
     }
 
-    fn take(&mut self, remarks: Remarks) {
-        for warning in remarks.warnings {
+    fn record_diagnostics(&mut self, diagnostics: Remarks) {
+        for warning in diagnostics.warnings {
             // A write that is tried anew hears the same again.
             if self.call.warnings.len() < WARNINGS_LIMIT && !self.call.warnings.contains(&warning) {
                 self.call.warnings.push(warning);
             }
         }
-        for (key, value) in &remarks.annotations {
+        for (key, value) in &diagnostics.annotations {
             audit::annotate(key, value);
         }
     }

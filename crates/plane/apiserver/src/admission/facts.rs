@@ -1,4 +1,4 @@
-//! Finding out what the decisions of admission need to know.
+//! Looks up the objects and authorization decisions that admission needs.
 
 use admission::{Access, Facts, Need, Request, Stop, Which, plugins};
 use machinery::selector::LabelSelector;
@@ -13,13 +13,13 @@ use crate::server::ApiServer;
 use crate::{error, object, stored};
 
 /// Makes decisions about one request, and keeps what it has looked up for them.
-pub(super) struct Decider<'a> {
+pub(super) struct Evaluator<'a> {
     server: &'a ApiServer,
     user: &'a UserInfo,
     facts: Facts,
 }
 
-impl<'a> Decider<'a> {
+impl<'a> Evaluator<'a> {
     pub(super) fn new(server: &'a ApiServer, user: &'a UserInfo) -> Self {
         Self {
             server,
@@ -29,18 +29,18 @@ impl<'a> Decider<'a> {
     }
 
     /// Calls a function until it has all the facts that it needs.
-    pub(super) async fn decide<T>(
+    pub(super) async fn evaluate<T>(
         &mut self,
         mut decision: impl FnMut(&Facts) -> Result<T, Stop>,
     ) -> Result<T, ApiError> {
         loop {
-            let need = match decision(&self.facts) {
-                Ok(decided) => return Ok(decided),
+            let lookup = match decision(&self.facts) {
+                Ok(result) => return Ok(result),
                 Err(Stop::Refused(error)) => return Err(*error),
-                Err(Stop::Needs(need)) => need,
+                Err(Stop::Needs(lookup)) => lookup,
             };
-            let answer = self.find(&need).await?;
-            self.facts.learn(need, answer);
+            let answer = self.look_up(&lookup).await?;
+            self.facts.learn(lookup, answer);
         }
     }
 
@@ -50,7 +50,7 @@ impl<'a> Decider<'a> {
         object: &mut Value,
     ) -> Result<(), ApiError> {
         for plugin in plugins::mutators(request) {
-            self.decide(|facts| plugin(request, object, facts)).await?;
+            self.evaluate(|facts| plugin(request, object, facts)).await?;
         }
         Ok(())
     }
@@ -61,27 +61,27 @@ impl<'a> Decider<'a> {
         object: &Value,
     ) -> Result<(), ApiError> {
         for plugin in plugins::validators(request) {
-            self.decide(|facts| plugin(request, object, facts)).await?;
+            self.evaluate(|facts| plugin(request, object, facts)).await?;
         }
         Ok(())
     }
 
-    async fn find(&self, need: &Need) -> Result<Value, ApiError> {
+    async fn look_up(&self, lookup: &Need) -> Result<Value, ApiError> {
         let served = |api_version, kind| {
             self.server
                 .registry
                 .snapshot()
-                .of_kind(&Gvk::new(api_version, kind))
+                .find_kind(&Gvk::new(api_version, kind))
                 .cloned()
         };
-        Ok(match need {
+        Ok(match lookup {
             Need::Objects {
                 api_version,
                 kind,
                 namespace,
-                which,
+                which: filter,
             } => match served(api_version, kind) {
-                Some(served) => self.objects(&served, namespace, which).await?,
+                Some(served) => self.objects(&served, namespace, filter).await?,
                 None => json!([]),
             },
             Need::Resource { api_version, kind } => served(api_version, kind)
@@ -92,15 +92,15 @@ impl<'a> Decider<'a> {
         })
     }
 
-    async fn objects(&self, served: &Served, namespace: &str, which: &Which) -> Result<Value, ApiError> {
+    async fn objects(&self, served: &Served, namespace: &str, filter: &Which) -> Result<Value, ApiError> {
         let source: &dyn ObjectSource = match served.view() {
             Some(view) => view,
             None => self.server.source().as_ref(),
         };
-        let (selector, word) = match which {
+        let (selector, word) = match filter {
             Which::Named(name) => {
                 let found = source.get(&Key::new(&served.storage, namespace, name)).await;
-                let found = found.map_err(error::of_source)?;
+                let found = found.map_err(error::from_source)?;
                 return found
                     .iter()
                     .map(|stored| object::parse(served, &stored.json))
@@ -111,13 +111,13 @@ impl<'a> Decider<'a> {
         };
         let selector =
             LabelSelector::parse(selector).map_err(|error| ApiError::internal(error.to_string()))?;
-        let is_meant = |object: &Object| {
+        let is_selected = |object: &Object| {
             selector.matches(|key| object.head.label(key))
                 && memchr::memmem::find(&object.json, word.as_bytes()).is_some()
         };
         let namespace = served.namespaced.then_some(namespace);
-        let page = stored::matching(source, &served.storage, namespace, &is_meant).await;
-        let found = page.map_err(error::of_source)?.objects;
+        let page = stored::matching(source, &served.storage, namespace, &is_selected).await;
+        let found = page.map_err(error::from_source)?.objects;
         found
             .iter()
             .map(|stored| object::parse(served, &stored.json))
@@ -143,7 +143,7 @@ impl<'a> Decider<'a> {
             Attributes::path(verb, path)
         };
         let user = account.as_ref().unwrap_or(self.user);
-        match self.server.gate.authorizer().authorize(user, &attributes).await {
+        match self.server.auth.authorizer().authorize(user, &attributes).await {
             Ok(decision) => json!({"allowed": decision.is_allowed(), "reason": decision.reason, "error": ""}),
             Err(error) => json!({"allowed": false, "reason": "", "error": error.message}),
         }

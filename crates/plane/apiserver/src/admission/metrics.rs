@@ -1,4 +1,4 @@
-//! What is counted of webhooks and policies, under Kubernetes' names. Labels are bounded by what is configured.
+//! Webhook and policy metrics, under Kubernetes' names. The configuration bounds label cardinality.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ type Labels = Vec<(&'static str, String)>;
 
 /// How a call of a webhook ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum CallOutcome {
     Allowed,
     Denied,
     FailedOpen,
@@ -21,14 +21,14 @@ pub(super) enum Ending {
 
 /// The metrics of admission.
 #[derive(Debug)]
-pub(super) struct Counts {
+pub(super) struct AdmissionMetrics {
     durations: Family<Labels, Histogram>,
     rejections: Family<Labels, Counter>,
     failed_open: Family<Labels, Counter>,
     enforced: Family<Labels, Counter>,
 }
 
-impl Counts {
+impl AdmissionMetrics {
     pub(super) fn register(metrics: &Metrics) -> Self {
         let counts = Self {
             durations: Family::new_with_constructor(|| {
@@ -64,7 +64,13 @@ impl Counts {
         counts
     }
 
-    pub(super) fn called(&self, webhook: &Webhook, operation: Operation, ending: Ending, took: Duration) {
+    pub(super) fn record_call(
+        &self,
+        webhook: &Webhook,
+        operation: Operation,
+        outcome: CallOutcome,
+        duration: Duration,
+    ) {
         let phase = if webhook.mutates { "admit" } else { "validating" };
         let with = |more: &[(&'static str, &str)]| {
             let common = [
@@ -74,20 +80,20 @@ impl Counts {
             ];
             labels(&[&common[..], more].concat())
         };
-        let rejected = matches!(ending, Ending::Denied | Ending::FailedClosed).to_string();
+        let rejected = matches!(outcome, CallOutcome::Denied | CallOutcome::FailedClosed).to_string();
         self.durations
             .get_or_create(&with(&[("rejected", &rejected)]))
-            .observe(took.as_secs_f64());
-        let (family, labels) = match ending {
-            Ending::Allowed => return,
-            Ending::Denied => (&self.rejections, with(&[("error_type", "no_error")])),
-            Ending::FailedClosed => (&self.rejections, with(&[("error_type", "calling_webhook_error")])),
-            Ending::FailedOpen => (&self.failed_open, with(&[])),
+            .observe(duration.as_secs_f64());
+        let (family, labels) = match outcome {
+            CallOutcome::Allowed => return,
+            CallOutcome::Denied => (&self.rejections, with(&[("error_type", "no_error")])),
+            CallOutcome::FailedClosed => (&self.rejections, with(&[("error_type", "calling_webhook_error")])),
+            CallOutcome::FailedOpen => (&self.failed_open, with(&[])),
         };
         family.get_or_create(&labels).inc();
     }
 
-    pub(super) fn enforced(&self, policy: &str, binding: &str, action: &str) {
+    pub(super) fn record_enforcement(&self, policy: &str, binding: &str, action: &str) {
         let labels = labels(&[
             ("policy", policy),
             ("policy_binding", binding),

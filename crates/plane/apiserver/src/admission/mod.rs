@@ -1,5 +1,5 @@
-//! Runs admission control for a request. What is decided is the matter of the crate `admission`; when, that of the
-//! handlers. The entry type is [`Chain`].
+//! Runs admission control for a request. The `admission` crate makes the decisions and the handlers choose when. The
+//! entry type is [`Chain`].
 
 mod configuration;
 mod dynamic;
@@ -20,10 +20,10 @@ use crate::error;
 use crate::handlers::Call;
 use crate::server::ApiServer;
 pub(crate) use configuration::is_configuration;
-use configuration::{Configuration, Configured};
+use configuration::{Configuration, ConfigurationCache};
 use dynamic::Dynamic;
-use facts::Decider;
-use metrics::Counts;
+use facts::Evaluator;
+use metrics::AdmissionMetrics;
 
 tokio::task_local! {
     static STARTING: ();
@@ -31,23 +31,23 @@ tokio::task_local! {
 
 /// Does work without which a control plane does not start. The requests that it makes in this process, but for those of
 /// tasks that it spawns, pass no webhook and no policy: nobody could delete one that refuses them.
-pub fn starting<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub fn during_startup<F: Future>(work: F) -> impl Future<Output = F::Output> {
     STARTING.scope((), work)
 }
 
 /// What a server keeps for admission.
 #[derive(Default)]
 pub(crate) struct Admission {
-    pub(crate) configured: Configured,
-    counts: OnceLock<Counts>,
+    pub(crate) cache: ConfigurationCache,
+    metrics: OnceLock<AdmissionMetrics>,
     failures: ThrottledLog,
 }
 
-fn counts(server: &ApiServer) -> &Counts {
+fn metrics(server: &ApiServer) -> &AdmissionMetrics {
     server
         .admission
-        .counts
-        .get_or_init(|| Counts::register(&server.metrics))
+        .metrics
+        .get_or_init(|| AdmissionMetrics::register(&server.metrics))
 }
 
 /// Refuses a new object in a namespace that takes none.
@@ -60,7 +60,7 @@ pub(crate) async fn check_namespace(
         return Ok(());
     }
     let key = Key::new(&Resource::new("", "namespaces"), "", request.namespace);
-    let phase = match server.source().get(&key).await.map_err(error::of_source)? {
+    let phase = match server.source().get(&key).await.map_err(error::from_source)? {
         None => Phase::Missing,
         Some(namespace) if namespace.head.deleting => Phase::Terminating,
         Some(_) => Phase::Active,
@@ -77,11 +77,14 @@ impl Chain {
     pub(crate) const PLUGINS: Self = Self(None);
 
     /// `None` for a request that nothing looks at, as most are.
-    pub(crate) async fn of(server: &ApiServer, request: &Request<'_>) -> Result<Option<Self>, ApiError> {
+    pub(crate) async fn for_request(
+        server: &ApiServer,
+        request: &Request<'_>,
+    ) -> Result<Option<Self>, ApiError> {
         let configuration = server
             .admission
-            .configured
-            .concerning(server.source().as_ref(), request)
+            .cache
+            .for_request(server.source().as_ref(), request)
             .await?
             .filter(|_| STARTING.try_with(|_| ()).is_err());
         let has_plugins = !plugins::mutators(request).is_empty() || !plugins::validators(request).is_empty();
@@ -96,7 +99,7 @@ impl Chain {
         options: impl Fn(&Call<'_>, Operation) -> Value,
         object: &mut Value,
     ) -> Result<(), ApiError> {
-        Decider::new(call.server, call.user)
+        Evaluator::new(call.server, call.user)
             .run_mutators(&request, object)
             .await?;
         let Some(configuration) = &self.0 else {
@@ -115,7 +118,7 @@ impl Chain {
         options: impl Fn(&Call<'_>, Operation) -> Value,
         object: &Value,
     ) -> Result<(), ApiError> {
-        Decider::new(call.server, call.user)
+        Evaluator::new(call.server, call.user)
             .run_validators(&request, object)
             .await?;
         let Some(configuration) = &self.0 else {

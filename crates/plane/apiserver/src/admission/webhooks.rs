@@ -1,4 +1,4 @@
-//! Calling one webhook.
+//! Calls one admission webhook.
 
 use std::sync::OnceLock;
 
@@ -8,24 +8,24 @@ use rest::decode;
 use rest::read::BODY_LIMIT;
 use serde_json::Value;
 
-use super::metrics::Ending;
+use super::metrics::CallOutcome;
 use crate::outbound::{self, Remote};
 use crate::server::ApiServer;
 
 /// Many webhooks send the request back, with both of its objects, beside their patch.
-const ANSWER_LIMIT: usize = 4 * BODY_LIMIT;
+const RESPONSE_LIMIT: usize = 4 * BODY_LIMIT;
 
 /// A webhook, with the connections to it once it was called.
 #[derive(Debug)]
-pub(super) struct Hook {
+pub(super) struct WebhookClient {
     pub(super) webhook: Webhook,
     remote: OnceLock<Result<(Remote, String), outbound::Error>>,
 }
 
 /// A JSON patch, null for none, or the refusal; and what was said besides.
-type Answer = (Result<Value, ApiError>, Remarks);
+type CallResult = (Result<Value, ApiError>, Remarks);
 
-impl Hook {
+impl WebhookClient {
     pub(super) fn new(webhook: Webhook) -> Self {
         Self {
             webhook,
@@ -40,50 +40,51 @@ impl Hook {
         operation: Operation,
         review: &Review<'_>,
         turn: &str,
-    ) -> Answer {
+    ) -> CallResult {
         let webhook = &self.webhook;
         let start = tokio::time::Instant::now();
-        let (ending, answer) = match self.ask(server, review).await {
-            Ok(answer @ (Ok(_), _)) => (Ending::Allowed, answer),
-            Ok(answer) => (Ending::Denied, answer),
+        let (call_outcome, response) = match self.send_review(server, review).await {
+            Ok(response @ (Ok(_), _)) => (CallOutcome::Allowed, response),
+            Ok(response) => (CallOutcome::Denied, response),
             Err(why) => {
                 let about = format!("{}: {why:.256}", webhook.name);
                 server
                     .admission
                     .failures
                     .warn("an admission webhook failed", &about);
-                let mut remarks = Remarks::default();
+                let mut diagnostics = Remarks::default();
                 match webhook.failed(&why) {
                     Ok(()) => {
                         let phase = if webhook.mutates { "mutation" } else { "validating" };
                         let key = format!("failed-open.{phase}.webhook.admission.k8s.io/{turn}");
-                        remarks.annotations.push((key, webhook.name.clone()));
-                        (Ending::FailedOpen, (Ok(Value::Null), remarks))
+                        diagnostics.annotations.push((key, webhook.name.clone()));
+                        (CallOutcome::FailedOpen, (Ok(Value::Null), diagnostics))
                     }
-                    Err(error) => (Ending::FailedClosed, (Err(error), remarks)),
+                    Err(error) => (CallOutcome::FailedClosed, (Err(error), diagnostics)),
                 }
             }
         };
-        super::counts(server).called(webhook, operation, ending, start.elapsed());
-        answer
+        super::metrics(server).record_call(webhook, operation, call_outcome, start.elapsed());
+        response
     }
 
-    async fn ask(&self, server: &ApiServer, review: &Review<'_>) -> Result<Answer, String> {
+    async fn send_review(&self, server: &ApiServer, review: &Review<'_>) -> Result<CallResult, String> {
         let webhook = &self.webhook;
         let remote = self
             .remote
-            .get_or_init(|| Remote::of_webhook(server.source().clone(), &webhook.client_config));
+            .get_or_init(|| Remote::for_webhook(server.source().clone(), &webhook.client_config));
         let (remote, path) = remote
             .as_ref()
-            .map_err(|error| format!("could not get REST client: {}", error.told()))?;
-        let question = webhook.question(review, &server.env().uuid());
+            .map_err(|error| format!("could not get REST client: {}", error.with_causes()))?;
+        let review_request = webhook.question(review, &server.env().uuid());
         let path = format!("{path}?timeout={}s", webhook.timeout.as_secs());
-        let answer = remote
-            .json(&path, Some(&question), webhook.timeout, ANSWER_LIMIT)
+        let response = remote
+            .json(&path, Some(&review_request), webhook.timeout, RESPONSE_LIMIT)
             .await;
-        let answer = answer.map_err(|error| format!("failed to call webhook: {}", error.told()))?;
-        let (verdict, remarks) = webhook
-            .verdict(&question, &answer)
+        let response =
+            response.map_err(|error| format!("failed to call webhook: {}", error.with_causes()))?;
+        let (verdict, diagnostics) = webhook
+            .verdict(&review_request, &response)
             .map_err(|why| format!("received invalid webhook response: {why}"))?;
         let outcome = match verdict {
             Verdict::Denied(error) => Err(*error),
@@ -93,6 +94,6 @@ impl Hook {
                 Ok(_) | Err(_) => return Err("received undecodable patch in webhook response".to_owned()),
             },
         };
-        Ok((outcome, remarks))
+        Ok((outcome, diagnostics))
     }
 }

@@ -1,11 +1,11 @@
-//! The Local APIServices: one for each version that this server serves itself, built in or by a definition.
+//! Local APIServices: one for each built-in or CRD version that this server serves itself.
 
 use serde_json::{Value, json};
 
 use super::Priority;
 
 /// The label of the APIServices that the server makes, and removes.
-pub(crate) const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+pub(crate) const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 
 /// The group of APIServices comes first, and has none itself.
 const OWN_GROUP: &str = "apiregistration.k8s.io";
@@ -37,21 +37,21 @@ const BUILT_IN: [(&str, &str, i64, i64); 22] = [
 ];
 
 /// The priority of a built-in version; `None` for any other.
-pub(crate) fn built_in(group: &str, version: &str) -> Option<Priority> {
+pub(crate) fn built_in_priority(group: &str, version: &str) -> Option<Priority> {
     let &(.., group, version) = BUILT_IN.iter().find(|row| (row.0, row.1) == (group, version))?;
     Some(Priority { group, version })
 }
 
 /// The priority of a version unless its APIService says another.
 pub(crate) fn priority(group: &str, version: &str) -> Priority {
-    built_in(group, version).unwrap_or(Priority {
+    built_in_priority(group, version).unwrap_or(Priority {
         group: 1_000,
         version: 100,
     })
 }
 
 /// The built-in groups and versions that have an APIService.
-pub(crate) fn registered() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(crate) fn built_in_versions() -> impl Iterator<Item = (&'static str, &'static str)> {
     BUILT_IN
         .iter()
         .map(|&(group, version, ..)| (group, version))
@@ -60,7 +60,7 @@ pub(crate) fn registered() -> impl Iterator<Item = (&'static str, &'static str)>
 
 /// The APIService of a version.
 pub(crate) fn api_service(group: &str, version: &str) -> Value {
-    let managed = built_in(group, version).map_or("true", |_| "onstart");
+    let managed = built_in_priority(group, version).map_or("true", |_| "onstart");
     let priority = priority(group, version);
     let mut spec = json!({
         "version": version, "groupPriorityMinimum": priority.group, "versionPriority": priority.version,
@@ -70,6 +70,6 @@ pub(crate) fn api_service(group: &str, version: &str) -> Value {
     }
     json!({
         "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
-        "metadata": {"name": format!("{version}.{group}"), "labels": {MANAGED: managed}}, "spec": spec,
+        "metadata": {"name": format!("{version}.{group}"), "labels": {AUTOMANAGED_LABEL: managed}}, "spec": spec,
     })
 }

@@ -1,12 +1,12 @@
-//! API groups that other servers serve: what APIServices register, and what was last seen of their backends.
+//! Aggregated APIs: APIService registrations and the last probe result of their backends.
 //!
-//! The entry type is [`Aggregator`]. Discovery and the OpenAPI index are answered from what it remembers, so only a
-//! request to a backend's own group ever waits for that backend. `controllers::api_services` keeps it current.
+//! The entry type is [`Aggregator`]. Discovery and the OpenAPI index come from its cache, so only requests to a
+//! backend's own group wait for that backend. `controllers::api_services` keeps it current.
 
+mod limiter;
 pub(crate) mod local;
 pub(crate) mod probe;
 mod proxy;
-mod room;
 pub(crate) mod swagger;
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use smol_str::SmolStr;
 use source::ObjectSource;
 
 use crate::outbound::{self, Address, Remote};
-use probe::{Offer, Unavailable};
+use probe::{BackendDiscovery, Unavailable};
 
 /// The storage name of APIServices.
 pub(crate) const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
@@ -32,10 +32,10 @@ pub(crate) const COLLECTION: &str = "/apis/apiregistration.k8s.io/v1/apiservices
 pub(crate) struct Backend {
     /// The way to it, or why it is never called.
     pub(crate) remote: Result<Arc<Remote>, Unavailable>,
-    room: Arc<room::Room>,
+    limiter: Arc<limiter::RequestLimiter>,
     pub(crate) available: bool,
     /// What it served when it last answered; `None` if it has not since this process started.
-    pub(crate) offer: Option<Arc<Offer>>,
+    pub(crate) discovery: Option<Arc<BackendDiscovery>>,
 }
 
 impl Backend {
@@ -46,9 +46,9 @@ impl Backend {
         certificate: Arc<ServingCertificate>,
     ) -> Self {
         let connect = || {
-            let mut tls = outbound::trusting(outbound::bundle(&spec["caBundle"]).as_deref(), None)?;
+            let mut tls = outbound::tls_config(outbound::ca_bundle(&spec["caBundle"]).as_deref(), None)?;
             tls.client_auth_cert_resolver = certificate;
-            Remote::new(source, Address::of_service(&spec["service"]), tls)
+            Remote::new(source, Address::from_service(&spec["service"]), tls)
         };
         let remote = if spec["insecureSkipTLSVerify"] == true {
             Err(Unavailable {
@@ -61,9 +61,9 @@ impl Backend {
         };
         Self {
             remote,
-            room: Arc::default(),
+            limiter: Arc::default(),
             available: false,
-            offer: None,
+            discovery: None,
         }
     }
 }
@@ -100,16 +100,16 @@ impl Registration {
         }
     }
 
-    pub(crate) fn is(&self, group: &str, version: &str) -> bool {
+    pub(crate) fn serves(&self, group: &str, version: &str) -> bool {
         self.group == group && self.version == version
     }
 
     /// What its backend serves, while that is available.
-    pub(crate) fn offer(&self) -> Option<&Offer> {
+    pub(crate) fn discovery(&self) -> Option<&BackendDiscovery> {
         self.backend
             .as_ref()
             .filter(|backend| backend.available)?
-            .offer
+            .discovery
             .as_deref()
     }
 }
@@ -138,11 +138,11 @@ impl Aggregator {
 
     /// Sets what an APIService registers: nothing, if it is gone.
     pub(crate) fn set(&self, name: &str, registration: Option<Registration>) {
-        let matters = |one: &Registration| {
+        let is_relevant = |one: &Registration| {
             one.backend.is_some() || one.priority != local::priority(&one.group, &one.version)
         };
         let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        match registration.filter(matters) {
+        match registration.filter(is_relevant) {
             Some(registration) => all.insert(name.into(), Arc::new(registration)),
             None => all.remove(name),
         };
@@ -159,6 +159,9 @@ impl Aggregator {
                 .split_once('/')?
         };
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        all.values().find(|one| one.is(group, version))?.backend.clone()
+        all.values()
+            .find(|one| one.serves(group, version))?
+            .backend
+            .clone()
     }
 }

@@ -1,5 +1,5 @@
-//! A look at a backend: whether it is available, and what it serves. All clients read what it says in documents that
-//! they share, so it is bounded and checked here before it is kept.
+//! Probes a backend for availability and discovery. The result goes into documents that all clients share, so it is
+//! bounded and validated before it is cached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::outbound::{Error, Remote};
 const TIMEOUT: Duration = Duration::from_secs(5);
 const LIST_LIMIT: usize = 1 << 20;
 const SWAGGER_LIMIT: usize = 16 << 20;
-const MESSAGE_CHARS: usize = 1_024;
+const MAX_MESSAGE_CHARS: usize = 1_024;
 
 /// Why a backend is not available, as the condition says it.
 #[derive(Debug, Clone)]
@@ -47,7 +47,7 @@ impl From<Error> for Unavailable {
                     named(service)
                 ),
             ),
-            Error::Source(_) => ("ServiceAccessError", error.told()),
+            Error::Source(_) => ("ServiceAccessError", error.with_causes()),
             Error::Address(_)
             | Error::Trust(_)
             | Error::Call(..)
@@ -56,7 +56,10 @@ impl From<Error> for Unavailable {
             | Error::Json(_)
             | Error::Timeout(..) => (
                 "FailedDiscoveryCheck",
-                format!("failing or missing response: {:.MESSAGE_CHARS$}", error.told()),
+                format!(
+                    "failing or missing response: {:.MAX_MESSAGE_CHARS$}",
+                    error.with_causes()
+                ),
             ),
         };
         Self { reason, message }
@@ -85,13 +88,16 @@ impl Resource {
 }
 
 /// About as many resources as fit into `LIST_LIMIT`. Bytes alone are no bound: in discovery `{}` grows fiftyfold.
-const RESOURCES: usize = 10_000;
+const MAX_RESOURCES: usize = 10_000;
 
 /// The resources of an `APIResourceList`. What is `null` is absent.
-fn resources_of(list: &Value) -> Result<Vec<Resource>, serde_json::Error> {
+fn parse_resources(list: &Value) -> Result<Vec<Resource>, serde_json::Error> {
     let listed = machinery::json::items(&list["resources"]);
-    if listed.len() > RESOURCES {
-        let why = format!("it lists {} resources, the limit is {RESOURCES}", listed.len());
+    if listed.len() > MAX_RESOURCES {
+        let why = format!(
+            "it lists {} resources, the limit is {MAX_RESOURCES}",
+            listed.len()
+        );
         return Err(serde::de::Error::custom(why));
     }
     let read = |mut resource: Value| {
@@ -108,7 +114,7 @@ fn resources_of(list: &Value) -> Result<Vec<Resource>, serde_json::Error> {
 
 /// What a backend serves in one version.
 #[derive(Debug)]
-pub(crate) struct Offer {
+pub(crate) struct BackendDiscovery {
     pub(crate) resources: Vec<Resource>,
     /// The hash of its OpenAPI v3 document, if it has one.
     pub(crate) openapi_hash: Option<String>,
@@ -118,13 +124,17 @@ pub(crate) struct Offer {
 
 impl Backend {
     /// Asks what it serves.
-    pub(crate) async fn probe(&self, group: &str, version: &str) -> Result<Arc<Offer>, Unavailable> {
+    pub(crate) async fn probe(
+        &self,
+        group: &str,
+        version: &str,
+    ) -> Result<Arc<BackendDiscovery>, Unavailable> {
         let remote = self.remote.clone()?;
         let path = format!("/apis/{group}/{version}");
         // Endpoints are called in turn, and one that answers is enough.
         let tries = [(); 3].map(|()| Box::pin(get(&remote, &path, LIST_LIMIT)));
         let (list, _) = futures::future::select_ok(tries).await?;
-        let resources = resources_of(&list).map_err(Error::Json)?;
+        let resources = parse_resources(&list).map_err(Error::Json)?;
         // A server without OpenAPI documents is available all the same.
         let index = get(&remote, "/openapi/v3", LIST_LIMIT).await.unwrap_or_default();
         let openapi_hash = index["paths"][&path[1..]]["serverRelativeURL"]
@@ -136,15 +146,15 @@ impl Backend {
                     .take(256)
                     .collect()
             });
-        if let Some(known) = &self.offer
+        if let Some(known) = &self.discovery
             && known.swagger.is_some()
             && (&known.resources, &known.openapi_hash) == (&resources, &openapi_hash)
         {
             return Ok(known.clone());
         }
         let swagger = get(&remote, "/openapi/v2", SWAGGER_LIMIT).await.ok();
-        let swagger = swagger.and_then(|document| Fragment::of(document, group, version));
-        Ok(Arc::new(Offer {
+        let swagger = swagger.and_then(|document| Fragment::from_document(document, group, version));
+        Ok(Arc::new(BackendDiscovery {
             resources,
             openapi_hash,
             swagger,
@@ -154,9 +164,11 @@ impl Backend {
 
 async fn get(remote: &Remote, path: &str, limit: usize) -> Result<Value, Error> {
     let request = Request::get(path).header(http::header::ACCEPT, "application/json");
-    let request = proxy::on_behalf_of(request, &UserInfo::new("system:kube-aggregator", &[MASTERS]));
+    let request = proxy::with_user_headers(request, &UserInfo::new("system:kube-aggregator", &[MASTERS]));
     let request = request
         .body(Body::empty())
         .map_err(|_| Error::Address(path.to_owned()))?;
-    remote.ask(request, TIMEOUT, limit, codec::Room::default()).await
+    remote
+        .request_json(request, TIMEOUT, limit, codec::Room::default())
+        .await
 }

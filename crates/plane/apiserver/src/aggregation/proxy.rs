@@ -1,4 +1,4 @@
-//! Passing a request on to a backend: the front proxy's certificate vouches for the user that the headers name.
+//! Proxies a request to a backend. The front-proxy certificate vouches for the user in the headers.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -28,7 +28,7 @@ impl Backend {
         let (Ok(remote), true) = (self.remote, self.available) else {
             return Err(ApiError::new(Reason::ServiceUnavailable, "service unavailable"));
         };
-        let seat = self.room.enter(&user.name).ok_or_else(|| {
+        let permit = self.limiter.try_acquire(&user.name).ok_or_else(|| {
             let mut error = ApiError::new(
                 Reason::TooManyRequests,
                 "too many requests are open to this API service",
@@ -37,11 +37,12 @@ impl Backend {
             error
         })?;
         let caller = relay::requested_upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
-        let sent = tokio::time::timeout(HEAD_TIMEOUT, remote.send(outgoing(&user, from, request)?)).await;
+        let sent =
+            tokio::time::timeout(HEAD_TIMEOUT, remote.send(backend_request(&user, from, request)?)).await;
         let mut response = sent
             .map_err(|_| ApiError::new(Reason::Timeout, "the API service did not answer in time"))?
             .map_err(|error| {
-                let message = format!("error trying to reach service: {}", error.told());
+                let message = format!("error trying to reach service: {}", error.with_causes());
                 ApiError::new(Reason::ServiceUnavailable, message)
             })?;
         // A client that follows would take its credentials wherever the backend says.
@@ -56,13 +57,13 @@ impl Backend {
             let backend = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
                 relay::splice(caller, backend).await;
-                drop(seat);
+                drop(permit);
             });
             return Ok(response);
         }
         Ok(response.map(|body| {
             Body::new(body.map_err(move |error| {
-                let _held_as_long_as_the_body = &seat;
+                let _permit = &permit;
                 error
             }))
         }))
@@ -76,16 +77,16 @@ fn bad_gateway(message: &str) -> ApiError {
 }
 
 /// Appends an address to the way that a request claims to have come, in one line: backends read only the first.
-fn add_hop(headers: &mut HeaderMap, from: IpAddr) {
+fn append_forwarded_for(headers: &mut HeaderMap, from: IpAddr) {
     const NAME: &str = "x-forwarded-for";
     let from = from.to_string();
-    let mut way: Vec<&[u8]> = headers.get_all(NAME).iter().map(HeaderValue::as_bytes).collect();
-    way.push(from.as_bytes());
-    let way = HeaderValue::from_bytes(&way.join(b", ".as_slice()));
-    headers.insert(NAME, way.expect("a list of header values is one"));
+    let mut hops: Vec<&[u8]> = headers.get_all(NAME).iter().map(HeaderValue::as_bytes).collect();
+    hops.push(from.as_bytes());
+    let hops = HeaderValue::from_bytes(&hops.join(b", ".as_slice()));
+    headers.insert(NAME, hops.expect("a list of header values is one"));
 }
 
-fn outgoing(
+fn backend_request(
     user: &UserInfo,
     from: Option<IpAddr>,
     request: Request<Body>,
@@ -93,7 +94,7 @@ fn outgoing(
     let (mut parts, body) = request.into_parts();
     relay::filter_request(&mut parts.headers, &[]);
     if let Some(from) = from {
-        add_hop(&mut parts.headers, from);
+        append_forwarded_for(&mut parts.headers, from);
     }
     let mut request = Request::builder().method(parts.method).uri(parts.uri);
     if let Some(headers) = request.headers_mut() {
@@ -105,14 +106,17 @@ fn outgoing(
         .iter()
         .chain([&user.name])
         .all(|name| name.trim_ascii() == name);
-    let request = on_behalf_of(request, user).body(body).ok().filter(|_| intact);
+    let request = with_user_headers(request, user)
+        .body(body)
+        .ok()
+        .filter(|_| intact);
     request.ok_or_else(|| {
         ApiError::bad_request("the user cannot be named in the headers of a request to an API service")
     })
 }
 
 /// Names the user of a request, in the headers that `extension-apiserver-authentication` announces.
-pub(super) fn on_behalf_of(mut request: Builder, user: &UserInfo) -> Builder {
+pub(super) fn with_user_headers(mut request: Builder, user: &UserInfo) -> Builder {
     request = request.header("x-remote-user", &user.name);
     if !user.uid.is_empty() {
         request = request.header("x-remote-uid", &user.uid);

@@ -1,10 +1,10 @@
-//! A backend's part of the one OpenAPI v2 document. Clients refuse the whole document for a single schema that they
-//! cannot read, so a backend adds only what is sound, only about its own version, and replaces nothing.
+//! A backend's part of the merged OpenAPI v2 document. Clients reject the whole document over one unreadable schema, so
+//! a backend may add only valid entries for its own version, and replaces nothing.
 
 use rest::document::etag;
 use serde_json::{Map, Value, json};
 
-const KINDS: &str = "x-kubernetes-group-version-kind";
+const GVK_EXTENSION: &str = "x-kubernetes-group-version-kind";
 const SECTIONS: [&str; 3] = ["paths", "definitions", "parameters"];
 
 /// What a backend adds. It is rarely asked for, and kept as text.
@@ -17,20 +17,23 @@ pub(crate) struct Fragment {
 
 impl Fragment {
     /// Of a backend's whole document; `None` if that is not sound.
-    pub(super) fn of(mut document: Value, group: &str, version: &str) -> Option<Self> {
+    pub(super) fn from_document(mut document: Value, group: &str, version: &str) -> Option<Self> {
         let [mut paths, mut definitions, parameters] = SECTIONS.map(|section| {
             let section = document.get_mut(section).and_then(Value::as_object_mut);
             section.map(std::mem::take).unwrap_or_default()
         });
-        if !definitions.values().all(|schema| is_sound(schema, &definitions)) {
+        if !definitions
+            .values()
+            .all(|schema| is_valid_schema(schema, &definitions))
+        {
             return None;
         }
         let own = format!("/apis/{group}/{version}/");
         paths.retain(|path, item| path.starts_with(&own) && item.is_object());
         for schema in definitions.values_mut().filter_map(Value::as_object_mut) {
-            if let Some(Value::Array(mut kinds)) = schema.remove(KINDS) {
+            if let Some(Value::Array(mut kinds)) = schema.remove(GVK_EXTENSION) {
                 kinds.retain(|kind| kind["group"] == group);
-                schema.insert(KINDS.to_owned(), kinds.into());
+                schema.insert(GVK_EXTENSION.to_owned(), kinds.into());
             }
         }
         let json = json!({"paths": paths, "definitions": definitions, "parameters": parameters}).to_string();
@@ -57,8 +60,8 @@ impl Fragment {
     }
 }
 
-fn is_sound(schema: &Value, definitions: &Map<String, Value>) -> bool {
-    let sound = |schema: &Value| is_sound(schema, definitions);
+fn is_valid_schema(schema: &Value, definitions: &Map<String, Value>) -> bool {
+    let is_valid = |schema: &Value| is_valid_schema(schema, definitions);
     if let Some(reference) = schema.get("$ref") {
         let name = reference
             .as_str()
@@ -72,10 +75,10 @@ fn is_sound(schema: &Value, definitions: &Map<String, Value>) -> bool {
             let mut properties = schema["properties"].as_object().into_iter().flat_map(Map::values);
             let others = schema.get("additionalProperties");
             schema.is_object()
-                && properties.all(sound)
-                && others.is_none_or(|others| others.is_boolean() || sound(others))
+                && properties.all(is_valid)
+                && others.is_none_or(|others| others.is_boolean() || is_valid(others))
         }
-        Some("array") => sound(&schema["items"]),
+        Some("array") => is_valid(&schema["items"]),
         Some("string" | "integer" | "number" | "boolean") => true,
         Some(_) | None => false,
     }

@@ -1,6 +1,6 @@
-//! The file that events are appended to, and its backups: `audit.log` becomes `audit-2026-01-02T03-04-05.678.log`.
+//! The audit log file and its rotation: `audit.log` becomes `audit-2026-01-02T03-04-05.678.log`.
 //!
-//! It lies in a folder that others use too, or is a pipe, so it is no [`clock::disk::Disk`].
+//! It may be in a shared directory, or be a pipe, so it does not use [`clock::disk::Disk`].
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, File};
@@ -21,7 +21,7 @@ use super::{Line, Lines};
 
 /// After a write that failed.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
-const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+const TIMESTAMP_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 /// When a log becomes a backup, and when a backup goes.
 #[derive(Debug, Clone, Copy)]
@@ -40,9 +40,10 @@ impl Rotation {
         backups.sort();
         let too_many = self
             .max_backups
-            .map_or(0, |most| backups.len().saturating_sub(most));
-        let too_old = backups
-            .partition_point(|(made, _)| self.max_age.is_some_and(|age| now.duration_since(*made) > age));
+            .map_or(0, |max| backups.len().saturating_sub(max));
+        let too_old = backups.partition_point(|(created, _)| {
+            self.max_age.is_some_and(|age| now.duration_since(*created) > age)
+        });
         backups
             .into_iter()
             .take(too_many.max(too_old))
@@ -88,7 +89,7 @@ impl LogFile {
     /// # Errors
     /// If the thread that writes panics.
     pub async fn run(mut self, mut lines: Lines, stop: CancellationToken) -> Result<(), JoinError> {
-        let (mut waiting, complaint) = (VecDeque::new(), ThrottledLog::default());
+        let (mut waiting, error_log) = (VecDeque::new(), ThrottledLog::default());
         loop {
             if waiting.is_empty() {
                 waiting.extend(stop.run_until_cancelled(lines.recv()).await.flatten());
@@ -101,7 +102,7 @@ impl LogFile {
             (written, self, waiting) =
                 tokio::task::spawn_blocking(move || (self.drain(&mut waiting), self, waiting)).await?;
             if let Err(error) = written {
-                complaint.warn("the audit log is not written", &error);
+                error_log.warn("the audit log is not written", &error);
             }
             if is_last {
                 return Ok(());
@@ -165,7 +166,7 @@ fn open(path: &Path) -> io::Result<File> {
 
 fn backup_path(log: &Path, time: Timestamp) -> PathBuf {
     let mut name = log.file_stem().unwrap_or_default().to_owned();
-    name.push(format!("-{}", time.strftime(STAMP)));
+    name.push(format!("-{}", time.strftime(TIMESTAMP_FORMAT)));
     log.with_file_name(name)
         .with_added_extension(log.extension().unwrap_or_default())
 }
@@ -175,7 +176,7 @@ fn backup_time(log: &Path, file: &Path) -> Option<Timestamp> {
     let stamp = file.file_name()?.to_str()?.get(log.file_stem()?.len() + 1..)?;
     let stamp = stamp.get(.."2026-01-02T03-04-05.678".len())?;
     let time = Offset::UTC
-        .to_timestamp(civil::DateTime::strptime(STAMP, stamp).ok()?)
+        .to_timestamp(civil::DateTime::strptime(TIMESTAMP_FORMAT, stamp).ok()?)
         .ok()?;
     (backup_path(log, time) == file).then_some(time)
 }
@@ -187,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backups_go_by_number_and_by_age() {
+    fn prunes_backups_by_count_and_age() {
         let at = |second| Timestamp::from_second(second).unwrap();
         for (max_backups, seconds, expected) in [
             (None, None, ""),
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn rotates_whole_lines_into_private_files_and_leaves_others_alone() {
+    fn rotates_whole_lines_into_private_files() {
         let folder = tempfile::tempdir().unwrap();
         let other = folder.path().join("other-2020-01-01T00-00-00.000.log");
         fs::write(&other, "").unwrap();
@@ -239,13 +240,13 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn keeps_what_a_full_disk_refuses_and_counts_what_is_too_much() {
-        use crate::audit::{Auditor, BACKLOG, Policy};
+    fn buffers_on_a_full_disk_and_counts_drops() {
+        use crate::audit::{Auditor, BACKLOG_BYTES, Policy};
         let policy =
             Policy::parse("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}").unwrap();
         let (auditor, mut lines) = Auditor::new(policy, clock::Env::standing_at(0).0, |_| false);
         for _ in 0..5 {
-            auditor.send(vec![0; BACKLOG / 2].into());
+            auditor.send(vec![0; BACKLOG_BYTES / 2].into());
         }
         assert!(auditor.metrics().ends_with("apiserver_audit_error_total 3\n"));
         let mut waiting: VecDeque<Line> = std::iter::from_fn(|| lines.try_recv().ok()).collect();
@@ -258,6 +259,6 @@ mod tests {
         assert!(log("/dev/full").drain(&mut waiting).is_err());
         assert_eq!(waiting.len(), 2);
         log("/dev/null").drain(&mut waiting).unwrap();
-        assert!(auditor.has_room_for_objects(BACKLOG / 2));
+        assert!(auditor.has_capacity_for_objects(BACKLOG_BYTES / 2));
     }
 }

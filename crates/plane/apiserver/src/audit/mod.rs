@@ -1,7 +1,7 @@
-//! The audit log: who asked what, and what came of it, as `audit.k8s.io/v1` events. The entry type is [`Auditor`].
+//! Records requests and their outcomes as `audit.k8s.io/v1` events. The entry type is [`Auditor`].
 //!
-//! The record of a request belongs to the task that answers it, so that whatever learns something about it says so through
-//! a function here; where nothing is audited these do nothing. No request waits for the disk.
+//! A request's record is task-local, so any code can add to it through the functions here; they do nothing if the
+//! request is not audited. Requests never wait for the disk.
 
 mod file;
 mod policy;
@@ -31,13 +31,13 @@ pub use policy::{Policy, PolicyError};
 use record::Record;
 
 /// How many bytes of events may wait for the disk. Objects get half of it, so that they crowd out no event.
-const BACKLOG: usize = 16 << 20;
+const BACKLOG_BYTES: usize = 16 << 20;
 const AUDIT_ID: &str = "audit-id";
 /// A client's own id of a request is taken up to this length.
 const ID_LIMIT: usize = 64;
 
 tokio::task_local! {
-    static RECORD: Shared;
+    static RECORD: SharedRecord;
 }
 
 /// Makes events of requests, as a policy says.
@@ -47,10 +47,10 @@ pub struct Auditor {
     env: Env,
     is_secret: fn(&str) -> bool,
     lines: mpsc::UnboundedSender<Line>,
-    room: Arc<Semaphore>,
-    made: AtomicU64,
-    lost: AtomicU64,
-    complaint: ThrottledLog,
+    capacity: Arc<Semaphore>,
+    emitted: AtomicU64,
+    dropped: AtomicU64,
+    error_log: ThrottledLog,
 }
 
 /// An event on its way to the log. It takes room in the backlog until it is dropped.
@@ -58,7 +58,7 @@ pub struct Auditor {
 pub struct Line {
     /// JSON, and a line feed.
     pub text: Box<[u8]>,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// The events of an [`Auditor`].
@@ -73,10 +73,10 @@ impl Auditor {
             env,
             is_secret,
             lines,
-            room: Arc::new(Semaphore::new(BACKLOG)),
-            made: AtomicU64::new(0),
-            lost: AtomicU64::new(0),
-            complaint: ThrottledLog::default(),
+            capacity: Arc::new(Semaphore::new(BACKLOG_BYTES)),
+            emitted: AtomicU64::new(0),
+            dropped: AtomicU64::new(0),
+            error_log: ThrottledLog::default(),
         };
         (Arc::new(auditor), receiver)
     }
@@ -85,17 +85,17 @@ impl Auditor {
     pub fn metrics(&self) -> String {
         let counter = |count: &AtomicU64| ConstCounter::new(count.load(Ordering::Relaxed));
         let mut registry = Registry::with_prefix("apiserver_audit");
-        registry.register("event", "Audit events that were made", counter(&self.made));
-        registry.register("error", "Audit events that were lost", counter(&self.lost));
+        registry.register("event", "Audit events that were made", counter(&self.emitted));
+        registry.register("error", "Audit events that were lost", counter(&self.dropped));
         rest::metrics::to_text(&registry)
     }
 
-    /// Records a request and what `answer` makes of it, also if the client does not wait for that.
+    /// Records a request and the result of `respond`, even if the client does not wait for it.
     pub(crate) fn observe<'a, F>(
         self: &Arc<Self>,
         mut request: Request<Body>,
         caller: Caller,
-        answer: impl FnOnce(Request<Body>, Caller) -> F,
+        respond: impl FnOnce(Request<Body>, Caller) -> F,
     ) -> BoxFuture<'a, Response<Body>>
     where
         F: Future<Output = Response<Body>> + Send + 'a,
@@ -109,63 +109,63 @@ impl Auditor {
             .unwrap_or_else(|| HeaderValue::try_from(self.env.uuid()).expect("a UUID is ASCII"));
         // Whoever the request is passed on to records it under the same id.
         request.headers_mut().insert(AUDIT_ID, id.clone());
-        let record = Shared(Arc::new(Mutex::new(Record::new(self.clone(), &request, &caller))));
-        let answer = rest::read::OBSERVER.scope(
+        let record = SharedRecord(Arc::new(Mutex::new(Record::new(self.clone(), &request, &caller))));
+        let respond = rest::read::OBSERVER.scope(
             |user, body| Box::pin(received(user, body)),
-            Box::pin(answer(request, caller)),
+            Box::pin(respond(request, caller)),
         );
-        let answer = RECORD.scope(record.clone(), answer);
+        let respond = RECORD.scope(record.clone(), respond);
         Box::pin(async move {
-            let mut response = answer.await;
+            let mut response = respond.await;
             response.headers_mut().insert(AUDIT_ID, id);
-            record.lock().answered(&response);
-            response.map(|body| Body::new(Observed { body, record }))
+            record.lock().responded(&response);
+            response.map(|body| Body::new(AuditedBody { body, record }))
         })
     }
 
-    fn has_room_for_objects(&self, bytes: usize) -> bool {
-        self.room.available_permits() >= BACKLOG / 2 + bytes
+    fn has_capacity_for_objects(&self, bytes: usize) -> bool {
+        self.capacity.available_permits() >= BACKLOG_BYTES / 2 + bytes
     }
 
     fn send(&self, text: Box<[u8]>) {
-        self.made.fetch_add(1, Ordering::Relaxed);
+        self.emitted.fetch_add(1, Ordering::Relaxed);
         let size = u32::try_from(text.len()).unwrap_or(u32::MAX);
-        let room = self.room.clone().try_acquire_many_owned(size);
-        if !room.is_ok_and(|_room| self.lines.send(Line { text, _room }).is_ok()) {
-            self.lost.fetch_add(1, Ordering::Relaxed);
-            self.complaint
+        let capacity = self.capacity.clone().try_acquire_many_owned(size);
+        if !capacity.is_ok_and(|_permit| self.lines.send(Line { text, _permit }).is_ok()) {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+            self.error_log
                 .warn("audit events are lost", &"the log does not take them");
         }
     }
 }
 
 #[derive(Clone)]
-struct Shared(Arc<Mutex<Record>>);
+struct SharedRecord(Arc<Mutex<Record>>);
 
-impl Shared {
+impl SharedRecord {
     fn lock(&self) -> MutexGuard<'_, Record> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn note(change: impl FnOnce(&mut Record)) {
+fn update_record(change: impl FnOnce(&mut Record)) {
     RECORD.try_with(|record| change(&mut record.lock())).ok();
 }
 
 /// Says whose the running request is.
 pub(crate) fn authenticated(user: &UserInfo) {
-    note(|record| record.authenticated(user));
+    update_record(|record| record.authenticated(user));
 }
 
 /// Says for whom it acts.
 pub(crate) fn impersonated(user: &UserInfo) {
-    note(|record| record.impersonated(user));
+    update_record(|record| record.impersonated(user));
 }
 
 /// Shows its body, which is decoded for that.
 async fn received(user: &str, body: &[u8]) {
     static BULK: LazyLock<BulkLimiter> = LazyLock::new(BulkLimiter::default);
-    if let Ok(record) = RECORD.try_with(Shared::clone) {
+    if let Ok(record) = RECORD.try_with(SharedRecord::clone) {
         BULK.run(user, body.len(), async { record.lock().received(body) })
             .await;
     }
@@ -173,26 +173,26 @@ async fn received(user: &str, body: &[u8]) {
 
 /// Says that its handler panicked.
 pub(crate) fn panicked() {
-    note(Record::panicked);
+    update_record(Record::panicked);
 }
 
 /// Adds an annotation to its events. The first value of a key stays.
 pub(crate) fn annotate(key: &str, value: &str) {
-    annotate_from(Level::None, key, value);
+    annotate_at_level(Level::None, key, value);
 }
 
 /// The same for what tells more than lower levels may.
-pub(crate) fn annotate_from(level: Level, key: &str, value: &str) {
-    note(|record| record.annotate(level, key, value));
+pub(crate) fn annotate_at_level(level: Level, key: &str, value: &str) {
+    update_record(|record| record.annotate(level, key, value));
 }
 
 /// The body of an answer, with which the record ends.
-struct Observed {
+struct AuditedBody {
     body: Body,
-    record: Shared,
+    record: SharedRecord,
 }
 
-impl http_body::Body for Observed {
+impl http_body::Body for AuditedBody {
     type Data = Bytes;
     type Error = BoxError;
 

@@ -1,4 +1,4 @@
-//! `audit.k8s.io/v1` `Policy`: how much is recorded of which request. Pure.
+//! The `audit.k8s.io/v1` `Policy`, which sets each request's audit level. No I/O.
 
 use machinery::names::is_dns1123_subdomain;
 use rest::user::UserInfo;
@@ -42,7 +42,7 @@ pub struct Policy {
 
 /// What a policy says about one request.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Scope {
+pub(super) struct AuditConfig {
     pub(super) level: Level,
     pub(super) omit_stages: Vec<Stage>,
     pub(super) omit_managed_fields: bool,
@@ -128,9 +128,9 @@ impl Policy {
         })
     }
 
-    pub(super) fn scope(&self, user: &UserInfo, action: &Attributes) -> Scope {
+    pub(super) fn evaluate(&self, user: &UserInfo, action: &Attributes) -> AuditConfig {
         let rule = self.rules.iter().find(|rule| rule.matches(user, action));
-        rule.map_or_else(Scope::default, |rule| Scope {
+        rule.map_or_else(AuditConfig::default, |rule| AuditConfig {
             level: rule.level.unwrap_or_default(),
             omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
@@ -139,12 +139,12 @@ impl Policy {
 }
 
 /// A list that is left empty is no condition.
-fn admits<T>(list: &[T], matches: impl Fn(&T) -> bool) -> bool {
+fn is_empty_or_any<T>(list: &[T], matches: impl Fn(&T) -> bool) -> bool {
     list.is_empty() || list.iter().any(matches)
 }
 
 impl Rule {
-    fn is_about_resources(&self) -> bool {
+    fn is_resource_rule(&self) -> bool {
         !self.resources.is_empty() || !self.namespaces.is_empty()
     }
 
@@ -153,7 +153,7 @@ impl Rule {
         if self.level.is_none() {
             problems.push("level: it is required".to_owned());
         }
-        if !self.paths.is_empty() && self.is_about_resources() {
+        if !self.paths.is_empty() && self.is_resource_rule() {
             problems.push("nonResourceURLs: they do not go together with resources or namespaces".to_owned());
         }
         for (index, path) in self.paths.iter().enumerate() {
@@ -186,16 +186,17 @@ impl Rule {
     }
 
     fn matches(&self, user: &UserInfo, action: &Attributes) -> bool {
-        admits(&self.users, |name| *name == user.name)
-            && admits(&self.user_groups, |group| user.is_in_group(group))
-            && admits(&self.verbs, |verb| *verb == action.verb)
+        is_empty_or_any(&self.users, |name| *name == user.name)
+            && is_empty_or_any(&self.user_groups, |group| user.is_in_group(group))
+            && is_empty_or_any(&self.verbs, |verb| *verb == action.verb)
             && self.covers(&action.target)
     }
 
     fn covers(&self, target: &Target) -> bool {
         match target {
             Target::Path(path) => {
-                !self.is_about_resources() && admits(&self.paths, |pattern| path_matches(pattern, path))
+                !self.is_resource_rule()
+                    && is_empty_or_any(&self.paths, |pattern| path_matches(pattern, path))
             }
             Target::Resource {
                 group,
@@ -205,7 +206,7 @@ impl Rule {
                 name,
                 ..
             } => {
-                let is_meant = |pattern: &String| match pattern.split_once('/') {
+                let is_match = |pattern: &String| match pattern.split_once('/') {
                     None => pattern == "*" || (pattern == resource && subresource.is_empty()),
                     // Unlike in RBAC this is a pattern, and stands for the resource itself too.
                     Some((left, "*")) => left == resource,
@@ -214,11 +215,11 @@ impl Rule {
                     }
                 };
                 self.paths.is_empty()
-                    && admits(&self.namespaces, |one| one == namespace)
-                    && admits(&self.resources, |one| {
+                    && is_empty_or_any(&self.namespaces, |one| one == namespace)
+                    && is_empty_or_any(&self.resources, |one| {
                         one.group == *group
-                            && admits(&one.resources, is_meant)
-                            && admits(&one.resource_names, |one| one == name)
+                            && is_empty_or_any(&one.resources, is_match)
+                            && is_empty_or_any(&one.resource_names, |one| one == name)
                     })
             }
         }
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_matches_when_all_its_conditions_do() {
+    fn rule_matches_when_all_conditions_do() {
         let actions = [
             ("pod", Attributes::resource("get", "", "pods", "shop", "a")),
             ("log", Attributes::resource("get", "", "pods/log", "shop", "b")),
@@ -260,17 +261,17 @@ mod tests {
             let ann = UserInfo::new("ann", &["dev"]);
             let matched = actions
                 .iter()
-                .filter(|(_, action)| policy.scope(&ann, action).level == Level::Request);
+                .filter(|(_, action)| policy.evaluate(&ann, action).level == Level::Request);
             let names: Vec<&str> = matched.map(|(name, _)| *name).collect();
             assert_eq!(names.join(" "), expected, "{conditions}");
         }
     }
 
     #[test]
-    fn the_first_rule_decides_and_adds_to_what_the_policy_omits() {
+    fn first_rule_wins_and_extends_omitted_stages() {
         let text = "omitStages: [Panic]\nomitManagedFields: true\nrules:\n\
                     - {level: Metadata, omitStages: [RequestReceived], omitManagedFields: false}\n- level: Request";
-        let expected = Scope {
+        let expected = AuditConfig {
             level: Level::Metadata,
             omit_stages: vec![Stage::Panic, Stage::RequestReceived],
             omit_managed_fields: false,
@@ -278,13 +279,13 @@ mod tests {
         assert_eq!(
             policy(text)
                 .unwrap()
-                .scope(&UserInfo::anonymous(), &Attributes::default()),
+                .evaluate(&UserInfo::anonymous(), &Attributes::default()),
             expected
         );
     }
 
     #[test]
-    fn says_where_a_policy_is_wrong() {
+    fn reports_where_a_policy_is_invalid() {
         for (rule, expected) in [
             ("", "rules: there must be one"),
             ("{}, {}", "rules[0].level: it is required; rules[1].level"),

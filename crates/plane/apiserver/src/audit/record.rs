@@ -1,4 +1,4 @@
-//! What is known about one request, and the events that are made of it. The last one is made when it is dropped.
+//! The audit record of one request, and its events. The last event is emitted on drop.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -18,12 +18,12 @@ use rest::user::{Caller, UserInfo};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::policy::{Level, Scope, Stage};
+use super::policy::{AuditConfig, Level, Stage};
 use super::{AUDIT_ID, Auditor};
 use crate::authz::{Attributes, Target};
 
 /// A larger answer is left out.
-const ANSWER_LIMIT: usize = 4 << 20;
+const RESPONSE_LIMIT: usize = 4 << 20;
 /// What a client says about itself and its object is cut to so many characters.
 const TEXT_LIMIT: usize = 1_024;
 /// Marks an event that lacks objects which its level asks for.
@@ -65,29 +65,29 @@ struct Event {
 
 impl Event {
     /// Says what is not yet said about the object.
-    fn refer(&mut self, field: &'static str, value: &str) {
+    fn fill_object_ref(&mut self, field: &'static str, value: &str) {
         if !value.is_empty() {
-            self.object_ref.entry(field).or_insert_with(|| cut(value));
+            self.object_ref.entry(field).or_insert_with(|| truncate(value));
         }
     }
 }
 
 /// The body of an answer, as far as it is sent.
-struct Answer {
+struct ResponseBody {
     format: BodyFormat,
     is_gzip: bool,
     chunks: Vec<Bytes>,
     size: usize,
 }
 
-impl Answer {
+impl ResponseBody {
     /// `None` if it is too large, or not whole.
     fn into_object(self) -> Option<Value> {
-        let mut bytes = (self.size <= ANSWER_LIMIT).then(|| self.chunks.concat())?;
+        let mut bytes = (self.size <= RESPONSE_LIMIT).then(|| self.chunks.concat())?;
         if self.is_gzip {
             let packed = std::mem::take(&mut bytes);
             GzDecoder::new(&packed[..])
-                .take(ANSWER_LIMIT as u64)
+                .take(RESPONSE_LIMIT as u64)
                 .read_to_end(&mut bytes)
                 .ok()?;
         }
@@ -100,12 +100,12 @@ pub(super) struct Record {
     action: Attributes,
     is_long_running: bool,
     /// That of nobody, until the request is authenticated.
-    scope: Scope,
+    config: AuditConfig,
     event: Event,
     request_format: BodyFormat,
-    answer: Option<Answer>,
+    response_body: Option<ResponseBody>,
     /// The stages that are recorded at the end.
-    closing: &'static [Stage],
+    final_stages: &'static [Stage],
 }
 
 impl Record {
@@ -134,31 +134,31 @@ impl Record {
             name,
         } = &action.target
         {
-            event.refer("apiGroup", group);
-            event.refer("apiVersion", version);
-            event.refer("resource", resource);
-            event.refer("subresource", subresource);
-            event.refer("namespace", namespace);
-            event.refer("name", name);
+            event.fill_object_ref("apiGroup", group);
+            event.fill_object_ref("apiVersion", version);
+            event.fill_object_ref("resource", resource);
+            event.fill_object_ref("subresource", subresource);
+            event.fill_object_ref("namespace", namespace);
+            event.fill_object_ref("name", name);
         }
         Self {
-            scope: auditor.policy.scope(&event.user, &action),
+            config: auditor.policy.evaluate(&event.user, &action),
             auditor,
             action,
             is_long_running: info.is_long_running(),
             event,
             // Every kind of patch is YAML.
             request_format: format_of(headers).unwrap_or(BodyFormat::Yaml),
-            answer: None,
+            response_body: None,
             // The one stage that Kubernetes records of a failed authentication.
-            closing: &[Stage::ResponseStarted],
+            final_stages: &[Stage::ResponseStarted],
         }
     }
 
     pub(super) fn authenticated(&mut self, user: &UserInfo) {
-        self.scope = self.auditor.policy.scope(user, &self.action);
+        self.config = self.auditor.policy.evaluate(user, &self.action);
         self.event.user = self.without_secrets(user);
-        self.closing = if self.is_long_running {
+        self.final_stages = if self.is_long_running {
             &[Stage::ResponseStarted, Stage::ResponseComplete]
         } else {
             &[Stage::ResponseComplete]
@@ -171,11 +171,11 @@ impl Record {
     }
 
     pub(super) fn panicked(&mut self) {
-        self.closing = &[Stage::Panic];
+        self.final_stages = &[Stage::Panic];
     }
 
     pub(super) fn annotate(&mut self, level: Level, key: &str, value: &str) {
-        if self.scope.level >= level {
+        if self.config.level >= level {
             self.event
                 .annotations
                 .entry(key.to_owned())
@@ -185,12 +185,12 @@ impl Record {
 
     pub(super) fn received(&mut self, body: &[u8]) {
         let is_object = matches!(self.action.verb.as_str(), "create" | "update");
-        let needed_from = if is_object {
+        let min_level = if is_object {
             Level::Metadata
         } else {
             Level::Request
         };
-        if self.scope.level < needed_from || body.is_empty() {
+        if self.config.level < min_level || body.is_empty() {
             return;
         }
         let Ok((object, _)) = decode(self.request_format, body) else {
@@ -199,48 +199,50 @@ impl Record {
         if is_object {
             for field in ["name", "namespace", "uid", "resourceVersion"] {
                 self.event
-                    .refer(field, object["metadata"][field].as_str().unwrap_or_default());
+                    .fill_object_ref(field, object["metadata"][field].as_str().unwrap_or_default());
             }
         }
-        self.event.request_object = self.shown(Level::Request, object);
+        self.event.request_object = self.encode_object(Level::Request, object);
     }
 
-    pub(super) fn answered(&mut self, response: &Response<Body>) {
+    pub(super) fn responded(&mut self, response: &Response<Body>) {
         let (code, headers) = (response.status().as_u16(), response.headers());
         self.event.response_status = json!({"metadata": {}, "code": code});
         if code < 400 && self.is_long_running {
-            self.closing = &[Stage::ResponseComplete];
+            self.final_stages = &[Stage::ResponseComplete];
             return self.emit(Stage::ResponseStarted);
         }
         let reference = &self.event.object_ref;
         let may_be_status = code >= 400
             || self.action.verb == "delete"
             || (self.action.verb == "create" && reference.contains_key("subresource"));
-        let is_needed = match self.scope.level {
+        let is_needed = match self.config.level {
             Level::None => false,
             Level::Metadata | Level::Request => may_be_status,
             Level::RequestResponse => may_be_status || !reference.is_empty(),
         };
-        self.answer = format_of(headers).filter(|_| is_needed).map(|format| Answer {
-            format,
-            is_gzip: header(headers, "content-encoding") == "gzip",
-            chunks: Vec::new(),
-            size: 0,
-        });
+        self.response_body = format_of(headers)
+            .filter(|_| is_needed)
+            .map(|format| ResponseBody {
+                format,
+                is_gzip: header(headers, "content-encoding") == "gzip",
+                chunks: Vec::new(),
+                size: 0,
+            });
     }
 
     pub(super) fn sent(&mut self, chunk: &Bytes) {
-        if let Some(answer) = &mut self.answer {
-            answer.size += chunk.len();
-            answer.chunks.push(chunk.clone());
-            if answer.size > ANSWER_LIMIT {
-                answer.chunks.clear();
+        if let Some(response_body) = &mut self.response_body {
+            response_body.size += chunk.len();
+            response_body.chunks.push(chunk.clone());
+            if response_body.size > RESPONSE_LIMIT {
+                response_body.chunks.clear();
             }
         }
     }
 
-    fn take_in(&mut self, answer: Answer) {
-        let Some(mut object) = answer.into_object() else {
+    fn record_response(&mut self, response_body: ResponseBody) {
+        let Some(mut object) = response_body.into_object() else {
             return self.annotate(Level::RequestResponse, TRUNCATED, "true");
         };
         if object["kind"] == "Status" {
@@ -255,7 +257,7 @@ impl Record {
                 }
             }
         }
-        self.event.response_object = self.shown(Level::RequestResponse, object);
+        self.event.response_object = self.encode_object(Level::RequestResponse, object);
     }
 
     fn without_secrets(&self, user: &UserInfo) -> UserInfo {
@@ -271,26 +273,26 @@ impl Record {
     }
 
     /// An object as events hold it, if they have that level.
-    fn shown(&self, level: Level, mut object: Value) -> Option<String> {
-        if self.scope.level < level {
+    fn encode_object(&self, level: Level, mut object: Value) -> Option<String> {
+        if self.config.level < level {
             return None;
         }
-        if self.scope.omit_managed_fields {
+        if self.config.omit_managed_fields {
             omit_managed_fields(&mut object);
         }
         Some(object.to_string())
     }
 
     fn emit(&mut self, stage: Stage) {
-        if self.scope.level == Level::None || self.scope.omit_stages.contains(&stage) {
+        if self.config.level == Level::None || self.config.omit_stages.contains(&stage) {
             return;
         }
         let event = &mut self.event;
-        (event.level, event.stage) = (self.scope.level, Some(stage));
+        (event.level, event.stage) = (self.config.level, Some(stage));
         event.stage_timestamp = microseconds(self.auditor.env.now());
         let objects = event.request_object.iter().chain(&event.response_object);
         let size: usize = objects.map(String::len).sum();
-        if size > 0 && !self.auditor.has_room_for_objects(size) {
+        if size > 0 && !self.auditor.has_capacity_for_objects(size) {
             (event.request_object, event.response_object) = (None, None);
             event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
         }
@@ -313,9 +315,9 @@ impl Record {
         // A refusal repeats what it refuses, so a client can make it as large as an object.
         if let Some(message) = event.response_status["message"].as_str()
             && line.len() > 4 * TEXT_LIMIT
-            && !self.auditor.has_room_for_objects(line.len())
+            && !self.auditor.has_capacity_for_objects(line.len())
         {
-            let message = cut(message);
+            let message = truncate(message);
             event.response_status["message"] = message.into();
             event.response_status["details"] = json!({});
             event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
@@ -328,14 +330,14 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        if let Some(answer) = self.answer.take_if(|answer| answer.size > 0) {
-            self.take_in(answer);
+        if let Some(response_body) = self.response_body.take_if(|response_body| response_body.size > 0) {
+            self.record_response(response_body);
         }
         if self.event.response_status.is_null() {
             let why = "the client went away before the answer; a write may have happened";
             self.event.response_status = ApiError::new(Reason::Timeout, why).to_value();
         }
-        for stage in self.closing {
+        for stage in self.final_stages {
             self.emit(*stage);
         }
     }
@@ -357,24 +359,24 @@ fn omit_managed_fields(object: &mut Value) {
 /// The way that a request claims to have come; only the last address is seen by us.
 fn source_ips(headers: &HeaderMap, caller: &Caller) -> Vec<IpAddr> {
     let forwarded = header(headers, "x-forwarded-for");
-    let mut way: Vec<IpAddr> = forwarded
+    let mut hops: Vec<IpAddr> = forwarded
         .split(',')
         .filter_map(|hop| hop.trim().parse().ok())
         .collect();
-    way.extend(
+    hops.extend(
         header(headers, "x-real-ip")
             .parse::<IpAddr>()
             .ok()
-            .filter(|real| !way.contains(real)),
+            .filter(|real| !hops.contains(real)),
     );
-    way.extend(caller.ip().filter(|seen| way.last() != Some(seen)));
-    way
+    hops.extend(caller.ip().filter(|seen| hops.last() != Some(seen)));
+    hops
 }
 
 fn header(headers: &HeaderMap, name: &str) -> String {
     let value = headers.get(name);
     value
-        .map(|value| cut(&String::from_utf8_lossy(value.as_bytes())))
+        .map(|value| truncate(&String::from_utf8_lossy(value.as_bytes())))
         .unwrap_or_default()
 }
 
@@ -382,7 +384,7 @@ fn format_of(headers: &HeaderMap) -> Option<BodyFormat> {
     BodyFormat::from_content_type(&header(headers, "content-type")).ok()
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(TEXT_LIMIT).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Events of a server in this process. That they are kube-apiserver's is checked end to end.
+//! Tests audit events in-process. End-to-end tests compare them with kube-apiserver's.
 
 use futures::FutureExt as _;
 use serde_json::{Value, json};
@@ -10,14 +10,14 @@ use crate::{ApiServer, Config};
 
 const NODES: &str = "/api/v1/nodes";
 
-struct World {
+struct Fixture {
     server: Arc<ApiServer>,
     auditor: Arc<Auditor>,
     lines: Lines,
 }
 
-impl World {
-    async fn at(level: &str) -> Self {
+impl Fixture {
+    async fn with_level(level: &str) -> Self {
         let source = Arc::new(FakeSource::default());
         let config = Config::new(source.clone(), Env::system(), Arc::new(Rbac::new(source)));
         let server = ApiServer::start(config).await.unwrap();
@@ -72,7 +72,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn each_level_tells_more() {
+async fn each_level_records_more() {
     let parts = [
         "/objectRef/name",
         "/requestObject/metadata/name",
@@ -82,61 +82,61 @@ async fn each_level_tells_more() {
         .iter()
         .enumerate()
     {
-        let event = World::at(level).await.create().await;
-        let told: Vec<&str> = parts
+        let event = Fixture::with_level(level).await.create().await;
+        let present: Vec<&str> = parts
             .into_iter()
             .filter(|part| event.pointer(part) == Some(&json!("a")))
             .collect();
-        assert_eq!(told, parts[..count], "{event}");
+        assert_eq!(present, parts[..count], "{event}");
     }
 }
 
 #[tokio::test]
 async fn a_watch_is_complete_when_it_ends() {
-    let mut world = World::at("Metadata").await;
-    let watch = world
+    let mut fixture = Fixture::with_level("Metadata").await;
+    let watch = fixture
         .begin(Request::get(format!("{NODES}?watch=1")), Body::empty())
         .await;
-    assert_eq!(world.stages(), ["RequestReceived null", "ResponseStarted 200"]);
+    assert_eq!(fixture.stages(), ["RequestReceived null", "ResponseStarted 200"]);
     let id = watch.headers()[AUDIT_ID].to_str().unwrap().to_owned();
     drop(watch);
-    let last = &world.events()[0];
+    let last = &fixture.events()[0];
     assert_eq!([&last["stage"], &last["auditID"]], ["ResponseComplete", &id]);
 }
 
 #[tokio::test]
-async fn neither_leaving_nor_a_panic_escapes_the_log() {
-    let mut world = World::at("Metadata").await;
+async fn records_disconnects_and_panics() {
+    let mut fixture = Fixture::with_level("Metadata").await;
     let endless = Body::from_stream(futures::stream::pending());
     assert!(
-        world
+        fixture
             .begin(Request::post(NODES), endless)
             .now_or_never()
             .is_none()
     );
-    assert_eq!(world.stages(), ["RequestReceived null", "ResponseComplete 504"]);
-    world
+    assert_eq!(fixture.stages(), ["RequestReceived null", "ResponseComplete 504"]);
+    fixture
         .server
         .add_path("/broken", Arc::new(|| panic!("as announced")));
-    world.begin(Request::get("/broken"), Body::empty()).await;
-    assert_eq!(world.stages(), ["RequestReceived null", "Panic 500"]);
+    fixture.begin(Request::get("/broken"), Body::empty()).await;
+    assert_eq!(fixture.stages(), ["RequestReceived null", "Panic 500"]);
 }
 
 #[tokio::test]
-async fn credentials_in_extras_stay_out() {
-    let mut world = World::at("RequestResponse").await;
+async fn omits_credentials_in_extras() {
+    let mut fixture = Fixture::with_level("RequestResponse").await;
     let request = Request::get(NODES)
         .header("impersonate-user", "ann")
         .header("impersonate-extra-token", "s3cret");
-    world.begin(request, Body::empty()).await;
-    let refusal = crate::authz::forbidden("authentication.k8s.io", "userextras", "s3cret", "no").to_value();
-    world.server.add_path(
+    fixture.begin(request, Body::empty()).await;
+    let rejection = crate::authz::forbidden("authentication.k8s.io", "userextras", "s3cret", "no").to_value();
+    fixture.server.add_path(
         "/refused",
-        Arc::new(move || rest::respond::json(http::StatusCode::FORBIDDEN, &refusal)),
+        Arc::new(move || rest::respond::json(http::StatusCode::FORBIDDEN, &rejection)),
     );
-    let response = world.begin(Request::get("/refused"), Body::empty()).await;
+    let response = fixture.begin(Request::get("/refused"), Body::empty()).await;
     response.into_body().read(usize::MAX).await.unwrap();
-    let log = json!(world.events()).to_string();
+    let log = json!(fixture.events()).to_string();
     assert!(
         log.contains("(redacted)") && log.contains("userextras") && !log.contains("s3cret"),
         "{log}"
@@ -144,35 +144,35 @@ async fn credentials_in_extras_stay_out() {
 }
 
 #[tokio::test]
-async fn a_slow_log_costs_objects_before_it_costs_events() {
-    let mut world = World::at("RequestResponse").await;
-    world.auditor.send(vec![0; BACKLOG / 2].into());
-    let _unwritten = world.lines.try_recv().unwrap();
-    let event = world.create().await;
+async fn slow_log_drops_objects_before_events() {
+    let mut fixture = Fixture::with_level("RequestResponse").await;
+    fixture.auditor.send(vec![0; BACKLOG_BYTES / 2].into());
+    let _unwritten = fixture.lines.try_recv().unwrap();
+    let event = fixture.create().await;
     assert_eq!(event["annotations"]["audit.k8s.io/truncated"], "true");
     assert!(event["requestObject"].is_null() && event["objectRef"]["name"] == "a");
 }
 
 #[tokio::test]
-async fn long_refusals_crowd_out_no_event() {
-    let mut world = World::at("Metadata").await;
-    world.auditor.send(vec![0; BACKLOG / 2].into());
-    let _unwritten = world.lines.try_recv().unwrap();
+async fn long_errors_displace_no_events() {
+    let mut fixture = Fixture::with_level("Metadata").await;
+    fixture.auditor.send(vec![0; BACKLOG_BYTES / 2].into());
+    let _unwritten = fixture.lines.try_recv().unwrap();
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a".repeat(50_000)}});
-    let response = world.begin(Request::post(NODES), node.to_string().into()).await;
+    let response = fixture.begin(Request::post(NODES), node.to_string().into()).await;
     response.into_body().read(usize::MAX).await.unwrap();
-    let event = world.events().pop().unwrap();
+    let event = fixture.events().pop().unwrap();
     assert_eq!(event["responseStatus"]["code"], 422);
     assert!(event.to_string().len() < 5_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_body_is_recorded_like_a_small_one() {
-    let mut world = World::at("Request").await;
+    let mut fixture = Fixture::with_level("Request").await;
     let mut node = json!({"metadata": {"name": "a"}}).to_string();
     node.push_str(&" ".repeat(rest::bulk::LARGE));
-    let response = world.begin(Request::post(NODES), node.into()).await;
+    let response = fixture.begin(Request::post(NODES), node.into()).await;
     response.into_body().read(usize::MAX).await.unwrap();
-    let event = world.events().pop().unwrap();
+    let event = fixture.events().pop().unwrap();
     assert_eq!(event["requestObject"]["metadata"]["name"], "a");
 }

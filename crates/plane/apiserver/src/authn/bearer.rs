@@ -1,5 +1,5 @@
-//! Bearer tokens: service accounts', bootstrap and ID tokens. A signature proves nothing about today: the account,
-//! and what the token is bound to, must still be there with the same uid.
+//! Authenticates service account, bootstrap and OIDC bearer tokens. A valid signature is not enough: the account and
+//! the bound object must still exist with the same UID.
 
 use std::sync::{Arc, PoisonError};
 
@@ -12,11 +12,11 @@ use rest::user::UserInfo;
 use serde_json::Value;
 use source::{Key, Object, Resource};
 
-use super::{Authenticated, Authenticator, Refusal, bootstrap};
+use super::{AuthError, Authenticated, Authenticator, bootstrap};
 use crate::audit;
-use crate::tokens::{Bound, Claims, ObjectRef, TokenError, unverified_issuer};
+use crate::tokens::{BoundObject, Claims, ObjectRef, TokenError, unverified_issuer};
 
-/// The label of a Secret with the [`day`] on which its token was last used.
+/// The label of a Secret with the [`utc_date`] on which its token was last used.
 pub(crate) const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 /// The label by which a Secret's token is suspended.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
@@ -24,7 +24,7 @@ const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 const DELETION_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
 /// The date in UTC.
-pub(crate) fn day(time: Timestamp) -> String {
+pub(crate) fn utc_date(time: Timestamp) -> String {
     time.strftime("%F").to_string()
 }
 
@@ -43,9 +43,9 @@ impl Authenticator {
         &self,
         token: &str,
         audiences: &[String],
-    ) -> Result<Authenticated, Refusal> {
+    ) -> Result<Authenticated, AuthError> {
         if token.len() > MAX_BEARER_BYTES {
-            return Err(Refusal::UnknownToken);
+            return Err(AuthError::UnknownToken);
         }
         if let Some(bootstrap) = bootstrap::BootstrapToken::parse(token) {
             let user = self.bootstrap_user(&bootstrap).await?;
@@ -59,7 +59,7 @@ impl Authenticator {
             Err(TokenError::Issuer | TokenError::TooLong(_)) => {
                 return Box::pin(self.id_token(token, audiences)).await;
             }
-            Err(TokenError::Malformed(_)) => return Err(Refusal::UnknownToken),
+            Err(TokenError::Malformed(_)) => return Err(AuthError::UnknownToken),
             Err(error) => return Err(error.into()),
         };
         let audiences = if claims.is_legacy() {
@@ -71,7 +71,7 @@ impl Authenticator {
         Ok(Authenticated { user, audiences })
     }
 
-    async fn id_token(&self, token: &str, audiences: &[String]) -> Result<Authenticated, Refusal> {
+    async fn id_token(&self, token: &str, audiences: &[String]) -> Result<Authenticated, AuthError> {
         let issuer = unverified_issuer(token);
         let oidc = self
             .oidc
@@ -79,46 +79,46 @@ impl Authenticator {
             .filter(|oidc| issuer.as_deref() == Some(oidc.issuer()));
         Ok(Authenticated {
             user: oidc
-                .ok_or(Refusal::UnknownToken)?
+                .ok_or(AuthError::UnknownToken)?
                 .user(token, self.env.now())
                 .await?,
             audiences: self.own_audiences(audiences)?,
         })
     }
 
-    fn own_audiences(&self, wanted: &[String]) -> Result<Vec<String>, TokenError> {
-        intersection(self.tokens.audiences(), wanted)
+    fn own_audiences(&self, requested: &[String]) -> Result<Vec<String>, TokenError> {
+        intersection(self.tokens.audiences(), requested)
     }
 
-    async fn read(&self, resource: &str, namespace: &str, name: &str) -> Result<Option<Value>, Refusal> {
+    async fn read(&self, resource: &str, namespace: &str, name: &str) -> Result<Option<Value>, AuthError> {
         let key = Key::new(&Resource::from(resource), namespace, name);
         let object = self
             .source
             .get(&key)
             .await
-            .map_err(|error| Refusal::Source(error.to_string()))?;
+            .map_err(|error| AuthError::Source(error.to_string()))?;
         let Some(object) = object else { return Ok(None) };
         serde_json::from_slice(&object.json)
             .map(Some)
-            .map_err(|error| Refusal::Source(error.to_string()))
+            .map_err(|error| AuthError::Source(error.to_string()))
     }
 
     /// Whether an object is there, with the uid if one is given. Reads no JSON unless it is being deleted.
-    async fn stands(&self, resource: &str, namespace: &str, object: &ObjectRef) -> Result<bool, Refusal> {
+    async fn exists(&self, resource: &str, namespace: &str, object: &ObjectRef) -> Result<bool, AuthError> {
         let key = Key::new(&Resource::from(resource), namespace, &object.name);
         let found = self
             .source
             .get(&key)
             .await
-            .map_err(|error| Refusal::Source(error.to_string()))?;
+            .map_err(|error| AuthError::Source(error.to_string()))?;
         let same = found.filter(|found| object.uid.is_empty() || found.head.uid() == object.uid);
         let is_recent = |deletion| self.env.now().duration_since(deletion) <= DELETION_GRACE;
         Ok(same.is_some_and(|same| deleted_at(&same).is_none_or(is_recent)))
     }
 
-    async fn service_account(&self, token: &str, claims: &Arc<Claims>) -> Result<UserInfo, Refusal> {
+    async fn service_account(&self, token: &str, claims: &Arc<Claims>) -> Result<UserInfo, AuthError> {
         let namespace = &claims.namespace;
-        if !self.stands("serviceaccounts", namespace, &claims.account).await? {
+        if !self.exists("serviceaccounts", namespace, &claims.account).await? {
             return Err(TokenError::Invalidated.into());
         }
         let mut user = UserInfo::service_account(namespace, &claims.account.name);
@@ -132,9 +132,9 @@ impl Authenticator {
             }
         };
         match &claims.bound {
-            Bound::Nothing => {}
-            Bound::Pod(pod, node) => {
-                if !self.stands("pods", namespace, pod).await? {
+            BoundObject::Nothing => {}
+            BoundObject::Pod(pod, node) => {
+                if !self.exists("pods", namespace, pod).await? {
                     return Err(TokenError::Invalidated.into());
                 }
                 extra("pod-name", &pod.name);
@@ -144,18 +144,18 @@ impl Authenticator {
                     extra("node-uid", &node.uid);
                 }
             }
-            Bound::Secret(secret) if claims.is_legacy() => {
-                if !self.legacy_secret_stands(token, claims, secret).await? {
+            BoundObject::Secret(secret) if claims.is_legacy() => {
+                if !self.is_legacy_secret_valid(token, claims, secret).await? {
                     return Err(TokenError::Invalidated.into());
                 }
             }
-            Bound::Secret(secret) => {
-                if !self.stands("secrets", namespace, secret).await? {
+            BoundObject::Secret(secret) => {
+                if !self.exists("secrets", namespace, secret).await? {
                     return Err(TokenError::Invalidated.into());
                 }
             }
-            Bound::Node(node) => {
-                if !self.stands("nodes", "", node).await? {
+            BoundObject::Node(node) => {
+                if !self.exists("nodes", "", node).await? {
                     return Err(TokenError::Invalidated.into());
                 }
                 extra("node-name", &node.name);
@@ -168,30 +168,30 @@ impl Authenticator {
 
     /// A Secret's token is void as soon as the Secret is of another kind or account, holds another token, is being
     /// deleted, or is suspended.
-    async fn legacy_secret_stands(
+    async fn is_legacy_secret_valid(
         &self,
         token: &str,
         claims: &Claims,
         secret: &ObjectRef,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, AuthError> {
         let Some(found) = self.read("secrets", &claims.namespace, &secret.name).await? else {
             return Ok(false);
         };
         let annotations = &found["metadata"]["annotations"];
-        let holds_it = found["type"] == "kubernetes.io/service-account-token"
+        let has_token = found["type"] == "kubernetes.io/service-account-token"
             && found["data"]["token"] == STANDARD.encode(token)
             && annotations["kubernetes.io/service-account.name"] == claims.account.name.as_str()
             && annotations["kubernetes.io/service-account.uid"]
                 .as_str()
                 .is_none_or(|uid| uid == claims.account.uid);
-        if !holds_it || meta::is_deleting(&found) {
+        if !has_token || meta::is_deleting(&found) {
             return Ok(false);
         }
-        self.note_use(claims, &found);
+        self.record_use(claims, &found);
         Ok(meta::label(&found, INVALID_SINCE).is_none_or(str::is_empty))
     }
 
-    fn note_use(&self, claims: &Claims, secret: &Value) {
+    fn record_use(&self, claims: &Claims, secret: &Value) {
         let Claims {
             namespace, account, ..
         } = claims;
@@ -199,8 +199,8 @@ impl Authenticator {
             "authentication.k8s.io/legacy-token",
             &format!("system:serviceaccount:{namespace}:{}", account.name),
         );
-        if let Some(uses) = &*self.uses.read().unwrap_or_else(PoisonError::into_inner)
-            && meta::label(secret, LAST_USED) != Some(&day(self.env.now()))
+        if let Some(uses) = &*self.token_uses.read().unwrap_or_else(PoisonError::into_inner)
+            && meta::label(secret, LAST_USED) != Some(&utc_date(self.env.now()))
             && let Ok(place) = uses.try_reserve()
         {
             place.send(Key::new(
@@ -211,23 +211,27 @@ impl Authenticator {
         }
     }
 
-    async fn bootstrap_user(&self, token: &bootstrap::BootstrapToken<'_>) -> Result<UserInfo, Refusal> {
+    async fn bootstrap_user(&self, token: &bootstrap::BootstrapToken<'_>) -> Result<UserInfo, AuthError> {
         let secret = self
             .read("secrets", bootstrap::NAMESPACE, &token.secret_name())
             .await?;
         let Some(secret) = secret else {
-            return Err(Refusal::Bootstrap("is unknown"));
+            return Err(AuthError::Bootstrap("is unknown"));
         };
-        token.user(&secret, self.env.now()).map_err(Refusal::Bootstrap)
+        token.user(&secret, self.env.now()).map_err(AuthError::Bootstrap)
     }
 }
 
-fn intersection(found: &[String], wanted: &[String]) -> Result<Vec<String>, TokenError> {
-    let both: Vec<String> = wanted.iter().filter(|one| found.contains(one)).cloned().collect();
+fn intersection(found: &[String], requested: &[String]) -> Result<Vec<String>, TokenError> {
+    let both: Vec<String> = requested
+        .iter()
+        .filter(|one| found.contains(one))
+        .cloned()
+        .collect();
     if both.is_empty() {
         return Err(TokenError::Audience {
             found: found.to_vec(),
-            wanted: wanted.to_vec(),
+            wanted: requested.to_vec(),
         });
     }
     Ok(both)

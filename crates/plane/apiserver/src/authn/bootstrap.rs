@@ -1,4 +1,4 @@
-//! Bootstrap tokens (`ID.SECRET`), which live in Secrets of kube-system: the first credential of whoever joins.
+//! Bootstrap tokens (`ID.SECRET`): credentials for joining, stored in Secrets in kube-system.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -43,20 +43,20 @@ impl<'a> BootstrapToken<'a> {
         if !secret["metadata"]["deletionTimestamp"].is_null() {
             return Err("is being deleted");
         }
-        if !same(&datum(secret, "token-secret"), self.secret) {
+        if !constant_time_eq(&data_value(secret, "token-secret"), self.secret) {
             return Err("has another secret");
         }
-        if datum(secret, "token-id") != self.id {
+        if data_value(secret, "token-id") != self.id {
             return Err("has another id");
         }
         if is_expired(secret, now) {
             return Err("has expired");
         }
-        if datum(secret, "usage-bootstrap-authentication") != "true" {
+        if data_value(secret, "usage-bootstrap-authentication") != "true" {
             return Err("may not be used to authenticate");
         }
         let mut groups = vec![GROUP.to_owned()];
-        for group in datum(secret, "auth-extra-groups").split(',').map(str::trim) {
+        for group in data_value(secret, "auth-extra-groups").split(',').map(str::trim) {
             match group {
                 "" => {}
                 group if is_bootstrap_group(group) => groups.push(group.to_owned()),
@@ -76,13 +76,13 @@ impl<'a> BootstrapToken<'a> {
 
 /// Whether a bootstrap token's Secret has an expiration that is over, or one that nobody can read.
 pub(crate) fn is_expired(secret: &Value, now: Timestamp) -> bool {
-    let expiration = datum(secret, "expiration");
+    let expiration = data_value(secret, "expiration");
     !expiration.is_empty() && expiration.parse::<Timestamp>().map_or(true, |end| now >= end)
 }
 
 /// When a bootstrap token's Secret expires.
 pub(crate) fn expiration(secret: &Value) -> Option<Timestamp> {
-    datum(secret, "expiration").parse().ok()
+    data_value(secret, "expiration").parse().ok()
 }
 
 /// `\Asystem:bootstrappers:[a-z0-9:-]{0,255}[a-z0-9]\z`
@@ -98,7 +98,7 @@ fn is_bootstrap_group(group: &str) -> bool {
             .all(|byte| alphanumeric(byte) || matches!(byte, b':' | b'-'))
 }
 
-fn datum(secret: &Value, key: &str) -> String {
+fn data_value(secret: &Value, key: &str) -> String {
     secret["data"][key]
         .as_str()
         .and_then(|text| STANDARD.decode(text).ok())
@@ -107,7 +107,7 @@ fn datum(secret: &Value, key: &str) -> String {
 }
 
 /// Compares without telling by its duration where the difference is: hashes are compared, not the secrets.
-fn same(left: &str, right: &str) -> bool {
+fn constant_time_eq(left: &str, right: &str) -> bool {
     Sha256::digest(left) == Sha256::digest(right)
 }
 
@@ -118,8 +118,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_the_form_of_a_token() {
-        for (text, is_one) in [
+    fn parses_the_token_format() {
+        for (text, is_valid) in [
             ("abcdef.0123456789abcdef", true),
             ("abcdef.0123456789abcde", false),
             ("Abcdef.0123456789abcdef", false),
@@ -127,14 +127,14 @@ mod tests {
             ("abcdef.0123456789abcd.f", false),
             ("abcdéf.0123456789abcde", false),
         ] {
-            assert_eq!(BootstrapToken::parse(text).is_some(), is_one, "{text}");
+            assert_eq!(BootstrapToken::parse(text).is_some(), is_valid, "{text}");
         }
     }
 
     #[test]
-    fn reads_the_rules_from_its_secret() {
+    fn validates_a_token_against_its_secret() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
-        let check = |changes: &[(&str, &str)], want: Result<&str, &str>| {
+        let check = |changes: &[(&str, &str)], expected: Result<&str, &str>| {
             let mut secret = json!({"type": SECRET_TYPE, "data": {}, "metadata": {}});
             let defaults = [
                 ("token-id", "abcdef"),
@@ -145,10 +145,10 @@ mod tests {
                 secret["data"][*key] = json!(STANDARD.encode(value));
             }
             let token = BootstrapToken::parse("abcdef.0123456789abcdef").unwrap();
-            let got = token
+            let actual = token
                 .user(&secret, now)
                 .map(|user| format!("{} {}", user.name, user.groups.join(" ")));
-            assert_eq!(got.as_deref().map_err(|why| *why), want, "{changes:?}");
+            assert_eq!(actual.as_deref().map_err(|why| *why), expected, "{changes:?}");
         };
         check(
             &[],

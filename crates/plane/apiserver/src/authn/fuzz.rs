@@ -1,5 +1,4 @@
-//! Fuzz bodies of what strangers send before anybody knows who they are. Each takes any bytes and must neither panic
-//! nor believe them.
+//! Fuzz targets for unauthenticated input. Each takes any bytes and must neither panic nor authenticate them.
 
 use std::sync::OnceLock;
 
@@ -16,15 +15,15 @@ use super::{CertificateVerifier, take_token};
 use crate::tokens::TokenKeys;
 
 #[derive(Debug)]
-struct Fixed;
+struct FixedEnv;
 
-impl Clock for Fixed {
+impl Clock for FixedEnv {
     fn now(&self) -> Timestamp {
         Timestamp::UNIX_EPOCH
     }
 }
 
-impl Random for Fixed {
+impl Random for FixedEnv {
     fn fill(&self, buffer: &mut [u8]) {
         buffer.fill(7);
     }
@@ -32,8 +31,8 @@ impl Random for Fixed {
 
 fn env() -> Env {
     Env {
-        clock: std::sync::Arc::new(Fixed),
-        random: std::sync::Arc::new(Fixed),
+        clock: std::sync::Arc::new(FixedEnv),
+        random: std::sync::Arc::new(FixedEnv),
     }
 }
 

@@ -1,10 +1,10 @@
-//! Who a request is from: front proxy, client certificate, bearer token, or nobody. Knows objects only through the
-//! source; decides nothing about rights. The entry type is [`Authenticator`].
+//! Authenticates a request by front proxy, client certificate or bearer token, or as anonymous. Reads objects only
+//! through the source and does no authorization. The entry type is [`Authenticator`].
 
 mod bearer;
 pub(crate) mod bootstrap;
+mod filter;
 pub mod fuzz;
-mod gate;
 mod oidc;
 
 use std::sync::{Arc, PoisonError, RwLock};
@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 
 use crate::tokens::{TokenError, TokenKeys};
 
-pub(crate) use bearer::{LAST_USED, day};
-pub use gate::Gate;
+pub(crate) use bearer::{LAST_USED, utc_date};
+pub use filter::AuthFilter;
 pub use oidc::{Oidc, OidcConfig, SigningAlgorithm};
 
 /// What authentication needs.
@@ -34,7 +34,7 @@ pub struct Config {
     /// The keys of service-account tokens.
     pub tokens: Arc<TokenKeys>,
     /// The authorities of client certificates, PEM; `None` accepts none.
-    pub client_authorities_pem: Option<String>,
+    pub client_cas_pem: Option<String>,
     /// The front proxies to trust; `None` trusts none.
     pub front_proxy: Option<FrontProxy>,
     /// Whether a request without credentials is `system:anonymous` (default of Kubernetes) or refused.
@@ -48,19 +48,19 @@ pub enum Anonymous {
     #[default]
     Allowed,
     /// It is refused with 401.
-    Refused,
+    Rejected,
 }
 
 /// Why a credential was not accepted. For logs and TokenReviews: the client itself learns nothing but 401, or 503 if
 /// nobody can tell at the moment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum AuthError {
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error("the token is of no known kind")]
     UnknownToken,
     #[error("oidc: {0}")]
-    Oidc(#[from] oidc::Flaw),
+    Oidc(#[from] oidc::IdTokenError),
     #[error("the bootstrap token {0}")]
     Bootstrap(&'static str),
     #[error(transparent)]
@@ -69,9 +69,9 @@ pub(crate) enum Refusal {
     Source(String),
 }
 
-impl Refusal {
+impl AuthError {
     /// As a TokenReview tells it: nothing that helps to guess a bootstrap token.
-    pub(crate) fn reviewed(&self) -> String {
+    pub(crate) fn review_message(&self) -> String {
         if matches!(self, Self::UnknownToken | Self::Bootstrap(_)) {
             return "invalid bearer token".to_owned();
         }
@@ -79,7 +79,7 @@ impl Refusal {
     }
 
     /// Whether the credential may be good all the same: it could not be looked up.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn is_inconclusive(&self) -> bool {
         match self {
             Self::Source(_) => true,
             Self::Token(_) | Self::Oidc(_) | Self::UnknownToken | Self::Bootstrap(_) | Self::Peer(_) => false,
@@ -98,7 +98,7 @@ pub struct Authenticator {
     anonymous: Anonymous,
     oidc: Option<Oidc>,
     /// Who hears of the Secrets whose tokens are used.
-    uses: RwLock<Option<mpsc::Sender<Key>>>,
+    token_uses: RwLock<Option<mpsc::Sender<Key>>>,
 }
 
 /// A verified token: whose it is, and which of the wanted audiences it is for.
@@ -118,11 +118,11 @@ impl Authenticator {
             source,
             env,
             tokens,
-            client_authorities_pem,
+            client_cas_pem,
             front_proxy,
             anonymous,
         } = config;
-        let certificates = client_authorities_pem
+        let certificates = client_cas_pem
             .map(|pem| CertificateVerifier::new(&pem).map(Arc::new))
             .transpose()?;
         Ok(Self {
@@ -133,26 +133,26 @@ impl Authenticator {
             front_proxy,
             anonymous,
             oidc: None,
-            uses: RwLock::default(),
+            token_uses: RwLock::default(),
         })
     }
 
     /// Accepts the ID tokens of a provider too.
-    pub fn accept(&mut self, oidc: Oidc) {
+    pub fn set_oidc(&mut self, oidc: Oidc) {
         self.oidc = Some(oidc);
     }
 
     /// From now on reports the Secrets whose tokens are used on a day that their label does not name, as far as there is room.
-    pub(crate) fn report_uses(&self, to: mpsc::Sender<Key>) {
-        *self.uses.write().unwrap_or_else(PoisonError::into_inner) = Some(to);
+    pub(crate) fn report_token_uses(&self, to: mpsc::Sender<Key>) {
+        *self.token_uses.write().unwrap_or_else(PoisonError::into_inner) = Some(to);
     }
 
     /// Accepts certificates of these authorities (PEM) from now on, and of no others.
     ///
     /// # Errors
     /// [`PkiError`] if they are no certificates; it stays as it was then.
-    pub fn trust(&self, client_authorities_pem: &str) -> Result<(), PkiError> {
-        let fresh = Arc::new(CertificateVerifier::new(client_authorities_pem)?);
+    pub fn set_client_cas(&self, client_cas_pem: &str) -> Result<(), PkiError> {
+        let fresh = Arc::new(CertificateVerifier::new(client_cas_pem)?);
         *self.certificates.write().unwrap_or_else(PoisonError::into_inner) = Some(fresh);
         Ok(())
     }
@@ -174,14 +174,14 @@ impl Authenticator {
     /// # Errors
     /// 401, whatever was wrong; 503 if the source could not be read, since whoever gets 401 throws its credential away.
     pub async fn authenticate(&self, peer: &Peer, headers: &mut HeaderMap) -> Result<UserInfo, ApiError> {
-        match self.find_out(peer, headers).await {
+        match self.identify(peer, headers).await {
             Ok(user) => Ok(user),
-            Err(refusals) => {
-                for refusal in &refusals {
-                    tracing::debug!(error = %refusal, "a credential was refused");
+            Err(failures) => {
+                for failure in &failures {
+                    tracing::debug!(error = %failure, "a credential was refused");
                 }
-                Err(if refusals.iter().any(Refusal::is_open) {
-                    undecided()
+                Err(if failures.iter().any(AuthError::is_inconclusive) {
+                    unavailable()
                 } else {
                     unauthorized()
                 })
@@ -189,40 +189,40 @@ impl Authenticator {
         }
     }
 
-    async fn find_out(&self, peer: &Peer, headers: &mut HeaderMap) -> Result<UserInfo, Vec<Refusal>> {
-        let mut refusals = Vec::new();
+    async fn identify(&self, peer: &Peer, headers: &mut HeaderMap) -> Result<UserInfo, Vec<AuthError>> {
+        let mut failures = Vec::new();
         let now = self.env.now();
         let token = take_token(headers);
         if let Some(front_proxy) = &self.front_proxy {
             // Only the proxy's word counts: without its certificate these headers are just a client's claim.
-            let said = front_proxy.headers().take(headers);
-            if let Some(said) = said.transpose()
+            let proxy_headers = front_proxy.headers().take(headers);
+            if let Some(proxy_headers) = proxy_headers.transpose()
                 && front_proxy.is_trusted(peer, now)
             {
-                return said.map_err(|refusal| vec![refusal.into()]);
+                return proxy_headers.map_err(|failure| vec![failure.into()]);
             }
         }
         if let (Some(verifier), false) = (self.certificates(), peer.certificates.is_empty()) {
             match verifier.user(&peer.certificates, now) {
                 Ok(user) => return Ok(user),
-                Err(refusal) => refusals.push(refusal.into()),
+                Err(failure) => failures.push(failure.into()),
             }
         }
         if let Some(token) = token {
             match self.authenticate_token(&token, self.tokens.audiences()).await {
                 Ok(found) => return Ok(found.user),
-                Err(refusal) => refusals.push(refusal),
+                Err(failure) => failures.push(failure),
             }
         }
-        if refusals.is_empty() && self.anonymous == Anonymous::Allowed {
+        if failures.is_empty() && self.anonymous == Anonymous::Allowed {
             return Ok(UserInfo::anonymous());
         }
-        Err(refusals)
+        Err(failures)
     }
 }
 
 /// 503: whose a credential is cannot be found out now. Says nothing about the credential.
-pub(crate) fn undecided() -> ApiError {
+pub(crate) fn unavailable() -> ApiError {
     ApiError::new(
         Reason::ServiceUnavailable,
         "credentials cannot be checked, the object store does not answer",

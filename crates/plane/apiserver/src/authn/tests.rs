@@ -12,11 +12,11 @@ use serde_json::json;
 
 use super::*;
 use crate::authz::fake::FakeSource;
-use crate::tokens::{Bound, Claims, ObjectRef, secret_token};
+use crate::tokens::{BoundObject, Claims, ObjectRef, secret_token};
 
 const NOW: i64 = 1_800_000_000;
 
-struct World {
+struct Fixture {
     source: FakeSource,
     pki: Pki,
     env: Env,
@@ -24,7 +24,7 @@ struct World {
     authenticator: Authenticator,
 }
 
-fn world() -> World {
+fn fixture() -> Fixture {
     let (env, clock) = clock::Env::standing_at(NOW);
     let source = FakeSource::default();
     let pki = Pki::ephemeral(&[], &env).unwrap();
@@ -37,7 +37,7 @@ fn world() -> World {
         source: Arc::new(source.clone()),
         env: env.clone(),
         tokens: Arc::new(tokens),
-        client_authorities_pem: Some(pki.ca.certificate_pem().to_owned()),
+        client_cas_pem: Some(pki.ca.certificate_pem().to_owned()),
         front_proxy: Some(
             FrontProxy::new(
                 pki.front_proxy_ca.certificate_pem(),
@@ -49,7 +49,7 @@ fn world() -> World {
         anonymous: Anonymous::Allowed,
     })
     .unwrap();
-    World {
+    Fixture {
         source,
         pki,
         env,
@@ -74,8 +74,8 @@ fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
     headers
 }
 
-impl World {
-    async fn who(&self, peer: &Peer, pairs: &[(&'static str, &str)]) -> String {
+impl Fixture {
+    async fn authenticate(&self, peer: &Peer, pairs: &[(&'static str, &str)]) -> String {
         let mut headers = headers(pairs);
         let found = self.authenticator.authenticate(peer, &mut headers).await;
         assert!(
@@ -97,7 +97,7 @@ impl World {
     }
 
     async fn bearer(&self, token: &str) -> String {
-        self.who(&Peer::default(), &[("authorization", &format!("Bearer {token}"))])
+        self.authenticate(&Peer::default(), &[("authorization", &format!("Bearer {token}"))])
             .await
     }
 
@@ -108,7 +108,7 @@ impl World {
                 name: "robot".into(),
                 uid: "u-1".into(),
             },
-            bound: Bound::Nothing,
+            bound: BoundObject::Nothing,
             audiences: vec!["api".into()],
             not_before: NOW,
             expires: Some(NOW + 3_600),
@@ -124,9 +124,9 @@ const ANONYMOUS: &str = "system:anonymous [system:unauthenticated]";
 const ROBOT: &str = "system:serviceaccount:shop:robot [system:serviceaccounts system:serviceaccounts:shop system:authenticated]";
 
 #[tokio::test]
-async fn takes_a_request_without_credentials_for_anonymous() {
-    let world = world();
-    assert_eq!(world.who(&Peer::default(), &[]).await, ANONYMOUS);
+async fn no_credentials_means_anonymous() {
+    let fixture = fixture();
+    assert_eq!(fixture.authenticate(&Peer::default(), &[]).await, ANONYMOUS);
     for value in [
         "Basic system:anonymous",
         "Basic c3lzdGVtOmFub255bW91czo=",
@@ -134,7 +134,9 @@ async fn takes_a_request_without_credentials_for_anonymous() {
         "Negotiate x",
     ] {
         assert_eq!(
-            world.who(&Peer::default(), &[("authorization", value)]).await,
+            fixture
+                .authenticate(&Peer::default(), &[("authorization", value)])
+                .await,
             ANONYMOUS,
             "{value}"
         );
@@ -142,63 +144,63 @@ async fn takes_a_request_without_credentials_for_anonymous() {
 }
 
 #[tokio::test]
-async fn believes_certificates_of_its_own_authority_while_they_are_valid() {
-    let world = world();
-    let admin = peer(&world.pki.admin);
+async fn accepts_valid_certificates_of_its_own_ca() {
+    let fixture = fixture();
+    let admin = peer(&fixture.pki.admin);
     assert_eq!(
-        world.who(&admin, &[]).await,
+        fixture.authenticate(&admin, &[]).await,
         "kubernetes-admin [system:masters system:authenticated]"
     );
     let (other, _) = clock::Env::standing_at(NOW);
-    let stranger = Pki::ephemeral(&[], &other).unwrap();
-    assert_eq!(world.who(&peer(&stranger.admin), &[]).await, "401");
-    let token = format!("Bearer {}", world.token(|_| {}));
+    let untrusted = Pki::ephemeral(&[], &other).unwrap();
+    assert_eq!(fixture.authenticate(&peer(&untrusted.admin), &[]).await, "401");
+    let token = format!("Bearer {}", fixture.token(|_| {}));
     assert_eq!(
-        world
-            .who(&peer(&stranger.admin), &[("authorization", &token)])
+        fixture
+            .authenticate(&peer(&untrusted.admin), &[("authorization", &token)])
             .await,
         ROBOT,
         "a token still counts beside a certificate that does not"
     );
-    let nameless = world
+    let nameless = fixture
         .pki
         .ca
-        .issue_client("", &[], SignedDuration::from_hours(1), &world.env)
+        .issue_client("", &[], SignedDuration::from_hours(1), &fixture.env)
         .unwrap();
-    assert_eq!(world.who(&peer(&nameless), &[]).await, "401");
+    assert_eq!(fixture.authenticate(&peer(&nameless), &[]).await, "401");
     assert_eq!(
-        world.who(&peer(&world.pki.serving), &[]).await,
+        fixture.authenticate(&peer(&fixture.pki.serving), &[]).await,
         "401",
         "a serving certificate is no client's"
     );
-    *world.clock.0.lock().unwrap() = Timestamp::from_second(NOW + 366 * 24 * 3_600).unwrap();
+    *fixture.clock.0.lock().unwrap() = Timestamp::from_second(NOW + 366 * 24 * 3_600).unwrap();
     assert_eq!(
-        world.who(&admin, &[]).await,
+        fixture.authenticate(&admin, &[]).await,
         "401",
         "expired, although it is remembered"
     );
 }
 
 #[tokio::test]
-async fn believes_tokens_while_what_they_are_bound_to_exists() {
-    let world = world();
-    let plain = world.token(|_| {});
-    assert_eq!(world.bearer(&plain).await, ROBOT);
+async fn accepts_tokens_while_the_bound_object_exists() {
+    let fixture = fixture();
+    let plain = fixture.token(|_| {});
+    assert_eq!(fixture.bearer(&plain).await, ROBOT);
     assert_eq!(
-        world
-            .bearer(&world.token(|claims| claims.audiences = vec!["vault".into()]))
+        fixture
+            .bearer(&fixture.token(|claims| claims.audiences = vec!["vault".into()]))
             .await,
         "401"
     );
     assert_eq!(
-        world
-            .bearer(&world.token(|claims| claims.expires = Some(NOW)))
+        fixture
+            .bearer(&fixture.token(|claims| claims.expires = Some(NOW)))
             .await,
         "401"
     );
     assert_eq!(
-        world
-            .bearer(&world.token(|claims| claims.account.uid = "old".into()))
+        fixture
+            .bearer(&fixture.token(|claims| claims.account.uid = "old".into()))
             .await,
         "401"
     );
@@ -206,32 +208,32 @@ async fn believes_tokens_while_what_they_are_bound_to_exists() {
         name: "web".into(),
         uid: "p-1".into(),
     };
-    let bound = world.token(|claims| claims.bound = Bound::Pod(pod, None));
-    assert_eq!(world.bearer(&bound).await, "401");
-    world.source.put(
+    let bound = fixture.token(|claims| claims.bound = BoundObject::Pod(pod, None));
+    assert_eq!(fixture.bearer(&bound).await, "401");
+    fixture.source.put(
         "pods",
         &json!({"metadata": {"namespace": "shop", "name": "web", "uid": "p-1"}}),
     );
-    assert_eq!(world.bearer(&bound).await, ROBOT);
-    world.source.put(
+    assert_eq!(fixture.bearer(&bound).await, ROBOT);
+    fixture.source.put(
         "pods",
         &json!({"metadata": {"namespace": "shop", "name": "web", "uid": "p-2"}}),
     );
-    assert_eq!(world.bearer(&bound).await, "401", "the pod was replaced");
-    world.source.remove("serviceaccounts", "shop", "robot");
+    assert_eq!(fixture.bearer(&bound).await, "401", "the pod was replaced");
+    fixture.source.remove("serviceaccounts", "shop", "robot");
     assert_eq!(
-        world.bearer(&plain).await,
+        fixture.bearer(&plain).await,
         "401",
         "the account is gone, although the token is remembered"
     );
 }
 
 #[tokio::test]
-async fn a_secrets_token_dies_with_its_secret() {
-    let world = world();
+async fn deleting_a_secret_revokes_its_token() {
+    let fixture = fixture();
     let account = json!({"metadata": {"namespace": "shop", "name": "robot", "uid": "u-1"}});
-    let token = secret_token(world.authenticator.tokens(), &account, "robot-token").unwrap();
-    assert_eq!(world.bearer(&token).await, "401");
+    let token = secret_token(fixture.authenticator.tokens(), &account, "robot-token").unwrap();
+    assert_eq!(fixture.bearer(&token).await, "401");
     let mut secret = json!({
         "type": "kubernetes.io/service-account-token", "data": {"token": STANDARD.encode(&token)},
         "metadata": {
@@ -239,23 +241,23 @@ async fn a_secrets_token_dies_with_its_secret() {
             "annotations": {"kubernetes.io/service-account.name": "robot", "kubernetes.io/service-account.uid": "u-1"},
         },
     });
-    world.source.put("secrets", &secret);
-    assert_eq!(world.bearer(&token).await, ROBOT);
+    fixture.source.put("secrets", &secret);
+    assert_eq!(fixture.bearer(&token).await, ROBOT);
     secret["data"]["token"] = json!(STANDARD.encode("another"));
-    world.source.put("secrets", &secret);
-    assert_eq!(world.bearer(&token).await, "401", "the Secret was made anew");
+    fixture.source.put("secrets", &secret);
+    assert_eq!(fixture.bearer(&token).await, "401", "the Secret was made anew");
     secret["data"]["token"] = json!(STANDARD.encode(&token));
     secret["type"] = json!("Opaque");
-    world.source.put("secrets", &secret);
-    assert_eq!(world.bearer(&token).await, "401");
-    world.source.remove("secrets", "shop", "robot-token");
-    assert_eq!(world.bearer(&token).await, "401");
+    fixture.source.put("secrets", &secret);
+    assert_eq!(fixture.bearer(&token).await, "401");
+    fixture.source.remove("secrets", "shop", "robot-token");
+    assert_eq!(fixture.bearer(&token).await, "401");
 }
 
 #[tokio::test]
-async fn believes_bootstrap_tokens_of_kube_system() {
-    let world = world();
-    assert_eq!(world.bearer("abcdef.0123456789abcdef").await, "401");
+async fn accepts_bootstrap_tokens_from_kube_system() {
+    let fixture = fixture();
+    assert_eq!(fixture.bearer("abcdef.0123456789abcdef").await, "401");
     let data = json!({
         "token-id": STANDARD.encode("abcdef"), "token-secret": STANDARD.encode("0123456789abcdef"),
         "usage-bootstrap-authentication": STANDARD.encode("true"),
@@ -266,63 +268,72 @@ async fn believes_bootstrap_tokens_of_kube_system() {
             "metadata": {"namespace": namespace, "name": "bootstrap-token-abcdef"},
         })
     };
-    world.source.put("secrets", &secret("default"));
+    fixture.source.put("secrets", &secret("default"));
     assert_eq!(
-        world.bearer("abcdef.0123456789abcdef").await,
+        fixture.bearer("abcdef.0123456789abcdef").await,
         "401",
         "the wrong namespace"
     );
-    world.source.put("secrets", &secret("kube-system"));
+    fixture.source.put("secrets", &secret("kube-system"));
     assert_eq!(
-        world.bearer("abcdef.0123456789abcdef").await,
+        fixture.bearer("abcdef.0123456789abcdef").await,
         "system:bootstrap:abcdef [system:bootstrappers system:authenticated]"
     );
 }
 
 #[tokio::test]
-async fn believes_the_headers_of_front_proxies_alone() {
-    let world = world();
-    let said = [
+async fn trusts_headers_only_from_front_proxies() {
+    let fixture = fixture();
+    let proxy_headers = [
         ("x-remote-user", "ann"),
         ("x-remote-group", "dev"),
         ("x-remote-group", "ops"),
         ("x-remote-extra-clusternet-token", "t"),
     ];
-    let proxy = peer(&world.pki.front_proxy);
+    let proxy = peer(&fixture.pki.front_proxy);
     assert_eq!(
-        world.who(&proxy, &said).await,
+        fixture.authenticate(&proxy, &proxy_headers).await,
         "ann [dev ops system:authenticated]"
     );
-    assert_eq!(world.who(&Peer::default(), &said).await, ANONYMOUS);
     assert_eq!(
-        world.who(&peer(&world.pki.admin), &said).await,
+        fixture.authenticate(&Peer::default(), &proxy_headers).await,
+        ANONYMOUS
+    );
+    assert_eq!(
+        fixture
+            .authenticate(&peer(&fixture.pki.admin), &proxy_headers)
+            .await,
         "kubernetes-admin [system:masters system:authenticated]",
         "an administrator is no proxy"
     );
-    let other = world
+    let other = fixture
         .pki
         .front_proxy_ca
-        .issue_client("somebody-else", &[], SignedDuration::from_hours(1), &world.env)
+        .issue_client("somebody-else", &[], SignedDuration::from_hours(1), &fixture.env)
         .unwrap();
     assert_eq!(
-        world.who(&peer(&other), &said).await,
+        fixture.authenticate(&peer(&other), &proxy_headers).await,
         "401",
         "its name is not allowed"
     );
-    let mut all = headers(&said);
-    let user = world.authenticator.authenticate(&proxy, &mut all).await.unwrap();
+    let mut all = headers(&proxy_headers);
+    let user = fixture
+        .authenticator
+        .authenticate(&proxy, &mut all)
+        .await
+        .unwrap();
     assert_eq!(user.extra["clusternet-token"], ["t"]);
     assert!(all.is_empty(), "nothing of it goes further: {all:?}");
 }
 
 /// Go's servers take what is UTF-8; what is not must not leave a user without one of his groups.
 #[tokio::test]
-async fn users_of_front_proxies_have_names_in_any_script() {
-    let world = world();
-    let proxy = peer(&world.pki.front_proxy);
-    let said = [("x-remote-user", "jörg"), ("x-remote-group", "Gäste")];
+async fn front_proxy_names_may_be_non_ascii() {
+    let fixture = fixture();
+    let proxy = peer(&fixture.pki.front_proxy);
+    let proxy_headers = [("x-remote-user", "jörg"), ("x-remote-group", "Gäste")];
     assert_eq!(
-        world.who(&proxy, &said).await,
+        fixture.authenticate(&proxy, &proxy_headers).await,
         "jörg [Gäste system:authenticated]"
     );
     for name in [
@@ -332,23 +343,23 @@ async fn users_of_front_proxies_have_names_in_any_script() {
         "x-remote-extra-a",
     ] {
         for (peer, expected) in [(&proxy, Err(401)), (&Peer::default(), Ok("system:anonymous"))] {
-            let mut all = headers(&said);
+            let mut all = headers(&proxy_headers);
             all.append(name, HeaderValue::from_bytes(b"J\xf6rg").unwrap());
-            let user = world.authenticator.authenticate(peer, &mut all).await;
-            let got = user.as_ref().map(|user| &*user.name).map_err(|error| error.code);
-            assert_eq!(got, expected, "{name}");
+            let user = fixture.authenticator.authenticate(peer, &mut all).await;
+            let actual = user.as_ref().map(|user| &*user.name).map_err(|error| error.code);
+            assert_eq!(actual, expected, "{name}");
             assert!(all.is_empty(), "nothing of it goes further: {all:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn takes_a_token_from_the_protocols_of_a_websocket() {
-    let world = world();
-    let encoded = URL_SAFE_NO_PAD.encode(world.token(|_| {}));
+async fn reads_a_token_from_websocket_protocols() {
+    let fixture = fixture();
+    let encoded = URL_SAFE_NO_PAD.encode(fixture.token(|_| {}));
     let protocols = format!("v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.{encoded}");
     let mut all = headers(&[("sec-websocket-protocol", &protocols)]);
-    let user = world
+    let user = fixture
         .authenticator
         .authenticate(&Peer::default(), &mut all)
         .await
@@ -358,34 +369,37 @@ async fn takes_a_token_from_the_protocols_of_a_websocket() {
 }
 
 #[tokio::test]
-async fn a_badly_encoded_token_of_a_websocket_is_refused_and_goes_no_further() {
-    let world = world();
+async fn rejects_and_strips_a_malformed_websocket_token() {
+    let fixture = fixture();
     for encoded in ["YQ==", "_w", "a.b", ""] {
         let protocols = format!("{WEBSOCKET_TOKEN}{encoded}, other");
         let mut all = headers(&[("sec-websocket-protocol", &protocols)]);
-        let user = world.authenticator.authenticate(&Peer::default(), &mut all).await;
+        let user = fixture
+            .authenticator
+            .authenticate(&Peer::default(), &mut all)
+            .await;
         assert_eq!(user.unwrap_err().code, 401, "{encoded}");
         assert_eq!(all["sec-websocket-protocol"], "other");
     }
 }
 
 #[tokio::test]
-async fn refuses_hostile_tokens() {
-    let world = world();
+async fn rejects_hostile_tokens() {
+    let fixture = fixture();
     for token in [
         "x".repeat(1 << 20),
         "a.b.c".to_owned(),
         ".".repeat(5_000),
         "abcdef.0123456789abcdeg".to_owned(),
     ] {
-        assert_eq!(world.bearer(&token).await, "401");
+        assert_eq!(fixture.bearer(&token).await, "401");
     }
     let mut all = HeaderMap::new();
     all.insert(
         AUTHORIZATION,
         HeaderValue::from_bytes(b"Bearer \xff\xfe").unwrap(),
     );
-    let error = world
+    let error = fixture
         .authenticator
         .authenticate(&Peer::default(), &mut all)
         .await
@@ -394,67 +408,69 @@ async fn refuses_hostile_tokens() {
 }
 
 #[tokio::test]
-async fn calls_no_credential_bad_that_it_cannot_look_up() {
-    let world = world();
-    let token = world.token(|_| {});
-    let stale = world.token(|claims| claims.expires = Some(NOW - 3_600));
-    let stranger = Pki::ephemeral(&[], &world.env).unwrap();
-    world.source.close();
+async fn failed_lookup_is_not_a_bad_credential() {
+    let fixture = fixture();
+    let token = fixture.token(|_| {});
+    let stale = fixture.token(|claims| claims.expires = Some(NOW - 3_600));
+    let untrusted = Pki::ephemeral(&[], &fixture.env).unwrap();
+    fixture.source.close();
     for (what, token, expected) in [
         ("a service account", token.as_str(), "503"),
         ("a bootstrap token", "abcdef.0123456789abcdef", "503"),
         ("an expired token needs no look", &stale, "401"),
         ("what is no token needs none either", "a.b.c", "401"),
     ] {
-        assert_eq!(world.bearer(token).await, expected, "{what}");
+        assert_eq!(fixture.bearer(token).await, expected, "{what}");
     }
     let bearer = format!("Bearer {token}");
-    let unknown = peer(&stranger.admin);
+    let unknown = peer(&untrusted.admin);
     assert_eq!(
-        world.who(&unknown, &[("authorization", &bearer)]).await,
+        fixture
+            .authenticate(&unknown, &[("authorization", &bearer)])
+            .await,
         "503",
         "the token beside a bad certificate may be good"
     );
     assert_eq!(
-        world.who(&peer(&world.pki.admin), &[]).await,
+        fixture.authenticate(&peer(&fixture.pki.admin), &[]).await,
         "kubernetes-admin [system:masters system:authenticated]",
         "certificates need no store"
     );
-    let gate = Gate::new(
-        Some(Arc::new(world.authenticator)),
+    let gate = AuthFilter::new(
+        Some(Arc::new(fixture.authenticator)),
         Arc::new(crate::authz::AllowAll),
     );
     let review = json!({"kind": "TokenReview", "spec": {"token": token}});
     let (now, user) = (Timestamp::UNIX_EPOCH, UserInfo::loopback());
-    let answer = crate::reviews::answer(&gate, now, &user, review).await;
-    assert_eq!(answer.unwrap_err().code, 503, "a review does not say no either");
+    let response = crate::reviews::handle(&gate, now, &user, review).await;
+    assert_eq!(response.unwrap_err().code, 503, "a review does not say no either");
 }
 
 #[tokio::test]
 async fn a_finalizer_keeps_a_token_alive_for_a_minute_only() {
-    let world = world();
+    let fixture = fixture();
     for (ago, expected) in [(60, ROBOT), (61, "401")] {
         let deleted = Timestamp::from_second(NOW - ago).unwrap().to_string();
         let metadata =
             json!({"namespace": "shop", "name": "robot", "uid": "u-1", "deletionTimestamp": deleted});
-        world
+        fixture
             .source
             .put("serviceaccounts", &json!({"metadata": metadata}));
-        assert_eq!(world.bearer(&world.token(|_| {})).await, expected);
+        assert_eq!(fixture.bearer(&fixture.token(|_| {})).await, expected);
     }
 }
 
 #[tokio::test]
-async fn a_review_does_not_answer_itself() {
-    let gate = Gate::new(
-        Some(Arc::new(world().authenticator)),
+async fn review_ignores_a_client_supplied_status() {
+    let gate = AuthFilter::new(
+        Some(Arc::new(fixture().authenticator)),
         Arc::new(crate::authz::AllowAll),
     );
     let review =
         json!({"kind": "TokenReview", "spec": {"token": "x"}, "status": {"authenticated": true, "user": {}}});
-    let answer = crate::reviews::answer(&gate, Timestamp::UNIX_EPOCH, &UserInfo::loopback(), review).await;
+    let response = crate::reviews::handle(&gate, Timestamp::UNIX_EPOCH, &UserInfo::loopback(), review).await;
     assert_eq!(
-        answer.unwrap()["status"],
+        response.unwrap()["status"],
         json!({"user": {}, "error": "invalid bearer token"})
     );
 }

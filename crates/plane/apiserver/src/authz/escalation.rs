@@ -1,4 +1,4 @@
-//! Rights may only be handed on by who has them: checked when roles and bindings are written.
+//! Prevents privilege escalation: a user may grant only RBAC permissions that they hold.
 
 use machinery::ApiError;
 use rest::user::{MASTERS, UserInfo};
@@ -28,13 +28,13 @@ pub async fn check_role(
     if is_exempt(user, old, new) {
         return Ok(());
     }
-    let (namespace, name) = address(plural == "roles", new);
+    let (namespace, name) = namespace_and_name(plural == "roles", new);
     let escalate = Attributes::resource("escalate", GROUP, plural, namespace, name_in_path);
     if authorizer.authorize(user, &escalate).await?.is_allowed() {
         return Ok(());
     }
     let held = authorizer.rules(user, namespace).await?;
-    refuse_missing(user, plural, name, &held, &Rule::of_role(new))?;
+    reject_if_missing(user, plural, name, &held, &Rule::from_role(new))?;
     // What such a role will hold is not known yet.
     let aggregates = |role: &Value| !role["aggregationRule"].is_null();
     if (aggregates(new) || old.is_some_and(aggregates)) && !missing(&held, &Rule::everything()).is_empty() {
@@ -59,7 +59,7 @@ pub async fn check_binding(
     if is_exempt(user, old, new) {
         return Ok(());
     }
-    let (namespace, name) = address(plural == "rolebindings", new);
+    let (namespace, name) = namespace_and_name(plural == "rolebindings", new);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let role = RoleRef {
         kind: text(&new["roleRef"]["kind"]),
@@ -74,11 +74,11 @@ pub async fn check_binding(
     if authorizer.authorize(user, &bind).await?.is_allowed() {
         return Ok(());
     }
-    let Some(wanted) = authorizer.role(&role, namespace).await? else {
+    let Some(requested) = authorizer.role(&role, namespace).await? else {
         return Err(ApiError::not_found(GROUP, plural, &role.name));
     };
     let held = authorizer.rules(user, namespace).await?;
-    refuse_missing(user, plural, name, &held, &wanted)
+    reject_if_missing(user, plural, name, &held, &requested)
 }
 
 /// Masters may do anything, and anybody what a garbage collector does.
@@ -95,24 +95,24 @@ fn is_exempt(user: &UserInfo, old: Option<&Value>, new: &Value) -> bool {
         || old.is_some_and(|old| granting.iter().all(|path| old.pointer(path) == new.pointer(path)))
 }
 
-fn address(namespaced: bool, object: &Value) -> (&str, &str) {
+fn namespace_and_name(namespaced: bool, object: &Value) -> (&str, &str) {
     let text = |value: &'static str| object["metadata"][value].as_str().unwrap_or_default();
     let namespace = if namespaced { text("namespace") } else { "" };
     (namespace, text("name"))
 }
 
-fn refuse_missing(
+fn reject_if_missing(
     user: &UserInfo,
     plural: &str,
     name: &str,
     held: &[Rule],
-    wanted: &[Rule],
+    requested: &[Rule],
 ) -> Result<(), ApiError> {
-    if wanted.iter().map(Rule::weight).fold(0, usize::saturating_add) > WEIGHT_LIMIT {
+    if requested.iter().map(Rule::weight).fold(0, usize::saturating_add) > WEIGHT_LIMIT {
         let why = "the role has too many rights to compare: it takes the verb escalate to write it, and bind to bind it";
         return Err(forbidden(GROUP, plural, name, why));
     }
-    let missing = missing(held, wanted);
+    let missing = missing(held, requested);
     if missing.is_empty() {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! A source in memory for the tests of this crate's shell: everything is kept, nothing is forgotten.
+//! An in-memory object source for this crate's tests. It keeps its whole history.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -69,7 +69,7 @@ impl FakeSource {
     }
 
     /// Forgets all events so far: watches behind now are told to list again.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn compact(&self) {
         let mut state = self.state.lock().unwrap();
         state.oldest = state.log.len();
     }
@@ -96,7 +96,7 @@ impl FakeSource {
         match (expect, &previous) {
             (Expect::Absent, Some(_)) => return Err(Error::AlreadyExists(key)),
             (Expect::Present | Expect::Revision(_), None) => return Err(Error::NotFound(key)),
-            (Expect::Revision(wanted), Some(found)) if found.revision != wanted => {
+            (Expect::Revision(expected), Some(found)) if found.revision != expected => {
                 return Err(Error::Conflict {
                     key,
                     found: found.revision,
@@ -187,8 +187,8 @@ impl ObjectSource for FakeSource {
     }
 
     fn write(&self, write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>> {
-        let answer = self.apply(write.key, write.expect, write.change);
-        Box::pin(async move { answer })
+        let result = self.apply(write.key, write.expect, write.change);
+        Box::pin(async move { result })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Roles by name and bindings by subject, so that a decision looks only at what concerns its user. Holds no client.
+//! Indexes roles by name and bindings by subject, so that a decision reads only its user's bindings. No I/O.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,14 +35,14 @@ impl fmt::Display for Subject {
 }
 
 /// Is shown a binding, the subject by which it concerns a user, and its role's rules; says whether to go on.
-type Look<'a> = &'a mut dyn FnMut(&Binding, &Subject, Option<&[Rule]>) -> bool;
+type Visitor<'a> = &'a mut dyn FnMut(&Binding, &Subject, Option<&[Rule]>) -> bool;
 
 #[derive(Debug)]
 struct Binding {
     subjects: Vec<Subject>,
     role: RoleRef,
     /// How an answer's reason names it.
-    title: String,
+    description: String,
 }
 
 /// All roles and bindings.
@@ -57,7 +57,7 @@ pub(super) struct Index {
 impl Index {
     pub(super) fn put_role(&mut self, namespace: &str, name: &str, role: &Value) {
         let name = (SmolStr::new(namespace), SmolStr::new(name));
-        self.roles.insert(name, Arc::new(Rule::of_role(role)));
+        self.roles.insert(name, Arc::new(Rule::from_role(role)));
     }
 
     pub(super) fn remove_role(&mut self, namespace: &str, name: &str) {
@@ -101,15 +101,15 @@ impl Index {
     /// Removes all cluster-wide or all namespaced roles.
     pub(super) fn clear_roles(&mut self, namespaced: Scope) {
         self.roles
-            .retain(|(namespace, _), _| !namespaced.holds(namespace));
+            .retain(|(namespace, _), _| !namespaced.contains(namespace));
     }
 
     /// Removes all cluster-wide or all namespaced bindings.
     pub(super) fn clear_bindings(&mut self, namespaced: Scope) {
         self.bindings
-            .retain(|(namespace, _), _| !namespaced.holds(namespace));
+            .retain(|(namespace, _), _| !namespaced.contains(namespace));
         self.by_subject
-            .retain(|(namespace, _), _| !namespaced.holds(namespace));
+            .retain(|(namespace, _), _| !namespaced.contains(namespace));
     }
 
     pub(super) fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
@@ -120,11 +120,11 @@ impl Index {
         let mut found = None;
         self.visit(user, attributes.namespace(), &mut |binding, subject, rules| {
             let Some(rules) = rules else {
-                problems.push(not_there(&binding.role));
+                problems.push(not_found_message(&binding.role));
                 return true;
             };
             if rules.iter().any(|rule| rule.allows(attributes)) {
-                found = Some(format!("RBAC: allowed by {} to {subject}", binding.title));
+                found = Some(format!("RBAC: allowed by {} to {subject}", binding.description));
             }
             found.is_none()
         });
@@ -164,8 +164,8 @@ impl Index {
             .cloned()
     }
 
-    /// Shows every binding that concerns a user, cluster-wide ones first, until `look` has seen enough.
-    fn visit(&self, user: &UserInfo, namespace: &str, look: Look<'_>) {
+    /// Visits a user's bindings, cluster-wide ones first, until `visitor` stops the search.
+    fn visit(&self, user: &UserInfo, namespace: &str, visitor: Visitor<'_>) {
         let scopes: &[&str] = if namespace.is_empty() {
             &[""]
         } else {
@@ -188,7 +188,7 @@ impl Index {
                         continue;
                     };
                     let rules = self.role(&binding.role, &scope);
-                    if !look(binding, subject, rules.as_deref().map(Vec::as_slice)) {
+                    if !visitor(binding, subject, rules.as_deref().map(Vec::as_slice)) {
                         return;
                     }
                 }
@@ -205,7 +205,7 @@ pub(super) enum Scope {
 }
 
 impl Scope {
-    fn holds(self, namespace: &str) -> bool {
+    fn contains(self, namespace: &str) -> bool {
         match self {
             Self::Cluster => namespace.is_empty(),
             Self::Namespaced => !namespace.is_empty(),
@@ -213,7 +213,7 @@ impl Scope {
     }
 }
 
-fn not_there(role: &RoleRef) -> String {
+fn not_found_message(role: &RoleRef) -> String {
     let plural = if role.kind == "ClusterRole" {
         "clusterrole"
     } else {
@@ -249,7 +249,7 @@ fn read_binding(namespace: &str, name: &str, object: &Value) -> Binding {
             }
         })
         .collect();
-    let title = if namespace.is_empty() {
+    let description = if namespace.is_empty() {
         format!("ClusterRoleBinding {name:?} of {} {:?}", role.kind, role.name)
     } else {
         let full = format!("{name}/{namespace}");
@@ -258,6 +258,6 @@ fn read_binding(namespace: &str, name: &str, object: &Value) -> Binding {
     Binding {
         subjects,
         role,
-        title,
+        description,
     }
 }

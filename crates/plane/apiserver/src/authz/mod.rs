@@ -1,10 +1,10 @@
-//! Whether a user may do something: RBAC over the roles and bindings of the source, its reviews' vocabulary, and the
-//! rules by which rights may be handed on. Knows nothing of HTTP. The entry types are [`Authorizer`] and [`Rbac`].
+//! Authorization: RBAC over the source's roles and bindings, the types of access reviews, and escalation checks. Knows
+//! nothing of HTTP. The entry types are [`Authorizer`] and [`Rbac`].
 
 mod escalation;
 #[cfg(test)]
 pub(crate) mod fake;
-mod follow;
+mod follower;
 mod index;
 mod node;
 mod rbac;
@@ -15,7 +15,7 @@ use machinery::ApiError;
 use rest::user::UserInfo;
 
 pub use escalation::{check_binding, check_role};
-pub use node::WithNodes;
+pub use node::NodeAuthorizer;
 pub(crate) use node::{check_node_write, node_name};
 pub use rbac::Rbac;
 pub(crate) use rest::authz::{Attributes, Decision, Target, Verdict, forbidden};

@@ -1,5 +1,5 @@
-//! RBAC over a source: the index, kept up to the revision that a decision is made at. A role that was created
-//! before a request came in counts for that request; nothing runs in the background.
+//! The RBAC authorizer. Its index catches up before each decision, with no background task, so a role created before a
+//! request arrives applies to that request.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -11,7 +11,7 @@ use serde_json::Value;
 use source::{Object, ObjectSource, Resource, Revision};
 use tokio::sync::Mutex;
 
-use super::follow::{Follow, News};
+use super::follower::{Follower, Update};
 use super::index::{Index, Scope};
 use super::rules::Rule;
 use super::{Attributes, Authorizer, Decision, RoleRef};
@@ -20,7 +20,7 @@ use super::{Attributes, Authorizer, Decision, RoleRef};
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
 #[derive(Debug, Clone, Copy)]
-enum Holds {
+enum RbacKind {
     Roles(Scope),
     Bindings(Scope),
 }
@@ -30,81 +30,84 @@ enum Holds {
 pub struct Rbac {
     source: Arc<dyn ObjectSource>,
     index: RwLock<Index>,
-    followed: Mutex<Vec<(Holds, Follow)>>,
+    followers: Mutex<Vec<(RbacKind, Follower)>>,
     /// The revision that the index is known to include, plus one; 0 before the first list.
-    up_to: AtomicU64,
+    synced_revision: AtomicU64,
 }
 
 impl Rbac {
     /// Over the roles and bindings of a source, which are read when the first decision needs them.
     pub fn new(source: Arc<dyn ObjectSource>) -> Self {
-        let followed = [
-            (Holds::Roles(Scope::Cluster), "clusterroles"),
-            (Holds::Roles(Scope::Namespaced), "roles"),
-            (Holds::Bindings(Scope::Cluster), "clusterrolebindings"),
-            (Holds::Bindings(Scope::Namespaced), "rolebindings"),
+        let followers = [
+            (RbacKind::Roles(Scope::Cluster), "clusterroles"),
+            (RbacKind::Roles(Scope::Namespaced), "roles"),
+            (RbacKind::Bindings(Scope::Cluster), "clusterrolebindings"),
+            (RbacKind::Bindings(Scope::Namespaced), "rolebindings"),
         ]
-        .map(|(holds, plural)| (holds, Follow::new(Resource::new(GROUP, plural))));
+        .map(|(kind, plural)| (kind, Follower::new(Resource::new(GROUP, plural))));
         Self {
             source,
             index: RwLock::default(),
-            followed: Mutex::new(followed.into()),
-            up_to: AtomicU64::new(0),
+            followers: Mutex::new(followers.into()),
+            synced_revision: AtomicU64::new(0),
         }
     }
 
     async fn catch_up(&self) -> Result<(), ApiError> {
         let Revision(target) = self.source.revision();
-        if self.up_to.load(Ordering::Acquire) > target {
+        if self.synced_revision.load(Ordering::Acquire) > target {
             return Ok(());
         }
-        let mut followed = self.followed.lock().await;
+        let mut followers = self.followers.lock().await;
         // Somebody else may have done it while we waited; it then saw at least what was visible to us.
-        if self.up_to.load(Ordering::Acquire) > target {
+        if self.synced_revision.load(Ordering::Acquire) > target {
             return Ok(());
         }
         let Revision(target) = self.source.revision();
-        for (holds, follow) in followed.iter_mut() {
-            let holds = *holds;
-            follow
-                .catch_up(self.source.as_ref(), &mut |news| self.learn(holds, &news))
+        for (kind, follower) in followers.iter_mut() {
+            let kind = *kind;
+            follower
+                .catch_up(self.source.as_ref(), &mut |update| {
+                    self.apply_update(kind, &update)
+                })
                 .await
                 .map_err(|error| {
                     ApiError::new(Reason::ServiceUnavailable, format!("cannot read roles: {error}"))
                 })?;
         }
-        self.up_to.store(target.saturating_add(1), Ordering::Release);
+        self.synced_revision
+            .store(target.saturating_add(1), Ordering::Release);
         Ok(())
     }
 
-    fn learn(&self, holds: Holds, news: &News<'_>) {
+    fn apply_update(&self, kind: RbacKind, update: &Update<'_>) {
         let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
-        match (holds, news) {
-            (Holds::Roles(scope), News::All(objects)) => {
+        match (kind, update) {
+            (RbacKind::Roles(scope), Update::Replace(objects)) => {
                 index.clear_roles(scope);
                 for object in *objects {
                     index.put_role(&object.key.namespace, &object.key.name, &parse(object));
                 }
             }
-            (Holds::Bindings(scope), News::All(objects)) => {
+            (RbacKind::Bindings(scope), Update::Replace(objects)) => {
                 index.clear_bindings(scope);
                 for object in *objects {
                     index.put_binding(&object.key.namespace, &object.key.name, &parse(object));
                 }
             }
-            (Holds::Roles(_), News::Put(object)) => {
+            (RbacKind::Roles(_), Update::Put(object)) => {
                 index.put_role(&object.key.namespace, &object.key.name, &parse(object));
             }
-            (Holds::Bindings(_), News::Put(object)) => {
+            (RbacKind::Bindings(_), Update::Put(object)) => {
                 index.put_binding(&object.key.namespace, &object.key.name, &parse(object));
             }
-            (Holds::Roles(_), News::Gone(key)) => index.remove_role(&key.namespace, &key.name),
-            (Holds::Bindings(_), News::Gone(key)) => index.remove_binding(&key.namespace, &key.name),
+            (RbacKind::Roles(_), Update::Delete(key)) => index.remove_role(&key.namespace, &key.name),
+            (RbacKind::Bindings(_), Update::Delete(key)) => index.remove_binding(&key.namespace, &key.name),
         }
     }
 
-    fn read<T>(&self, look: impl FnOnce(&Index) -> T) -> T {
-        look(&self.index.read().unwrap_or_else(PoisonError::into_inner))
+    fn read<T>(&self, f: impl FnOnce(&Index) -> T) -> T {
+        f(&self.index.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

@@ -1,8 +1,8 @@
-//! RBAC's rules: what one matches, and whether some cover others. Pure.
+//! Matches RBAC rules against actions and against each other. No I/O.
 //!
-//! The semantics are Kubernetes' (<https://kubernetes.io/docs/reference/access-authn-authz/rbac/>): `*` stands for
-//! everything in verbs, groups and resources, `*/scale` for that subresource of every resource; `pods/*` is not a
-//! pattern and names nothing. Paths may end in `*`.
+//! The semantics are Kubernetes' (<https://kubernetes.io/docs/reference/access-authn-authz/rbac/>): `*` matches any
+//! verb, group or resource, and `*/scale` that subresource of any resource. `pods/*` is not a pattern and matches
+//! nothing. Paths may end in `*`.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ pub enum RuleKind {
 
 impl Rule {
     /// The rules of a Role or ClusterRole. What cannot be read grants nothing.
-    pub fn of_role(role: &Value) -> Vec<Self> {
+    pub fn from_role(role: &Value) -> Vec<Self> {
         role["rules"]
             .as_array()
             .map(Vec::as_slice)
@@ -116,7 +116,7 @@ impl Rule {
 
     /// About how many bytes its pieces have together: the product of its lists, which a small role can make enormous.
     pub(super) fn weight(&self) -> usize {
-        const PIECE_BYTES: usize = 256;
+        const ATOM_BYTES: usize = 256;
         let Self {
             verbs,
             api_groups,
@@ -126,17 +126,17 @@ impl Rule {
         } = self;
         let lists = [verbs, api_groups, resources, resource_names, non_resource_urls];
         let longest = lists.into_iter().flatten().map(String::len).max().unwrap_or(0);
-        lists.iter().fold(PIECE_BYTES + longest, |weight, list| {
+        lists.iter().fold(ATOM_BYTES + longest, |weight, list| {
             weight.saturating_mul(list.len().max(1))
         })
     }
 
     /// The smallest rules that it is made of: one verb on one resource (of one name) or path each.
-    fn pieces(&self) -> Vec<Self> {
-        let mut pieces = Vec::new();
+    fn expand(&self) -> Vec<Self> {
+        let mut expand = Vec::new();
         for verb in &self.verbs {
             for path in &self.non_resource_urls {
-                pieces.push(Self {
+                expand.push(Self {
                     verbs: vec![verb.clone()],
                     non_resource_urls: vec![path.clone()],
                     ..Self::default()
@@ -144,43 +144,43 @@ impl Rule {
             }
             for group in &self.api_groups {
                 for resource in &self.resources {
-                    let piece = Self {
+                    let atom = Self {
                         verbs: vec![verb.clone()],
                         api_groups: vec![group.clone()],
                         resources: vec![resource.clone()],
                         ..Self::default()
                     };
                     if self.resource_names.is_empty() {
-                        pieces.push(piece);
+                        expand.push(atom);
                         continue;
                     }
                     for name in &self.resource_names {
-                        pieces.push(Self {
+                        expand.push(Self {
                             resource_names: vec![name.clone()],
-                            ..piece.clone()
+                            ..atom.clone()
                         });
                     }
                 }
             }
         }
-        pieces
+        expand
     }
 
     /// Whether it covers a piece: `*` is only covered by `*`.
-    fn covers_piece(&self, piece: &Self) -> bool {
-        let [verb] = piece.verbs.as_slice() else {
+    fn covers_atom(&self, atom: &Self) -> bool {
+        let [verb] = atom.verbs.as_slice() else {
             return false;
         };
         if !has(&self.verbs, verb) {
             return false;
         }
-        if let [path] = piece.non_resource_urls.as_slice() {
+        if let [path] = atom.non_resource_urls.as_slice() {
             return self
                 .non_resource_urls
                 .iter()
                 .any(|pattern| path_matches(pattern, path));
         }
-        let ([group], [resource]) = (piece.api_groups.as_slice(), piece.resources.as_slice()) else {
+        let ([group], [resource]) = (atom.api_groups.as_slice(), atom.resources.as_slice()) else {
             return false;
         };
         let (plural, subresource) = resource.split_once('/').unwrap_or((resource, ""));
@@ -190,7 +190,7 @@ impl Rule {
                 .iter()
                 .any(|pattern| pattern == resource || resource_matches(pattern, plural, subresource))
             && (self.resource_names.is_empty()
-                || piece
+                || atom
                     .resource_names
                     .first()
                     .is_some_and(|name| self.resource_names.contains(name)))
@@ -215,23 +215,23 @@ impl Rule {
     }
 }
 
-/// What of `wanted` is not covered by `held`: pieces, those that differ only in their verb joined.
-pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
+/// Returns the atoms of `requested` that `held` does not cover, merging those that differ only in verb.
+pub(crate) fn missing(held: &[Rule], requested: &[Rule]) -> Vec<Rule> {
     let mut missing: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
-    for mut piece in wanted.iter().flat_map(Rule::pieces) {
-        if !held.iter().any(|rule| rule.covers_piece(&piece)) {
-            let verbs = std::mem::take(&mut piece.verbs);
-            missing.entry(piece).or_default().extend(verbs);
+    for mut atom in requested.iter().flat_map(Rule::expand) {
+        if !held.iter().any(|rule| rule.covers_atom(&atom)) {
+            let verbs = std::mem::take(&mut atom.verbs);
+            missing.entry(atom).or_default().extend(verbs);
         }
     }
     missing
         .into_iter()
-        .map(|(piece, verbs)| Rule { verbs, ..piece })
+        .map(|(atom, verbs)| Rule { verbs, ..atom })
         .collect()
 }
 
-fn has(values: &[String], wanted: &str) -> bool {
-    values.iter().any(|value| value == "*" || value == wanted)
+fn has(values: &[String], requested: &str) -> bool {
+    values.iter().any(|value| value == "*" || value == requested)
 }
 
 fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {

@@ -24,7 +24,7 @@ fn binding(kind: &str, namespace: &str, name: &str, role: (&str, &str), subjects
     )
 }
 
-fn world() -> (FakeSource, Rbac) {
+fn fixture() -> (FakeSource, Rbac) {
     let source = FakeSource::default();
     for (resource, object) in [
         role(
@@ -98,13 +98,13 @@ fn ann() -> UserInfo {
     UserInfo::new("ann", &[])
 }
 
-async fn may(rbac: &Rbac, user: &UserInfo, attributes: &Attributes) -> bool {
+async fn is_allowed(rbac: &Rbac, user: &UserInfo, attributes: &Attributes) -> bool {
     rbac.authorize(user, attributes).await.unwrap().is_allowed()
 }
 
 #[tokio::test]
 async fn decides_by_rules_and_bindings() {
-    let (_, rbac) = world();
+    let (_, rbac) = fixture();
     let ops = UserInfo::new("olga", &["ops"]);
     let robot = UserInfo::service_account("shop", "robot");
     let admin = UserInfo::new("root", &["system:masters"]);
@@ -131,7 +131,7 @@ async fn decides_by_rules_and_bindings() {
         (&UserInfo::anonymous(), Attributes::path("get", "/healthz"), false),
     ] {
         assert_eq!(
-            may(&rbac, user, &attributes).await,
+            is_allowed(&rbac, user, &attributes).await,
             allowed,
             "{} {attributes:?}",
             user.name
@@ -140,11 +140,11 @@ async fn decides_by_rules_and_bindings() {
 }
 
 #[tokio::test]
-async fn sees_a_change_at_once_and_survives_a_source_that_forgot() {
-    let (source, rbac) = world();
+async fn sees_changes_immediately_and_survives_compaction() {
+    let (source, rbac) = fixture();
     let list = Attributes::resource("list", "", "pods", "shop", "");
     let bob = UserInfo::new("bob", &[]);
-    assert!(!may(&rbac, &bob, &list).await);
+    assert!(!is_allowed(&rbac, &bob, &list).await);
     let (resource, object) = role(
         "Role",
         "shop",
@@ -152,15 +152,15 @@ async fn sees_a_change_at_once_and_survives_a_source_that_forgot() {
         json!([{"verbs": ["list"], "apiGroups": [""], "resources": ["*"]}]),
     );
     source.put(&resource, &object);
-    assert!(may(&rbac, &bob, &list).await);
+    assert!(is_allowed(&rbac, &bob, &list).await);
     source.remove(&resource, "shop", "gone");
-    assert!(!may(&rbac, &bob, &list).await);
+    assert!(!is_allowed(&rbac, &bob, &list).await);
     source.put(&resource, &object);
     source.remove("rbac.authorization.k8s.io/rolebindings", "shop", "reads");
-    source.forget();
-    assert!(may(&rbac, &bob, &list).await);
+    source.compact();
+    assert!(is_allowed(&rbac, &bob, &list).await);
     assert!(
-        !may(
+        !is_allowed(
             &rbac,
             &ann(),
             &Attributes::resource("get", "", "pods", "shop", "web")
@@ -170,8 +170,8 @@ async fn sees_a_change_at_once_and_survives_a_source_that_forgot() {
 }
 
 #[tokio::test]
-async fn words_a_refusal_as_kubernetes_does() {
-    let (_, rbac) = world();
+async fn forbidden_message_matches_kubernetes() {
+    let (_, rbac) = fixture();
     let message = async |attributes: Attributes| {
         require(&rbac, &UserInfo::new("x", &[]), &attributes)
             .await
@@ -212,16 +212,16 @@ async fn words_a_refusal_as_kubernetes_does() {
 }
 
 #[tokio::test]
-async fn nobody_hands_on_rights_that_they_do_not_have() {
-    let (_, rbac) = world();
-    let check = async |kind: &str, rules: Value, want: &str| {
+async fn prevents_privilege_escalation() {
+    let (_, rbac) = fixture();
+    let check = async |kind: &str, rules: Value, expected: &str| {
         let (_, object) = role(kind, "shop", "new", rules);
         let plural = format!("{}s", kind.to_lowercase());
-        let got = match check_role(&rbac, &ann(), &plural, "", None, &object).await {
+        let actual = match check_role(&rbac, &ann(), &plural, "", None, &object).await {
             Ok(()) => "ok".to_owned(),
             Err(error) => error.message,
         };
-        assert_eq!(got, want);
+        assert_eq!(actual, expected);
     };
     // "granter" has `*` on roles, which includes the verb escalate: take somebody without it.
     check(
@@ -230,44 +230,44 @@ async fn nobody_hands_on_rights_that_they_do_not_have() {
         "ok",
     )
     .await;
-    let (source, rbac) = world();
+    let (source, rbac) = fixture();
     source.remove("rbac.authorization.k8s.io/rolebindings", "shop", "grants");
-    let check = async |old: Option<Value>, rules: Value, want: &str| {
+    let check = async |old: Option<Value>, rules: Value, expected: &str| {
         let (_, object) = role("Role", "shop", "new", rules);
         let old = old.map(|rules| role("Role", "shop", "new", rules).1);
-        let got = match check_role(&rbac, &ann(), "roles", "", old.as_ref(), &object).await {
+        let actual = match check_role(&rbac, &ann(), "roles", "", old.as_ref(), &object).await {
             Ok(()) => "ok".to_owned(),
             Err(error) => format!("{} {}", error.code, error.message),
         };
-        assert_eq!(got, want);
+        assert_eq!(actual, expected);
     };
     let pods = |verbs: Value| json!([{"verbs": verbs, "apiGroups": [""], "resources": ["pods"]}]);
     check(None, pods(json!(["get", "list"])), "ok").await;
     let prefix = r#"403 roles.rbac.authorization.k8s.io "new" is forbidden: user "ann" (groups=["system:authenticated"]) is attempting to grant RBAC permissions not currently held:"#;
-    let wanted =
+    let requested =
         format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"delete\" \"patch\"]}}");
-    check(None, pods(json!(["get", "delete", "patch"])), &wanted).await;
+    check(None, pods(json!(["get", "delete", "patch"])), &requested).await;
     check(Some(pods(json!(["delete"]))), pods(json!(["delete"])), "ok").await;
-    let wanted = format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"*\"]}}");
-    check(None, pods(json!(["*"])), &wanted).await;
+    let requested = format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"*\"]}}");
+    check(None, pods(json!(["*"])), &requested).await;
     let secret = |names: Value| json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": names}]);
     check(None, secret(json!(["key"])), "ok").await;
-    let wanted = format!(
+    let requested = format!(
         "{prefix}\n{{APIGroups:[\"\"], Resources:[\"secrets\"], ResourceNames:[\"other\"], Verbs:[\"get\"]}}"
     );
-    check(None, secret(json!(["key", "other"])), &wanted).await;
-    let wanted = format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\"]}}");
-    check(None, secret(json!([])), &wanted).await;
+    check(None, secret(json!(["key", "other"])), &requested).await;
+    let requested = format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\"]}}");
+    check(None, secret(json!([])), &requested).await;
 }
 
 #[tokio::test]
-async fn a_binding_needs_the_rights_of_its_role_or_the_verb_bind() {
-    let (source, rbac) = world();
+async fn binding_needs_the_roles_permissions_or_bind() {
+    let (source, rbac) = fixture();
     source.remove("rbac.authorization.k8s.io/rolebindings", "shop", "grants");
     let check = async |name: &str, role: (&str, &str), code: u16| {
         let (_, object) = binding("RoleBinding", "shop", "new", role, json!([]));
-        let got = check_binding(&rbac, &ann(), "rolebindings", None, &object).await;
-        assert_eq!(got.err().map_or(200, |error| error.code), code, "{name}");
+        let actual = check_binding(&rbac, &ann(), "rolebindings", None, &object).await;
+        assert_eq!(actual.err().map_or(200, |error| error.code), code, "{name}");
     };
     check("held through another binding", ("ClusterRole", "reader"), 200).await;
     check("held", ("Role", "one-secret"), 200).await;
@@ -294,7 +294,7 @@ async fn a_binding_needs_the_rights_of_its_role_or_the_verb_bind() {
 
 #[tokio::test]
 async fn aggregation_rules_are_for_administrators() {
-    let (_, rbac) = world();
+    let (_, rbac) = fixture();
     let (_, mut object) = role("ClusterRole", "", "new", json!([]));
     object["aggregationRule"] = json!({"clusterRoleSelectors": []});
     let error = check_role(&rbac, &ann(), "clusterroles", "", None, &object)
@@ -316,7 +316,7 @@ fn an_unreadable_rule_grants_nothing() {
         json!([{"verbs": ["*"], "apiGroups": null, "resources": ["*"]}]),
     ] {
         let role = json!({ "rules": rules });
-        let allowed = Rule::of_role(&role)
+        let allowed = Rule::from_role(&role)
             .iter()
             .any(|rule| rule.allows(&Attributes::resource("get", "", "pods", "", "")));
         assert!(!allowed, "{rules}");
@@ -324,21 +324,21 @@ fn an_unreadable_rule_grants_nothing() {
 }
 
 #[tokio::test]
-async fn rights_that_one_lacks_are_not_labelled_into_an_aggregated_role() {
+async fn prevents_escalation_through_aggregation_labels() {
     let (_, old) = role("ClusterRole", "", "strong", json!(Rule::everything()));
     for (field, passes) in [("labels", false), ("finalizers", true)] {
         let mut new = old.clone();
         new["metadata"][field] = json!("changed");
-        let verdict = check_role(&world().1, &ann(), "clusterroles", "", Some(&old), &new).await;
+        let verdict = check_role(&fixture().1, &ann(), "clusterroles", "", Some(&old), &new).await;
         assert_eq!(verdict.is_ok(), passes, "{field}");
     }
 }
 
 #[tokio::test]
-async fn a_small_role_of_a_billion_rights_is_not_spelt_out() {
+async fn does_not_expand_a_billion_permissions() {
     let many = vec!["a"; 1_000];
     let rules = json!([{"verbs": many, "apiGroups": many, "resources": many}]);
     let (_, new) = role("ClusterRole", "", "wide", rules);
-    let verdict = check_role(&world().1, &ann(), "clusterroles", "", None, &new).await;
+    let verdict = check_role(&fixture().1, &ann(), "clusterroles", "", None, &new).await;
     assert!(verdict.unwrap_err().message.contains("too many rights"));
 }

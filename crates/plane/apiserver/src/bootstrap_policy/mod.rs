@@ -1,5 +1,5 @@
-//! What every control plane starts with: default roles and bindings, namespaces, priority classes and the
-//! facts that aggregated servers read. Created where absent; a second start writes nothing.
+//! A control plane's default objects: roles, bindings, namespaces, priority classes and the authentication ConfigMap
+//! for aggregated servers. Missing ones are created; a restart writes nothing.
 
 mod roles;
 
@@ -12,19 +12,19 @@ use rest::authn::FrontProxyHeaders;
 use rest::pki::{FRONT_PROXY, Pki, ServingCertificate};
 use serde_json::{Value, json};
 
-use crate::controllers::Local;
+use crate::controllers::LoopbackClient;
 
 const EXTENSION_AUTHENTICATION: &str = "extension-apiserver-authentication";
 
 /// What differs between control planes.
 #[derive(Debug, Clone, Default)]
-pub struct Facts {
+pub struct BootstrapConfig {
     /// The authority that clients inside the cluster are told to trust (`kube-root-ca.crt`), PEM.
-    pub authority_pem: Option<String>,
+    pub ca_pem: Option<String>,
     /// The authorities of client certificates, PEM.
-    pub client_authorities_pem: Option<String>,
+    pub client_cas_pem: Option<String>,
     /// The authorities of front proxies, PEM.
-    pub front_proxy_authorities_pem: Option<String>,
+    pub front_proxy_cas_pem: Option<String>,
     /// The common names of front proxies.
     pub front_proxy_names: Vec<String>,
     /// What the server shows to the backends of APIServices; without it those are only stored.
@@ -54,13 +54,13 @@ pub struct DefaultObject {
     pub object: Value,
 }
 
-impl Facts {
+impl BootstrapConfig {
     /// What a control plane with these keys says of itself.
-    pub fn of(pki: &Pki, address: SocketAddr) -> Self {
+    pub fn from_pki(pki: &Pki, address: SocketAddr) -> Self {
         Self {
-            authority_pem: Some(pki.trusted_pem.clone()),
-            client_authorities_pem: Some(pki.trusted_pem.clone()),
-            front_proxy_authorities_pem: Some(pki.front_proxy_ca.certificate_pem().to_owned()),
+            ca_pem: Some(pki.trusted_pem.clone()),
+            client_cas_pem: Some(pki.trusted_pem.clone()),
+            front_proxy_cas_pem: Some(pki.front_proxy_ca.certificate_pem().to_owned()),
             front_proxy_names: vec![FRONT_PROXY.to_owned()],
             front_proxy: None,
             address: Some(address),
@@ -76,14 +76,14 @@ impl DefaultObject {
 }
 
 /// Every default object, in waves: those of one wave need only those of earlier ones.
-pub fn objects(facts: &Facts) -> Vec<Vec<DefaultObject>> {
+pub fn objects(config: &BootstrapConfig) -> Vec<Vec<DefaultObject>> {
     let namespaces = ["default", "kube-system", "kube-public", "kube-node-lease"].map(|name| DefaultObject {
         collection: "/api/v1/namespaces".to_owned(),
         object: json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
     });
-    let mut rest: Vec<_> = roles::all(facts.components).collect();
+    let mut rest: Vec<_> = roles::all(config.components).collect();
     rest.extend(priority_classes());
-    rest.push(extension_authentication(facts));
+    rest.push(extension_authentication(config));
     vec![namespaces.into(), rest]
 }
 
@@ -111,16 +111,16 @@ fn priority_classes() -> Vec<DefaultObject> {
 }
 
 /// What aggregated API servers need to know to believe a front proxy.
-fn extension_authentication(facts: &Facts) -> DefaultObject {
+fn extension_authentication(config: &BootstrapConfig) -> DefaultObject {
     let headers = FrontProxyHeaders::default();
     let mut data = serde_json::Map::new();
-    if let Some(pem) = &facts.client_authorities_pem {
+    if let Some(pem) = &config.client_cas_pem {
         data.insert("client-ca-file".into(), json!(pem));
     }
-    if let Some(pem) = &facts.front_proxy_authorities_pem {
+    if let Some(pem) = &config.front_proxy_cas_pem {
         data.insert("requestheader-client-ca-file".into(), json!(pem));
         for (key, values) in [
-            ("requestheader-allowed-names", &facts.front_proxy_names),
+            ("requestheader-allowed-names", &config.front_proxy_names),
             ("requestheader-extra-headers-prefix", &headers.extra_prefix),
             ("requestheader-group-headers", &headers.group),
             ("requestheader-uid-headers", &headers.uid),
@@ -140,7 +140,7 @@ fn extension_authentication(facts: &Facts) -> DefaultObject {
 
 /// What is to be done about a default object that is there.
 #[derive(Debug, PartialEq)]
-enum Mend {
+enum Repair {
     Nothing,
     Replace(Value),
     /// It differs in what cannot be changed.
@@ -148,17 +148,20 @@ enum Mend {
 }
 
 /// What a stored object lacks of its default: rights that were taken away or came with an upgrade, a new authority.
-fn mend(wanted: &Value, found: &Value) -> Mend {
-    match wanted["kind"].as_str() {
+fn plan_repair(desired: &Value, found: &Value) -> Repair {
+    match desired["kind"].as_str() {
         Some("ConfigMap")
-            if wanted["metadata"]["name"] == EXTENSION_AUTHENTICATION && found["data"] != wanted["data"] =>
+            if desired["metadata"]["name"] == EXTENSION_AUTHENTICATION
+                && found["data"] != desired["data"] =>
         {
-            let mut mended = found.clone();
-            mended["data"] = wanted["data"].clone();
-            Mend::Replace(mended)
+            let mut repaired = found.clone();
+            repaired["data"] = desired["data"].clone();
+            Repair::Replace(repaired)
         }
-        Some("ClusterRole" | "Role" | "ClusterRoleBinding" | "RoleBinding") => roles::mend(wanted, found),
-        _ => Mend::Nothing,
+        Some("ClusterRole" | "Role" | "ClusterRoleBinding" | "RoleBinding") => {
+            roles::plan_repair(desired, found)
+        }
+        _ => Repair::Nothing,
     }
 }
 
@@ -167,10 +170,10 @@ fn mend(wanted: &Value, found: &Value) -> Mend {
 ///
 /// # Errors
 /// The first refusal that is not "already there".
-pub async fn ensure(api: &Local, facts: &Facts) -> Result<(), ApiError> {
-    for wave in objects(facts) {
+pub async fn ensure(api: &LoopbackClient, config: &BootstrapConfig) -> Result<(), ApiError> {
+    for wave in objects(config) {
         let mut done = futures::stream::iter(wave)
-            .map(|wanted| ensure_one(api, wanted))
+            .map(|desired| ensure_one(api, desired))
             .buffer_unordered(32);
         while let Some(result) = done.next().await {
             result?;
@@ -179,21 +182,21 @@ pub async fn ensure(api: &Local, facts: &Facts) -> Result<(), ApiError> {
     Ok(())
 }
 
-pub(crate) async fn ensure_one(api: &Local, wanted: DefaultObject) -> Result<(), ApiError> {
-    let path = format!("{}/{}", wanted.collection, wanted.name());
+pub(crate) async fn ensure_one(api: &LoopbackClient, desired: DefaultObject) -> Result<(), ApiError> {
+    let path = format!("{}/{}", desired.collection, desired.name());
     match api.get(&path).await {
-        Ok(found) => match mend(&wanted.object, &found) {
-            Mend::Nothing => Ok(()),
-            Mend::Replace(mended) => api.replace(&path, &mended).await.map(drop),
-            Mend::Recreate => {
+        Ok(found) => match plan_repair(&desired.object, &found) {
+            Repair::Nothing => Ok(()),
+            Repair::Replace(repaired) => api.replace(&path, &repaired).await.map(drop),
+            Repair::Recreate => {
                 // A finalizer would keep the wrong one, and the control plane from starting.
                 api.merge(&path, &json!({"metadata": {"finalizers": null}}))
                     .await?;
                 api.delete(&path, &json!({})).await?;
-                api.create(&wanted.collection, &wanted.object).await.map(drop)
+                api.create(&desired.collection, &desired.object).await.map(drop)
             }
         },
-        Err(error) if error.code == 404 => match api.create(&wanted.collection, &wanted.object).await {
+        Err(error) if error.code == 404 => match api.create(&desired.collection, &desired.object).await {
             // Somebody else was faster.
             Err(error) if error.code == 409 => Ok(()),
             // A resource that this source does not hold needs no defaults.
@@ -216,12 +219,12 @@ mod tests {
 
     #[test]
     fn every_default_has_its_own_path() {
-        let facts = Facts {
+        let config = BootstrapConfig {
             components: Components::Expected,
-            ..Facts::default()
+            ..BootstrapConfig::default()
         };
         let mut seen = BTreeSet::new();
-        for default in objects(&facts).into_iter().flatten() {
+        for default in objects(&config).into_iter().flatten() {
             assert!(!default.name().is_empty());
             assert!(
                 seen.insert(format!("{}/{}", default.collection, default.name())),
@@ -232,14 +235,17 @@ mod tests {
     }
 
     #[test]
-    fn every_binding_names_a_role_that_is_there() {
-        let all: Vec<DefaultObject> = objects(&Facts::default()).into_iter().flatten().collect();
+    fn every_binding_names_an_existing_role() {
+        let all: Vec<DefaultObject> = objects(&BootstrapConfig::default())
+            .into_iter()
+            .flatten()
+            .collect();
         for binding in all.iter().filter(|one| one.object["roleRef"].is_object()) {
             let role = &binding.object["roleRef"];
-            let there = all.iter().any(|one| {
+            let exists = all.iter().any(|one| {
                 one.object["kind"] == role["kind"] && one.object["metadata"]["name"] == role["name"]
             });
-            assert!(there, "{}", binding.object);
+            assert!(exists, "{}", binding.object);
         }
     }
 
@@ -249,42 +255,54 @@ mod tests {
             .iter()
             .find(|one| one.object["kind"] == "ClusterRole" && one.name() == name)
             .unwrap();
-        Rule::of_role(&role.object)
+        Rule::from_role(&role.object)
     }
 
     #[test]
-    fn roles_hold_what_their_users_rely_on_and_no_more() {
-        let may =
+    fn default_roles_grant_only_what_is_needed() {
+        let is_allowed =
             |role: &str, attributes: Attributes| rules(role).iter().any(|rule| rule.allows(&attributes));
         let on =
             |verb: &str, group: &str, resource: &str| Attributes::resource(verb, group, resource, "a", "b");
-        assert!(may("cluster-admin", on("delete", "any", "thing")));
-        assert!(may("system:discovery", Attributes::path("get", "/apis/apps/v1")));
-        assert!(may("system:discovery", Attributes::path("get", "/openapi/v3")));
-        assert!(!may("system:discovery", Attributes::path("get", "/metrics")));
-        assert!(may(
+        assert!(is_allowed("cluster-admin", on("delete", "any", "thing")));
+        assert!(is_allowed(
+            "system:discovery",
+            Attributes::path("get", "/apis/apps/v1")
+        ));
+        assert!(is_allowed(
+            "system:discovery",
+            Attributes::path("get", "/openapi/v3")
+        ));
+        assert!(!is_allowed(
+            "system:discovery",
+            Attributes::path("get", "/metrics")
+        ));
+        assert!(is_allowed(
             "system:basic-user",
             on("create", "authorization.k8s.io", "selfsubjectaccessreviews")
         ));
-        assert!(may("system:aggregate-to-view", on("list", "apps", "deployments")));
+        assert!(is_allowed(
+            "system:aggregate-to-view",
+            on("list", "apps", "deployments")
+        ));
         assert!(
-            !may("system:aggregate-to-view", on("get", "", "secrets")),
+            !is_allowed("system:aggregate-to-view", on("get", "", "secrets")),
             "viewers see no secrets"
         );
-        assert!(may("system:aggregate-to-edit", on("get", "", "secrets")));
-        assert!(may(
+        assert!(is_allowed("system:aggregate-to-edit", on("get", "", "secrets")));
+        assert!(is_allowed(
             "system:aggregate-to-edit",
             on("create", "", "serviceaccounts/token")
         ));
-        assert!(!may(
+        assert!(!is_allowed(
             "system:aggregate-to-edit",
             on("create", "rbac.authorization.k8s.io", "roles")
         ));
-        assert!(may(
+        assert!(is_allowed(
             "system:aggregate-to-admin",
             on("create", "rbac.authorization.k8s.io", "rolebindings")
         ));
-        assert!(may(
+        assert!(is_allowed(
             "system:node-bootstrapper",
             on("create", "certificates.k8s.io", "certificatesigningrequests")
         ));
@@ -294,12 +312,12 @@ mod tests {
     }
 
     #[test]
-    fn a_simulated_cluster_has_no_roles_of_controllers() {
+    fn simulated_cluster_has_no_controller_roles() {
         assert!(roles::all(Components::Absent).count() <= 40);
     }
 
     #[test]
-    fn gives_back_what_was_taken_and_keeps_what_was_added() {
+    fn restores_removals_and_keeps_additions() {
         let rule = |verb: &str| json!({"verbs": [verb], "nonResourceURLs": ["/"]});
         let role = |verbs: &[&str]| json!({"kind": "Role", "rules": verbs.iter().copied().map(rule).collect::<Value>()});
         let binding = |role: &str, subjects: &[&str]| json!({"kind": "RoleBinding", "roleRef": role, "subjects": subjects});
@@ -308,25 +326,25 @@ mod tests {
         let trust = |data| map(EXTENSION_AUTHENTICATION, data);
         let frozen =
             json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}}});
-        for (wanted, found, expected) in [
+        for (desired, found, expected) in [
             (
                 role(&["a", "b"]),
                 role(&["mine", "a"]),
-                Mend::Replace(role(&["mine", "a", "b"])),
+                Repair::Replace(role(&["mine", "a", "b"])),
             ),
-            (role(&["a", "b"]), role(&["*"]), Mend::Nothing),
-            (role(&["a"]), frozen, Mend::Nothing),
+            (role(&["a", "b"]), role(&["*"]), Repair::Nothing),
+            (role(&["a"]), frozen, Repair::Nothing),
             (
                 binding("r", &["a"]),
                 binding("r", &["b"]),
-                Mend::Replace(binding("r", &["b", "a"])),
+                Repair::Replace(binding("r", &["b", "a"])),
             ),
-            (binding("r", &["a"]), binding("other", &["a"]), Mend::Recreate),
-            (trust(1), trust(0), Mend::Replace(trust(1))),
-            (trust(1), trust(1), Mend::Nothing),
-            (map("other", 1), map("other", 0), Mend::Nothing),
+            (binding("r", &["a"]), binding("other", &["a"]), Repair::Recreate),
+            (trust(1), trust(0), Repair::Replace(trust(1))),
+            (trust(1), trust(1), Repair::Nothing),
+            (map("other", 1), map("other", 0), Repair::Nothing),
         ] {
-            assert_eq!(mend(&wanted, &found), expected, "{found}");
+            assert_eq!(plan_repair(&desired, &found), expected, "{found}");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The default roles and bindings of Kubernetes 1.34, and what a stored one lacks of its default.
+//! The default roles and bindings of Kubernetes 1.34, and their auto-reconciliation.
 //!
-//! `roles.txt` has a paragraph for each: kind, name and labels, then a line for each rule, selector, role and subject.
+//! `roles.txt` has a paragraph for each: kind, name and labels, then a line per rule, selector, role and subject.
 
 use machinery::json::list;
 use serde_json::{Value, json};
 
-use super::{Components, DefaultObject, Mend};
+use super::{Components, DefaultObject, Repair};
 use crate::authz::{Rule, missing};
 
 const TABLE: &str = include_str!("roles.txt");
@@ -13,19 +13,20 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 /// With the value `false` it keeps a default object as its owner left it.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 /// What is in the name of everything that only kube-controller-manager and kube-scheduler need.
-const OF_COMPONENTS: [&str; 3] = ["system:controller:", "kube-controller-manager", "-scheduler"];
+const COMPONENT_NAME_PARTS: [&str; 3] = ["system:controller:", "kube-controller-manager", "-scheduler"];
 
 /// The roles and bindings that a control plane starts with.
 pub(super) fn all(components: Components) -> impl Iterator<Item = DefaultObject> {
-    let is_wanted = move |paragraph: &&str| {
+    let is_needed = move |paragraph: &&str| {
         let title = paragraph.lines().next().unwrap_or_default();
-        components == Components::Expected || !OF_COMPONENTS.iter().any(|part| title.contains(part))
+        components == Components::Expected || !COMPONENT_NAME_PARTS.iter().any(|part| title.contains(part))
     };
-    let paragraphs = TABLE.split("\n\n").skip(1).filter(is_wanted);
-    paragraphs.map(|paragraph| read(paragraph).expect("the table is generated, and read by a test"))
+    let paragraphs = TABLE.split("\n\n").skip(1).filter(is_needed);
+    paragraphs
+        .map(|paragraph| parse_paragraph(paragraph).expect("the table is generated, and read by a test"))
 }
 
-fn read(paragraph: &str) -> Option<DefaultObject> {
+fn parse_paragraph(paragraph: &str) -> Option<DefaultObject> {
     let mut lines = paragraph.lines().map(str::split_whitespace);
     let mut title = lines.next()?;
     let (kind, address) = (title.next()?, title.next()?);
@@ -77,39 +78,39 @@ fn push(list: &mut Value, item: Value) {
 }
 
 /// What it takes for a stored role or binding to grant all that its default does. What was added to it stays.
-pub(super) fn mend(wanted: &Value, found: &Value) -> Mend {
+pub(super) fn plan_repair(desired: &Value, found: &Value) -> Repair {
     if found["metadata"]["annotations"][AUTOUPDATE] == "false" {
-        return Mend::Nothing;
+        return Repair::Nothing;
     }
-    if found["roleRef"] != wanted["roleRef"] {
-        return Mend::Recreate;
+    if found["roleRef"] != desired["roleRef"] {
+        return Repair::Recreate;
     }
-    let mut mended = found.clone();
+    let mut repaired = found.clone();
     for map in ["labels", "annotations"] {
-        for (key, value) in wanted["metadata"][map].as_object().into_iter().flatten() {
+        for (key, value) in desired["metadata"][map].as_object().into_iter().flatten() {
             if found["metadata"][map][key].is_null() {
-                mended["metadata"][map][key] = value.clone();
+                repaired["metadata"][map][key] = value.clone();
             }
         }
     }
-    if found["rules"] != wanted["rules"] {
-        for rule in missing(&Rule::of_role(found), &Rule::of_role(wanted)) {
-            push(&mut mended["rules"], json!(rule));
+    if found["rules"] != desired["rules"] {
+        for rule in missing(&Rule::from_role(found), &Rule::from_role(desired)) {
+            push(&mut repaired["rules"], json!(rule));
         }
     }
     for path in [&["subjects"][..], &["aggregationRule", "clusterRoleSelectors"]] {
-        let [wanted, found] =
-            [wanted, found].map(|object| list(path.iter().fold(object, |at, key| &at[key])));
-        for item in wanted.iter().filter(|item| !found.contains(item)) {
+        let [desired, found] =
+            [desired, found].map(|object| list(path.iter().fold(object, |at, key| &at[key])));
+        for item in desired.iter().filter(|item| !found.contains(item)) {
             push(
-                path.iter().fold(&mut mended, |at, key| &mut at[key]),
+                path.iter().fold(&mut repaired, |at, key| &mut at[key]),
                 item.clone(),
             );
         }
     }
-    if mended == *found {
-        Mend::Nothing
+    if repaired == *found {
+        Repair::Nothing
     } else {
-        Mend::Replace(mended)
+        Repair::Replace(repaired)
     }
 }

@@ -1,4 +1,4 @@
-//! What every namespace has: the service account `default` and the ConfigMap `kube-root-ca.crt`.
+//! Ensures that every namespace has the `default` service account and the `kube-root-ca.crt` ConfigMap.
 
 use std::sync::Arc;
 
@@ -8,59 +8,62 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::{Key, ObjectSource, Resource};
 
-use super::feed::Notice;
-use super::local::Local;
-use super::rival::Rival;
-use super::work::{Controller, Next};
+use super::ca_conflict::CaConflict;
+use super::loopback::LoopbackClient;
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
 use crate::error;
 use crate::server::ApiServer;
 
-const ACCOUNT: &str = "default";
-const AUTHORITY: &str = "kube-root-ca.crt";
+const DEFAULT_ACCOUNT: &str = "default";
+const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 /// See the module.
-pub(super) struct Accounts {
+pub(super) struct AccountController {
     source: Arc<dyn ObjectSource>,
-    api: Local,
-    authority_pem: Option<String>,
-    rival: Rival,
+    api: LoopbackClient,
+    ca_pem: Option<String>,
+    ca_conflict: CaConflict,
 }
 
-impl Accounts {
-    pub(super) fn new(server: &Arc<ApiServer>, api: Local, authority_pem: Option<String>) -> Self {
+impl AccountController {
+    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient, ca_pem: Option<String>) -> Self {
         Self {
             source: server.source().clone(),
             api,
-            authority_pem,
-            rival: Rival::new(server.env()),
+            ca_pem,
+            ca_conflict: CaConflict::new(server.env()),
         }
     }
 
-    async fn tend(&self, namespace: &SmolStr) -> Result<Next, ApiError> {
+    async fn sync(&self, namespace: &SmolStr) -> Result<Requeue, ApiError> {
         let get = async |plural: &str, namespace: &str, name: &str| {
             let key = Key::new(&Resource::new("", plural), namespace, name);
-            self.source.get(&key).await.map_err(error::of_source)
+            self.source.get(&key).await.map_err(error::from_source)
         };
         let found = get("namespaces", "", namespace).await?;
         if found.is_none_or(|found| found.head.deleting) {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         }
-        if get("serviceaccounts", namespace, ACCOUNT).await?.is_none() {
+        if get("serviceaccounts", namespace, DEFAULT_ACCOUNT)
+            .await?
+            .is_none()
+        {
             let account = json!({
                 "apiVersion": "v1", "kind": "ServiceAccount",
-                "metadata": {"name": ACCOUNT, "namespace": namespace.as_str()},
+                "metadata": {"name": DEFAULT_ACCOUNT, "namespace": namespace.as_str()},
             });
             self.create(namespace, "serviceaccounts", &account).await?;
         }
-        let Some(pem) = &self.authority_pem else {
-            return Ok(Next::Done);
+        let Some(pem) = &self.ca_pem else {
+            return Ok(Requeue::No);
         };
-        match get("configmaps", namespace, AUTHORITY).await? {
+        match get("configmaps", namespace, ROOT_CA_CONFIG_MAP).await? {
             None => {
                 let map = json!({
                     "apiVersion": "v1", "kind": "ConfigMap", "data": {"ca.crt": pem},
                     "metadata": {
-                        "name": AUTHORITY, "namespace": namespace.as_str(),
+                        "name": ROOT_CA_CONFIG_MAP, "namespace": namespace.as_str(),
                         "annotations": {
                             "kubernetes.io/description": "Contains a CA bundle that can be used to verify the \
                                 kube-apiserver when using internal endpoints such as the internal service IP or \
@@ -74,19 +77,22 @@ impl Accounts {
             Some(found) => {
                 let value: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
                 if value["data"]["ca.crt"] != pem.as_str() {
-                    if let Some(later) = self.rival.truce(&value) {
-                        return Ok(later);
+                    if let Some(requeue) = self.ca_conflict.hold_off(&value) {
+                        return Ok(requeue);
                     }
-                    let place = format!("/api/v1/namespaces/{namespace}/configmaps/{AUTHORITY}");
-                    self.api.merge(&place, &json!({"data": {"ca.crt": pem}})).await?;
+                    let object_path =
+                        format!("/api/v1/namespaces/{namespace}/configmaps/{ROOT_CA_CONFIG_MAP}");
+                    self.api
+                        .merge(&object_path, &json!({"data": {"ca.crt": pem}}))
+                        .await?;
                 }
             }
         }
-        Ok(Next::Done)
+        Ok(Requeue::No)
     }
 
     async fn create(&self, namespace: &str, plural: &str, object: &Value) -> Result<(), ApiError> {
-        let is_ending = |cause: &Cause| cause.reason == "NamespaceTerminating";
+        let is_terminating = |cause: &Cause| cause.reason == "NamespaceTerminating";
         match self
             .api
             .create(&format!("/api/v1/namespaces/{namespace}/{plural}"), object)
@@ -94,38 +100,40 @@ impl Accounts {
         {
             Err(error) if error.code == 409 => Ok(()),
             // The namespace went away or is about to. What else admission refuses, it may let in later.
-            Err(error) if error.code == 404 || error.causes.iter().any(is_ending) => Ok(()),
+            Err(error) if error.code == 404 || error.causes.iter().any(is_terminating) => Ok(()),
             done => done.map(drop),
         }
     }
 }
 
-impl Controller for Accounts {
+impl Controller for AccountController {
     type Key = SmolStr;
     const NAME: &'static str = "accounts";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<SmolStr>) {
-        match notice {
-            Notice::Put(object) => match object.key.resource.as_str() {
-                "namespaces" if !object.head.deleting => wanted.push(object.key.name.clone()),
-                "configmaps" if object.key.name == AUTHORITY => wanted.push(object.key.namespace.clone()),
-                _ => {}
-            },
-            Notice::Gone(object) => match (object.key.resource.as_str(), object.key.name.as_str()) {
-                ("serviceaccounts", ACCOUNT) | ("configmaps", AUTHORITY) => {
-                    wanted.push(object.key.namespace.clone());
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
+        match event {
+            WatchEvent::Put(object) => match object.key.resource.as_str() {
+                "namespaces" if !object.head.deleting => dirty.push(object.key.name.clone()),
+                "configmaps" if object.key.name == ROOT_CA_CONFIG_MAP => {
+                    dirty.push(object.key.namespace.clone())
                 }
                 _ => {}
             },
-            Notice::Reset(_) | Notice::Synced => {}
+            WatchEvent::Deleted(object) => match (object.key.resource.as_str(), object.key.name.as_str()) {
+                ("serviceaccounts", DEFAULT_ACCOUNT) | ("configmaps", ROOT_CA_CONFIG_MAP) => {
+                    dirty.push(object.key.namespace.clone());
+                }
+                _ => {}
+            },
+            WatchEvent::Reset(_) | WatchEvent::Synced => {}
         }
     }
 
-    fn look<'a>(
+    fn reconcile<'a>(
         &'a self,
         key: &'a SmolStr,
         _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(key))
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key))
     }
 }

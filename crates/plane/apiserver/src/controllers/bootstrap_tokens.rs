@@ -9,22 +9,22 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Key, ObjectSource, Resource};
 
-use super::feed::Notice;
-use super::local::{Local, only};
-use super::work::{Controller, Next};
+use super::loopback::{LoopbackClient, delete_options};
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
 use crate::authn::bootstrap::{NAMESPACE, SECRET_TYPE, expiration};
 use crate::error;
 use crate::server::ApiServer;
 
 /// See the module.
-pub(super) struct BootstrapTokens {
+pub(super) struct TokenCleaner {
     source: Arc<dyn ObjectSource>,
-    api: Local,
+    api: LoopbackClient,
     env: clock::Env,
 }
 
-impl BootstrapTokens {
-    pub(super) fn new(server: &Arc<ApiServer>, api: Local) -> Self {
+impl TokenCleaner {
+    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient) -> Self {
         Self {
             source: server.source().clone(),
             api,
@@ -32,53 +32,59 @@ impl BootstrapTokens {
         }
     }
 
-    async fn tend(&self, name: &SmolStr) -> Result<Next, ApiError> {
+    async fn sync(&self, name: &SmolStr) -> Result<Requeue, ApiError> {
         let key = Key::new(&Resource::new("", "secrets"), NAMESPACE, name);
-        let Some(found) = self.source.get(&key).await.map_err(error::of_source)? else {
-            return Ok(Next::Done);
+        let Some(found) = self.source.get(&key).await.map_err(error::from_source)? else {
+            return Ok(Requeue::No);
         };
         let secret: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
         if secret["type"] != SECRET_TYPE || meta::is_deleting(&secret) {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         }
         // A time that nobody can read is left to people: such a token is not accepted anyway.
-        let Some(end) = expiration(&secret) else {
-            return Ok(Next::Done);
+        let Some(expires_at) = expiration(&secret) else {
+            return Ok(Requeue::No);
         };
-        let left = end.duration_since(self.env.now());
-        if left.is_positive() {
-            let left = Duration::try_from(left).unwrap_or(Duration::from_secs(1));
+        let remaining = expires_at.duration_since(self.env.now());
+        if remaining.is_positive() {
+            let remaining = Duration::try_from(remaining).unwrap_or(Duration::from_secs(1));
             // Wall clocks jump: look now and then rather than once at the end.
-            return Ok(Next::After(
-                left.min(Duration::from_secs(600)).max(Duration::from_millis(100)),
+            return Ok(Requeue::After(
+                remaining
+                    .min(Duration::from_secs(600))
+                    .max(Duration::from_millis(100)),
             ));
         }
-        let place = format!("/api/v1/namespaces/{NAMESPACE}/secrets/{name}");
-        match self.api.delete(&place, &only(meta::uid(&secret), None)).await {
-            Err(error) if error.code == 404 => Ok(Next::Done),
-            done => done.map(|_| Next::Done),
+        let object_path = format!("/api/v1/namespaces/{NAMESPACE}/secrets/{name}");
+        match self
+            .api
+            .delete(&object_path, &delete_options(meta::uid(&secret), None))
+            .await
+        {
+            Err(error) if error.code == 404 => Ok(Requeue::No),
+            done => done.map(|_| Requeue::No),
         }
     }
 }
 
-impl Controller for BootstrapTokens {
+impl Controller for TokenCleaner {
     type Key = SmolStr;
     const NAME: &'static str = "bootstrap-tokens";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<SmolStr>) {
-        if let Notice::Put(object) = notice
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
+        if let WatchEvent::Put(object) = event
             && object.key.namespace == NAMESPACE
             && object.key.name.starts_with("bootstrap-token-")
         {
-            wanted.push(object.key.name.clone());
+            dirty.push(object.key.name.clone());
         }
     }
 
-    fn look<'a>(
+    fn reconcile<'a>(
         &'a self,
         key: &'a SmolStr,
         _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(key))
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key))
     }
 }

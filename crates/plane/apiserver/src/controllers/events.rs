@@ -1,4 +1,4 @@
-//! Events are kept for an hour after they last happened.
+//! Deletes Events an hour after they last occurred.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::stored;
 
-const KEPT: SignedDuration = SignedDuration::from_hours(1);
-const EVERY: Duration = Duration::from_secs(120);
+const TTL: SignedDuration = SignedDuration::from_hours(1);
+const SWEEP_PERIOD: Duration = Duration::from_secs(120);
 
 /// Removes events that are over, every two minutes.
 pub(super) async fn sweep(source: Arc<dyn ObjectSource>, env: Env, shutdown: CancellationToken) {
@@ -20,7 +20,7 @@ pub(super) async fn sweep(source: Arc<dyn ObjectSource>, env: Env, shutdown: Can
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(SWEEP_PERIOD) => {}
         }
         match sweep_once(source.as_ref(), env.now()).await {
             Ok(()) => {}
@@ -34,7 +34,7 @@ async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Err
     let resource = Resource::new("", "events");
     for object in stored::all(source, &resource).await?.objects {
         let event: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
-        if !is_over(&event, now) {
+        if !is_expired(&event, now) {
             continue;
         }
         let write = Write {
@@ -51,7 +51,7 @@ async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Err
 }
 
 /// Whether an event last happened and was last written long ago. Times in the future do not keep it.
-fn is_over(event: &Value, now: Timestamp) -> bool {
+fn is_expired(event: &Value, now: Timestamp) -> bool {
     let writes = event["metadata"]["managedFields"]
         .as_array()
         .into_iter()
@@ -66,7 +66,7 @@ fn is_over(event: &Value, now: Timestamp) -> bool {
     .filter_map(|time| time.as_str()?.parse::<Timestamp>().ok())
     .filter(|time| *time <= now)
     .max()
-    .is_some_and(|last| now.duration_since(last) > KEPT)
+    .is_some_and(|last| now.duration_since(last) > TTL)
 }
 
 #[cfg(test)]
@@ -77,7 +77,7 @@ mod tests {
     use crate::authz::fake::FakeSource;
 
     #[tokio::test]
-    async fn removes_what_is_over() {
+    async fn deletes_expired_events() {
         let source = FakeSource::default();
         let event = |name: &str, created: &str, last: Value| {
             let metadata = json!({"namespace": "a", "name": name, "creationTimestamp": created});

@@ -1,5 +1,5 @@
-//! FlowSchemas and PriorityLevelConfigurations: the default ones are there, flow control goes by all of them, and each
-//! schema says whether its level exists.
+//! Creates the default FlowSchemas and PriorityLevelConfigurations, configures flow control from the stored ones, and
+//! reports on each schema whether its level exists.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use machinery::{ApiError, conditions, meta};
 use serde_json::{Value, json};
 use source::{ObjectSource, Resource};
 
-use super::feed::Notice;
-use super::local::Local;
-use super::work::{Controller, Next};
+use super::loopback::LoopbackClient;
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
 use crate::flow::FlowControl;
 use crate::server::ApiServer;
 use crate::{error, stored};
@@ -23,20 +23,20 @@ const LEVELS: &str = "prioritylevelconfigurations";
 const MANAGER: &str = "api-priority-and-fairness-config-consumer-v1";
 
 /// See the module.
-pub(super) struct Flows {
+pub(super) struct FlowController {
     source: Arc<dyn ObjectSource>,
     control: Arc<FlowControl>,
     env: clock::Env,
-    api: Local,
+    api: LoopbackClient,
 }
 
-impl Flows {
+impl FlowController {
     pub(super) fn new(server: &Arc<ApiServer>) -> Self {
         Self {
             source: server.source().clone(),
             control: server.flow.clone(),
             env: server.env().clone(),
-            api: Local::new(server),
+            api: LoopbackClient::new(server),
         }
     }
 
@@ -45,32 +45,35 @@ impl Flows {
         [SCHEMAS, LEVELS].map(|plural| Resource::new(GROUP, plural))
     }
 
-    pub(super) async fn tend(&self) -> Result<Next, ApiError> {
+    pub(super) async fn sync(&self) -> Result<Requeue, ApiError> {
         let (schemas, levels) = (defaults::schemas(), defaults::levels());
-        let made = futures::try_join!(self.make(SCHEMAS, &schemas), self.make(LEVELS, &levels));
+        let created = futures::try_join!(
+            self.create_missing(SCHEMAS, &schemas),
+            self.create_missing(LEVELS, &levels)
+        );
         // What is there counts even while nothing can be written.
-        let (schemas, levels) = (self.all(SCHEMAS).await?, self.all(LEVELS).await?);
+        let (schemas, levels) = (self.list(SCHEMAS).await?, self.list(LEVELS).await?);
         self.control.configure(&schemas, &levels);
-        made?;
-        try_join_all(schemas.iter().map(|schema| self.report(schema, &levels))).await?;
-        Ok(Next::Done)
+        created?;
+        try_join_all(schemas.iter().map(|schema| self.update_status(schema, &levels))).await?;
+        Ok(Requeue::No)
     }
 
-    async fn all(&self, plural: &str) -> Result<Vec<Value>, ApiError> {
+    async fn list(&self, plural: &str) -> Result<Vec<Value>, ApiError> {
         let page = stored::all(self.source.as_ref(), &Resource::new(GROUP, plural)).await;
-        let objects = page.map_err(error::of_source)?.objects;
-        Ok(objects.iter().map(Arc::as_ref).map(stored::tree).collect())
+        let objects = page.map_err(error::from_source)?.objects;
+        Ok(objects.iter().map(Arc::as_ref).map(stored::parse).collect())
     }
 
     /// Creates those that are missing.
-    async fn make(&self, plural: &str, wanted: &[Value]) -> Result<(), ApiError> {
-        let (found, path) = (self.all(plural).await?, format!("/apis/{GROUP}/v1/{plural}"));
-        let missing = wanted.iter().filter(|object| !has(&found, meta::name(object)));
+    async fn create_missing(&self, plural: &str, desired: &[Value]) -> Result<(), ApiError> {
+        let (found, path) = (self.list(plural).await?, format!("/apis/{GROUP}/v1/{plural}"));
+        let missing = desired.iter().filter(|object| !has(&found, meta::name(object)));
         try_join_all(missing.map(|object| self.api.create(&path, object))).await?;
         Ok(())
     }
 
-    async fn report(&self, schema: &Value, levels: &[Value]) -> Result<(), ApiError> {
+    async fn update_status(&self, schema: &Value, levels: &[Value]) -> Result<(), ApiError> {
         let spec = FlowSchema::of(schema);
         let level = spec.level();
         let (status, reason, end) = if has(levels, level) {
@@ -107,15 +110,15 @@ fn has(objects: &[Value], name: &str) -> bool {
     objects.iter().any(|object| meta::name(object) == name)
 }
 
-impl Controller for Flows {
+impl Controller for FlowController {
     type Key = ();
     const NAME: &'static str = "flow control";
 
-    fn observe(&self, _: &Notice, wanted: &mut Vec<()>) {
-        wanted.push(());
+    fn observe(&self, _: &WatchEvent, dirty: &mut Vec<()>) {
+        dirty.push(());
     }
 
-    fn look<'a>(&'a self, (): &'a (), _: &'a mut Vec<()>) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend())
+    fn reconcile<'a>(&'a self, (): &'a (), _: &'a mut Vec<()>) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync())
     }
 }

@@ -1,4 +1,4 @@
-//! Shows each cluster IP as an IPAddress that names its Service. Allocation does not depend on these.
+//! Mirrors each cluster IP as an IPAddress that names its Service. Allocation does not depend on these.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,22 +10,22 @@ use serde_json::json;
 use source::{Key, Object, ObjectSource};
 use strategy::formats::parse_ip;
 
-use super::feed::Notice;
-use super::local::{Local, only};
-use super::work::{Controller, Next};
-use crate::addresses::{IP_ADDRESSES, MIRROR, SERVICES, is_mirror};
+use super::loopback::{LoopbackClient, delete_options};
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
+use crate::allocator::{IP_ADDRESSES, MIRROR_LABEL, SERVICES, is_mirror};
 use crate::error;
 use crate::server::ApiServer;
-use crate::stored::tree;
+use crate::stored::parse;
 
 const COLLECTION: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 
 /// See the module.
-pub(super) struct IpAddresses {
+pub(super) struct IpAddressController {
     source: Arc<dyn ObjectSource>,
-    api: Local,
+    api: LoopbackClient,
     /// The address that an IPAddress shows for a Service, which a Service that has given it up no longer tells.
-    shown: Mutex<BTreeMap<Key, IpAddr>>,
+    mirrored: Mutex<BTreeMap<Key, IpAddr>>,
 }
 
 fn cluster_ip(service: &Object) -> Option<IpAddr> {
@@ -34,30 +34,31 @@ fn cluster_ip(service: &Object) -> Option<IpAddr> {
 
 /// The Service that an IPAddress mirrors.
 fn parent(address: &Object) -> Option<Key> {
-    let address = is_mirror(address).then(|| tree(address))?;
+    let address = is_mirror(address).then(|| parse(address))?;
     let parent = &address["spec"]["parentRef"];
     let (namespace, name) = (parent["namespace"].as_str()?, parent["name"].as_str()?);
     Some(Key::new(&SERVICES.into(), namespace, name))
 }
 
-impl IpAddresses {
-    pub(super) fn new(server: &ApiServer, api: Local) -> Self {
+impl IpAddressController {
+    pub(super) fn new(server: &ApiServer, api: LoopbackClient) -> Self {
         Self {
             source: server.source().clone(),
             api,
-            shown: Mutex::default(),
+            mirrored: Mutex::default(),
         }
     }
 
-    async fn tend(&self, service: &Key, address: IpAddr) -> Result<Next, ApiError> {
+    async fn sync(&self, service: &Key, address: IpAddr) -> Result<Requeue, ApiError> {
         let name = address.to_string();
         let key = Key::new(&IP_ADDRESSES.into(), "", &name);
-        let found = self.source.get(&key).await.map_err(error::of_source)?;
-        let holder = self.source.get(service).await.map_err(error::of_source)?;
+        let found = self.source.get(&key).await.map_err(error::from_source)?;
+        let holder = self.source.get(service).await.map_err(error::from_source)?;
         let is_held = holder.is_some_and(|holder| cluster_ip(&holder) == Some(address));
         match found {
             None if is_held => {
-                let labels = json!({"ipaddress.kubernetes.io/ip-family": "IPv4", MIRROR.0: MIRROR.1});
+                let labels =
+                    json!({"ipaddress.kubernetes.io/ip-family": "IPv4", MIRROR_LABEL.0: MIRROR_LABEL.1});
                 let parent = json!({"resource": SERVICES, "namespace": service.namespace.as_str(), "name": service.name.as_str()});
                 let object =
                     json!({"metadata": {"name": name, "labels": labels}, "spec": {"parentRef": parent}});
@@ -67,54 +68,59 @@ impl IpAddresses {
             Some(found) => match (parent(&found).as_ref() == Some(service), is_held) {
                 (true, false) => {
                     self.api
-                        .delete(&format!("{COLLECTION}/{name}"), &only(found.head.uid(), None))
+                        .delete(
+                            &format!("{COLLECTION}/{name}"),
+                            &delete_options(found.head.uid(), None),
+                        )
                         .await?;
                 }
                 // That of the address's last holder has yet to go.
-                (false, true) => return Ok(Next::Retry),
+                (false, true) => return Ok(Requeue::Backoff),
                 (true, true) | (false, false) => {}
             },
         }
-        Ok(Next::Done)
+        Ok(Requeue::No)
     }
 }
 
-impl Controller for IpAddresses {
+impl Controller for IpAddressController {
     type Key = (Key, IpAddr);
     const NAME: &'static str = "ip addresses";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<Self::Key>) {
-        let mut shown = self.shown.lock().expect("no holder panics");
-        match notice {
-            Notice::Put(object) | Notice::Gone(object) if object.key.resource.as_str() == SERVICES => {
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Self::Key>) {
+        let mut mirrored = self.mirrored.lock().expect("no holder panics");
+        match event {
+            WatchEvent::Put(object) | WatchEvent::Deleted(object)
+                if object.key.resource.as_str() == SERVICES =>
+            {
                 let addresses = cluster_ip(object)
                     .into_iter()
-                    .chain(shown.get(&object.key).copied());
-                wanted.extend(addresses.map(|address| (object.key.clone(), address)));
+                    .chain(mirrored.get(&object.key).copied());
+                dirty.extend(addresses.map(|address| (object.key.clone(), address)));
             }
-            Notice::Put(object) | Notice::Gone(object) => {
+            WatchEvent::Put(object) | WatchEvent::Deleted(object) => {
                 let Some((service, address)) = parent(object).zip(parse_ip(&object.key.name)) else {
                     return;
                 };
-                if matches!(notice, Notice::Put(_)) {
-                    shown.insert(service.clone(), address);
-                } else if shown.get(&service) == Some(&address) {
-                    shown.remove(&service);
+                if matches!(event, WatchEvent::Put(_)) {
+                    mirrored.insert(service.clone(), address);
+                } else if mirrored.get(&service) == Some(&address) {
+                    mirrored.remove(&service);
                 }
-                wanted.push((service, address));
+                dirty.push((service, address));
             }
             // Deletions may have been missed.
-            Notice::Reset(resource) if resource.as_str() == SERVICES => wanted.extend(shown.clone()),
-            Notice::Reset(_) => wanted.extend(std::mem::take(&mut *shown)),
-            Notice::Synced => {}
+            WatchEvent::Reset(resource) if resource.as_str() == SERVICES => dirty.extend(mirrored.clone()),
+            WatchEvent::Reset(_) => dirty.extend(std::mem::take(&mut *mirrored)),
+            WatchEvent::Synced => {}
         }
     }
 
-    fn look<'a>(
+    fn reconcile<'a>(
         &'a self,
         (service, address): &'a Self::Key,
         _: &'a mut Vec<Self::Key>,
-    ) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(service, *address))
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(service, *address))
     }
 }

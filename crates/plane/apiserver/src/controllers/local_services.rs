@@ -1,5 +1,5 @@
-//! Keeps a Local APIService for each version that is built in or served by a definition. Those that others made, which
-//! lack the label, are left alone.
+//! Maintains a Local APIService for each built-in or CRD version. APIServices without the automanaged label are left
+//! alone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Object, ObjectSource, Resource};
 
-use super::feed::Notice;
-use super::local::{Local, only};
-use super::work::{Controller, Next};
-use crate::aggregation::local::{MANAGED, api_service, registered};
+use super::loopback::{LoopbackClient, delete_options};
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
+use crate::aggregation::local::{AUTOMANAGED_LABEL, api_service, built_in_versions};
 use crate::aggregation::{API_SERVICES, COLLECTION};
-use crate::definitions::DEFINITIONS;
+use crate::crds::CRDS;
 use crate::{error, stored};
 
 /// As much of a definition as is needed here: its schemas are large.
 #[derive(Deserialize)]
-struct Definition {
+struct Crd {
     spec: Spec,
 }
 
@@ -38,23 +38,23 @@ struct Version {
 }
 
 /// See the module. It looks at one group at a time.
-pub(super) struct LocalServices {
+pub(super) struct AutoRegisterController {
     pub(super) source: Arc<dyn ObjectSource>,
-    pub(super) api: Local,
+    pub(super) api: LoopbackClient,
 }
 
-impl LocalServices {
-    async fn of_group(&self, resource: &str, group: &str) -> Result<Vec<Arc<Object>>, ApiError> {
+impl AutoRegisterController {
+    async fn list_in_group(&self, resource: &str, group: &str) -> Result<Vec<Arc<Object>>, ApiError> {
         let belongs = |object: &Object| group_of(object) == group;
         let page = stored::matching(self.source.as_ref(), &Resource::from(resource), None, &belongs).await;
-        Ok(page.map_err(error::of_source)?.objects)
+        Ok(page.map_err(error::from_source)?.objects)
     }
 
-    async fn tend(&self, group: &str) -> Result<Next, ApiError> {
-        let built_in = registered().filter(|(of, _)| *of == group);
+    async fn sync(&self, group: &str) -> Result<Requeue, ApiError> {
+        let built_in = built_in_versions().filter(|(of, _)| *of == group);
         let mut missing: BTreeSet<String> = built_in.map(|(_, version)| version.to_owned()).collect();
-        for object in self.of_group(DEFINITIONS, group).await? {
-            let versions = serde_json::from_slice(&object.json).map(|Definition { spec }| spec.versions);
+        for object in self.list_in_group(CRDS, group).await? {
+            let versions = serde_json::from_slice(&object.json).map(|Crd { spec }| spec.versions);
             missing.extend(
                 versions
                     .into_iter()
@@ -63,10 +63,10 @@ impl LocalServices {
                     .map(|version| version.name),
             );
         }
-        for object in self.of_group(API_SERVICES, group).await? {
+        for object in self.list_in_group(API_SERVICES, group).await? {
             let (version, _) = object.key.name.split_once('.').unwrap_or_default();
             let served = missing.remove(version);
-            if object.head.label(MANAGED) != Some("true") || object.head.deleting {
+            if object.head.label(AUTOMANAGED_LABEL) != Some("true") || object.head.deleting {
                 continue;
             }
             let path = format!("{COLLECTION}/{}", object.key.name);
@@ -74,7 +74,7 @@ impl LocalServices {
             let spec = api_service(group, version)["spec"].take();
             if !served {
                 let uid = found["metadata"]["uid"].as_str().unwrap_or_default();
-                self.api.delete(&path, &only(uid, None)).await?;
+                self.api.delete(&path, &delete_options(uid, None)).await?;
             } else if found["spec"] != spec {
                 found["spec"] = spec;
                 self.api.replace(&path, &found).await?;
@@ -83,7 +83,7 @@ impl LocalServices {
         for version in missing {
             self.api.create(COLLECTION, &api_service(group, &version)).await?;
         }
-        Ok(Next::Done)
+        Ok(Requeue::No)
     }
 }
 
@@ -92,23 +92,25 @@ fn group_of(object: &Object) -> &str {
     object.key.name.split_once('.').unwrap_or_default().1
 }
 
-impl Controller for LocalServices {
+impl Controller for AutoRegisterController {
     type Key = SmolStr;
     const NAME: &'static str = "local apiservices";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<SmolStr>) {
-        match notice {
-            Notice::Reset(_) => {}
-            Notice::Synced => wanted.extend(registered().map(|(group, _)| SmolStr::new_static(group))),
-            Notice::Put(object) | Notice::Gone(object) => wanted.push(group_of(object).into()),
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
+        match event {
+            WatchEvent::Reset(_) => {}
+            WatchEvent::Synced => {
+                dirty.extend(built_in_versions().map(|(group, _)| SmolStr::new_static(group)))
+            }
+            WatchEvent::Put(object) | WatchEvent::Deleted(object) => dirty.push(group_of(object).into()),
         }
     }
 
-    fn look<'a>(
+    fn reconcile<'a>(
         &'a self,
         key: &'a SmolStr,
         _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(key))
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key))
     }
 }

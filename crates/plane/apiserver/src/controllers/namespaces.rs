@@ -1,5 +1,5 @@
-//! The end of a namespace: everything in it is deleted, custom and aggregated resources too, then its
-//! `kubernetes` finalizer goes.
+//! Finalizes a terminating namespace: deletes its content, including custom and aggregated resources, then removes the
+//! `kubernetes` finalizer.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::{Key, Object, ObjectSource, Resource};
 
-use super::feed::Notice;
-use super::garbage::{RegistryOf, served_from};
-use super::local::{Local, path, segment};
-use super::work::{Controller, Next};
+use super::garbage::{WeakRegistry, served_by_key};
+use super::loopback::{LoopbackClient, escape_segment, path};
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
 use crate::aggregation::probe;
 use crate::handlers::timestamp;
 use crate::server::ApiServer;
@@ -41,36 +41,36 @@ struct Failures {
 impl Failures {
     /// The words of a webhook or a backend go to the log alone: they may differ each time, and each new condition
     /// brings the next look at once.
-    fn refused(&mut self, namespace: &str, resource: &str, refusal: &ApiError) {
-        let error = format!("{:.1024}", refusal.message);
+    fn record(&mut self, namespace: &str, resource: &str, rejection: &ApiError) {
+        let error = format!("{:.1024}", rejection.message);
         tracing::warn!(namespace, resource, %error, "the content of a namespace could not be deleted");
         self.deletion
-            .push(format!("{resource}: refused with status {}", refusal.code));
+            .push(format!("{resource}: refused with status {}", rejection.code));
     }
 }
 
 /// What is left of one resource in a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Left {
+struct Remaining {
     count: usize,
     /// How many objects have each finalizer.
     finalizers: BTreeMap<String, usize>,
 }
 
 /// See the module.
-pub(super) struct Namespaces {
+pub(super) struct NamespaceController {
     source: Arc<dyn ObjectSource>,
-    registry: RegistryOf,
+    registry: WeakRegistry,
     server: Weak<ApiServer>,
-    api: Local,
+    api: LoopbackClient,
     env: clock::Env,
 }
 
-impl Namespaces {
-    pub(super) fn new(server: &Arc<ApiServer>, api: Local) -> Self {
+impl NamespaceController {
+    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient) -> Self {
         Self {
             source: server.source().clone(),
-            registry: RegistryOf::new(server),
+            registry: WeakRegistry::new(server),
             server: Arc::downgrade(server),
             api,
             env: server.env().clone(),
@@ -79,29 +79,29 @@ impl Namespaces {
 
     async fn content(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Object>>, ApiError> {
         let page = stored::matching(self.source.as_ref(), resource, Some(namespace), &|_| true).await;
-        Ok(page.map_err(error::of_source)?.objects)
+        Ok(page.map_err(error::from_source)?.objects)
     }
 
-    async fn tend(&self, name: &SmolStr) -> Result<Next, ApiError> {
+    async fn sync(&self, name: &SmolStr) -> Result<Requeue, ApiError> {
         let key = Key::new(&Resource::new("", "namespaces"), "", name);
-        let Some(object) = self.source.get(&key).await.map_err(error::of_source)? else {
-            return Ok(Next::Done);
+        let Some(object) = self.source.get(&key).await.map_err(error::from_source)? else {
+            return Ok(Requeue::No);
         };
         let namespace: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
         let ours = namespace["spec"]["finalizers"]
             .as_array()
             .is_some_and(|all| all.iter().any(|one| one == FINALIZER));
         if !meta::is_deleting(&namespace) || !ours {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         }
         let mut failures = Failures::default();
-        let mut left = self.empty(name, &mut failures).await?;
+        let mut left = self.delete_content(name, &mut failures).await?;
         if !left.contains_key(PODS) {
-            self.empty_aggregated(name, &mut left, &mut failures).await;
+            self.delete_aggregated(name, &mut left, &mut failures).await;
         }
         if left.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
             self.finalize(namespace, name).await?;
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         }
         let conditions = conditions(
             &namespace["status"]["conditions"],
@@ -115,11 +115,15 @@ impl Namespaces {
                 .merge(&format!("/api/v1/namespaces/{name}/status"), &patch)
                 .await?;
         }
-        Ok(Next::Retry)
+        Ok(Requeue::Backoff)
     }
 
     /// Deletes what is in a namespace; says what is still there afterwards, by resource.
-    async fn empty(&self, name: &str, failures: &mut Failures) -> Result<BTreeMap<String, Left>, ApiError> {
+    async fn delete_content(
+        &self,
+        name: &str,
+        failures: &mut Failures,
+    ) -> Result<BTreeMap<String, Remaining>, ApiError> {
         let snapshot = self.registry.snapshot();
         let mut resources: Vec<&Resource> = snapshot
             .all()
@@ -134,14 +138,14 @@ impl Namespaces {
             let content = self.content(resource, name).await?;
             let Some(served) = content
                 .first()
-                .and_then(|first| served_from(&snapshot, &first.key))
+                .and_then(|first| served_by_key(&snapshot, &first.key))
             else {
                 continue;
             };
             if content.iter().any(|object| !object.head.deleting) {
                 let collection = path(served, name, "");
-                if let Err(error) = self.api.delete(&collection, &in_background()).await {
-                    failures.refused(name, &served.qualified(), &error);
+                if let Err(error) = self.api.delete(&collection, &background_options()).await {
+                    failures.record(name, &served.qualified(), &error);
                 }
             }
             let content = self.content(resource, name).await?;
@@ -160,7 +164,12 @@ impl Namespaces {
 
     /// The same for what other servers hold. One that is never called, or is known to have nothing to delete, is not
     /// waited for.
-    async fn empty_aggregated(&self, name: &str, left: &mut BTreeMap<String, Left>, failures: &mut Failures) {
+    async fn delete_aggregated(
+        &self,
+        name: &str,
+        left: &mut BTreeMap<String, Remaining>,
+        failures: &mut Failures,
+    ) {
         let registered = self.server.upgrade().map(|server| server.aggregator.all());
         for registration in registered.unwrap_or_default() {
             let Some(backend) = registration
@@ -172,14 +181,14 @@ impl Namespaces {
             };
             let (group, version) = (&registration.group, &registration.version);
             let resources: Vec<&probe::Resource> = backend
-                .offer
+                .discovery
                 .iter()
-                .flat_map(|offer| &offer.resources)
+                .flat_map(|discovery| &discovery.resources)
                 .filter(|one| {
                     one.namespaced && !one.name.contains('/') && one.allows("list") && one.allows("delete")
                 })
                 .collect();
-            if !backend.available && (backend.offer.is_none() || !resources.is_empty()) {
+            if !backend.available && (backend.discovery.is_none() || !resources.is_empty()) {
                 failures.discovery.push(format!(
                     "{group}/{version}: stale GroupVersion discovery: {group}/{version}"
                 ));
@@ -188,11 +197,11 @@ impl Namespaces {
             for resource in resources {
                 let qualified = format!("{}.{group}", resource.name);
                 let collection = format!("/apis/{group}/{version}/namespaces/{name}/{}", resource.name);
-                let emptied = tokio::time::timeout(BACKEND_TIMEOUT, self.empty_collection(&collection)).await;
+                let emptied = tokio::time::timeout(BACKEND_TIMEOUT, self.delete_page(&collection)).await;
                 match emptied.unwrap_or_else(|late| Err(ApiError::internal(late.to_string()))) {
                     Ok(rest) => left.extend((rest.count > 0).then_some((qualified, rest))),
                     Err(error) => {
-                        failures.refused(name, &qualified, &error);
+                        failures.record(name, &qualified, &error);
                         break;
                     }
                 }
@@ -201,13 +210,16 @@ impl Namespaces {
     }
 
     /// Deletes a page one by one, which every server can; says what was on it. The next look finds the rest.
-    async fn empty_collection(&self, collection: &str) -> Result<Left, ApiError> {
+    async fn delete_page(&self, collection: &str) -> Result<Remaining, ApiError> {
         let list = self.api.get(&format!("{collection}?limit=500")).await?;
         let objects = list["items"].as_array().map_or(&[][..], Vec::as_slice);
         for object in objects {
             if let (Some(name), false) = (object["metadata"]["name"].as_str(), meta::is_deleting(object)) {
                 self.api
-                    .delete(&format!("{collection}/{}", segment(name)), &in_background())
+                    .delete(
+                        &format!("{collection}/{}", escape_segment(name)),
+                        &background_options(),
+                    )
                     .await?;
             }
         }
@@ -229,12 +241,12 @@ impl Namespaces {
     }
 }
 
-fn in_background() -> Value {
+fn background_options() -> Value {
     json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"})
 }
 
-fn count(objects: impl Iterator<Item = Value>) -> Left {
-    let mut left = Left::default();
+fn count(objects: impl Iterator<Item = Value>) -> Remaining {
+    let mut left = Remaining::default();
     for value in objects {
         left.count += 1;
         for finalizer in meta::finalizers(&value) {
@@ -245,7 +257,7 @@ fn count(objects: impl Iterator<Item = Value>) -> Left {
 }
 
 /// The conditions of a namespace that is not empty yet; those that say the same keep their time.
-fn conditions(old: &Value, left: &BTreeMap<String, Left>, failures: &Failures, now: &str) -> Value {
+fn conditions(old: &Value, left: &BTreeMap<String, Remaining>, failures: &Failures, now: &str) -> Value {
     let remaining: Vec<String> = left
         .iter()
         .map(|(resource, left)| {
@@ -276,7 +288,7 @@ fn conditions(old: &Value, left: &BTreeMap<String, Left>, failures: &Failures, n
         "Failed to delete all resource types, {} remaining",
         deletion.len()
     );
-    let wanted = [
+    let desired = [
         (
             "NamespaceDeletionDiscoveryFailure",
             unless(discovery, "DiscoveryFailed", &undiscovered).unwrap_or(fine(
@@ -313,7 +325,7 @@ fn conditions(old: &Value, left: &BTreeMap<String, Left>, failures: &Failures, n
             )),
         ),
     ];
-    wanted
+    desired
         .into_iter()
         .map(|(kind, (status, reason, message))| {
             let same = old
@@ -329,24 +341,24 @@ fn conditions(old: &Value, left: &BTreeMap<String, Left>, failures: &Failures, n
         .collect()
 }
 
-impl Controller for Namespaces {
+impl Controller for NamespaceController {
     type Key = SmolStr;
     const NAME: &'static str = "namespaces";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<SmolStr>) {
-        if let Notice::Put(object) = notice
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
+        if let WatchEvent::Put(object) = event
             && object.head.deleting
         {
-            wanted.push(object.key.name.clone());
+            dirty.push(object.key.name.clone());
         }
     }
 
-    fn look<'a>(
+    fn reconcile<'a>(
         &'a self,
         key: &'a SmolStr,
         _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(key))
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key))
     }
 }
 
@@ -355,10 +367,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_in_other_words_is_no_new_condition() {
+    fn reworded_error_keeps_the_condition() {
         let [first, second] = ["request 1 failed", "request 2 failed"].map(|words| {
             let mut failures = Failures::default();
-            failures.refused("shop", "things.example.com", &ApiError::internal(words));
+            failures.record("shop", "things.example.com", &ApiError::internal(words));
             conditions(&Value::Null, &BTreeMap::new(), &failures, "t1")
         });
         assert_eq!(first[2]["reason"], "ContentDeletionFailed");
@@ -366,18 +378,18 @@ mod tests {
     }
 
     #[test]
-    fn conditions_say_what_is_left_and_settle() {
+    fn conditions_list_remaining_content_and_converge() {
         let left = BTreeMap::from([
             (
                 "pods".to_owned(),
-                Left {
+                Remaining {
                     count: 2,
                     finalizers: BTreeMap::from([("a/b".to_owned(), 1)]),
                 },
             ),
             (
                 "things.example.com".to_owned(),
-                Left {
+                Remaining {
                     count: 1,
                     finalizers: BTreeMap::from([("a/b".to_owned(), 1)]),
                 },

@@ -1,14 +1,14 @@
-//! The health checks of a control plane, under the names that probes and scripts for kube-apiserver ask for.
+//! Health checks under the names that kube-apiserver's probes and scripts expect.
 //!
-//! `etcd` asks the store. The others stand for steps of the start, which is one step here, or for a part that has no
-//! check: they are there, and pass, once the start is over.
+//! `etcd` queries the store. The others stand for startup steps (a single step here) or for parts without a check: they
+//! are registered, and pass, once startup is complete.
 
 use rest::health::Kind;
 use source::{Key, Resource};
 
 use crate::server::ApiServer;
 
-const HOOKS: [&str; 16] = [
+const POST_START_HOOKS: [&str; 16] = [
     "apiservice-openapi-controller",
     "apiservice-registration-controller",
     "apiservice-status-local-available-controller",
@@ -45,7 +45,7 @@ pub(super) fn add(server: &ApiServer) {
     for name in ["log", "autoregister-completion"] {
         add(name, Kind::Live);
     }
-    for hook in HOOKS {
+    for hook in POST_START_HOOKS {
         add(&format!("poststarthook/{hook}"), Kind::Live);
     }
     add("informer-sync", Kind::Ready);

@@ -1,5 +1,5 @@
-//! Aggregated ClusterRoles: their rules are those of all ClusterRoles that their selectors choose, selector by selector
-//! in the order of their names. In any other order a kube-controller-manager would rewrite them for ever.
+//! Fills aggregated ClusterRoles with the rules of the roles that they select, ordered by selector and then by name.
+//! With any other order, kube-controller-manager would rewrite them forever.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::{Key, Object, ObjectSource, Resource};
 
-use super::feed::Notice;
-use super::local::{Local, segment};
-use super::work::{Controller, Next};
+use super::loopback::{LoopbackClient, escape_segment};
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
 use crate::server::ApiServer;
 use crate::{error, stored};
 
 /// See the module.
-pub(super) struct Roles {
+pub(super) struct RoleAggregator {
     source: Arc<dyn ObjectSource>,
-    api: Local,
+    api: LoopbackClient,
     aggregated: Mutex<BTreeSet<SmolStr>>,
 }
 
@@ -28,8 +28,8 @@ fn resource() -> Resource {
     Resource::new("rbac.authorization.k8s.io", "clusterroles")
 }
 
-impl Roles {
-    pub(super) fn new(server: &Arc<ApiServer>, api: Local) -> Self {
+impl RoleAggregator {
+    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient) -> Self {
         Self {
             source: server.source().clone(),
             api,
@@ -37,25 +37,25 @@ impl Roles {
         }
     }
 
-    async fn tend(&self, name: &SmolStr) -> Result<Next, ApiError> {
+    async fn sync(&self, name: &SmolStr) -> Result<Requeue, ApiError> {
         let key = Key::new(&resource(), "", name);
-        let Some(object) = self.source.get(&key).await.map_err(error::of_source)? else {
-            return Ok(Next::Done);
+        let Some(object) = self.source.get(&key).await.map_err(error::from_source)? else {
+            return Ok(Requeue::No);
         };
         let role: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
         let Some(selectors) = selectors(&role) else {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         };
-        let first_to_choose = |object: &Object| {
+        let first_matching = |object: &Object| {
             let mut selectors = selectors.iter();
             selectors.position(|selector| selector.matches(|label| object.head.label(label)))
         };
-        let chosen = |object: &Object| object.key.name != *name && first_to_choose(object).is_some();
+        let selected = |object: &Object| object.key.name != *name && first_matching(object).is_some();
         let resource = resource();
-        let mut page = stored::matching(self.source.as_ref(), &resource, None, &chosen)
+        let mut page = stored::matching(self.source.as_ref(), &resource, None, &selected)
             .await
-            .map_err(error::of_source)?;
-        page.objects.sort_by_key(|object| first_to_choose(object));
+            .map_err(error::from_source)?;
+        page.objects.sort_by_key(|object| first_matching(object));
         let parts: Vec<Value> = page
             .objects
             .iter()
@@ -63,13 +63,13 @@ impl Roles {
             .collect();
         let rules = union(&parts);
         if role["rules"].as_array().map(Vec::as_slice).unwrap_or_default() != rules.as_slice() {
-            let place = format!(
+            let object_path = format!(
                 "/apis/rbac.authorization.k8s.io/v1/clusterroles/{}",
-                segment(name)
+                escape_segment(name)
             );
-            self.api.merge(&place, &json!({ "rules": rules })).await?;
+            self.api.merge(&object_path, &json!({ "rules": rules })).await?;
         }
-        Ok(Next::Done)
+        Ok(Requeue::No)
     }
 }
 
@@ -94,15 +94,15 @@ fn union(roles: &[Value]) -> Vec<Value> {
     all
 }
 
-impl Controller for Roles {
+impl Controller for RoleAggregator {
     type Key = SmolStr;
     const NAME: &'static str = "roles";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<SmolStr>) {
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
         let mut aggregated = self.aggregated.lock().unwrap_or_else(PoisonError::into_inner);
-        match notice {
-            Notice::Reset(_) => aggregated.clear(),
-            Notice::Put(object) => {
+        match event {
+            WatchEvent::Reset(_) => aggregated.clear(),
+            WatchEvent::Put(object) => {
                 let role: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
                 if selectors(&role).is_some() {
                     aggregated.insert(object.key.name.clone());
@@ -110,19 +110,19 @@ impl Controller for Roles {
                     aggregated.remove(&object.key.name);
                 }
             }
-            Notice::Gone(object) => {
+            WatchEvent::Deleted(object) => {
                 aggregated.remove(&object.key.name);
             }
-            Notice::Synced => {}
+            WatchEvent::Synced => {}
         }
-        wanted.extend(aggregated.iter().cloned());
+        dirty.extend(aggregated.iter().cloned());
     }
 
-    fn look<'a>(
+    fn reconcile<'a>(
         &'a self,
         key: &'a SmolStr,
         _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(key))
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key))
     }
 }

@@ -1,4 +1,4 @@
-//! Secrets of type `kubernetes.io/service-account-token`: filled with a token of their account, deleted with it.
+//! Populates `kubernetes.io/service-account-token` Secrets, and deletes them with their account.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::{Key, ObjectSource, Resource};
 
-use super::feed::Notice;
-use super::local::{Local, only};
-use super::rival::Rival;
-use super::work::{Controller, Next};
+use super::ca_conflict::CaConflict;
+use super::loopback::{LoopbackClient, delete_options};
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
 use crate::error;
 use crate::server::ApiServer;
 use crate::tokens::{TokenKeys, secret_token};
@@ -27,14 +27,14 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 type Name = (SmolStr, SmolStr);
 
 /// See the module.
-pub(super) struct TokenSecrets {
+pub(super) struct TokenController {
     source: Arc<dyn ObjectSource>,
-    api: Local,
+    api: LoopbackClient,
     tokens: Arc<TokenKeys>,
-    authority_pem: Option<String>,
-    rival: Rival,
+    ca_pem: Option<String>,
+    ca_conflict: CaConflict,
     /// The Secrets of each account.
-    of_account: Mutex<BTreeMap<Name, BTreeSet<SmolStr>>>,
+    by_account: Mutex<BTreeMap<Name, BTreeSet<SmolStr>>>,
 }
 
 /// What to do with a Secret.
@@ -51,7 +51,7 @@ enum Plan {
 fn plan(
     secret: &Value,
     account: Option<&Value>,
-    authority_pem: Option<&str>,
+    ca_pem: Option<&str>,
     token: impl FnOnce(&Value, &str) -> Result<String, ApiError>,
 ) -> Result<Plan, ApiError> {
     let uid = meta::annotation(secret, ACCOUNT_UID).unwrap_or_default();
@@ -61,7 +61,7 @@ fn plan(
     };
     let mut data = serde_json::Map::new();
     let has = |key: &str| secret["data"][key].as_str().is_some_and(|text| !text.is_empty());
-    if let Some(pem) = authority_pem {
+    if let Some(pem) = ca_pem {
         let encoded = STANDARD.encode(pem);
         if secret["data"]["ca.crt"] != encoded.as_str() {
             data.insert("ca.crt".into(), json!(encoded));
@@ -89,35 +89,35 @@ fn plan(
     })))
 }
 
-impl TokenSecrets {
+impl TokenController {
     pub(super) fn new(
         server: &Arc<ApiServer>,
-        api: Local,
+        api: LoopbackClient,
         tokens: Arc<TokenKeys>,
-        authority_pem: Option<String>,
+        ca_pem: Option<String>,
     ) -> Self {
         Self {
             source: server.source().clone(),
             api,
             tokens,
-            authority_pem,
-            rival: Rival::new(server.env()),
-            of_account: Mutex::default(),
+            ca_pem,
+            ca_conflict: CaConflict::new(server.env()),
+            by_account: Mutex::default(),
         }
     }
 
     async fn read(&self, plural: &str, namespace: &str, name: &str) -> Result<Option<Value>, ApiError> {
         let key = Key::new(&Resource::new("", plural), namespace, name);
-        let found = self.source.get(&key).await.map_err(error::of_source)?;
+        let found = self.source.get(&key).await.map_err(error::from_source)?;
         Ok(found.map(|found| serde_json::from_slice(&found.json).unwrap_or(Value::Null)))
     }
 
-    async fn tend(&self, (namespace, name): &Name) -> Result<Next, ApiError> {
+    async fn sync(&self, (namespace, name): &Name) -> Result<Requeue, ApiError> {
         let Some(secret) = self.read("secrets", namespace, name).await? else {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         };
         if secret["type"] != TYPE || meta::is_deleting(&secret) {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         }
         let account_name = meta::annotation(&secret, ACCOUNT_NAME)
             .unwrap_or_default()
@@ -128,38 +128,42 @@ impl TokenSecrets {
         });
         let account = self.read("serviceaccounts", namespace, &account_name).await?;
         let sign = |account: &Value, name: &str| secret_token(&self.tokens, account, name);
-        let place = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
-        let done = match plan(&secret, account.as_ref(), self.authority_pem.as_deref(), sign)? {
-            Plan::Keep => return Ok(Next::Done),
+        let object_path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
+        let done = match plan(&secret, account.as_ref(), self.ca_pem.as_deref(), sign)? {
+            Plan::Keep => return Ok(Requeue::No),
             Plan::Fill(patch) => match patch["data"]
                 .get("ca.crt")
-                .and_then(|_| self.rival.truce(&secret))
+                .and_then(|_| self.ca_conflict.hold_off(&secret))
             {
-                Some(later) => return Ok(later),
-                None => self.api.merge(&place, &patch).await,
+                Some(requeue) => return Ok(requeue),
+                None => self.api.merge(&object_path, &patch).await,
             },
-            Plan::Delete => self.api.delete(&place, &only(meta::uid(&secret), None)).await,
+            Plan::Delete => {
+                self.api
+                    .delete(&object_path, &delete_options(meta::uid(&secret), None))
+                    .await
+            }
         };
         match done {
-            Err(error) if error.code == 404 => Ok(Next::Done),
-            done => done.map(|_| Next::Done),
+            Err(error) if error.code == 404 => Ok(Requeue::No),
+            done => done.map(|_| Requeue::No),
         }
     }
 
-    fn accounts<T>(&self, look: impl FnOnce(&mut BTreeMap<Name, BTreeSet<SmolStr>>) -> T) -> T {
-        look(&mut self.of_account.lock().unwrap_or_else(PoisonError::into_inner))
+    fn accounts<T>(&self, f: impl FnOnce(&mut BTreeMap<Name, BTreeSet<SmolStr>>) -> T) -> T {
+        f(&mut self.by_account.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Controller for TokenSecrets {
+impl Controller for TokenController {
     type Key = Name;
     const NAME: &'static str = "token-secrets";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<Name>) {
-        let (object, gone) = match notice {
-            Notice::Put(object) => (object, false),
-            Notice::Gone(object) => (object, true),
-            Notice::Reset(_) | Notice::Synced => return,
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Name>) {
+        let (object, gone) = match event {
+            WatchEvent::Put(object) => (object, false),
+            WatchEvent::Deleted(object) => (object, true),
+            WatchEvent::Reset(_) | WatchEvent::Synced => return,
         };
         let name = (object.key.namespace.clone(), object.key.name.clone());
         if object.key.resource.as_str() == "secrets" {
@@ -174,17 +178,21 @@ impl Controller for TokenSecrets {
                 });
             } else if object.head.field("type").is_none_or(|kind| kind == TYPE) {
                 // A source that does not index the type leaves the question to the look itself.
-                wanted.push(name);
+                dirty.push(name);
             }
             return;
         }
         let namespace = name.0.clone();
         let secrets = self.accounts(|all| all.get(&name).cloned().unwrap_or_default());
-        wanted.extend(secrets.into_iter().map(|secret| (namespace.clone(), secret)));
+        dirty.extend(secrets.into_iter().map(|secret| (namespace.clone(), secret)));
     }
 
-    fn look<'a>(&'a self, key: &'a Name, _: &'a mut Vec<Name>) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(key))
+    fn reconcile<'a>(
+        &'a self,
+        key: &'a Name,
+        _: &'a mut Vec<Name>,
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key))
     }
 }
 

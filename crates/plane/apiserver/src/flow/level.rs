@@ -1,4 +1,4 @@
-//! One limited priority level: its [`Queues`] behind a lock, the tasks that wait in them, and what is counted.
+//! One limited priority level: its [`Queues`] behind a lock, their waiting tasks, and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -14,7 +14,7 @@ use smol_str::SmolStr;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{lock, too_many};
+use super::{lock, too_many_requests};
 
 /// A FlowSchema's name, and a user's or a namespace's.
 type Flow = (SmolStr, SmolStr);
@@ -43,11 +43,11 @@ impl Level {
     }
 
     pub(super) fn set_limits(&self, limits: Limits) {
-        self.change(|queues| queues.limits = limits);
+        self.update(|queues| queues.limits = limits);
     }
 
     /// Waits for a seat.
-    pub(super) async fn seat(
+    pub(super) async fn acquire(
         self: &Arc<Self>,
         flow: Flow,
         weight: Weight,
@@ -59,37 +59,37 @@ impl Level {
             turn = Some(receiver);
             sender
         });
-        let refuse = |reason, why| {
-            self.reject(reason);
-            too_many(why)
+        let reject = |reason, why| {
+            self.count_rejection(reason);
+            too_many_requests(why)
         };
-        let ticket = arrived.map_err(|refusal| match refusal {
-            Refusal::NoSeat => refuse(
+        let ticket = arrived.map_err(|rejection| match rejection {
+            Refusal::NoSeat => reject(
                 "concurrency-limit",
                 "the priority level has no seat for this flow",
             ),
-            Refusal::QueueFull => refuse("queue-full", "the queue of this flow is full"),
+            Refusal::QueueFull => reject("queue-full", "the queue of this flow is full"),
         })?;
-        let seat = Seat {
+        let acquire = Seat {
             level: self.clone(),
             ticket: Some(ticket),
         };
         if let Some(turn) = turn
             && timeout_at(until, turn).await.is_err()
         {
-            return Err(refuse("time-out", "the request has waited too long for a seat"));
+            return Err(reject("time-out", "the request has waited too long for a seat"));
         }
-        Ok(seat)
+        Ok(acquire)
     }
 
     /// Counts a request that is refused.
-    pub(super) fn reject(&self, reason: &'static str) {
+    pub(super) fn count_rejection(&self, reason: &'static str) {
         *lock(&self.rejected).entry(reason).or_default() += 1;
     }
 
-    fn change(&self, change: impl FnOnce(&mut Queues)) {
+    fn update(&self, update: impl FnOnce(&mut Queues)) {
         let mut queues = lock(&self.queues);
-        change(&mut queues);
+        update(&mut queues);
         while let Some(waiter) = queues.seat_next() {
             // Who has just stopped waiting is about to drop its `Seat`.
             waiter.send(()).ok();
@@ -100,7 +100,7 @@ impl Level {
 impl Drop for Seat {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket.take() {
-            self.level.change(|queues| queues.leave(ticket));
+            self.level.update(|queues| queues.leave(ticket));
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Flow control: the shell around [`fairness`]. A request gets its [`Terms`], is classified, waits for a seat, and is
-//! answered under a [`Pass`]. Where the configuration comes from is `controllers::flow`'s matter; a server without that
-//! controller has deadlines and no queues. The entry type is [`FlowControl`].
+//! Runs [`fairness`] for the server. A request gets its [`RequestLimits`], is classified, waits for a seat and runs
+//! under a [`Permit`]. `controllers::flow` supplies the configuration; without it there are deadlines but no queues.
+//! The entry type is [`FlowControl`].
 
-mod hogs;
+mod backlog;
+mod cpu_hogs;
 mod level;
-mod pass;
-mod unread;
+mod permit;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,11 +26,11 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use tokio::time::Instant;
 
-use hogs::Hogs;
+use backlog::Backlog;
+pub(crate) use backlog::BacklogAccount;
+use cpu_hogs::CpuHogs;
 use level::Level;
-use pass::{Pass, Streams};
-pub(crate) use unread::Reader;
-use unread::Unread;
+use permit::{Permit, StreamCounts};
 
 /// How long a request may take; `?timeout=` can only shorten it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ static LEVEL_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prior
 
 /// On what terms a request is answered.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Terms {
+pub(crate) struct RequestLimits {
     deadline: Option<Instant>,
     /// `None` if it takes no seat.
     weight: Option<Weight>,
@@ -50,13 +50,13 @@ pub(crate) struct Terms {
     is_stream: bool,
 }
 
-impl Terms {
+impl RequestLimits {
     /// Parts of this process have a deadline and no other limit: they call from within other requests, whose seats they
     /// would wait for.
     ///
     /// # Errors
     /// 400 for a timeout that is no duration.
-    pub(crate) fn of(
+    pub(crate) fn for_request(
         caller: &Caller,
         info: &RequestInfo,
         query: &Query,
@@ -67,7 +67,7 @@ impl Terms {
         let timeout = if is_long_running {
             None
         } else {
-            Some(asked_timeout(query)?.map_or(TIMEOUT, |asked| asked.min(TIMEOUT)))
+            Some(requested_timeout(query)?.map_or(TIMEOUT, |requested| requested.min(TIMEOUT)))
         };
         let is_small = body.size_hint().upper().is_some_and(|size| size < LARGE as u64);
         let weight = match info.verb.as_str() {
@@ -94,7 +94,7 @@ impl Terms {
     }
 }
 
-fn asked_timeout(query: &Query) -> Result<Option<Duration>, ApiError> {
+fn requested_timeout(query: &Query) -> Result<Option<Duration>, ApiError> {
     let Some(text) = query.get("timeout").filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
@@ -119,7 +119,7 @@ pub(crate) struct Class {
 
 impl Class {
     /// Tells a client how its request was classified.
-    pub(crate) fn mark(&self, headers: &mut HeaderMap) {
+    pub(crate) fn set_headers(&self, headers: &mut HeaderMap) {
         headers.insert(&SCHEMA_HEADER, self.schema_uid.clone());
         headers.insert(&LEVEL_HEADER, self.level_uid.clone());
     }
@@ -132,9 +132,9 @@ pub(crate) struct FlowControl {
     classes: RwLock<Vec<Arc<Class>>>,
     /// The limited levels by name.
     levels: Mutex<BTreeMap<String, Arc<Level>>>,
-    streams: Arc<Streams>,
-    unread: Arc<Unread>,
-    hogs: Hogs,
+    streams: Arc<StreamCounts>,
+    backlog: Arc<Backlog>,
+    hogs: CpuHogs,
 }
 
 impl FlowControl {
@@ -184,22 +184,24 @@ impl FlowControl {
     ///
     /// # Errors
     /// 429 if its user has left too much unread.
-    pub(crate) fn reader(
+    pub(crate) fn backlog_account(
         &self,
-        terms: Terms,
+        limits: RequestLimits,
         class: Option<&Class>,
         user: &UserInfo,
         from: Option<IpAddr>,
-    ) -> Result<Option<Reader>, ApiError> {
+    ) -> Result<Option<BacklogAccount>, ApiError> {
         let level = class.and_then(|class| class.level.as_ref());
-        let Some(level) = level.filter(|_| terms.is_stream || terms.weight.is_some()) else {
+        let Some(level) = level.filter(|_| limits.is_stream || limits.weight.is_some()) else {
             return Ok(None);
         };
-        let reader = match from.filter(|_| user.is_in_group(UNAUTHENTICATED)) {
-            Some(address) => self.unread.reader(&format!("{} at {address}", user.name)),
-            None => self.unread.reader(&user.name),
+        let backlog_account = match from.filter(|_| user.is_in_group(UNAUTHENTICATED)) {
+            Some(address) => self.backlog.account(&format!("{} at {address}", user.name)),
+            None => self.backlog.account(&user.name),
         };
-        reader.map(Some).inspect_err(|_| level.reject("unread-limit"))
+        backlog_account
+            .map(Some)
+            .inspect_err(|_| level.count_rejection("unread-limit"))
     }
 
     /// Waits until it is a request's turn.
@@ -208,13 +210,13 @@ impl FlowControl {
     /// 429 if its flow or its user holds too much already, or its turn does not come in time.
     pub(crate) async fn admit(
         &self,
-        terms: Terms,
+        limits: RequestLimits,
         class: Option<&Class>,
         info: &RequestInfo,
         user: &UserInfo,
-    ) -> Result<Pass, ApiError> {
-        let mut pass = Pass {
-            deadline: terms.deadline,
+    ) -> Result<Permit, ApiError> {
+        let mut permit = Permit {
+            deadline: limits.deadline,
             seat: None,
             stream: None,
         };
@@ -225,39 +227,39 @@ impl FlowControl {
             ..
         }) = class
         else {
-            return Ok(pass);
+            return Ok(permit);
         };
-        if terms.is_stream {
-            pass.stream = Some(
+        if limits.is_stream {
+            permit.stream = Some(
                 self.streams
                     .open(&user.name)
-                    .inspect_err(|_| level.reject("long-running-limit"))?,
+                    .inspect_err(|_| level.count_rejection("long-running-limit"))?,
             );
         }
-        if let Some(weight) = terms.weight {
+        if let Some(weight) = limits.weight {
             let flow = (name.clone(), schema.flow(&digest(info, user)).into());
             let latest = Instant::now() + QUEUE_TIMEOUT;
-            let until = terms.deadline.map_or(latest, |deadline| deadline.min(latest));
-            pass.seat = Some(level.seat(flow, weight, until).await?);
+            let until = limits.deadline.map_or(latest, |deadline| deadline.min(latest));
+            permit.seat = Some(level.acquire(flow, weight, until).await?);
             if info.verb != "get" {
                 // Work that never waits would be done before the next request is even looked at, and a flood would
                 // stand in the runtime's queue, which knows no users, instead of in its own.
                 tokio::task::yield_now().await;
             }
         }
-        Ok(pass)
+        Ok(permit)
     }
 
     /// Works out an answer, out of the way of others if its user's requests take much processor time.
-    pub(crate) async fn work<T>(
+    pub(crate) async fn run<T>(
         &self,
-        terms: Terms,
+        limits: RequestLimits,
         user: &str,
-        answer: impl Future<Output = T> + Unpin,
+        response: impl Future<Output = T> + Unpin,
     ) -> T {
-        match terms.weight {
-            Some(_) => self.hogs.run(user, answer).await,
-            None => answer.await,
+        match limits.weight {
+            Some(_) => self.hogs.run(user, response).await,
+            None => response.await,
         }
     }
 
@@ -286,7 +288,7 @@ fn digest<'a>(info: &'a RequestInfo, user: &'a UserInfo) -> fairness::Request<'a
     }
 }
 
-fn too_many(why: &str) -> ApiError {
+fn too_many_requests(why: &str) -> ApiError {
     let mut error = ApiError::new(
         Reason::TooManyRequests,
         format!("Too many requests, please try again later: {why}"),

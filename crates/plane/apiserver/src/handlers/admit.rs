@@ -1,4 +1,4 @@
-//! What each verb shows to admission control.
+//! Builds and runs the admission request for each verb.
 
 use admission::{Operation, Request};
 use machinery::{ApiError, managed, meta};
@@ -22,9 +22,9 @@ pub(super) async fn mutate(
     new: &mut Value,
 ) -> Result<(), ApiError> {
     let name = SmolStr::new(meta::name(new));
-    let request = write(call, &name, old);
+    let request = write_request(call, &name, old);
     crate::admission::check_namespace(call.server, &request, new).await?;
-    let Some(chain) = Chain::of(call.server, &request).await? else {
+    let Some(chain) = Chain::for_request(call.server, &request).await? else {
         return Ok(());
     };
     Box::pin(async move {
@@ -48,13 +48,13 @@ pub(super) async fn mutate(
 
 /// Lets admission judge an object that is valid, as it would be stored.
 pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
-    let request = write(call, meta::name(new), old);
+    let request = write_request(call, meta::name(new), old);
     if let (Some(guard), Some(old)) = (&call.server.config.guard, old)
         && let Some(why) = guard(request.user, call.served.storage.as_str(), old, new)
     {
         return Err(forbidden(request.group, request.resource, request.name, why));
     }
-    let Some(chain) = Chain::of(call.server, &request).await? else {
+    let Some(chain) = Chain::for_request(call.server, &request).await? else {
         return Ok(());
     };
     Box::pin(async move {
@@ -70,13 +70,13 @@ pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Val
 }
 
 /// The refusal of an invalid object, with what plugins say that stand for rules of its kind: those about devices.
-pub(super) async fn in_full(
+pub(super) async fn with_plugin_causes(
     call: &mut Call<'_>,
     old: Option<&Value>,
     new: &Value,
     invalid: ApiError,
 ) -> ApiError {
-    let request = write(call, meta::name(new), old);
+    let request = write_request(call, meta::name(new), old);
     if request.group == "resource.k8s.io"
         && let Err(more) = Box::pin(Chain::PLUGINS.validate(call, request, write_options, new)).await
     {
@@ -87,12 +87,12 @@ pub(super) async fn in_full(
 }
 
 /// Both phases for a body that is not stored: a binding, an eviction, a request for a token, a review.
-pub(super) async fn body(call: &mut Call<'_>, body: &mut Value) -> Result<(), ApiError> {
+pub(super) async fn unstored_body(call: &mut Call<'_>, unstored_body: &mut Value) -> Result<(), ApiError> {
     if call.served.namespaced {
-        meta::set_text(body, "namespace", call.namespace());
+        meta::set_text(unstored_body, "namespace", call.namespace());
     }
-    mutate(call, None, body).await?;
-    validate(call, None, body).await
+    mutate(call, None, unstored_body).await?;
+    validate(call, None, unstored_body).await
 }
 
 /// Both phases for the delete of an object. That of an eviction is admitted as the eviction alone.
@@ -102,7 +102,10 @@ pub(super) async fn delete(
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
     let request = request(call, Operation::Delete, "", &Value::Null);
-    let (Some(chain), "") = (Chain::of(call.server, &request).await?, request.subresource) else {
+    let (Some(chain), "") = (
+        Chain::for_request(call.server, &request).await?,
+        request.subresource,
+    ) else {
         return Ok(());
     };
     Box::pin(async move {
@@ -118,7 +121,7 @@ pub(super) async fn delete(
 /// Both phases for an exec, an attach, a port forward or a proxy. Reading a log is no connect.
 pub(super) async fn connect(call: &mut Call<'_>) -> Result<(), ApiError> {
     let request = request(call, Operation::Connect, "", &Value::Null);
-    let Some(chain) = Chain::of(call.server, &request)
+    let Some(chain) = Chain::for_request(call.server, &request)
         .await?
         .filter(|_| request.subresource != "log")
     else {
@@ -128,7 +131,7 @@ pub(super) async fn connect(call: &mut Call<'_>) -> Result<(), ApiError> {
     let mut options = match request.subresource {
         "proxy" => {
             let rest = &call.info.rest;
-            let slash = |is_there: bool| if is_there { "/" } else { "" };
+            let slash = |is_set: bool| if is_set { "/" } else { "" };
             json!({"path": format!("{}{rest}{}", slash(!rest.is_empty()), slash(call.info.path.ends_with('/')))})
         }
         "portforward" => json!({"ports": ForwardOptions::from_query(query)?.ports}),
@@ -157,7 +160,7 @@ pub(super) async fn connect(call: &mut Call<'_>) -> Result<(), ApiError> {
 }
 
 /// Reads what a webhook has made of an object, in some version of its resource, as if a client had sent it.
-pub(crate) fn reread(
+pub(crate) fn normalize_mutated(
     call: &mut Call<'_>,
     served: &Served,
     before: &Value,
@@ -165,7 +168,7 @@ pub(crate) fn reread(
 ) -> Result<(), ApiError> {
     if meta::kind(patched) != served.kind {
         metadata::admit_other(call, patched, meta::api_version(before), meta::kind(before))?;
-        return canonical::normalize(patched).map_err(unfit);
+        return canonical::normalize(patched).map_err(invalid_mutation);
     }
     let name = Some(call.info.name.as_str()).filter(|name| !name.is_empty());
     metadata::admit(served, call.namespace(), patched, name)?;
@@ -180,11 +183,11 @@ pub(crate) fn reread(
     }
     rest::validation::prune_and_default(served, patched)
         .map(drop)
-        .map_err(unfit)
+        .map_err(invalid_mutation)
 }
 
 /// What is no object of its kind any more is not the client's fault.
-fn unfit(error: impl std::fmt::Display) -> ApiError {
+fn invalid_mutation(error: impl std::fmt::Display) -> ApiError {
     ApiError::internal(format!("Internal error occurred: after admission, {error}"))
 }
 
@@ -206,7 +209,7 @@ fn request<'a>(call: &Call<'a>, operation: Operation, name: &'a str, old: &'a Va
     }
 }
 
-fn write<'a>(call: &Call<'a>, name: &'a str, old: Option<&'a Value>) -> Request<'a> {
+fn write_request<'a>(call: &Call<'a>, name: &'a str, old: Option<&'a Value>) -> Request<'a> {
     let operation = old.map_or(Operation::Create, |_| Operation::Update);
     let mut request = request(call, operation, name, old.unwrap_or(&Value::Null));
     // What is created through `status` passes all that looks at new objects.
@@ -242,5 +245,5 @@ fn scales(call: &Call<'_>, old: &Value, new: &Value) -> Option<[Value; 2]> {
         .scale
         .as_ref()
         .filter(|_| call.info.subresource == "scale")?;
-    Some([old, new].map(|object| scale::shown(paths, object)))
+    Some([old, new].map(|object| scale::to_scale(paths, object)))
 }

@@ -1,4 +1,4 @@
-//! Bindings: how a scheduler puts a pod on a node, by `pods/binding` or by the older `bindings`.
+//! Binds a pod to a node, through `pods/binding` or the older `bindings`.
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use source::{Change, Error, Expect, Key, Object, Write};
 use strategy::{Problems, pod_parts};
 
-use super::{Call, admit, metadata, unknowns};
+use super::{Call, admit, metadata, unknown_field_messages};
 use crate::{error, object};
 
 /// Answers a binding.
@@ -17,14 +17,14 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
     let mut binding = call.decode(&body)?;
     metadata::admit_other(call, &mut binding, "v1", "Binding")?;
     let schema = builtin::schema(&Gvk::new("v1", "Binding"));
-    call.report_fields(unknowns(
+    call.report_fields(unknown_field_messages(
         schema
             .map(|schema| schema.prune(&mut binding))
             .unwrap_or_default(),
     ))?;
     canonical::normalize(&mut binding)
         .map_err(|error| ApiError::bad_request(format!("the body is no Binding: {error}")))?;
-    admit::body(call, &mut binding).await?;
+    admit::unstored_body(call, &mut binding).await?;
     let name = meta::name(&binding);
     if !call.info.name.is_empty() && name != call.info.name {
         return Err(ApiError::bad_request(
@@ -39,7 +39,7 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
         let invalid = ApiError::invalid("", "Binding", name, causes);
         return Err(ApiError::new(Reason::Unknown, invalid.message));
     }
-    change_pod(call, name, |pod, _| pod_parts::bind(pod, &binding, &call.now())).await?;
+    update_pod(call, name, |pod, _| pod_parts::bind(pod, &binding, &call.now())).await?;
     Ok(respond::json(
         StatusCode::CREATED,
         &json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
@@ -47,7 +47,7 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
 }
 
 /// Changes a pod as only the server may: spec and status in one write that no field manager owns.
-pub(super) async fn change_pod(
+pub(super) async fn update_pod(
     call: &Call<'_>,
     name: &str,
     change: impl Fn(&mut Value, &Object) -> Result<(), ApiError>,
@@ -56,7 +56,7 @@ pub(super) async fn change_pod(
     let pods = snapshot.find("", "v1", "pods").ok_or_else(error::no_such_path)?;
     let key = Key::new(&pods.storage, call.namespace(), name);
     loop {
-        let stored = call.server.source().get(&key).await.map_err(error::of_source)?;
+        let stored = call.server.source().get(&key).await.map_err(error::from_source)?;
         let stored = stored.ok_or_else(|| ApiError::not_found("", "pods", name))?;
         let mut pod = object::parse(pods, &stored.json)?;
         let old = pod.clone();
@@ -72,7 +72,7 @@ pub(super) async fn change_pod(
         match call.write(write).await {
             Ok(_) => break,
             Err(Error::Conflict { .. }) => {}
-            Err(error) => return Err(error::of_object(pods, name, error)),
+            Err(error) => return Err(error::for_object(pods, name, error)),
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! ComponentStatuses, which are found out on request and never stored.
+//! ComponentStatuses, computed on request and never stored.
 //!
-//! The one component is the store. No scheduler or controller manager belongs to this server, so none is claimed.
+//! The only component is the store: this server has no scheduler or controller manager to report.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::selection::Selection;
 const STORE: &str = "store";
 
 /// Answers a get or a list.
-pub(super) async fn answer(call: &Call<'_>) -> Result<Response<Body>, ApiError> {
+pub(super) async fn handle(call: &Call<'_>) -> Result<Response<Body>, ApiError> {
     let (source, key) = (call.server.source(), call.key_of(STORE));
     let (status, message) = match source.get(&key).await {
         Ok(_) => ("True", "ok"),

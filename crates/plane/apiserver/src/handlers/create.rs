@@ -10,25 +10,25 @@ use rest::validation::{prepare_create, validate_create};
 use serde_json::Value;
 use source::{Change, Error, Expect, Key, Object, Write};
 
-use super::update::Tracked;
+use super::update::FieldTracking;
 use super::{Call, Part, admit, managers, metadata, present, update};
 use crate::authz::{Attributes, forbidden, require};
 use crate::registry::Served;
-use crate::{addresses, error, object};
+use crate::{allocator, error, object};
 
 /// How often a generated name is tried anew.
 const NAME_ATTEMPTS: u32 = 8;
 /// A generated name's first part is cut to this length.
-const GENERATED_BASE: usize = 58;
+const MAX_GENERATED_PREFIX: usize = 58;
 
 /// Answers a create.
 pub(super) async fn create(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut object = call.decode(&body)?;
     drop(body);
     metadata::admit(&call.served, call.namespace(), &mut object, None)?;
-    update::check_whole(call, &mut object)?;
+    update::check_body(call, &mut object)?;
     metadata::wipe_system_fields(&mut object);
-    let outcome = create_object(call, Part::Main, object, Tracked::ByDifference).await?;
+    let outcome = create_object(call, Part::Main, object, FieldTracking::ByDifference).await?;
     outcome.respond(call, StatusCode::CREATED)
 }
 
@@ -37,7 +37,7 @@ pub(super) enum Outcome {
     /// It is stored.
     Stored(Arc<Object>),
     /// It would have been (dry run), or is gone for good.
-    Tree(Value),
+    Unstored(Value),
 }
 
 impl Outcome {
@@ -45,7 +45,7 @@ impl Outcome {
     pub(super) fn respond(self, call: &Call<'_>, status: StatusCode) -> Result<Response<Body>, ApiError> {
         match self {
             Self::Stored(object) => present::stored(call, status, &object),
-            Self::Tree(value) => present::tree(call, status, value),
+            Self::Unstored(value) => present::unstored(call, status, value),
         }
     }
 }
@@ -55,16 +55,16 @@ pub(super) async fn create_object(
     call: &mut Call<'_>,
     part: Part,
     mut object: Value,
-    tracked: Tracked,
+    tracked: FieldTracking,
 ) -> Result<Outcome, ApiError> {
     let served = call.served.clone();
-    may_create(call).await?;
+    authorize_create(call).await?;
     let text =
         |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    check_definition(call, &object)?;
+    check_crd(call, &object)?;
 
     // What admission and the server itself decide is nobody's.
-    if tracked == Tracked::ByDifference {
+    if tracked == FieldTracking::ByDifference {
         managers::track(call, part, None, &mut object);
     }
     admit::mutate(call, None, &mut object).await?;
@@ -77,7 +77,7 @@ pub(super) async fn create_object(
     for attempt in 1.. {
         if let Some(template) = &template {
             object = template.clone();
-            let base: String = prefix.chars().take(GENERATED_BASE).collect();
+            let base: String = prefix.chars().take(MAX_GENERATED_PREFIX).collect();
             let suffix = call.server.env().suffix(5);
             object["metadata"]["name"] = Value::from(format!("{base}{suffix}"));
             if let Some(default) = served.strategy.default {
@@ -86,19 +86,19 @@ pub(super) async fn create_object(
         }
         prepare_create(&served, call.now(), call.server.env().uuid(), &mut object);
         call.server
-            .settle(&served, call.user, &call.info.name, None, &mut object)
+            .check_writer(&served, call.user, &call.info.name, None, &mut object)
             .await?;
-        let grant = addresses::allocate(call, &mut object, None).await?;
+        let allocation = allocator::allocate(call, &mut object, None).await?;
         if let Err(invalid) = validate_create(&served, &object) {
-            return Err(admit::in_full(call, None, &object, invalid).await);
+            return Err(admit::with_plugin_causes(call, None, &object, invalid).await);
         }
         update::warn(call, Part::Main, &object, None);
         admit::validate(call, None, &object).await?;
-        check_definition(call, &object)?;
+        check_crd(call, &object)?;
         let name = text(&object, "name");
         let key = Key::new(&served.storage, call.namespace(), &name);
         if call.options.dry_run {
-            return dry_create(call, &name, object).await;
+            return dry_run_create(call, &name, object).await;
         }
         if call.info.verb == "create" && update::revision(&object).is_some() {
             return Err(ApiError::new(
@@ -108,20 +108,20 @@ pub(super) async fn create_object(
         }
         let mut draft = object::draft(&served, &update::to_storage(&served, &object));
         if defaults_late {
-            crate::definitions::mark_outdated(&mut draft);
+            crate::crds::mark_outdated(&mut draft);
         }
         let write = Write {
             key,
             expect: Expect::Absent,
             change: Change::Put(draft),
         };
-        let error = match call.write_granted(write, grant).await {
+        let error = match call.write_allocated(write, allocation).await {
             Ok(stored) => return Ok(Outcome::Stored(stored)),
             Err(error) => error,
         };
         let taken = generated && matches!(error, Error::AlreadyExists(_));
         if !taken {
-            return Err(error::of_object(&served, &name, error));
+            return Err(error::for_object(&served, &name, error));
         }
         if attempt >= NAME_ATTEMPTS {
             let mut error = ApiError::already_exists(&served.group, &served.plural, &name);
@@ -137,7 +137,7 @@ pub(super) async fn create_object(
 
 /// Refuses a new object whose definition is being deleted, or has gone while the body or a webhook was waited for: the
 /// next definition of its name would inherit the object.
-fn check_definition(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
+fn check_crd(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
     let served = &call.served;
     let Some(custom) = &served.custom else {
         return Ok(());
@@ -156,7 +156,7 @@ fn check_definition(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
 }
 
 /// Whether a write to a part of an object that is not there can create it.
-pub(super) fn is_possible_by(served: &Served, part: Part) -> bool {
+pub(super) fn allows_create_on_update(served: &Served, part: Part) -> bool {
     part == Part::Main || part == Part::Status && served.strategy.create_by_status
 }
 
@@ -176,32 +176,32 @@ pub(super) fn check_no_uid(call: &Call<'_>, object: &Value) -> Result<(), ApiErr
 }
 
 /// An update or an apply of what is not there needs the right to create it, besides that to its own verb.
-async fn may_create(call: &Call<'_>) -> Result<(), ApiError> {
+async fn authorize_create(call: &Call<'_>) -> Result<(), ApiError> {
     if call.info.verb == "create" {
         return Ok(());
     }
     let (served, info) = (&call.served, call.info);
-    let wanted = Attributes::resource(
+    let attributes = Attributes::resource(
         "create",
         &served.group,
         &served.plural,
         &info.namespace,
         &info.name,
     );
-    require(call.server.gate.authorizer(), call.user, &wanted).await
+    require(call.server.auth.authorizer(), call.user, &attributes).await
 }
 
-async fn dry_create(call: &Call<'_>, name: &str, object: Value) -> Result<Outcome, ApiError> {
+async fn dry_run_create(call: &Call<'_>, name: &str, object: Value) -> Result<Outcome, ApiError> {
     let existing = call.server.config.source.get(&call.key_of(name)).await;
-    if existing.map_err(error::of_source)?.is_some() {
+    if existing.map_err(error::from_source)?.is_some() {
         return Err(ApiError::already_exists(
             &call.served.group,
             &call.served.plural,
             name,
         ));
     }
-    call.rehearse(object)
+    call.dry_run(object)
         .await
-        .map(Outcome::Tree)
-        .map_err(error::of_source)
+        .map(Outcome::Unstored)
+        .map_err(error::from_source)
 }

@@ -1,4 +1,4 @@
-//! Deleting objects, at once or once nothing holds them any longer.
+//! Deletes objects, immediately or after finalizers and grace periods.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
 use strategy::{Dependents, Strategy};
 
-use super::list::{self, Read};
+use super::list::{self, PageResult};
 use super::{Call, admit, metadata, present, update};
 use crate::selection::Selection;
 use crate::{error, object};
@@ -36,11 +36,11 @@ fn options(call: &Call<'_>, body: &Bytes) -> Result<DeleteOptions, ApiError> {
 /// What became of an object.
 pub(super) enum Deleted {
     /// It is gone (or would be); this was its last version.
-    Gone(Arc<Object>),
+    Removed(Arc<Object>),
     /// It will go once nothing holds it.
-    Going(Arc<Object>),
+    Terminating(Arc<Object>),
     /// It would (dry run).
-    WouldGo(Value),
+    DryRun(Value),
 }
 
 /// Answers a delete.
@@ -53,23 +53,23 @@ pub(super) async fn delete(call: &mut Call<'_>, body: Bytes) -> Result<Response<
         StatusCode::OK
     };
     match remove(call, &name, &options).await? {
-        Deleted::Gone(object) if call.served.strategy.returns_deleted => {
+        Deleted::Removed(object) if call.served.strategy.returns_deleted => {
             present::stored(call, StatusCode::OK, &object)
         }
-        Deleted::Gone(object) => present::deleted(call, &name, object.head.uid()),
-        Deleted::Going(object) => present::stored(call, pending, &object),
-        Deleted::WouldGo(object) => present::tree(call, StatusCode::OK, object),
+        Deleted::Removed(object) => present::deleted(call, &name, object.head.uid()),
+        Deleted::Terminating(object) => present::stored(call, pending, &object),
+        Deleted::DryRun(object) => present::unstored(call, StatusCode::OK, object),
     }
 }
 
 /// Answers a collective delete: with the list of what was there.
 pub(super) async fn collection(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
-    let wanted = ListOptions::from_query(false, call.query)?;
-    let selection = Selection::new(&call.served, &wanted)?;
+    let requested = ListOptions::from_query(false, call.query)?;
+    let selection = Selection::new(&call.served, &requested)?;
     let options = options(call, &body)?;
-    let (page, meta) = match list::page(call, &wanted, &selection).await? {
-        Read::Page(page, meta) => (page, meta),
-        Read::Expired(answer) => return Ok(answer),
+    let (page, meta) = match list::page(call, &requested, &selection).await? {
+        PageResult::Page(page, meta) => (page, meta),
+        PageResult::Expired(response) => return Ok(response),
     };
     for object in &page.objects {
         match remove(call, &object.key.name, &options).await {
@@ -96,7 +96,7 @@ pub(super) async fn remove(
             .source()
             .get(&key)
             .await
-            .map_err(error::of_source)?
+            .map_err(error::from_source)?
             .ok_or_else(|| call.not_found(name))?;
         check_preconditions(call, name, &stored, options)?;
         admit::delete(call, &stored, options).await?;
@@ -104,19 +104,20 @@ pub(super) async fn remove(
         let is_graceful = served.strategy.grace_period.is_some();
         // A namespace is Terminating first, with or without finalizers.
         let terminates = served.storage.as_str() == "namespaces" && !stored.head.deleting;
-        if served.storage.as_str() == crate::definitions::DEFINITIONS && !stored.head.deleting {
-            let definition = marked.insert(object::parse(served, &stored.json)?);
-            strategy::definition::begin_deletion(definition, &call.now());
+        if served.storage.as_str() == crate::crds::CRDS && !stored.head.deleting {
+            let crd = marked.insert(object::parse(served, &stored.json)?);
+            strategy::definition::begin_deletion(crd, &call.now());
             holds = true;
         } else if is_graceful || terminates || may_be_held(served.strategy, &stored, options) {
             let object = object::parse(served, &stored.json)?;
             let now = call.server.env().now();
-            let Some(deadline) = Deadline::of(served.strategy, &object, options.grace_period_seconds, now)
+            let Some(deadline) =
+                Deadline::for_delete(served.strategy, &object, options.grace_period_seconds, now)
             else {
-                return Ok(Deleted::Going(stored));
+                return Ok(Deleted::Terminating(stored));
             };
-            let held = mark(call, &object, options, deadline);
-            holds = terminates || deadline.seconds > 0 || metadata::is_held(served, &held);
+            let held = mark_deleted(call, &object, options, deadline);
+            holds = terminates || deadline.seconds > 0 || metadata::is_deletion_blocked(served, &held);
             // Watchers of pods see each one terminating before it is gone.
             let is_shown = is_graceful
                 && (!stored.head.deleting
@@ -124,18 +125,18 @@ pub(super) async fn remove(
             marked = Some(held).filter(|held| (holds || is_shown) && *held != object);
         }
         if let Some(marked) = marked.take_if(|_| options.dry_run) {
-            return Ok(Deleted::WouldGo(marked));
+            return Ok(Deleted::DryRun(marked));
         }
         if holds && marked.is_none() {
-            return Ok(Deleted::Going(stored));
+            return Ok(Deleted::Terminating(stored));
         }
         if options.dry_run {
-            return Ok(Deleted::Gone(stored));
+            return Ok(Deleted::Removed(stored));
         }
         let marks = marked.is_some();
         let change = match marked {
             Some(marked) => {
-                let whole = update::completed(served, &marked, &stored, &["spec", "status"])
+                let whole = update::merge_with_stored(served, &marked, &stored, &["spec", "status"])
                     .map_or_else(|| update::to_storage(served, &marked), Cow::Owned);
                 Change::Put(object::draft(served, &whole))
             }
@@ -147,11 +148,11 @@ pub(super) async fn remove(
             change,
         };
         match call.write(write).await {
-            Ok(object) if holds => return Ok(Deleted::Going(object)),
+            Ok(object) if holds => return Ok(Deleted::Terminating(object)),
             Ok(object) if marks => return finish(call, object).await,
-            Ok(object) => return Ok(Deleted::Gone(object)),
+            Ok(object) => return Ok(Deleted::Removed(object)),
             Err(Error::Conflict { .. }) => {}
-            Err(error) => return Err(error::of_object(served, name, error)),
+            Err(error) => return Err(error::for_object(served, name, error)),
         }
     }
 }
@@ -165,9 +166,9 @@ async fn finish(call: &Call<'_>, marked: Arc<Object>) -> Result<Deleted, ApiErro
         change: Change::Delete,
     };
     match call.write(write).await {
-        Ok(object) => Ok(Deleted::Gone(object)),
-        Err(Error::Conflict { .. } | Error::NotFound(_)) => Ok(Deleted::Gone(marked)),
-        Err(error) => Err(error::of_object(&call.served, &marked.key.name, error)),
+        Ok(object) => Ok(Deleted::Removed(object)),
+        Err(Error::Conflict { .. } | Error::NotFound(_)) => Ok(Deleted::Removed(marked)),
+        Err(error) => Err(error::for_object(&call.served, &marked.key.name, error)),
     }
 }
 
@@ -218,7 +219,7 @@ pub(super) fn check_preconditions(
 }
 
 /// The object as it looks once it is being deleted.
-fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Deadline) -> Value {
+fn mark_deleted(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Deadline) -> Value {
     let mut marked = object.clone();
     // A namespace that is being emptied stays as its first delete left it.
     if call.served.storage.as_str() == "namespaces"
@@ -248,7 +249,7 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Dead
         }
         Dependents::Orphaned | Dependents::Deleted => options.propagation,
     };
-    let mut wanted: Vec<String> = match propagation {
+    let mut requested: Vec<String> = match propagation {
         None => finalizers.clone(),
         Some(_) => finalizers
             .iter()
@@ -257,18 +258,19 @@ fn mark(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Dead
             .collect(),
     };
     match propagation {
-        Some(Propagation::Foreground) => wanted.push(FOREGROUND.to_owned()),
-        Some(Propagation::Orphan) => wanted.push(ORPHAN.to_owned()),
+        Some(Propagation::Foreground) => requested.push(FOREGROUND.to_owned()),
+        Some(Propagation::Orphan) => requested.push(ORPHAN.to_owned()),
         Some(Propagation::Background) | None => {}
     }
     let Some(metadata) = marked["metadata"].as_object_mut() else {
         return marked;
     };
-    if wanted.is_empty() {
+    if requested.is_empty() {
         metadata.remove("finalizers");
-    } else if wanted.len() != finalizers.len() || wanted.last().is_some_and(|last| !finalizers.contains(last))
+    } else if requested.len() != finalizers.len()
+        || requested.last().is_some_and(|last| !finalizers.contains(last))
     {
-        metadata.insert("finalizers".to_owned(), json!(wanted));
+        metadata.insert("finalizers".to_owned(), json!(requested));
     }
     if call.served.storage.as_str() != "namespaces" {
         metadata.insert("deletionGracePeriodSeconds".to_owned(), json!(deadline.seconds));
@@ -296,8 +298,13 @@ struct Deadline {
 
 impl Deadline {
     /// The deadline after a delete that asks for a grace period; `None` if one runs that it does not shorten.
-    fn of(strategy: &Strategy, object: &Value, asked: Option<i64>, now: Timestamp) -> Option<Self> {
-        let asked = asked.map(|seconds| if seconds < 0 { 1 } else { seconds });
+    fn for_delete(
+        strategy: &Strategy,
+        object: &Value,
+        requested: Option<i64>,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let requested = requested.map(|seconds| if seconds < 0 { 1 } else { seconds });
         let after = |time: Timestamp, seconds| {
             time.saturating_add(SignedDuration::from_secs(seconds))
                 .unwrap_or(time)
@@ -307,7 +314,9 @@ impl Deadline {
             .as_str()
             .and_then(|at| at.parse().ok())
         else {
-            let seconds = strategy.grace_period.map_or(0, |period| period(object, asked));
+            let seconds = strategy
+                .grace_period
+                .map_or(0, |period| period(object, requested));
             return Some(Self {
                 at: after(now, seconds),
                 seconds,
@@ -317,7 +326,7 @@ impl Deadline {
         if given == 0 {
             return Some(Self { at, seconds: 0 });
         }
-        let seconds = asked.filter(|seconds| *seconds < given)?;
+        let seconds = requested.filter(|seconds| *seconds < given)?;
         let at = after(at, seconds - given);
         Some(if at < now {
             Self {

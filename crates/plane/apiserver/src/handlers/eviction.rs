@@ -1,4 +1,4 @@
-//! Evictions: deletes of pods that keep to their disruption budgets.
+//! Evictions: pod deletions that respect PodDisruptionBudgets.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use rest::respond;
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, ListRequest, Object, Write};
 
-use super::binding::change_pod;
+use super::binding::update_pod;
 use super::delete::{check_preconditions, remove};
 use super::{Call, admit, metadata, update};
 use crate::registry::Served;
 use crate::{error, object};
 
 /// So many evictions may wait to be seen by who keeps the budget.
-const WAITING_LIMIT: usize = 2_000;
+const MAX_DISRUPTED_PODS: usize = 2_000;
 /// When to ask a budget again that is not counted yet, in seconds. One that is spent names no time: clients would wait.
 const RETRY_AFTER: u32 = 10;
 
@@ -36,7 +36,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
     };
     metadata::admit_other(call, &mut eviction, &version, "Eviction")?;
     eviction["apiVersion"] = "policy/v1".into();
-    admit::body(call, &mut eviction).await?;
+    admit::unstored_body(call, &mut eviction).await?;
     // Their place says what they are.
     if let Some(options) = eviction.get_mut("deleteOptions") {
         strategy::set_field(options, "kind", Value::Null);
@@ -55,12 +55,12 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
     let pod = object::parse(&call.served, &stored.json)?;
     let snapshot = call.server.registry.snapshot();
     if let Some(budgets) = snapshot.find("policy", "v1", "poddisruptionbudgets") {
-        spend(call, budgets, &pod, options.dry_run).await?;
+        decrement_budget(call, budgets, &pod, options.dry_run).await?;
     }
     // The pod that was judged, and no other that has come in its place.
     options.uid.get_or_insert_with(|| meta::uid(&pod).to_owned());
     if !options.dry_run {
-        change_pod(call, &name, |pod, stored| {
+        update_pod(call, &name, |pod, stored| {
             strategy::pod_parts::mark_evicted(pod, &call.now());
             check_preconditions(call, &name, stored, &options)
         })
@@ -76,7 +76,12 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
 }
 
 /// Takes one disruption from the budget of a pod, if it has one.
-async fn spend(call: &Call<'_>, served: &Served, pod: &Value, dry_run: bool) -> Result<(), ApiError> {
+async fn decrement_budget(
+    call: &Call<'_>,
+    served: &Served,
+    pod: &Value,
+    dry_run: bool,
+) -> Result<(), ApiError> {
     loop {
         let stored = call
             .server
@@ -90,7 +95,7 @@ async fn spend(call: &Call<'_>, served: &Served, pod: &Value, dry_run: bool) -> 
                 limit: 0,
             })
             .await
-            .map_err(error::of_source)?
+            .map_err(error::from_source)?
             .objects;
         let budgets = stored.iter().map(|budget| {
             let value = object::parse(served, &budget.json)?;
@@ -98,7 +103,7 @@ async fn spend(call: &Call<'_>, served: &Served, pod: &Value, dry_run: bool) -> 
         });
         let budgets: Vec<(&Arc<Object>, Value)> = budgets.collect::<Result<_, ApiError>>()?;
         let values: Vec<&Value> = budgets.iter().map(|(_, value)| value).collect();
-        let Some((index, spent)) = judge(pod, &values, &call.now())? else {
+        let Some((index, spent)) = check_budgets(pod, &values, &call.now())? else {
             return Ok(());
         };
         if dry_run {
@@ -113,16 +118,16 @@ async fn spend(call: &Call<'_>, served: &Served, pod: &Value, dry_run: bool) -> 
         match call.write(write).await {
             Ok(_) => return Ok(()),
             Err(Error::Conflict { .. } | Error::NotFound(_)) => {}
-            Err(error) => return Err(error::of_object(served, &budget.key.name, error)),
+            Err(error) => return Err(error::for_object(served, &budget.key.name, error)),
         }
     }
 }
 
 /// The budget that an eviction of a pod takes from, and what it is after that; `None` if it takes from none.
-fn judge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Value)>, ApiError> {
+fn check_budgets(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Value)>, ApiError> {
     let phase = pod["status"]["phase"].as_str().unwrap_or_default();
-    let is_going = !pod["metadata"]["deletionTimestamp"].is_null();
-    if is_going || matches!(phase, "Pending" | "Succeeded" | "Failed") {
+    let is_terminating = !pod["metadata"]["deletionTimestamp"].is_null();
+    if is_terminating || matches!(phase, "Pending" | "Succeeded" | "Failed") {
         return Ok(None);
     }
     let labels = &pod["metadata"]["labels"];
@@ -155,7 +160,7 @@ fn judge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Va
         let why = format!("The disruption budget {budget_name} is still being processed by the server.");
         return Err(ApiError {
             retry_after_seconds: RETRY_AFTER,
-            ..too_many(why)
+            ..too_many_requests(why)
         });
     }
     let forbidden = |why: &str| {
@@ -170,13 +175,13 @@ fn judge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Va
     let waiting = budget["status"]["disruptedPods"].as_object();
     match number("disruptionsAllowed") {
         ..0 => return forbidden("pdb disruptions allowed is negative"),
-        _ if waiting.is_some_and(|waiting| waiting.len() > WAITING_LIMIT) => {
+        _ if waiting.is_some_and(|waiting| waiting.len() > MAX_DISRUPTED_PODS) => {
             return forbidden(
                 "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
             );
         }
         0 => {
-            return Err(too_many(format!(
+            return Err(too_many_requests(format!(
                 "The disruption budget {budget_name} needs {} healthy pods and has {} currently",
                 number("desiredHealthy"),
                 number("currentHealthy")
@@ -190,13 +195,13 @@ fn judge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Va
         spent["status"]["disruptedPods"][pod_name] = json!(now);
     }
     if number("disruptionsAllowed") == 1 {
-        mark_spent(&mut spent["status"], now);
+        mark_exhausted(&mut spent["status"], now);
     }
     Ok(Some((index, spent)))
 }
 
 /// Says in a budget's status that it allows no more disruptions.
-fn mark_spent(status: &mut Value, now: &str) {
+fn mark_exhausted(status: &mut Value, now: &str) {
     let spent = json!({
         "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
         "observedGeneration": status["observedGeneration"], "lastTransitionTime": now,
@@ -214,7 +219,7 @@ fn is_ready(pod: &Value) -> bool {
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-fn too_many(why: String) -> ApiError {
+fn too_many_requests(why: String) -> ApiError {
     let text = "Cannot evict pod as it would violate the pod's disruption budget.";
     ApiError {
         causes: vec![Cause {
@@ -248,7 +253,7 @@ mod tests {
 
     /// What a budget comes to: `free`, `left N`, or the status and the cause.
     fn outcome(pod: &Value, budgets: &[&Value]) -> String {
-        match judge(pod, budgets, "now") {
+        match check_budgets(pod, budgets, "now") {
             Ok(None) => "free".to_owned(),
             Ok(Some((_, spent))) => {
                 assert_eq!(spent["status"]["disruptedPods"], json!({"p": "now"}));
@@ -266,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_is_kept_to() {
+    fn respects_the_budget() {
         let ready = pod("Running", "True");
         let unready = pod("Running", "False");
         for (pod, policy, numbers, says) in [
@@ -302,7 +307,7 @@ mod tests {
             assert!(found.starts_with(says), "{policy} {numbers:?}: {found}");
         }
         let wait = |observed| {
-            judge(&ready, &[&budget("", 0, 2, 2, observed)], "now")
+            check_budgets(&ready, &[&budget("", 0, 2, 2, observed)], "now")
                 .unwrap_err()
                 .retry_after_seconds
         };
@@ -318,11 +323,11 @@ mod tests {
         let mut of_all = one.clone();
         of_all["spec"]["selector"] = json!({});
         assert_eq!(outcome(&ready, &[&of_all]), "left 0");
-        let mut going = ready.clone();
-        going["metadata"]["deletionTimestamp"] = json!("now");
-        assert_eq!(outcome(&going, &[&budget("", 0, 2, 2, 2)]), "free");
+        let mut terminating = ready.clone();
+        terminating["metadata"]["deletionTimestamp"] = json!("now");
+        assert_eq!(outcome(&terminating, &[&budget("", 0, 2, 2, 2)]), "free");
         let mut crowded = one;
-        let names = (0..=WAITING_LIMIT).map(|index| (index.to_string(), json!("now")));
+        let names = (0..=MAX_DISRUPTED_PODS).map(|index| (index.to_string(), json!("now")));
         crowded["status"]["disruptedPods"] = names.collect();
         assert!(outcome(&ready, &[&crowded]).starts_with("403 "));
     }

@@ -1,4 +1,4 @@
-//! The fuzz body of what clients send as objects: from the body's tree to what is stored of it, and back as a row.
+//! The fuzz target for objects: from request body to storage, and back as a table row.
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,8 +25,8 @@ pub fn fuzz_object(bytes: &[u8]) {
     let (first, edits) = text.split_once("\n---\n").unwrap_or((&text, ""));
     let mut object = json!({});
     edit(&mut object, first);
-    let said = |field: &str| object[field].as_str().unwrap_or_default();
-    let named = snapshot.of_kind(&Gvk::new(said("apiVersion"), said("kind")));
+    let field_text = |field: &str| object[field].as_str().unwrap_or_default();
+    let named = snapshot.find_kind(&Gvk::new(field_text("apiVersion"), field_text("kind")));
     let turn = bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % snapshot.all().len();
     let mut other = object.clone();
     if let Some(map) = other.as_object_mut() {
@@ -34,18 +34,18 @@ pub fn fuzz_object(bytes: &[u8]) {
         map.remove("kind");
     }
     if let Some(served) = named {
-        judge(served, object, edits);
+        check_object(served, object, edits);
     }
-    judge(&snapshot.all()[turn], other, edits);
+    check_object(&snapshot.all()[turn], other, edits);
 }
 
-fn judge(served: &Served, object: Value, edits: &str) {
-    show(served, &object);
+fn check_object(served: &Served, object: Value, edits: &str) {
+    table_cells(served, &object);
     let Ok(stored) = created(served, object) else {
         return;
     };
-    same_again(served, &stored);
-    for cell in show(served, &stored).as_array().into_iter().flatten() {
+    assert_idempotent(served, &stored);
+    for cell in table_cells(served, &stored).as_array().into_iter().flatten() {
         assert!(!cell.is_object() && !cell.is_array(), "{cell} of {stored}");
     }
     for (subresource, part) in [
@@ -62,13 +62,13 @@ fn judge(served: &Served, object: Value, edits: &str) {
         let mut new = stored.clone();
         edit(&mut new, edits);
         if let (Ok(new), Part::Main) = (updated(served, part, new, &stored), part) {
-            same_again(served, &read_back(served, &new));
+            assert_idempotent(served, &read_back(served, &new));
         }
     }
 }
 
 /// The cells of an object's row.
-fn show(served: &Served, object: &Value) -> Value {
+fn table_cells(served: &Served, object: &Value) -> Value {
     let now = Timestamp::UNIX_EPOCH;
     let include = IncludeObject::Metadata;
     let tables = [
@@ -84,7 +84,7 @@ fn show(served: &Served, object: &Value) -> Value {
 }
 
 /// An update with what is stored is accepted and changes nothing.
-fn same_again(served: &Served, stored: &Value) {
+fn assert_idempotent(served: &Served, stored: &Value) {
     let again = updated(served, Part::Main, stored.clone(), stored);
     let again = again.unwrap_or_else(|error| panic!("{}: {stored}", error.message));
     assert_eq!(again, *stored);

@@ -1,4 +1,4 @@
-//! Lists: at a revision, in pages, selected.
+//! Lists objects, with resource versions, pagination and selectors.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -16,21 +16,21 @@ use crate::selection::Selection;
 
 /// For so long after its first page a list may show a state that is no longer the newest: Kubernetes' interval of
 /// compaction.
-const TOKEN_SECONDS: i64 = 300;
+const TOKEN_TTL_SECONDS: i64 = 300;
 
 /// Where a list goes on: behind an object, at a revision (0 for the newest).
 #[derive(Debug, PartialEq, Eq)]
-struct Token {
+struct ContinueToken {
     revision: u64,
     /// When the first page was read, in seconds since 1970.
-    began: i64,
+    started_at: i64,
     namespace: String,
     name: String,
 }
 
-impl Token {
+impl ContinueToken {
     fn encode(&self) -> String {
-        let value = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "began": self.began,
+        let value = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "began": self.started_at,
             "start": [self.namespace, self.name]});
         URL_SAFE_NO_PAD.encode(value.to_string())
     }
@@ -40,7 +40,7 @@ impl Token {
         let value: Value = serde_json::from_slice(&bytes).ok()?;
         Some(Self {
             revision: value["rv"].as_u64()?,
-            began: value["began"].as_i64().unwrap_or(0),
+            started_at: value["began"].as_i64().unwrap_or(0),
             namespace: value["start"][0].as_str()?.to_owned(),
             name: value["start"][1].as_str()?.to_owned(),
         })
@@ -48,12 +48,12 @@ impl Token {
 }
 
 /// Whether a text is a page token.
-pub(crate) fn token_is_valid(text: &str) -> bool {
-    Token::decode(text).is_some()
+pub(crate) fn is_valid_token(text: &str) -> bool {
+    ContinueToken::decode(text).is_some()
 }
 
 /// Which state a list shows.
-fn at(call: &Call<'_>, options: &ListOptions) -> Result<Option<Revision>, ApiError> {
+fn list_revision(call: &Call<'_>, options: &ListOptions) -> Result<Option<Revision>, ApiError> {
     if options.revision.is_empty() {
         return Ok(None);
     }
@@ -66,19 +66,22 @@ fn at(call: &Call<'_>, options: &ListOptions) -> Result<Option<Revision>, ApiErr
     if exact && revision.0 > 0 {
         return Ok(Some(revision));
     }
-    reached(call, &options.revision)?;
+    check_revision_reached(call, &options.revision)?;
     Ok(None)
 }
 
 /// Checks that a revision is reached: no answer may be older.
-pub(super) fn reached(call: &Call<'_>, asked: &str) -> Result<(), ApiError> {
-    if asked.is_empty() {
+pub(super) fn check_revision_reached(call: &Call<'_>, requested: &str) -> Result<(), ApiError> {
+    if requested.is_empty() {
         return Ok(());
     }
-    let asked = parse_revision(asked)?;
+    let requested = parse_revision(requested)?;
     let newest = call.server.source().revision();
-    if asked > newest {
-        return Err(error::of_source(Error::Future { asked, newest }));
+    if requested > newest {
+        return Err(error::from_source(Error::Future {
+            asked: requested,
+            newest,
+        }));
     }
     Ok(())
 }
@@ -93,7 +96,7 @@ pub(super) fn parse_revision(text: &str) -> Result<Revision, ApiError> {
 }
 
 /// What a list found.
-pub(super) enum Read {
+pub(super) enum PageResult {
     /// A page.
     Page(Page, ListMeta),
     /// The state that its token goes on from is no longer there.
@@ -109,8 +112,8 @@ pub(super) async fn list(call: &mut Call<'_>) -> Result<Response<Body>, ApiError
     }
     let selection = Selection::new(&call.served, &options)?;
     match page(call, &options, &selection).await? {
-        Read::Page(page, meta) => present::list(call, page.objects, &meta).await,
-        Read::Expired(answer) => Ok(answer),
+        PageResult::Page(page, meta) => present::list(call, page.objects, &meta).await,
+        PageResult::Expired(response) => Ok(response),
     }
 }
 
@@ -119,11 +122,11 @@ pub(super) async fn page(
     call: &Call<'_>,
     options: &ListOptions,
     selection: &Selection,
-) -> Result<Read, ApiError> {
+) -> Result<PageResult, ApiError> {
     let token = match options.token.as_str() {
         "" => None,
         text => {
-            let token = Token::decode(text).ok_or_else(|| {
+            let token = ContinueToken::decode(text).ok_or_else(|| {
                 ApiError::bad_request(
                     "invalid continue token: continue key is not valid: it was not made by this server",
                 )
@@ -136,17 +139,19 @@ pub(super) async fn page(
             Some(token)
         }
     };
-    let at = match &token {
+    let list_revision = match &token {
         Some(token) => Some(Revision(token.revision)).filter(|revision| revision.0 > 0),
-        None => at(call, options)?,
+        None => list_revision(call, options)?,
     };
     let now = call.server.env().now().as_second();
-    let began = token
+    let started_at = token
         .as_ref()
-        .filter(|_| at.is_some())
-        .map_or(now, |token| token.began);
-    if now.saturating_sub(began) >= TOKEN_SECONDS && at < Some(call.server.source().revision()) {
-        return Ok(Read::Expired(expired_token(call, token.as_ref())));
+        .filter(|_| list_revision.is_some())
+        .map_or(now, |token| token.started_at);
+    if now.saturating_sub(started_at) >= TOKEN_TTL_SECONDS
+        && list_revision < Some(call.server.source().revision())
+    {
+        return Ok(PageResult::Expired(expired_token(call, token.as_ref())));
     }
     let namespace = match (call.served.namespaced, call.info.namespace.as_str()) {
         (false, _) => None,
@@ -159,17 +164,17 @@ pub(super) async fn page(
         resource: &call.served.storage,
         namespace,
         filter: &filter,
-        at,
+        at: list_revision,
         after: token
             .as_ref()
             .map(|token| (token.namespace.as_str(), token.name.as_str())),
         limit: usize::try_from(options.limit).unwrap_or(0),
     };
     let view = selection.view(&call.served);
-    let page = match call.source_through(view.as_ref()).list(&request).await {
+    let page = match call.source_for_view(view.as_ref()).list(&request).await {
         Ok(page) => page,
         Err(Error::Expired { .. }) if token.is_some() => {
-            return Ok(Read::Expired(expired_token(call, token.as_ref())));
+            return Ok(PageResult::Expired(expired_token(call, token.as_ref())));
         }
         Err(Error::Expired { .. }) => {
             return Err(ApiError::new(
@@ -177,13 +182,13 @@ pub(super) async fn page(
                 "The resourceVersion for the provided list is too old.",
             ));
         }
-        Err(error) => return Err(error::of_source(error)),
+        Err(error) => return Err(error::from_source(error)),
     };
     let token = match page.objects.last() {
         Some(last) if page.more => Some(
-            Token {
+            ContinueToken {
                 revision: page.revision.0,
-                began,
+                started_at,
                 namespace: last.key.namespace.to_string(),
                 name: last.key.name.to_string(),
             }
@@ -196,11 +201,11 @@ pub(super) async fn page(
         remaining: page.remaining.filter(|_| token.is_some() && everything),
         token,
     };
-    Ok(Read::Page(page, meta))
+    Ok(PageResult::Page(page, meta))
 }
 
 /// 410 with a token that goes on at the newest state.
-fn expired_token(call: &Call<'_>, token: Option<&Token>) -> Response<Body> {
+fn expired_token(call: &Call<'_>, token: Option<&ContinueToken>) -> Response<Body> {
     let error = ApiError::new(
         Reason::Expired,
         "The provided continue parameter is too old to display a consistent list result. You can start a new \
@@ -211,9 +216,9 @@ fn expired_token(call: &Call<'_>, token: Option<&Token>) -> Response<Body> {
     );
     let mut status = error.to_value();
     if let Some(token) = token {
-        let next = Token {
+        let next = ContinueToken {
             revision: 0,
-            began: 0,
+            started_at: 0,
             namespace: token.namespace.clone(),
             name: token.name.clone(),
         };
@@ -227,15 +232,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_come_back_as_they_were() {
-        let token = Token {
+    fn continue_tokens_round_trip() {
+        let token = ContinueToken {
             revision: 7,
-            began: 9,
+            started_at: 9,
             namespace: "a".to_owned(),
             name: "b/c".to_owned(),
         };
-        assert_eq!(Token::decode(&token.encode()), Some(token));
-        assert_eq!(Token::decode("nonsense"), None);
-        assert_eq!(Token::decode(""), None);
+        assert_eq!(ContinueToken::decode(&token.encode()), Some(token));
+        assert_eq!(ContinueToken::decode("nonsense"), None);
+        assert_eq!(ContinueToken::decode(""), None);
     }
 }

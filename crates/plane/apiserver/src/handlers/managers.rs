@@ -1,4 +1,4 @@
-//! Who a request writes as, for `metadata.managedFields`. What follows from it is [`machinery::managed`]'s.
+//! Determines a request's field manager. [`machinery::managed`] computes `metadata.managedFields`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::registry::Served;
 /// Notes that what differs from before is the writer's.
 pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
     let live = old.unwrap_or_else(|| empty_of(&call.served));
-    let tracked = |new| as_writer(call, part, live, |writer| managed::update(live, new, &writer));
+    let tracked = |new| with_writer(call, part, live, |writer| managed::update(live, new, &writer));
     if update::is_lossy(&call.served) {
         // The writer manages what it would read back.
         let stored = update::to_storage(&call.served, new).into_owned();
@@ -36,7 +36,7 @@ pub(super) fn apply(
     let served = &call.served;
     let empty = empty_of(served);
     let live = old.unwrap_or(empty);
-    as_writer(call, part, live, |writer| {
+    with_writer(call, part, live, |writer| {
         let applied = managed::apply(live, config, call.options.force, &Writer { empty, ..writer });
         // Conflicts with the managers of another version are found only in what can be converted to it.
         if matches!(applied, Err(ApplyError::Conflict(_)))
@@ -74,7 +74,7 @@ fn reset_fields(served: &Served, part: Part) -> &'static [&'static str] {
     }
 }
 
-fn as_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Writer<'_>) -> T) -> T {
+fn with_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Writer<'_>) -> T) -> T {
     let served = &call.served;
     let (reset, nothing) = (
         FieldSet::from_paths(reset_fields(served, part)),
@@ -122,7 +122,7 @@ fn other_versions(call: &Call<'_>, object: &Value) -> Vec<Arc<Served>> {
         call.server
             .registry
             .snapshot()
-            .of_kind(&Gvk::new(version, &call.served.kind))
+            .find_kind(&Gvk::new(version, &call.served.kind))
             .cloned()
     };
     named
@@ -144,9 +144,9 @@ fn identity(entry: &Value) -> [Option<&str>; 4] {
 }
 
 /// Whether two versions differ in nothing but when their managers wrote.
-fn same_but_for_times(new: &Value, old: &Value) -> bool {
-    fn same_but(one: &Value, other: &Value, left_out: &str) -> bool {
-        let rest = |object| update::fields(object).filter(|(field, _)| *field != left_out);
+fn equal_ignoring_times(new: &Value, old: &Value) -> bool {
+    fn equal_except(one: &Value, other: &Value, ignored: &str) -> bool {
+        let rest = |object| update::fields(object).filter(|(field, _)| *field != ignored);
         rest(one).eq(rest(other))
     }
     fn by_manager(object: &Value) -> Vec<&Value> {
@@ -154,13 +154,13 @@ fn same_but_for_times(new: &Value, old: &Value) -> bool {
         sorted.sort_by_key(|&entry| identity(entry));
         sorted
     }
-    same_but(new, old, "metadata")
-        && same_but(&new["metadata"], &old["metadata"], "managedFields")
+    equal_except(new, old, "metadata")
+        && equal_except(&new["metadata"], &old["metadata"], "managedFields")
         && entries(new).len() == entries(old).len()
         && by_manager(new)
             .into_iter()
             .zip(by_manager(old))
-            .all(|(now, before)| same_but(now, before, "time"))
+            .all(|(now, before)| equal_except(now, before, "time"))
 }
 
 /// Whether a new version is not worth storing: what was sent has been undone, and no manager has changed places
@@ -173,5 +173,5 @@ pub(super) fn is_unchanged(new: &Value, old: &Value) -> bool {
             .count()
     };
     let order = |object| entries(object).iter().map(identity);
-    same_but_for_times(new, old) && (timed(new) == timed(old) || order(new).eq(order(old)))
+    equal_ignoring_times(new, old) && (timed(new) == timed(old) || order(new).eq(order(old)))
 }

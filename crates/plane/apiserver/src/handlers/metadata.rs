@@ -1,4 +1,4 @@
-//! `metadata`: what the server decides, what it refuses.
+//! Validates `metadata` and sets its server-owned fields.
 
 use std::collections::BTreeSet;
 
@@ -103,7 +103,7 @@ fn check_kind(served: &Served, object: &mut Value) -> Result<(), ApiError> {
 }
 
 /// Keeps one of owner references that are the same in all; the warning, if there were such.
-pub(super) fn drop_repeated_owners(object: &mut Value) -> Option<String> {
+pub(super) fn dedup_owners(object: &mut Value) -> Option<String> {
     let owners = strategy::at_mut(object, &["metadata", "ownerReferences"])?
         .as_array_mut()
         .filter(|owners| owners.len() > 1)?;
@@ -158,15 +158,15 @@ pub(super) fn keep_system_fields(new: &mut Value, old: &Value, problems: &mut Pr
         "generation",
         "resourceVersion",
     ] {
-        let (wanted, found) = (
+        let (requested, found) = (
             metadata.get(field).unwrap_or(&Value::Null),
             &old["metadata"][field],
         );
         // Once it is deleted, the time of that is the server's own.
         let is_checked = matches!(field, "uid" | "deletionGracePeriodSeconds")
             || field == "deletionTimestamp" && found.is_null();
-        if is_checked && !(wanted.is_null() || wanted == "" || wanted == found) {
-            problems.invalid(format!("metadata.{field}"), wanted, "field is immutable");
+        if is_checked && !(requested.is_null() || requested == "" || requested == found) {
+            problems.invalid(format!("metadata.{field}"), requested, "field is immutable");
         } else if found.is_null() {
             metadata.remove(field);
         } else {
@@ -176,7 +176,7 @@ pub(super) fn keep_system_fields(new: &mut Value, old: &Value, problems: &mut Pr
 }
 
 /// Whether anything still holds an object that is to be deleted.
-pub(super) fn is_held(served: &Served, object: &Value) -> bool {
+pub(super) fn is_deletion_blocked(served: &Served, object: &Value) -> bool {
     let some = |value: &Value| value.as_array().is_some_and(|list| !list.is_empty());
     some(&object["metadata"]["finalizers"])
         || (served.group.is_empty() && served.plural == "namespaces" && some(&object["spec"]["finalizers"]))

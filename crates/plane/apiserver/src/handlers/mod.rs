@@ -1,4 +1,4 @@
-//! What the verbs do. [`dispatch`] finds the resource and hands over.
+//! The handlers of the API verbs. [`dispatch`] resolves the resource and calls one.
 
 pub(crate) mod admit;
 mod binding;
@@ -18,7 +18,7 @@ mod unstored;
 mod update;
 mod watch;
 
-pub(crate) use list::token_is_valid as list_token;
+pub(crate) use list::is_valid_token as list_token;
 pub(crate) use machinery::conditions::time as timestamp;
 pub(crate) use rest::validation::into_result;
 
@@ -41,7 +41,7 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Key, Object};
 
-use crate::addresses::Grant;
+use crate::allocator::Allocation;
 use crate::error;
 use crate::registry::Served;
 use crate::server::ApiServer;
@@ -49,7 +49,7 @@ use crate::server::ApiServer;
 pub(crate) use rest::validation::Part;
 
 /// How messages about unknown and repeated fields begin.
-const STRICT: &str = "strict decoding error";
+const STRICT_ERROR_PREFIX: &str = "strict decoding error";
 
 /// One request, understood so far.
 pub(crate) struct Call<'a> {
@@ -63,7 +63,7 @@ pub(crate) struct Call<'a> {
     /// Of a create, an update or a patch.
     pub(crate) options: WriteOptions,
     pub(crate) warnings: Vec<String>,
-    pub(crate) conversions: crate::definitions::Memo,
+    pub(crate) conversions: crate::crds::ConversionMemo,
 }
 
 impl Call<'_> {
@@ -88,14 +88,11 @@ impl Call<'_> {
 
     /// Where the resource's objects are.
     pub(crate) fn source(&self) -> &dyn source::ObjectSource {
-        self.source_through(self.served.view())
+        self.source_for_view(self.served.view())
     }
 
     /// The same with another view of them, if they have views.
-    fn source_through<'v>(
-        &'v self,
-        view: Option<&'v crate::definitions::View>,
-    ) -> &'v dyn source::ObjectSource {
+    fn source_for_view<'v>(&'v self, view: Option<&'v crate::crds::View>) -> &'v dyn source::ObjectSource {
         match view {
             Some(view) => view,
             None => self.server.source().as_ref(),
@@ -104,24 +101,24 @@ impl Call<'_> {
 
     /// Writes one of them.
     pub(crate) async fn write(&self, write: source::Write) -> Result<Arc<Object>, source::Error> {
-        self.write_granted(write, None).await
+        self.write_allocated(write, None).await
     }
 
     /// The same for one that may have been granted addresses. A write that is begun happens even if its request ends
     /// meanwhile, and until then nobody else may get them: so a task of its own holds the grant. A write to what
     /// configures admission has such a task too, so that its end is seen.
-    async fn write_granted(
+    async fn write_allocated(
         &self,
         write: source::Write,
-        grant: Option<Grant>,
+        allocation: Option<Allocation>,
     ) -> Result<Arc<Object>, source::Error> {
-        let grant = grant.filter(|grant| !grant.is_empty());
-        if grant.is_none() && !crate::admission::is_configuration(&write.key.resource) {
+        let allocation = allocation.filter(|allocation| !allocation.is_empty());
+        if allocation.is_none() && !crate::admission::is_configuration(&write.key.resource) {
             return self.server.write(self.source(), write).await;
         }
         let server = self.server.clone();
         let task = tokio::spawn(async move {
-            let _held = grant;
+            let _held = allocation;
             server.write(server.source().as_ref(), write).await
         });
         task.await
@@ -129,9 +126,9 @@ impl Call<'_> {
     }
 
     /// What a dry run answers of an object that would be written.
-    pub(crate) async fn rehearse(&self, object: Value) -> Result<Value, source::Error> {
+    pub(crate) async fn dry_run(&self, object: Value) -> Result<Value, source::Error> {
         match self.served.view() {
-            Some(view) => Box::pin(view.rehearse(object)).await,
+            Some(view) => Box::pin(view.dry_run(object)).await,
             None => Ok(object),
         }
     }
@@ -141,14 +138,14 @@ impl Call<'_> {
         self.source()
             .get(&self.key())
             .await
-            .map_err(error::of_source)?
+            .map_err(error::from_source)?
             .ok_or_else(|| self.not_found(&self.info.name))
     }
 
     /// Whether the object that the path names is not there. Nothing is converted to tell.
     async fn is_missing(&self) -> Result<bool, ApiError> {
         let found = self.server.source().get(&self.key()).await;
-        Ok(found.map_err(error::of_source)?.is_none())
+        Ok(found.map_err(error::from_source)?.is_none())
     }
 
     pub(crate) fn not_found(&self, name: &str) -> ApiError {
@@ -191,7 +188,7 @@ impl Call<'_> {
             FieldValidation::Warn => self.warnings.extend(problems),
             FieldValidation::Strict => {
                 return Err(ApiError::bad_request(format!(
-                    "{STRICT}: {}",
+                    "{STRICT_ERROR_PREFIX}: {}",
                     problems.join(", ")
                 )));
             }
@@ -210,26 +207,27 @@ impl Call<'_> {
         if strict && matches!(self.info.subresource.as_str(), "" | "status") {
             // What is refused at all is told of in full.
             let schema = self.served.schema.as_ref();
-            problems
-                .extend(schema.map_or_else(Vec::new, |schema| unknowns(schema.get().unknown_fields(&value))));
+            problems.extend(schema.map_or_else(Vec::new, |schema| {
+                unknown_field_messages(schema.get().unknown_fields(&value))
+            }));
             if self.served.custom.is_none() && problems.len() <= FIELDS_LIMIT {
-                problems.sort_by_cached_key(|problem| place_in(body, problem));
+                problems.sort_by_cached_key(|problem| field_offset(body, problem));
             }
         }
         self.report_fields(problems)
-            .map_err(|error| update::unfit_fields(&self.served, error))?;
+            .map_err(|error| update::field_decode_error(&self.served, error))?;
         Ok(value)
     }
 }
 
 /// Where in a body of JSON the field is last named that a problem ends with: they are told in the order of the body.
-fn place_in(body: &[u8], problem: &str) -> Option<usize> {
+fn field_offset(body: &[u8], problem: &str) -> Option<usize> {
     let name = problem.rsplit(['.', '"']).nth(1)?;
     memchr::memmem::rfind(body, format!("\"{name}\"").as_bytes())
 }
 
 /// What is said of fields that a schema does not have.
-fn unknowns(paths: Vec<String>) -> Vec<String> {
+fn unknown_field_messages(paths: Vec<String>) -> Vec<String> {
     paths
         .iter()
         .map(|path| format!("unknown field \"{path}\""))
@@ -318,10 +316,10 @@ pub(crate) async fn dispatch(
             return Err(error::no_such_path());
         }
         Box::pin(admit::connect(&mut call)).await?;
-        let subject = subresources::connected(&call).await?;
+        let target = subresources::connect_target(&call).await?;
         drop(call);
         let request = Request::from_parts(parts, body);
-        return Box::pin(subresources::connect(server, info, user, subject, request)).await;
+        return Box::pin(subresources::connect(server, info, user, target, request)).await;
     } else {
         check_verb(&call)?;
         let body = if matches!(info.verb.as_str(), "get" | "list" | "watch") {
@@ -329,12 +327,12 @@ pub(crate) async fn dispatch(
         } else {
             read_body(body, &user.name).await?
         };
-        let size = body.len().max(size_changed(&call).await);
+        let size = body.len().max(stored_size(&call).await);
         let answer = pin!(async {
             if info.subresource.is_empty() {
                 main_resource(&mut call, body).await
             } else {
-                Box::pin(subresources::answer(&mut call, body)).await
+                Box::pin(subresources::handle(&mut call, body)).await
             }
         });
         server.bulk.run(&user.name, size, answer).await
@@ -348,7 +346,7 @@ pub(crate) async fn dispatch(
 }
 
 /// The size of the stored object that a request changes: the smallest patch is as much work as that.
-async fn size_changed(call: &Call<'_>) -> usize {
+async fn stored_size(call: &Call<'_>) -> usize {
     if !matches!(call.info.verb.as_str(), "update" | "patch" | "delete") {
         return 0;
     }
@@ -376,10 +374,10 @@ fn check_verb(call: &Call<'_>) -> Result<(), ApiError> {
 async fn main_resource(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let verb: SmolStr = call.info.verb.clone();
     match (verb.as_str(), call.info.name.is_empty()) {
-        _ if call.served.storage.as_str() == "componentstatuses" => Box::pin(components::answer(call)).await,
+        _ if call.served.storage.as_str() == "componentstatuses" => Box::pin(components::handle(call)).await,
         ("get", false) => {
             let revision = options::get_revision(call.query)?;
-            list::reached(call, revision)?;
+            list::check_revision_reached(call, revision)?;
             let object = call.existing().await?;
             present::stored(call, http::StatusCode::OK, &object)
         }

@@ -1,4 +1,4 @@
-//! Patches of four kinds.
+//! JSON, merge, strategic merge and apply patches.
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
@@ -12,7 +12,7 @@ use rest::resource::SchemaRef;
 use rest::{canonical, identity};
 use serde_json::Value;
 
-use super::update::Tracked;
+use super::update::FieldTracking;
 use super::{Call, Part, create, managers, metadata, update};
 
 /// A JSON patch may have this many operations.
@@ -20,14 +20,14 @@ const OPERATIONS_LIMIT: usize = 10_000;
 
 /// The kinds of patches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum PatchType {
     Json,
     Merge,
     Strategic,
     Apply,
 }
 
-impl Kind {
+impl PatchType {
     pub(super) fn from_content_type(content_type: &str, custom: bool) -> Result<Self, ApiError> {
         let essence = content_type.split(';').next().unwrap_or_default().trim();
         match essence.to_ascii_lowercase().as_str() {
@@ -49,34 +49,34 @@ impl Kind {
 
 /// Answers a patch.
 pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Result<Response<Body>, ApiError> {
-    let kind = Kind::from_content_type(call.header(header::CONTENT_TYPE), call.served.custom.is_some())?;
-    if kind == Kind::Apply {
+    let kind = PatchType::from_content_type(call.header(header::CONTENT_TYPE), call.served.custom.is_some())?;
+    if kind == PatchType::Apply {
         return Box::pin(apply(call, part, &body)).await;
     }
     let (patch, repeated) = decode::json(&body)?;
     call.report_fields(repeated)
-        .map_err(|error| unreadable(kind, &call.served.kind, &call.info.name, &error))?;
+        .map_err(|error| decode_error(kind, &call.served.kind, &call.info.name, &error))?;
     check(kind, &patch)?;
     let named = match kind {
-        Kind::Json => false,
-        Kind::Merge | Kind::Strategic | Kind::Apply => patch["metadata"]["resourceVersion"]
+        PatchType::Json => false,
+        PatchType::Merge | PatchType::Strategic | PatchType::Apply => patch["metadata"]["resourceVersion"]
             .as_str()
             .is_some_and(|revision| !revision.is_empty()),
     };
-    let outcome = update::change(call, part, !named, Tracked::ByDifference, |call, old| {
+    let outcome = update::update_object(call, part, !named, FieldTracking::ByDifference, |call, old| {
         let served = &call.served;
         let schema = served.schema.as_ref().map(SchemaRef::get);
         let mut new = patched(kind, schema, old, &patch)?;
-        finish(call, kind, &mut new)?;
+        check_patched(call, kind, &mut new)?;
         Ok(new)
     })
     .await?;
     outcome.respond(call, StatusCode::OK)
 }
 
-pub(super) fn check(kind: Kind, patch: &Value) -> Result<(), ApiError> {
+pub(super) fn check(kind: PatchType, patch: &Value) -> Result<(), ApiError> {
     match kind {
-        Kind::Json => match patch.as_array() {
+        PatchType::Json => match patch.as_array() {
             Some(operations) if operations.len() > OPERATIONS_LIMIT => Err(ApiError::new(
                 Reason::RequestEntityTooLarge,
                 format!(
@@ -89,8 +89,8 @@ pub(super) fn check(kind: Kind, patch: &Value) -> Result<(), ApiError> {
                 "error decoding patch: it is no list of operations",
             )),
         },
-        Kind::Merge | Kind::Strategic | Kind::Apply if patch.is_object() => Ok(()),
-        Kind::Merge | Kind::Strategic | Kind::Apply => {
+        PatchType::Merge | PatchType::Strategic | PatchType::Apply if patch.is_object() => Ok(()),
+        PatchType::Merge | PatchType::Strategic | PatchType::Apply => {
             Err(ApiError::bad_request("error decoding patch: it is no object"))
         }
     }
@@ -98,17 +98,17 @@ pub(super) fn check(kind: Kind, patch: &Value) -> Result<(), ApiError> {
 
 /// The patched object, before defaults.
 pub(super) fn patched(
-    kind: Kind,
+    kind: PatchType,
     schema: Option<&Schema>,
     old: &Value,
     patch: &Value,
 ) -> Result<Value, ApiError> {
     match kind {
         // An operation that makes no sense is refused like one that does not fit.
-        Kind::Json => {
+        PatchType::Json => {
             json_patch(old, patch).map_err(|error| ApiError::new(Reason::Invalid, error.to_string()))
         }
-        Kind::Strategic => match schema {
+        PatchType::Strategic => match schema {
             Some(schema) => {
                 let mut new = strategic_merge(old, patch, schema)?;
                 // It is applied to a value of the kind, which has no such fields.
@@ -119,12 +119,12 @@ pub(super) fn patched(
             }
             None => Ok(merged(old, patch)),
         },
-        Kind::Merge | Kind::Apply => Ok(merged(old, patch)),
+        PatchType::Merge | PatchType::Apply => Ok(merged(old, patch)),
     }
 }
 
 /// Says why what a patch makes is no object of its kind. kubectl prints nothing but the causes of such an answer.
-fn unfit(kind: &str, name: &str, why: &dyn std::fmt::Display) -> ApiError {
+fn invalid_result(kind: &str, name: &str, why: &dyn std::fmt::Display) -> ApiError {
     let cause = machinery::Cause {
         reason: "FieldValueInvalid".to_owned(),
         message: why.to_string(),
@@ -157,7 +157,7 @@ fn drop_nulls(merged: &mut Value, patch: &Value) {
 }
 
 /// Checks a patched object as if it had been sent whole.
-fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiError> {
+fn check_patched(call: &mut Call<'_>, kind: PatchType, new: &mut Value) -> Result<(), ApiError> {
     let name = call.info.name.clone();
     // Kubernetes reads a body without a version as one of no version that it knows, and finds nothing in it.
     if call.served.custom.is_none() && meta::api_version(new).is_empty() {
@@ -165,13 +165,13 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
     }
     if let Err(error) = metadata::admit(&call.served, call.namespace(), new, Some(&name)) {
         // A value of the wrong type is told before another name or namespace.
-        if !meta::name(new).is_empty() && kind != Kind::Apply {
-            canonical::normalize(new).map_err(|why| unfit(&call.served.kind, &name, &why))?;
+        if !meta::name(new).is_empty() && kind != PatchType::Apply {
+            canonical::normalize(new).map_err(|why| invalid_result(&call.served.kind, &name, &why))?;
         }
         return Err(error);
     }
     // What apply makes of a custom resource is not read as a body is: a null stays in it, to be refused.
-    if let (Kind::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
+    if let (PatchType::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
         schema.get().prune(new);
         rest::validation::custom::normalize_embedded(schema.get(), new)
             .map_err(|why| ApiError::new(Reason::Unknown, why))?;
@@ -184,14 +184,16 @@ fn finish(call: &mut Call<'_>, kind: Kind, new: &mut Value) -> Result<(), ApiErr
     let mut seen = call.warnings.split_off(warnings);
     seen.retain(|warning| !call.warnings.contains(warning));
     call.warnings.extend(seen);
-    checked.map_err(|error| unreadable(kind, &call.served.kind, &name, &error))
+    checked.map_err(|error| decode_error(kind, &call.served.kind, &name, &error))
 }
 
 /// What is answered where a patch makes something that would be refused as a body.
-pub(super) fn unreadable(kind: Kind, of_kind: &str, name: &str, error: &ApiError) -> ApiError {
+pub(super) fn decode_error(kind: PatchType, object_kind: &str, name: &str, error: &ApiError) -> ApiError {
     match kind {
-        Kind::Apply => ApiError::new(Reason::Unknown, &error.message),
-        Kind::Json | Kind::Merge | Kind::Strategic => unfit(of_kind, name, &error.message),
+        PatchType::Apply => ApiError::new(Reason::Unknown, &error.message),
+        PatchType::Json | PatchType::Merge | PatchType::Strategic => {
+            invalid_result(object_kind, name, &error.message)
+        }
     }
 }
 
@@ -211,19 +213,19 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
         return Err(identity::undeterminable(&name));
     }
     rest::validation::metadata::check_depth(&config)?;
-    let may_create = create::is_possible_by(&call.served, part);
+    let may_create = create::allows_create_on_update(&call.served, part);
     loop {
         let (status, outcome) = if may_create && call.is_missing().await? {
             (StatusCode::CREATED, create_applied(call, part, &config).await)
         } else {
-            let outcome = update::change(call, part, true, Tracked::Already, |call, old| {
+            let outcome = update::update_object(call, part, true, FieldTracking::Already, |call, old| {
                 let mut new = managers::apply(call, part, Some(old), &config)?;
-                finish(call, Kind::Apply, &mut new)?;
+                check_patched(call, PatchType::Apply, &mut new)?;
                 Ok(new)
             });
             (StatusCode::OK, outcome.await)
         };
-        if !(may_create && update::is_overtaken(call, status, &outcome).await?) {
+        if !(may_create && update::lost_race(call, status, &outcome).await?) {
             return outcome?.respond(call, status);
         }
     }
@@ -236,8 +238,8 @@ async fn create_applied(
     config: &Value,
 ) -> Result<create::Outcome, ApiError> {
     let mut object = managers::apply(call, part, None, config)?;
-    finish(call, Kind::Apply, &mut object)?;
+    check_patched(call, PatchType::Apply, &mut object)?;
     create::check_no_uid(call, &object)?;
-    call.warnings.extend(metadata::drop_repeated_owners(&mut object));
-    create::create_object(call, part, object, Tracked::Already).await
+    call.warnings.extend(metadata::dedup_owners(&mut object));
+    create::create_object(call, part, object, FieldTracking::Already).await
 }

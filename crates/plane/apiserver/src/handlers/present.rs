@@ -1,4 +1,4 @@
-//! Objects and lists in the form that the client accepts.
+//! Encodes objects and lists in the format that the client accepts.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -33,13 +33,13 @@ pub(super) fn stored(
 ) -> Result<Response<Body>, ApiError> {
     let served = &call.served;
     let body = match (call.accepted.form, call.accepted.encoding) {
-        _ if call.accepted.beta || object::may_hide(served, &object.json) => {
-            return tree(call, status, object::parse(served, &object.json)?);
+        _ if call.accepted.beta || object::may_have_hidden_fields(served, &object.json) => {
+            return unstored(call, status, object::parse(served, &object.json)?);
         }
         (Form::Object, Encoding::Json) => json_of(served, object),
         (Form::Object, Encoding::Protobuf) => protobuf(served, object)?,
         (Form::Metadata, Encoding::Json) => metadata(object),
-        _ => return tree(call, status, object::parse(served, &object.json)?),
+        _ => return unstored(call, status, object::parse(served, &object.json)?),
     };
     Ok(respond::bytes(
         status,
@@ -49,7 +49,7 @@ pub(super) fn stored(
 }
 
 /// An object that is not stored as it is answered.
-pub(super) fn tree(
+pub(super) fn unstored(
     call: &Call<'_>,
     status: StatusCode,
     mut value: Value,
@@ -115,7 +115,7 @@ pub(super) async fn list(
             let items = objects
                 .into_iter()
                 .map(move |object| item_fields(&served, &object));
-            Ok(stitch(
+            Ok(join_items(
                 call,
                 &call.served.api_version,
                 &call.served.list_kind,
@@ -125,7 +125,7 @@ pub(super) async fn list(
         }
         (Form::Metadata, Encoding::Json) if !call.accepted.beta => {
             let items = objects.into_iter().map(|object| metadata(&object).slice(1..));
-            Ok(stitch(
+            Ok(join_items(
                 call,
                 "meta.k8s.io/v1",
                 "PartialObjectMetadataList",
@@ -146,7 +146,7 @@ fn encode_list(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Res
     let (encoding, presenter) = (call.accepted.encoding, presenter(call)?);
     let items = objects
         .iter()
-        .map(|object| object::shown(&call.served, &object.json));
+        .map(|object| object::parse_visible(&call.served, &object.json));
     if encoding != Encoding::Protobuf {
         let list = presenter.list(items.collect::<Result<_, _>>()?, meta.to_value());
         return respond::encode(encoding, &call.accepted.in_version(&list));
@@ -160,7 +160,7 @@ fn encode_list(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Res
 }
 
 /// Writes a list around items that are JSON already, each without its opening brace.
-fn stitch(
+fn join_items(
     call: &Call<'_>,
     api_version: &str,
     kind: &str,
@@ -201,8 +201,8 @@ fn json_of(served: &Served, object: &Object) -> Bytes {
 
 /// A stored object in protobuf, made once for its stored version.
 pub(super) fn protobuf(served: &Served, object: &Object) -> Result<Bytes, ApiError> {
-    let encode = || respond::encode(Encoding::Protobuf, &object::shown(served, &object.json)?);
-    if !object::is_native(served, object) {
+    let encode = || respond::encode(Encoding::Protobuf, &object::parse_visible(served, &object.json)?);
+    if !object::is_stored_in_version(served, object) {
         return encode();
     }
     let mut failure = None;

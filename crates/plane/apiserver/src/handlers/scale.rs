@@ -1,4 +1,4 @@
-//! The `scale` subresource: an `autoscaling/v1 Scale` that stands for fields of the object.
+//! The `scale` subresource: an `autoscaling/v1 Scale` mapped to fields of the object.
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
@@ -14,8 +14,8 @@ use serde_json::Value;
 use strategy::Problems;
 
 use super::create::Outcome;
-use super::update::Tracked;
-use super::{Call, Part, managers, metadata, patch, present, unknowns, update};
+use super::update::FieldTracking;
+use super::{Call, Part, managers, metadata, patch, present, unknown_field_messages, update};
 use crate::error;
 use crate::object;
 use crate::registry::Served;
@@ -24,7 +24,7 @@ const VERSION: &str = "autoscaling/v1";
 const KIND: &str = "Scale";
 
 /// Answers a request on `scale`.
-pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn handle(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let Some(paths) = call.served.scale.clone() else {
         return Err(error::no_such_path());
     };
@@ -39,20 +39,20 @@ pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<
                     "Internal error occurred: the spec replicas field \".{path}\" does not exist"
                 )));
             }
-            let scale = shown(&paths, &object);
-            present::tree(call, StatusCode::OK, scale)
+            let scale = to_scale(&paths, &object);
+            present::unstored(call, StatusCode::OK, scale)
         }
         "update" => {
             let format = BodyFormat::from_content_type(call.header(header::CONTENT_TYPE))?;
-            let (wanted, _) = decode::decode(format, &body)?;
-            write(call, &paths, None, &wanted).await
+            let (requested, _) = decode::decode(format, &body)?;
+            write(call, &paths, None, &requested).await
         }
         "patch" => {
-            let kind = patch::Kind::from_content_type(
+            let kind = patch::PatchType::from_content_type(
                 call.header(header::CONTENT_TYPE),
                 call.served.custom.is_some(),
             )?;
-            let patch = if kind == patch::Kind::Apply {
+            let patch = if kind == patch::PatchType::Apply {
                 let (config, _) = decode::decode(BodyFormat::Yaml, &body)?;
                 identity::check_applied(&config, |gvk| gvk.api_version() == VERSION && gvk.kind == KIND)?;
                 config
@@ -67,10 +67,10 @@ pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<
 }
 
 /// The scale that a body asks for, whole or as a patch, with its managers.
-fn wanted(
+fn requested_scale(
     call: &mut Call<'_>,
     live: &Value,
-    kind: Option<patch::Kind>,
+    kind: Option<patch::PatchType>,
     body: &Value,
 ) -> Result<Value, ApiError> {
     let (name, schema) = (&call.info.name, builtin::schema(&Gvk::new(VERSION, KIND)));
@@ -86,7 +86,7 @@ fn wanted(
     };
     let mut scale = match kind {
         None => body.clone(),
-        Some(patch::Kind::Apply) => applied(call, live, body, &writer)?,
+        Some(patch::PatchType::Apply) => applied(call, live, body, &writer)?,
         Some(kind) => patch::patched(kind, schema, live, body)?,
     };
     if kind.is_some() && meta::api_version(&scale).is_empty() {
@@ -96,13 +96,13 @@ fn wanted(
     let unknown = schema.map(|schema| schema.prune(&mut scale)).unwrap_or_default();
     canonical::normalize(&mut scale)
         .map_err(|error| ApiError::bad_request(error.to_string()))
-        .and_then(|()| call.report_fields(unknowns(unknown)))
+        .and_then(|()| call.report_fields(unknown_field_messages(unknown)))
         .map_err(|error| match kind {
-            Some(kind) => patch::unreadable(kind, KIND, name, &error),
+            Some(kind) => patch::decode_error(kind, KIND, name, &error),
             None => error,
         })?;
     identity::check_name(meta::name(&scale), name)?;
-    Ok(if kind == Some(patch::Kind::Apply) {
+    Ok(if kind == Some(patch::PatchType::Apply) {
         scale
     } else {
         managed::update(live, scale, &writer)
@@ -139,15 +139,15 @@ fn replicas_path(served: &Served, api_version: &str) -> Option<Vec<String>> {
 async fn write(
     call: &mut Call<'_>,
     paths: &ScalePaths,
-    kind: Option<patch::Kind>,
+    kind: Option<patch::PatchType>,
     body: &Value,
 ) -> Result<Response<Body>, ApiError> {
     let served = call.served.clone();
-    let outcome = update::change(call, Part::Main, true, Tracked::Already, |call, old| {
-        let mut live = shown(paths, old);
+    let outcome = update::update_object(call, Part::Main, true, FieldTracking::Already, |call, old| {
+        let mut live = to_scale(paths, old);
         let path_in = |version: &str| replicas_path(&served, version);
         managed::scale::copy_to_scale(old, &path_in, &mut live);
-        let scale = wanted(call, &live, kind, body)?;
+        let scale = requested_scale(call, &live, kind, body)?;
         let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
         // A custom resource refuses it in its own name.
         if replicas < 0 && call.served.custom.is_none() {
@@ -180,14 +180,14 @@ async fn write(
     .await?;
     let object = match outcome {
         Outcome::Stored(stored) => object::parse(&call.served, &stored.json)?,
-        Outcome::Tree(value) => value,
+        Outcome::Unstored(value) => value,
     };
-    let scale = shown(paths, &object);
-    present::tree(call, StatusCode::OK, scale)
+    let scale = to_scale(paths, &object);
+    present::unstored(call, StatusCode::OK, scale)
 }
 
 /// An object's scale as clients see it.
-pub(super) fn shown(paths: &ScalePaths, object: &Value) -> Value {
+pub(super) fn to_scale(paths: &ScalePaths, object: &Value) -> Value {
     let mut scale = scale_of(paths, object);
     canonical::normalize_stored(&mut scale);
     scale

@@ -1,4 +1,4 @@
-//! Subresources other than the object itself.
+//! Dispatches requests for subresources.
 
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ use rest::request_info::RequestInfo;
 use rest::user::UserInfo;
 
 use super::{Call, Part, binding, eviction, patch, present, scale, unstored, update};
-use crate::backend::Subject;
+use crate::backend::ConnectTarget;
 use crate::error;
 use crate::object;
 use crate::server::ApiServer;
 
 /// Answers a request on a subresource.
-pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn handle(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let name = call.info.subresource.clone();
     let verb = call.info.verb.clone();
     let part = match name.as_str() {
-        "scale" => return scale::answer(call, body).await,
+        "scale" => return scale::handle(call, body).await,
         "status" => Part::Status,
         "finalize" => Part::Finalize,
         "approval" => Part::Approval,
@@ -43,7 +43,7 @@ pub(super) async fn answer(call: &mut Call<'_>, body: Bytes) -> Result<Response<
 }
 
 /// The object behind a connecting request. A proxy's name may have a scheme before it and a port behind it.
-pub(super) async fn connected(call: &Call<'_>) -> Result<Subject, ApiError> {
+pub(super) async fn connect_target(call: &Call<'_>) -> Result<ConnectTarget, ApiError> {
     let name = call.info.name.as_str();
     let name = if call.info.subresource == "proxy" {
         bare_name(name)
@@ -55,10 +55,10 @@ pub(super) async fn connected(call: &Call<'_>) -> Result<Subject, ApiError> {
         call.key_of(name),
         call.served.clone(),
     );
-    let found = source.get(&key).await.map_err(error::of_source)?;
+    let found = source.get(&key).await.map_err(error::from_source)?;
     let stored = found.ok_or_else(|| call.not_found(name))?;
     let object = object::parse(&served, &stored.json)?;
-    Ok(Subject::new(object, move || {
+    Ok(ConnectTarget::new(object, move || {
         let (source, key, served) = (source.clone(), key.clone(), served.clone());
         Box::pin(async move {
             let stored = source.get(&key).await.ok()??;
@@ -82,7 +82,7 @@ pub(super) async fn connect(
     server: &Arc<ApiServer>,
     info: &RequestInfo,
     user: &UserInfo,
-    subject: Subject,
+    target: ConnectTarget,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let Some(pods) = &server.config.pods else {
@@ -96,7 +96,7 @@ pub(super) async fn connect(
         error.code = 501;
         return Err(error);
     };
-    Ok(pods.connect(info.clone(), user.clone(), subject, request).await)
+    Ok(pods.connect(info.clone(), user.clone(), target, request).await)
 }
 
 #[cfg(test)]

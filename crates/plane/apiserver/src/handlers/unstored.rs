@@ -1,4 +1,4 @@
-//! Creates that are answered and never stored: reviews, and the tokens of service accounts.
+//! Creates that store nothing: reviews and service account tokens.
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -10,8 +10,8 @@ use serde_json::Value;
 use source::{Key, Resource};
 use strategy::{Problems, Strategy};
 
-use super::{Call, Part, admit, managers, metadata, present, unknowns, update};
-use crate::tokens::{self, Bound, ObjectRef};
+use super::{Call, Part, admit, managers, metadata, present, unknown_field_messages, update};
+use crate::tokens::{self, BoundObject, ObjectRef};
 use crate::{error, object, reviews};
 
 const GROUP: &str = "authentication.k8s.io";
@@ -23,7 +23,7 @@ pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<
     let mut review = call.decode(&body)?;
     metadata::admit(&call.served, call.namespace(), &mut review, None)?;
     metadata::wipe_system_fields(&mut review);
-    update::check_whole(call, &mut review)?;
+    update::check_body(call, &mut review)?;
     if let Some(metadata) = review["metadata"].as_object_mut() {
         for decided in [
             "uid",
@@ -35,11 +35,11 @@ pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<
         }
     }
     managers::track(call, Part::Main, None, &mut review);
-    admit::body(call, &mut review).await?;
+    admit::unstored_body(call, &mut review).await?;
     // Kubernetes names no kind when it refuses a review.
     validate(call.served.strategy, &call.served.group, "", &review)?;
-    let answer = reviews::answer(&call.server.gate, call.server.env().now(), call.user, review).await?;
-    present::tree(call, StatusCode::CREATED, answer)
+    let response = reviews::handle(&call.server.auth, call.server.env().now(), call.user, review).await?;
+    present::unstored(call, StatusCode::CREATED, response)
 }
 
 fn validate(strategy: &Strategy, group: &str, kind: &str, object: &Value) -> Result<(), ApiError> {
@@ -58,7 +58,7 @@ fn validate(strategy: &Strategy, group: &str, kind: &str, object: &Value) -> Res
 pub(super) async fn token(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let strategy = strategy::of(GROUP, "tokenrequests");
     let mut request = token_request(call, strategy, &body)?;
-    admit::body(call, &mut request).await?;
+    admit::unstored_body(call, &mut request).await?;
     let name = call.info.name.as_str();
     if !["", name].contains(&meta::name(&request)) {
         let why = "must match the service account name if specified";
@@ -66,24 +66,24 @@ pub(super) async fn token(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
         return Err(ApiError::invalid(GROUP, KIND, name, vec![cause]));
     }
     let account = object::parse(&call.served, &call.existing().await?.json)?;
-    let (wanted, uid) = (meta::uid(&request), meta::uid(&account));
-    if !["", uid].contains(&wanted) {
+    let (requested, uid) = (meta::uid(&request), meta::uid(&account));
+    if !["", uid].contains(&requested) {
         let why = format!(
-            "the UID in the token request ({wanted}) does not match the UID of the service account ({uid})"
+            "the UID in the token request ({requested}) does not match the UID of the service account ({uid})"
         );
         return Err(ApiError::conflict(GROUP, KIND, name, &why));
     }
     validate(strategy, GROUP, KIND, &request)?;
-    let bound = bound(call, &request["spec"]["boundObjectRef"]).await?;
-    let authenticator = call.server.gate.authenticator().ok_or_else(error::no_such_path)?;
-    let answer = tokens::issue(
+    let bound = resolve_bound_object(call, &request["spec"]["boundObjectRef"]).await?;
+    let authenticator = call.server.auth.authenticator().ok_or_else(error::no_such_path)?;
+    let response = tokens::issue(
         authenticator.tokens(),
         call.server.env(),
         &account,
         request,
         bound,
     )?;
-    present::tree(call, StatusCode::CREATED, answer)
+    present::unstored(call, StatusCode::CREATED, response)
 }
 
 /// A body as a TokenRequest, with its defaults and its manager.
@@ -91,7 +91,7 @@ fn token_request(call: &mut Call<'_>, strategy: &Strategy, body: &Bytes) -> Resu
     let mut request = call.decode(body)?;
     metadata::admit_other(call, &mut request, API_VERSION, KIND)?;
     let schema = machinery::builtin::schema(&meta::gvk(&request)).ok_or_else(error::no_such_path)?;
-    call.report_fields(unknowns(schema.prune(&mut request)))?;
+    call.report_fields(unknown_field_messages(schema.prune(&mut request)))?;
     canonical::normalize(&mut request).map_err(|error| {
         ApiError::bad_request(format!(
             "{KIND} in version \"v1\" cannot be handled as a {KIND}: {error}"
@@ -115,9 +115,9 @@ fn token_request(call: &mut Call<'_>, strategy: &Strategy, body: &Bytes) -> Resu
 }
 
 /// What a `BoundObjectReference` stands for.
-async fn bound(call: &Call<'_>, reference: &Value) -> Result<Bound, ApiError> {
+async fn resolve_bound_object(call: &Call<'_>, reference: &Value) -> Result<BoundObject, ApiError> {
     if reference.is_null() {
-        return Ok(Bound::Nothing);
+        return Ok(BoundObject::Nothing);
     }
     let machinery::Gvk { group, version, kind } = meta::gvk(reference);
     let (plural, namespace) = match (group.as_str(), kind.as_str()) {
@@ -150,18 +150,18 @@ async fn bound(call: &Call<'_>, reference: &Value) -> Result<Bound, ApiError> {
         );
         return Err(ApiError::conflict("", &kind, name, &why));
     }
-    let object = ObjectRef::of(&found);
+    let object = ObjectRef::from_object(&found);
     Ok(match (plural, found["spec"]["nodeName"].as_str()) {
-        ("secrets", _) => Bound::Secret(object),
-        ("nodes", _) => Bound::Node(object),
-        (_, None) => Bound::Pod(object, None),
+        ("secrets", _) => BoundObject::Secret(object),
+        ("nodes", _) => BoundObject::Node(object),
+        (_, None) => BoundObject::Pod(object, None),
         (_, Some(name)) => {
             let node = read(call, "nodes", "", name).await?.unwrap_or_default();
-            Bound::Pod(
+            BoundObject::Pod(
                 object,
                 Some(ObjectRef {
                     name: name.to_owned(),
-                    ..ObjectRef::of(&node)
+                    ..ObjectRef::from_object(&node)
                 }),
             )
         }
@@ -170,6 +170,6 @@ async fn bound(call: &Call<'_>, reference: &Value) -> Result<Bound, ApiError> {
 
 async fn read(call: &Call<'_>, plural: &str, namespace: &str, name: &str) -> Result<Option<Value>, ApiError> {
     let key = Key::new(&Resource::new("", plural), namespace, name);
-    let found = call.server.source().get(&key).await.map_err(error::of_source)?;
+    let found = call.server.source().get(&key).await.map_err(error::from_source)?;
     Ok(found.and_then(|object| serde_json::from_slice(&object.json).ok()))
 }

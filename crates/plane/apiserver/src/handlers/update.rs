@@ -1,4 +1,4 @@
-//! Changing objects: the way that replacing, patching and scaling share.
+//! The update path that replace, patch and scale share.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use strategy::{Generation, pod_parts};
 use strategy::{Kept, Problems};
 
 use super::create::{self, Outcome};
-use super::{Call, Part, STRICT, admit, managers, metadata, unknowns};
+use super::{Call, Part, STRICT_ERROR_PREFIX, admit, managers, metadata, unknown_field_messages};
 use crate::registry::Served;
-use crate::{addresses, error, object};
+use crate::{allocator, error, object};
 
 /// Answers an update.
 pub(super) async fn replace(
@@ -25,30 +25,31 @@ pub(super) async fn replace(
     part: Part,
     body: Bytes,
 ) -> Result<Response<Body>, ApiError> {
-    let mut wanted = call.decode(&body)?;
+    let mut requested = call.decode(&body)?;
     drop(body);
     let name = call.info.name.clone();
-    metadata::admit(&call.served, call.namespace(), &mut wanted, Some(&name))?;
-    check_whole(call, &mut wanted)?;
-    let may_create = call.served.strategy.create_on_update && create::is_possible_by(&call.served, part);
-    let named = revision(&wanted).is_some();
+    metadata::admit(&call.served, call.namespace(), &mut requested, Some(&name))?;
+    check_body(call, &mut requested)?;
+    let may_create =
+        call.served.strategy.create_on_update && create::allows_create_on_update(&call.served, part);
+    let named = revision(&requested).is_some();
     loop {
         let (status, outcome) = if may_create && call.is_missing().await? {
-            create::check_no_uid(call, &wanted)?;
-            let outcome = create::create_object(call, part, wanted.clone(), Tracked::ByDifference);
+            create::check_no_uid(call, &requested)?;
+            let outcome = create::create_object(call, part, requested.clone(), FieldTracking::ByDifference);
             (StatusCode::CREATED, outcome.await)
         } else {
-            let outcome = change(call, part, !named, Tracked::ByDifference, |call, _| {
+            let outcome = update_object(call, part, !named, FieldTracking::ByDifference, |call, _| {
                 // What names its version is tried once, unless conversions have to be fetched.
                 Ok(if named && !call.served.converts_by_webhook() {
-                    wanted.take()
+                    requested.take()
                 } else {
-                    wanted.clone()
+                    requested.clone()
                 })
             });
             (StatusCode::OK, outcome.await)
         };
-        if !(may_create && !wanted.is_null() && is_overtaken(call, status, &outcome).await?) {
+        if !(may_create && !requested.is_null() && lost_race(call, status, &outcome).await?) {
             return outcome?.respond(call, status);
         }
     }
@@ -56,7 +57,7 @@ pub(super) async fn replace(
 
 /// Whether a write that was to end with `status` failed because its object has come or gone meanwhile. The error alone
 /// does not tell: a binding of a role that is missing is refused in the same words.
-pub(super) async fn is_overtaken(
+pub(super) async fn lost_race(
     call: &Call<'_>,
     status: StatusCode,
     outcome: &Result<Outcome, ApiError>,
@@ -71,11 +72,11 @@ pub(super) async fn is_overtaken(
 
 /// Reads the object that the path names, makes a new version of it, and stores that. Where `retry` is set this
 /// starts again whenever somebody else was faster, until the request's deadline, as in Kubernetes.
-pub(super) async fn change(
+pub(super) async fn update_object(
     call: &mut Call<'_>,
     part: Part,
     retry: bool,
-    tracked: Tracked,
+    tracked: FieldTracking,
     mut make: impl FnMut(&mut Call<'_>, &Value) -> Result<Value, ApiError> + Send,
 ) -> Result<Outcome, ApiError> {
     let served = call.served.clone();
@@ -87,57 +88,58 @@ pub(super) async fn change(
         canonical::normalize_stored(&mut old);
         let mut new = loop {
             let mut made = make(call, &old);
-            if let (Ok(new), Tracked::ByDifference) = (&mut made, tracked) {
+            if let (Ok(new), FieldTracking::ByDifference) = (&mut made, tracked) {
                 managers::track(call, part, Some(&old), new);
             }
             match (call.conversions.fetch(served.view()).await, tracked) {
                 (Ok(true), _) => {}
                 // Only an apply depends on who manages what: a finalizer can be removed while a webhook is down.
-                (Ok(false), _) | (Err(_), Tracked::ByDifference) => break made?,
-                (Err(error), Tracked::Already) => return Err(error::of_source(error)),
+                (Ok(false), _) | (Err(_), FieldTracking::ByDifference) => break made?,
+                (Err(error), FieldTracking::Already) => return Err(error::from_source(error)),
             }
         };
         check_preconditions(call, &new, &old)?;
-        let is_idle = managers::is_unchanged(&new, &old);
-        if is_idle {
+        let is_noop = managers::is_unchanged(&new, &old);
+        if is_noop {
             copy(&mut new["metadata"], &old["metadata"], "managedFields");
         }
         admit::mutate(call, Some(&old), &mut new).await?;
         metadata::drop_self_link(call, &mut new);
-        call.warnings.extend(metadata::drop_repeated_owners(&mut new));
+        call.warnings.extend(metadata::dedup_owners(&mut new));
         let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
         call.server
-            .settle(&served, call.user, &call.info.name, Some(&old), &mut new)
+            .check_writer(&served, call.user, &call.info.name, Some(&old), &mut new)
             .await?;
-        let grant = addresses::allocate(call, &mut new, Some(&old)).await?;
+        let allocation = allocator::allocate(call, &mut new, Some(&old)).await?;
         // An apply that changes nothing does not take the object through its version.
-        let kept: &[&str] = if is_idle && tracked == Tracked::Already && managers::is_unchanged(&new, &old) {
-            &["spec", "status"]
-        } else if part == Part::Status {
-            &["spec"]
-        } else {
-            &["status"]
-        };
-        let whole = completed(&served, &new, &stored, kept);
+        let kept: &[&str] =
+            if is_noop && tracked == FieldTracking::Already && managers::is_unchanged(&new, &old) {
+                &["spec", "status"]
+            } else if part == Part::Status {
+                &["spec"]
+            } else {
+                &["status"]
+            };
+        let whole = merge_with_stored(&served, &new, &stored, kept);
         if let Some(whole) = &whole {
             new = from_storage(&served, whole.clone());
         }
         match validate(&served, part, &new, &old, problems) {
             Ok(warnings) => call.warnings.extend(warnings),
-            Err(invalid) => return Err(admit::in_full(call, Some(&old), &new, invalid).await),
+            Err(invalid) => return Err(admit::with_plugin_causes(call, Some(&old), &new, invalid).await),
         }
         warn(call, part, &new, Some(&old));
         admit::validate(call, Some(&old), &new).await?;
         if managers::is_unchanged(&new, &old)
             && whole.as_ref().is_none_or(|whole| has_content_of(whole, &stored))
-            && !crate::definitions::is_outdated(&stored)
-            && !is_released(&served, &new)
+            && !crate::crds::is_outdated(&stored)
+            && !is_ready_for_removal(&served, &new)
         {
             return Ok(Outcome::Stored(stored));
         }
-        match store(call, &stored, new, whole, grant).await {
+        match store(call, &stored, new, whole, allocation).await {
             Err(Error::Conflict { .. }) if retry => {}
-            Err(error) => return Err(error::of_object(&served, &name, error)),
+            Err(error) => return Err(error::for_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
         }
     }
@@ -145,7 +147,7 @@ pub(super) async fn change(
 
 /// How it becomes known who set which fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tracked {
+pub(super) enum FieldTracking {
     /// What differs from before is the writer's.
     ByDifference,
     /// The new version says so already, as apply makes it.
@@ -157,13 +159,13 @@ async fn store(
     call: &Call<'_>,
     stored: &Arc<Object>,
     new: Value,
-    completed: Option<Value>,
-    grant: Option<addresses::Grant>,
+    merge_with_stored: Option<Value>,
+    allocation: Option<allocator::Allocation>,
 ) -> Result<Outcome, Error> {
     let served = &call.served;
-    let gone = is_released(served, &new);
+    let gone = is_ready_for_removal(served, &new);
     if call.options.dry_run {
-        return call.rehearse(new).await.map(Outcome::Tree);
+        return call.dry_run(new).await.map(Outcome::Unstored);
     }
     let write = Write {
         key: stored.key.clone(),
@@ -171,13 +173,13 @@ async fn store(
         change: if gone {
             Change::Delete
         } else {
-            let whole = completed.map_or_else(|| to_storage(served, &new), Cow::Owned);
+            let whole = merge_with_stored.map_or_else(|| to_storage(served, &new), Cow::Owned);
             Change::Put(object::draft(served, &whole))
         },
     };
-    let written = call.write_granted(write, grant).await?;
+    let written = call.write_allocated(write, allocation).await?;
     Ok(if gone {
-        Outcome::Tree(new)
+        Outcome::Unstored(new)
     } else {
         Outcome::Stored(written)
     })
@@ -189,7 +191,12 @@ pub(super) fn is_lossy(served: &Served) -> bool {
 }
 
 /// For a write in such a version: the object in the stored version, with what is not written to exactly as it was.
-pub(super) fn completed(served: &Served, new: &Value, stored: &Object, kept: &[&str]) -> Option<Value> {
+pub(super) fn merge_with_stored(
+    served: &Served,
+    new: &Value,
+    stored: &Object,
+    kept: &[&str],
+) -> Option<Value> {
     let mut whole = is_lossy(served).then(|| to_storage(served, new).into_owned())?;
     let stored = serde_json::from_slice(&stored.json).ok()?;
     for field in kept {
@@ -205,29 +212,29 @@ fn has_content_of(whole: &Value, stored: &Object) -> bool {
 }
 
 /// Whether an object is being deleted, and neither a finalizer nor a grace period holds it.
-fn is_released(served: &Served, object: &Value) -> bool {
+fn is_ready_for_removal(served: &Served, object: &Value) -> bool {
     let metadata = &object["metadata"];
     !metadata["deletionTimestamp"].is_null()
         && metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
-        && !metadata::is_held(served, object)
+        && !metadata::is_deletion_blocked(served, object)
 }
 
 fn check_preconditions(call: &Call<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
     let (served, name) = (&call.served, &call.info.name);
     let text =
         |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let (wanted, found) = (text(new, "uid"), text(old, "uid"));
+    let (requested, found) = (text(new, "uid"), text(old, "uid"));
     // What a patch says is no precondition: it wants another.
-    if !wanted.is_empty() && wanted != found && call.info.verb != "patch" {
+    if !requested.is_empty() && requested != found && call.info.verb != "patch" {
         return Err(ApiError::conflict(
             &served.group,
             &served.plural,
             name,
-            &format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {found}"),
+            &format!("Precondition failed: UID in precondition: {requested}, UID in object meta: {found}"),
         ));
     }
     match revision(new) {
-        Some(wanted) if Some(wanted) != revision(old) => Err(ApiError::conflict(
+        Some(requested) if Some(requested) != revision(old) => Err(ApiError::conflict(
             &served.group,
             &served.plural,
             name,
@@ -259,15 +266,15 @@ pub(super) fn revision(object: &Value) -> Option<&str> {
 }
 
 /// The same for an object that was sent whole.
-pub(super) fn check_whole(call: &mut Call<'_>, object: &mut Value) -> Result<(), ApiError> {
-    check_schema(call, object).map_err(|error| unfit_fields(&call.served, error))?;
-    call.warnings.extend(metadata::drop_repeated_owners(object));
+pub(super) fn check_body(call: &mut Call<'_>, object: &mut Value) -> Result<(), ApiError> {
+    check_schema(call, object).map_err(|error| field_decode_error(&call.served, error))?;
+    call.warnings.extend(metadata::dedup_owners(object));
     Ok(())
 }
 
 /// A refusal of fields, with what the body cannot be for their sake; other errors as they are.
-pub(super) fn unfit_fields(served: &Served, mut error: ApiError) -> ApiError {
-    if error.message.starts_with(STRICT) {
+pub(super) fn field_decode_error(served: &Served, mut error: ApiError) -> ApiError {
+    if error.message.starts_with(STRICT_ERROR_PREFIX) {
         error.message = format!("{}: {}", decode_error_prefix(served), error.message);
     }
     error
@@ -276,7 +283,7 @@ pub(super) fn unfit_fields(served: &Served, mut error: ApiError) -> ApiError {
 /// Prunes what the schema does not know, and fills in its defaults and those of the kind.
 pub(super) fn check_schema(call: &mut Call<'_>, object: &mut Value) -> Result<(), ApiError> {
     let unknown = prune_and_default(&call.served, object)?;
-    call.report_fields(unknowns(unknown))
+    call.report_fields(unknown_field_messages(unknown))
 }
 
 /// Takes over from the old version what this request may not change; tells what of it may not even be asked for.
@@ -296,7 +303,7 @@ pub(super) fn prepare(
         Part::Status => {
             let status = new.get_mut("status").map(Value::take);
             let metadata = take_metadata(new, old, served.strategy.status_keeps);
-            *new = fields_but(old, &["status", "metadata"]);
+            *new = without_fields(old, &["status", "metadata"]);
             set_or_remove(new, "metadata", Some(metadata));
             // The null that an apply leaves of it is for the schema to judge.
             if let Some(status) = status {
@@ -363,7 +370,7 @@ fn take_metadata(new: &mut Value, old: &Value, kept: Kept) -> Value {
             sent
         }
         Kept::All => {
-            let mut metadata = fields_but(&old["metadata"], &["managedFields"]);
+            let mut metadata = without_fields(&old["metadata"], &["managedFields"]);
             set_or_remove(
                 &mut metadata,
                 "managedFields",
@@ -387,7 +394,7 @@ pub(super) fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> 
 }
 
 /// A copy of an object without some of its fields.
-fn fields_but(object: &Value, without: &[&str]) -> Value {
+fn without_fields(object: &Value, without: &[&str]) -> Value {
     fields(object)
         .filter(|(field, _)| !without.contains(&field.as_str()))
         .map(|(field, value)| (field.clone(), value.clone()))

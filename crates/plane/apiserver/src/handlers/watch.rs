@@ -1,4 +1,4 @@
-//! Watches: the source's events, selected, framed and bookmarked.
+//! Watches: filters and frames the source's events, and adds bookmarks.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -30,13 +30,13 @@ const PROTOBUF_FRAME: usize = 1;
 /// The number of an event's frame with metadata alone.
 const METADATA_FRAME: usize = 2;
 /// So much of the initial state is sent at once.
-const CHUNK: usize = 32 * 1_024;
+const CHUNK_BYTES: usize = 32 * 1_024;
 /// How often a quiet watch says up to where it has seen everything.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
+const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
 /// A watch without a timeout ends after this long, and up to as long again.
-const SHORTEST: u64 = 1_800;
+const MIN_TIMEOUT_SECONDS: u64 = 1_800;
 /// No watch is asked to last longer: a clock has an end.
-const LONGEST: u64 = u32::MAX as u64;
+const MAX_TIMEOUT_SECONDS: u64 = u32::MAX as u64;
 
 /// Answers a watch.
 pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiError> {
@@ -44,10 +44,10 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
     let selection = if call.info.name.is_empty() {
         Selection::new(&call.served, &options)?
     } else {
-        Selection::name(&call.info.name)
+        Selection::for_name(&call.info.name)
     };
     let view = selection.view(&call.served);
-    let source = call.source_through(view.as_ref());
+    let source = call.source_for_view(view.as_ref());
     let namespace = match (call.served.namespaced, call.info.namespace.as_str()) {
         (false, _) => None,
         (true, "") => selection.exact_namespace().map(str::to_owned),
@@ -68,7 +68,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         if let Some(after) = after
             && after > source.revision()
         {
-            return Err(error::of_source(Error::Future {
+            return Err(error::from_source(Error::Future {
                 asked: after,
                 newest: source.revision(),
             }));
@@ -84,7 +84,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
                 limit: 0,
             })
             .await
-            .map_err(error::of_source)?;
+            .map_err(error::from_source)?;
         state = page.objects;
         if options.initial_events == Some(true) && options.bookmarks {
             last = Some(framer.bookmark(page.revision, true));
@@ -105,22 +105,22 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         // Clients expect this one inside the stream.
         Err(expired @ Error::Expired { .. }) => {
             state.clear();
-            last = Some(framer.presenter.error_event(&error::of_source(expired)));
+            last = Some(framer.presenter.error_event(&error::from_source(expired)));
             None
         }
-        Err(other) => return Err(error::of_source(other)),
+        Err(other) => return Err(error::from_source(other)),
     };
     let lifetime = timeout(call, &options);
     let now = Instant::now();
-    let feed = Feed {
+    let stream = WatchStream {
         watch,
         framer: Arc::new(framer),
         selection,
         deadline: Box::pin(tokio::time::sleep_until(now + lifetime)),
         bookmark: options
             .bookmarks
-            .then(|| Box::pin(tokio::time::sleep_until(now + BOOKMARK_EVERY))),
-        told: from,
+            .then(|| Box::pin(tokio::time::sleep_until(now + BOOKMARK_PERIOD))),
+        sent_revision: from,
         sent: call
             .server
             .metrics
@@ -130,21 +130,26 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             .metrics
             .long_running(&call.served.group, &call.served.plural),
     };
-    Ok(stream_of(call, state, last, feed))
+    Ok(stream_response(call, state, last, stream))
 }
 
 /// An answer that goes on: objects as they are and a frame behind them, then the frames of a feed. None is made
 /// before the client has room for it.
-fn stream_of(call: &Call<'_>, state: Vec<Arc<Object>>, last: Option<Bytes>, feed: Feed) -> Response<Body> {
-    let framer = feed.framer.clone();
+fn stream_response(
+    call: &Call<'_>,
+    state: Vec<Arc<Object>>,
+    last: Option<Bytes>,
+    stream: WatchStream,
+) -> Response<Body> {
+    let framer = stream.framer.clone();
     let first = state
         .into_iter()
         .map(move |object| framer.object("ADDED", &object))
         .chain(last);
-    let head = stream::iter(respond::coalesce(first, CHUNK).map(Ok::<Bytes, BoxError>));
-    let tail = stream::unfold(feed, |mut feed| async move {
-        let frames = feed.next().await?;
-        Some((Ok::<Bytes, BoxError>(frames), feed))
+    let head = stream::iter(respond::coalesce(first, CHUNK_BYTES).map(Ok::<Bytes, BoxError>));
+    let tail = stream::unfold(stream, |mut stream| async move {
+        let frames = stream.next().await?;
+        Some((Ok::<Bytes, BoxError>(frames), stream))
     });
     respond::watch(call.accepted.encoding, Body::from_stream(head.chain(tail)))
 }
@@ -152,13 +157,15 @@ fn stream_of(call: &Call<'_>, state: Vec<Arc<Object>>, last: Option<Bytes>, feed
 /// How long a watch lasts.
 fn timeout(call: &Call<'_>, options: &ListOptions) -> Duration {
     match options.timeout {
-        None | Some(0) => Duration::from_secs(SHORTEST + call.server.env().random_u64() % SHORTEST),
-        Some(seconds) => Duration::from_secs(u64::try_from(seconds).unwrap_or(0).min(LONGEST)),
+        None | Some(0) => {
+            Duration::from_secs(MIN_TIMEOUT_SECONDS + call.server.env().random_u64() % MIN_TIMEOUT_SECONDS)
+        }
+        Some(seconds) => Duration::from_secs(u64::try_from(seconds).unwrap_or(0).min(MAX_TIMEOUT_SECONDS)),
     }
 }
 
 /// One client's stream of frames.
-struct Feed {
+struct WatchStream {
     /// `None` once there is nothing more to come.
     watch: Option<Box<dyn Watch>>,
     framer: Arc<Framer>,
@@ -166,13 +173,13 @@ struct Feed {
     deadline: std::pin::Pin<Box<Sleep>>,
     bookmark: Option<std::pin::Pin<Box<Sleep>>>,
     /// Up to where the client knows that it has everything.
-    told: Revision,
+    sent_revision: Revision,
     sent: Counter<u64, AtomicU64>,
     /// Counts this watch while it is open.
     _open: InFlight,
 }
 
-impl Feed {
+impl WatchStream {
     /// The next frames, `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
@@ -202,13 +209,13 @@ impl Feed {
                     }
                     Err(failure) => {
                         self.watch = None;
-                        return Some(self.framer.presenter.error_event(&error::of_source(failure)));
+                        return Some(self.framer.presenter.error_event(&error::from_source(failure)));
                     }
                 },
                 () = &mut self.deadline => {
                     let seen = watch.seen();
                     self.watch = None;
-                    if self.bookmark.is_some() && seen > self.told {
+                    if self.bookmark.is_some() && seen > self.sent_revision {
                         return Some(self.framer.bookmark(seen, false));
                     }
                     return None;
@@ -216,10 +223,10 @@ impl Feed {
                 () = bookmark => {
                     let seen = watch.seen();
                     if let Some(sleep) = &mut self.bookmark {
-                        sleep.as_mut().reset(Instant::now() + BOOKMARK_EVERY);
+                        sleep.as_mut().reset(Instant::now() + BOOKMARK_PERIOD);
                     }
-                    self.told = self.told.max(seen);
-                    return Some(self.framer.bookmark(self.told, false));
+                    self.sent_revision = self.sent_revision.max(seen);
+                    return Some(self.framer.bookmark(self.sent_revision, false));
                 }
             }
         }
@@ -229,7 +236,7 @@ impl Feed {
         let mut frames = Vec::with_capacity(events.len());
         for event in events {
             if let Some(frame) = self.frame(event) {
-                self.told = event.revision();
+                self.sent_revision = event.revision();
                 self.sent.inc();
                 frames.push(frame);
             }
@@ -280,48 +287,50 @@ struct Framer {
 impl Framer {
     /// An event's frame, shared between all watchers of this form where it is of the stored version.
     fn event(&self, event: &Event) -> Bytes {
-        let word = match event.kind {
+        let event_type = match event.kind {
             EventKind::Added => "ADDED",
             EventKind::Modified => "MODIFIED",
             EventKind::Deleted => "DELETED",
         };
         let form = match (self.accepted.form, self.accepted.encoding) {
-            _ if self.accepted.beta => return self.object(word, &event.object),
+            _ if self.accepted.beta => return self.object(event_type, &event.object),
             (Form::Object, Encoding::Json | Encoding::Yaml) => JSON_FRAME,
             (Form::Object, Encoding::Protobuf) => PROTOBUF_FRAME,
             (Form::Metadata, Encoding::Json | Encoding::Yaml) => METADATA_FRAME,
             (Form::Metadata, Encoding::Protobuf) | (Form::Table, _) => {
-                return self.object(word, &event.object);
+                return self.object(event_type, &event.object);
             }
         };
-        if form != METADATA_FRAME && !object::is_native(&self.served, &event.object) {
-            return self.object(word, &event.object);
+        if form != METADATA_FRAME && !object::is_stored_in_version(&self.served, &event.object) {
+            return self.object(event_type, &event.object);
         }
         event
             .forms
-            .get_or_encode(form, || self.object(word, &event.object))
+            .get_or_encode(form, || self.object(event_type, &event.object))
     }
 
     /// A frame about a stored object.
-    fn object(&self, word: &str, object: &Object) -> Bytes {
+    fn object(&self, event_type: &str, object: &Object) -> Bytes {
         match (self.accepted.form, self.accepted.encoding) {
-            _ if self.accepted.beta => self.bytes(word, &object.json),
+            _ if self.accepted.beta => self.bytes(event_type, &object.json),
             (Form::Object, Encoding::Json | Encoding::Yaml) => {
-                json_frame(word, &object::in_version(&self.served, object))
+                json_frame(event_type, &object::in_version(&self.served, object))
             }
-            (Form::Metadata, Encoding::Json | Encoding::Yaml) => json_frame(word, &present::metadata(object)),
+            (Form::Metadata, Encoding::Json | Encoding::Yaml) => {
+                json_frame(event_type, &present::metadata(object))
+            }
             (Form::Object, Encoding::Protobuf) => match present::protobuf(&self.served, object) {
-                Ok(bytes) => codec::protobuf::watch_frame(word, &bytes),
+                Ok(bytes) => codec::protobuf::watch_frame(event_type, &bytes),
                 Err(error) => self.presenter.error_event(&error),
             },
-            (Form::Metadata, Encoding::Protobuf) | (Form::Table, _) => self.bytes(word, &object.json),
+            (Form::Metadata, Encoding::Protobuf) | (Form::Table, _) => self.bytes(event_type, &object.json),
         }
     }
 
     /// A frame about an object's JSON.
-    fn bytes(&self, word: &str, json: &[u8]) -> Bytes {
-        match object::shown(&self.served, json) {
-            Ok(value) => self.presenter.event(word, value),
+    fn bytes(&self, event_type: &str, json: &[u8]) -> Bytes {
+        match object::parse_visible(&self.served, json) {
+            Ok(value) => self.presenter.event(event_type, value),
             Err(error) => self.presenter.error_event(&error),
         }
     }

@@ -1,4 +1,4 @@
-//! Signing and checking of JSON Web Tokens. The algorithm is the key's, never the token's.
+//! Signs and verifies JSON Web Tokens. The key determines the algorithm, never the token.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ pub enum TokenError {
     Expired,
     /// It is not valid yet.
     #[error("service account token is not valid yet")]
-    NotYet,
+    NotYetValid,
     /// It is for somebody else.
     #[error("token audiences {found:?} is invalid for the target audiences {wanted:?}")]
     Audience {
@@ -112,7 +112,7 @@ impl TokenKeys {
     ///
     /// # Errors
     /// [`PkiError::Pem`] for a key that cannot be used.
-    pub fn of(pki: &Pki) -> Result<Self, PkiError> {
+    pub fn from_pki(pki: &Pki) -> Result<Self, PkiError> {
         let audiences = [super::DEFAULT_ISSUER.to_owned()];
         let mut keys = Self::from_pem(
             pki.service_account_key.expose(),
@@ -121,7 +121,7 @@ impl TokenKeys {
         )?;
         pki.retired_keys
             .iter()
-            .try_for_each(|key| keys.accept(key.expose()))?;
+            .try_for_each(|key| keys.add_verifying_key(key.expose()))?;
         Ok(keys)
     }
 
@@ -130,7 +130,7 @@ impl TokenKeys {
     /// # Errors
     /// [`PkiError::Pem`] for a key that is none of these.
     pub fn from_pem(pem: &str, issuer: &str, audiences: &[String]) -> Result<Self, PkiError> {
-        let key = KeyPair::from_pem(pem).map_err(|error| unusable(error.to_string()))?;
+        let key = KeyPair::from_pem(pem).map_err(|error| invalid_key(error.to_string()))?;
         Self::from_key(&key, issuer, audiences)
     }
 
@@ -147,21 +147,21 @@ impl TokenKeys {
         let mut seed = [0; 32];
         env.random.fill(&mut seed);
         der.extend_from_slice(&seed);
-        let key = KeyPair::try_from(der.as_slice()).map_err(|error| unusable(error.to_string()))?;
+        let key = KeyPair::try_from(der.as_slice()).map_err(|error| invalid_key(error.to_string()))?;
         Self::from_key(&key, issuer, audiences)
     }
 
     fn from_key(key: &KeyPair, issuer: &str, audiences: &[String]) -> Result<Self, PkiError> {
         let der = key.serialized_der();
         let (algorithm, signing) = if key.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256) {
-            (Algorithm::ES256, EncodingKey::from_ec_der(&pkcs8_of_sec1(der)))
+            (Algorithm::ES256, EncodingKey::from_ec_der(&pkcs8_from_sec1(der)))
         } else if key.is_compatible(&rcgen::PKCS_RSA_SHA256) {
-            let inner = pkcs1_of_pkcs8(der).unwrap_or(der);
+            let inner = pkcs1_from_pkcs8(der).unwrap_or(der);
             (Algorithm::RS256, EncodingKey::from_rsa_der(inner))
         } else if key.is_compatible(&rcgen::PKCS_ED25519) {
             (Algorithm::EdDSA, EncodingKey::from_ed_der(der))
         } else {
-            return Err(unusable(
+            return Err(invalid_key(
                 "only P-256, RSA and Ed25519 keys are supported".to_owned(),
             ));
         };
@@ -181,7 +181,7 @@ impl TokenKeys {
     ///
     /// # Errors
     /// As [`TokenKeys::from_pem`].
-    pub fn accept(&mut self, pem: &str) -> Result<(), PkiError> {
+    pub fn add_verifying_key(&mut self, pem: &str) -> Result<(), PkiError> {
         self.verifying
             .extend(Self::from_pem(pem, &self.issuer, &[])?.verifying);
         Ok(())
@@ -232,17 +232,17 @@ impl TokenKeys {
             return Err(TokenError::Expired);
         }
         if now < claims.not_before {
-            return Err(TokenError::NotYet);
+            return Err(TokenError::NotYetValid);
         }
         Ok(claims)
     }
 
-    fn cache<T>(&self, use_it: impl FnOnce(&mut Generations) -> T) -> T {
-        use_it(&mut self.verified.lock().unwrap_or_else(PoisonError::into_inner))
+    fn cache<T>(&self, f: impl FnOnce(&mut Generations) -> T) -> T {
+        f(&mut self.verified.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     #[cfg(test)]
-    pub(super) fn remembered(&self) -> usize {
+    pub(super) fn cached_count(&self) -> usize {
         self.cache(|cache| cache.young.len() + cache.old.len())
     }
 
@@ -340,7 +340,7 @@ fn verifying_key(algorithm: Algorithm, raw: &[u8], spki: &[u8]) -> (String, Veri
 }
 
 /// The content of a DER element with an expected tag, and what follows it.
-fn element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
+fn read_der(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
     let (&found, rest) = der.split_first()?;
     let (&first, rest) = rest.split_first()?;
     if found != tag {
@@ -363,26 +363,26 @@ fn element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
 
 /// Modulus and exponent of a PKCS #1 `RSAPublicKey`, without leading zeros.
 fn rsa_components(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (sequence, _) = element(der, 0x30)?;
-    let (modulus, rest) = element(sequence, 0x02)?;
-    let (exponent, _) = element(rest, 0x02)?;
+    let (sequence, _) = read_der(der, 0x30)?;
+    let (modulus, rest) = read_der(sequence, 0x02)?;
+    let (exponent, _) = read_der(rest, 0x02)?;
     Some((modulus.strip_prefix(&[0]).unwrap_or(modulus), exponent))
 }
 
 /// The `RSAPrivateKey` inside a PKCS #8 envelope.
-fn pkcs1_of_pkcs8(der: &[u8]) -> Option<&[u8]> {
-    let (sequence, _) = element(der, 0x30)?;
-    let (_version, rest) = element(sequence, 0x02)?;
-    let (_algorithm, rest) = element(rest, 0x30)?;
-    Some(element(rest, 0x04)?.0)
+fn pkcs1_from_pkcs8(der: &[u8]) -> Option<&[u8]> {
+    let (sequence, _) = read_der(der, 0x30)?;
+    let (_version, rest) = read_der(sequence, 0x02)?;
+    let (_algorithm, rest) = read_der(rest, 0x30)?;
+    Some(read_der(rest, 0x04)?.0)
 }
 
 /// A P-256 key in a PKCS #8 envelope, as the signer wants it: openssl writes the bare SEC 1 form.
-fn pkcs8_of_sec1(der: &[u8]) -> Cow<'_, [u8]> {
+fn pkcs8_from_sec1(der: &[u8]) -> Cow<'_, [u8]> {
     let is_sec1 = || {
-        let (sequence, _) = element(der, 0x30)?;
-        let (_version, rest) = element(sequence, 0x02)?;
-        element(rest, 0x04)
+        let (sequence, _) = read_der(der, 0x30)?;
+        let (_version, rest) = read_der(sequence, 0x02)?;
+        read_der(rest, 0x04)
     };
     if is_sec1().is_none() {
         return Cow::Borrowed(der);
@@ -392,12 +392,12 @@ fn pkcs8_of_sec1(der: &[u8]) -> Cow<'_, [u8]> {
         0x02, 0x01, 0x00, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a,
         0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07,
     ];
-    let content = [HEAD.as_slice(), &wrapped(0x04, der)].concat();
-    Cow::Owned(wrapped(0x30, &content))
+    let content = [HEAD.as_slice(), &encode_der(0x04, der)].concat();
+    Cow::Owned(encode_der(0x30, &content))
 }
 
 /// A DER element.
-fn wrapped(tag: u8, content: &[u8]) -> Vec<u8> {
+fn encode_der(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len();
     let mut der = vec![tag];
     if let Ok(short) = u8::try_from(length)
@@ -414,7 +414,7 @@ fn wrapped(tag: u8, content: &[u8]) -> Vec<u8> {
     der
 }
 
-fn unusable(why: String) -> PkiError {
+fn invalid_key(why: String) -> PkiError {
     PkiError::Pem {
         what: "a service-account key",
         why,

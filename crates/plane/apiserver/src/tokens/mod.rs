@@ -1,5 +1,5 @@
-//! Service-account tokens: what they claim, how they are signed and what `serviceaccounts/token` answers. Whether
-//! the account of a token still exists is `authn`'s question.
+//! Service account tokens: claims, signing and `serviceaccounts/token`. `authn` checks that a token's account still
+//! exists.
 
 mod key;
 mod request;
@@ -27,7 +27,7 @@ pub struct ObjectRef {
 }
 
 impl ObjectRef {
-    pub(crate) fn of(object: &Value) -> Self {
+    pub(crate) fn from_object(object: &Value) -> Self {
         Self {
             name: meta::name(object).to_owned(),
             uid: meta::uid(object).to_owned(),
@@ -37,7 +37,7 @@ impl ObjectRef {
 
 /// What a token is bound to besides its account: it is void when that is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Bound {
+pub enum BoundObject {
     /// The account alone.
     Nothing,
     /// A pod, and the node it was scheduled to if known.
@@ -56,7 +56,7 @@ pub struct Claims {
     /// The account.
     pub account: ObjectRef,
     /// What it is bound to.
-    pub bound: Bound,
+    pub bound: BoundObject,
     /// For whom it is; empty for a legacy token, which is for the API server.
     pub audiences: Vec<String>,
     /// Seconds since the epoch before which it is not valid.
@@ -78,7 +78,7 @@ impl Claims {
     /// The JWT's payload.
     pub(crate) fn to_value(&self, issuer: &str) -> Value {
         let subject = format!("system:serviceaccount:{}:{}", self.namespace, self.account.name);
-        if let (None, Bound::Secret(secret)) = (self.expires, &self.bound) {
+        if let (None, BoundObject::Secret(secret)) = (self.expires, &self.bound) {
             return json!({
                 "iss": LEGACY_ISSUER,
                 "kubernetes.io/serviceaccount/namespace": self.namespace,
@@ -96,17 +96,17 @@ impl Claims {
         own.insert("namespace".into(), json!(self.namespace));
         own.insert("serviceaccount".into(), reference(&self.account));
         match &self.bound {
-            Bound::Nothing => {}
-            Bound::Pod(pod, node) => {
+            BoundObject::Nothing => {}
+            BoundObject::Pod(pod, node) => {
                 own.insert("pod".into(), reference(pod));
                 if let Some(node) = node {
                     own.insert("node".into(), reference(node));
                 }
             }
-            Bound::Secret(secret) => {
+            BoundObject::Secret(secret) => {
                 own.insert("secret".into(), reference(secret));
             }
-            Bound::Node(node) => {
+            BoundObject::Node(node) => {
                 own.insert("node".into(), reference(node));
             }
         }
@@ -126,7 +126,7 @@ impl Claims {
                     name: text(&value["kubernetes.io/serviceaccount/service-account.name"]),
                     uid: text(&value["kubernetes.io/serviceaccount/service-account.uid"]),
                 },
-                bound: Bound::Secret(ObjectRef {
+                bound: BoundObject::Secret(ObjectRef {
                     name: text(&value["kubernetes.io/serviceaccount/secret.name"]),
                     uid: String::new(),
                 }),
@@ -146,10 +146,10 @@ impl Claims {
                 };
                 let node = reference("node");
                 let bound = match (reference("pod"), reference("secret"), node) {
-                    (Some(pod), _, node) => Bound::Pod(pod, node),
-                    (None, Some(secret), _) => Bound::Secret(secret),
-                    (None, None, Some(node)) => Bound::Node(node),
-                    (None, None, None) => Bound::Nothing,
+                    (Some(pod), _, node) => BoundObject::Pod(pod, node),
+                    (None, Some(secret), _) => BoundObject::Secret(secret),
+                    (None, None, Some(node)) => BoundObject::Node(node),
+                    (None, None, None) => BoundObject::Nothing,
                 };
                 Self {
                     namespace: text(&own["namespace"]),

@@ -1,11 +1,11 @@
-//! New tokens: for a TokenRequest, and for a Secret.
+//! Issues tokens for TokenRequests and for Secrets.
 
 use jiff::Timestamp;
 use machinery::{ApiError, meta};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::{Bound, Claims, ObjectRef, TokenKeys};
+use super::{BoundObject, Claims, ObjectRef, TokenKeys};
 use crate::audit;
 use crate::handlers::timestamp;
 
@@ -15,21 +15,21 @@ pub(crate) fn issue(
     env: &clock::Env,
     account: &Value,
     mut request: Value,
-    bound: Bound,
+    bound: BoundObject,
 ) -> Result<Value, ApiError> {
     let now = env.now();
     let lifetime = request["spec"]["expirationSeconds"].as_i64().unwrap_or_default();
     let expires = now.as_second().saturating_add(lifetime);
-    let wanted = Vec::deserialize(&request["spec"]["audiences"])
+    let requested = Vec::deserialize(&request["spec"]["audiences"])
         .ok()
-        .filter(|wanted: &Vec<String>| !wanted.is_empty());
+        .filter(|requested: &Vec<String>| !requested.is_empty());
     let claims = Claims {
-        audiences: wanted.unwrap_or_else(|| keys.audiences().to_vec()),
+        audiences: requested.unwrap_or_else(|| keys.audiences().to_vec()),
         not_before: now.as_second(),
         expires: Some(expires),
         issued: now.as_second(),
         id: env.uuid(),
-        ..lasting(account, bound)
+        ..base_claims(account, bound)
     };
     for field in ["name", "namespace", "uid"] {
         request["metadata"][field] = account["metadata"][field].clone();
@@ -57,14 +57,14 @@ pub fn secret_token(keys: &TokenKeys, account: &Value, secret_name: &str) -> Res
         name: secret_name.to_owned(),
         uid: String::new(),
     };
-    sign(keys, &lasting(account, Bound::Secret(secret)))
+    sign(keys, &base_claims(account, BoundObject::Secret(secret)))
 }
 
 /// The claims of a token without times and audiences.
-fn lasting(account: &Value, bound: Bound) -> Claims {
+fn base_claims(account: &Value, bound: BoundObject) -> Claims {
     Claims {
         namespace: meta::namespace(account).to_owned(),
-        account: ObjectRef::of(account),
+        account: ObjectRef::from_object(account),
         bound,
         audiences: Vec::new(),
         not_before: 0,

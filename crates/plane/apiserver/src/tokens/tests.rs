@@ -20,7 +20,7 @@ fn claims() -> Claims {
             name: "robot".into(),
             uid: "u-1".into(),
         },
-        bound: Bound::Nothing,
+        bound: BoundObject::Nothing,
         audiences: vec!["api".into()],
         not_before: NOW,
         expires: Some(NOW + 600),
@@ -40,23 +40,23 @@ fn accepts_its_own_tokens_while_they_are_valid() {
     let seeded = TokenKeys::seeded(&env, "us", &["api".to_owned()]).unwrap();
     for keys in [keys().0, seeded] {
         for bound in [
-            Bound::Nothing,
-            Bound::Pod(ObjectRef::default(), Some(ObjectRef::default())),
-            Bound::Secret(ObjectRef::default()),
-            Bound::Node(ObjectRef::default()),
+            BoundObject::Nothing,
+            BoundObject::Pod(ObjectRef::default(), Some(ObjectRef::default())),
+            BoundObject::Secret(ObjectRef::default()),
+            BoundObject::Node(ObjectRef::default()),
         ] {
             let claims = Claims { bound, ..claims() };
             let token = keys.sign(&claims).unwrap();
             assert_eq!(*keys.verify(&token, NOW).unwrap(), claims);
             assert_eq!(*keys.verify(&token, NOW + 599).unwrap(), claims, "from the cache");
             assert_eq!(keys.verify(&token, NOW + 600), Err(TokenError::Expired));
-            assert_eq!(keys.verify(&token, NOW - 1), Err(TokenError::NotYet));
+            assert_eq!(keys.verify(&token, NOW - 1), Err(TokenError::NotYetValid));
         }
     }
 }
 
 #[test]
-fn refuses_forged_tokens() {
+fn rejects_forged_tokens() {
     let (keys, _) = keys();
     let token = keys.sign(&claims()).unwrap();
     let mut parts = token.split('.');
@@ -70,7 +70,7 @@ fn refuses_forged_tokens() {
         serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(header).unwrap()).unwrap()["kid"].clone();
     let mut other_payload = decoded.clone();
     other_payload["kubernetes.io"]["serviceaccount"]["name"] = json!("admin");
-    let (stranger, _) = self::keys();
+    let (other_keys, _) = self::keys();
     for (what, forged) in [
         (
             "no algorithm",
@@ -99,16 +99,16 @@ fn refuses_forged_tokens() {
         (
             "an embedded key",
             forge(
-                json!({"alg": "ES256", "jwk": stranger.jwks()["keys"][0]}),
+                json!({"alg": "ES256", "jwk": other_keys.jwks()["keys"][0]}),
                 &decoded,
-                stranger.sign(&claims()).unwrap().rsplit('.').next().unwrap(),
+                other_keys.sign(&claims()).unwrap().rsplit('.').next().unwrap(),
             ),
         ),
         (
             "another payload",
             forge(json!({"alg": "ES256", "kid": kid}), &other_payload, signature),
         ),
-        ("a stranger's key", stranger.sign(&claims()).unwrap()),
+        ("a stranger's key", other_keys.sign(&claims()).unwrap()),
         ("an empty signature", format!("{header}.{payload}.")),
     ] {
         assert_eq!(keys.verify(&forged, NOW), Err(TokenError::Signature), "{what}");
@@ -116,7 +116,7 @@ fn refuses_forged_tokens() {
 }
 
 #[test]
-fn refuses_malformed_tokens() {
+fn rejects_malformed_tokens() {
     let (keys, _) = keys();
     for token in ["", ".", "..", "...", "a.b.c", "a.b", "é.é.é"] {
         let found = keys.verify(token, NOW);
@@ -132,10 +132,10 @@ fn refuses_malformed_tokens() {
 }
 
 #[test]
-fn the_tokens_of_retired_keys_stay_valid_until_their_files_go() {
+fn retired_keys_verify_until_their_files_are_deleted() {
     use clock::disk::Disk as _;
     let (disk, (env, _)) = (clock::disk::SimDisk::new(1), clock::Env::standing_at(NOW));
-    let load = || TokenKeys::of(&Pki::load_or_create(&disk, &[], &env).unwrap()).unwrap();
+    let load = || TokenKeys::from_pki(&Pki::load_or_create(&disk, &[], &env).unwrap()).unwrap();
     let mut tokens = Vec::new();
     for _ in 0..2 {
         tokens.push(load().sign(&claims()).unwrap());
@@ -160,7 +160,7 @@ fn a_secrets_token_never_expires_and_names_its_secret() {
     let claims = keys.verify(&token, i64::MAX).unwrap();
     assert!(claims.is_legacy());
     assert_eq!(claims.account.uid, "u-1");
-    assert!(matches!(&claims.bound, Bound::Secret(secret) if secret.name == "robot-token"));
+    assert!(matches!(&claims.bound, BoundObject::Secret(secret) if secret.name == "robot-token"));
 }
 
 #[test]
@@ -176,11 +176,11 @@ fn the_cache_of_verified_tokens_is_bounded() {
             .unwrap();
         keys.verify(&token, NOW).unwrap();
     }
-    assert!(keys.remembered() <= 12_000);
+    assert!(keys.cached_count() <= 12_000);
 }
 
 #[test]
-fn takes_the_keys_that_people_have() {
+fn loads_common_key_formats() {
     for (pem, algorithm) in [
         (include_str!("fixtures/rsa-pkcs1.pem"), "RS256"),
         (include_str!("fixtures/rsa-pkcs8.pem"), "RS256"),

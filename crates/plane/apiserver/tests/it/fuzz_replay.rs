@@ -1,4 +1,4 @@
-//! The fuzz bodies over their committed corpora, whole and mutated.
+//! Replays the committed fuzz corpora, unchanged and mutated.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ fn objects() {
 
 /// Whatever the type of what an object's rules look at.
 #[test]
-fn any_place_of_an_object_may_hold_anything() {
+fn any_field_may_hold_any_type() {
     for entry in std::fs::read_dir(OBJECTS).unwrap() {
         let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
         let object = text.split("---\n").next().unwrap();

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
-mod edge;
+mod auth;
 mod fuzz_replay;
 mod isolation;
 mod protocol;

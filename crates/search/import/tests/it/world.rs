@@ -40,7 +40,7 @@ pub(crate) async fn plane(env: &Env) -> Plane {
         source: store.clone(),
         env: env.clone(),
         tokens: Arc::new(TokenKeys::seeded(env, DEFAULT_ISSUER, &[DEFAULT_ISSUER.to_owned()]).unwrap()),
-        client_authorities_pem: None,
+        client_cas_pem: None,
         front_proxy: None,
         anonymous: Anonymous::Allowed,
     });

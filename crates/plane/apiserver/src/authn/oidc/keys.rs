@@ -1,4 +1,4 @@
-//! The public keys of a provider: found by discovery, fetched again when a token has another, kept while it is away.
+//! A provider's public keys: found by discovery, refetched for an unknown key, and kept through an outage.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -34,8 +34,8 @@ pub(super) struct Provider {
 
 impl Provider {
     pub(super) fn new(config: &OidcConfig, source: Arc<dyn ObjectSource>) -> Result<Self, outbound::Error> {
-        Address::of_url(&config.issuer)?;
-        let tls = outbound::trusting(config.authorities_pem.as_deref(), None)?;
+        Address::from_url(&config.issuer)?;
+        let tls = outbound::tls_config(config.ca_pem.as_deref(), None)?;
         Ok(Self {
             issuer: config.issuer.clone(),
             source,
@@ -58,14 +58,18 @@ impl Provider {
 
     async fn get(&self, url: &str) -> Option<Value> {
         let document = async {
-            let (address, path) = Address::of_url(url)?;
+            let (address, path) = Address::from_url(url)?;
             let remote = Remote::new(self.source.clone(), address, self.tls.clone())?;
             remote.json(&path, None, TIMEOUT, DOCUMENT_LIMIT).await
         };
-        let complain = |error: &outbound::Error| {
-            tracing::warn!(url, error = error.told(), "the OIDC provider cannot be read")
+        let log_error = |error: &outbound::Error| {
+            tracing::warn!(
+                url,
+                error = error.with_causes(),
+                "the OIDC provider cannot be read"
+            )
         };
-        document.await.inspect_err(complain).ok()
+        document.await.inspect_err(log_error).ok()
     }
 }
 
@@ -76,7 +80,7 @@ struct Key {
 
 impl Key {
     /// `None` for what is no public key for signatures (RFC 7517).
-    fn of_jwk(jwk: &Value) -> Option<Self> {
+    fn from_jwk(jwk: &Value) -> Option<Self> {
         let text = |field: &str| jwk[field].as_str();
         let public = match (text("use").unwrap_or("sig"), text("kty")?) {
             ("sig", "RSA") => DecodingKey::from_rsa_components(text("n")?, text("e")?).ok()?,
@@ -136,14 +140,14 @@ impl KeySet {
     /// A fetch that began less than `age` ago, if need be now. It is a task: a client that leaves does not end it.
     fn fetch_within(&self, age: Duration) -> Fetch {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        latest.take_if(|(begun, _)| begun.elapsed() >= age);
+        latest.take_if(|(started, _)| started.elapsed() >= age);
         let (_, fetch) = latest.get_or_insert_with(|| {
             let (set, keys) = ((self.fetch)(), self.keys.clone());
             let task = tokio::spawn(async move {
                 if let Some(published) = set.await.as_ref().and_then(|set| set["keys"].as_array()) {
                     let fresh = published
                         .iter()
-                        .filter_map(Key::of_jwk)
+                        .filter_map(Key::from_jwk)
                         .take(KEYS_LIMIT)
                         .collect();
                     *keys.write().unwrap_or_else(PoisonError::into_inner) = fresh;

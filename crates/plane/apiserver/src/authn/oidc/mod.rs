@@ -1,6 +1,6 @@
-//! ID tokens of an OpenID Connect provider (Core 1.0, section 3.1.3.7). The entry type is [`Oidc`].
+//! Verifies OpenID Connect ID tokens (Core 1.0, section 3.1.3.7). The entry type is [`Oidc`].
 //!
-//! Nothing in a token says where keys come from, or which algorithms count: both are the operator's word.
+//! The key source and the allowed algorithms come from the configuration, never from a token.
 
 mod keys;
 
@@ -42,7 +42,7 @@ pub struct OidcConfig {
     /// Whom tokens must be for.
     pub client_id: String,
     /// The authorities of the provider's certificate, PEM; `None` for those of the machine.
-    pub authorities_pem: Option<String>,
+    pub ca_pem: Option<String>,
     /// How tokens may be signed.
     pub algorithms: Vec<SigningAlgorithm>,
     /// The claim with the user's name.
@@ -59,7 +59,7 @@ pub struct OidcConfig {
 
 /// Why an ID token is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Flaw {
+pub(crate) enum IdTokenError {
     #[error("the token's algorithm, or an extension of its header, is not accepted")]
     Header,
     #[error("no known key of the provider signed the token")]
@@ -91,12 +91,16 @@ impl Oidc {
     }
 
     /// Whose a token is.
-    pub(super) async fn user(&self, token: &str, now: jiff::Timestamp) -> Result<UserInfo, Flaw> {
-        let header = jsonwebtoken::decode_header(token).map_err(|_| Flaw::Header)?;
+    pub(super) async fn user(&self, token: &str, now: jiff::Timestamp) -> Result<UserInfo, IdTokenError> {
+        let header = jsonwebtoken::decode_header(token).map_err(|_| IdTokenError::Header)?;
         if header.crit.is_some() || !self.config.algorithms.contains(&SigningAlgorithm(header.alg)) {
-            return Err(Flaw::Header);
+            return Err(IdTokenError::Header);
         }
-        let claims = self.keys.verify(token, &header).await.ok_or(Flaw::Signature)?;
+        let claims = self
+            .keys
+            .verify(token, &header)
+            .await
+            .ok_or(IdTokenError::Signature)?;
         self.config.check(&claims, now.as_duration().as_secs_f64())?;
         self.config.user(&claims)
     }
@@ -119,9 +123,9 @@ fn seconds(claim: &Value) -> Option<f64> {
 }
 
 impl OidcConfig {
-    fn check(&self, claims: &Value, now: f64) -> Result<(), Flaw> {
+    fn check(&self, claims: &Value, now: f64) -> Result<(), IdTokenError> {
         let is_for_us = strings(&claims["aud"]).is_some_and(|all| all.contains(&self.client_id.as_str()));
-        let has_begun = |begin: &Value| seconds(begin).is_some_and(|begin| begin <= now + CLOCK_SKEW);
+        let has_started = |begin: &Value| seconds(begin).is_some_and(|begin| begin <= now + CLOCK_SKEW);
         let is_verified = claims
             .get("email_verified")
             .is_none_or(|verified| verified == true);
@@ -129,7 +133,7 @@ impl OidcConfig {
             ("iss", claims["iss"] == self.issuer),
             ("aud", is_for_us),
             ("exp", seconds(&claims["exp"]).is_some_and(|end| now < end)),
-            ("nbf", claims.get("nbf").is_none_or(has_begun)),
+            ("nbf", claims.get("nbf").is_none_or(has_started)),
             ("email_verified", is_verified || self.username_claim != "email"),
         ];
         let required = self
@@ -137,14 +141,14 @@ impl OidcConfig {
             .iter()
             .map(|(name, value)| (name.as_str(), claims[name] == *value));
         let failed = standard.into_iter().chain(required).find(|(_, holds)| !holds);
-        failed.map_or(Ok(()), |(name, _)| Err(Flaw::Claim(name.to_owned())))
+        failed.map_or(Ok(()), |(name, _)| Err(IdTokenError::Claim(name.to_owned())))
     }
 
-    fn user(&self, claims: &Value) -> Result<UserInfo, Flaw> {
+    fn user(&self, claims: &Value) -> Result<UserInfo, IdTokenError> {
         let name = claims[&self.username_claim]
             .as_str()
             .filter(|name| !name.is_empty());
-        let name = name.ok_or_else(|| Flaw::Claim(self.username_claim.clone()))?;
+        let name = name.ok_or_else(|| IdTokenError::Claim(self.username_claim.clone()))?;
         let name = match (self.username_prefix.as_str(), self.username_claim.as_str()) {
             ("-", _) | ("", "email") => name.to_owned(),
             ("", _) => format!("{}#{name}", self.issuer),
@@ -155,7 +159,7 @@ impl OidcConfig {
             ..UserInfo::default()
         };
         if let Some(claim) = &self.groups_claim {
-            let groups = strings(&claims[claim]).ok_or_else(|| Flaw::Claim(claim.clone()))?;
+            let groups = strings(&claims[claim]).ok_or_else(|| IdTokenError::Claim(claim.clone()))?;
             user.groups = groups
                 .iter()
                 .map(|group| format!("{}{group}", self.groups_prefix))

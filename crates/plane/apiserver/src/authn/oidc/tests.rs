@@ -1,4 +1,4 @@
-//! A provider in memory, on paused time.
+//! Tests OIDC with an in-memory provider and paused time.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -54,20 +54,20 @@ fn message(header: &Value, changes: &Value) -> String {
         .join(".")
 }
 
-struct World {
+struct Fixture {
     oidc: Oidc,
     /// What the provider answers, and how often it was asked.
     provider: Arc<Mutex<(Option<Value>, usize)>>,
 }
 
-impl World {
+impl Fixture {
     fn new(signer: &Signer) -> Self {
         let provider = Arc::new(Mutex::new((None, 0)));
-        let asked = provider.clone();
+        let fetches = provider.clone();
         let keys = KeySet::new(move || {
-            let mut asked = asked.lock().unwrap();
-            asked.1 += 1;
-            let set = asked.0.clone();
+            let mut fetches = fetches.lock().unwrap();
+            fetches.1 += 1;
+            let set = fetches.0.clone();
             Box::pin(async move {
                 sleep(LATENCY).await;
                 set
@@ -76,7 +76,7 @@ impl World {
         let config = OidcConfig {
             issuer: "https://id".into(),
             client_id: "hub".into(),
-            authorities_pem: None,
+            ca_pem: None,
             algorithms: ["ES256", "RS256"].map(|name| name.parse().unwrap()).into(),
             username_claim: "sub".into(),
             username_prefix: String::new(),
@@ -84,12 +84,12 @@ impl World {
             groups_prefix: "id:".into(),
             required_claims: vec![("team".into(), "a".into())],
         };
-        let world = Self {
+        let fixture = Self {
             oidc: Oidc { config, keys },
             provider,
         };
-        world.publish(Some(signer));
-        world
+        fixture.publish(Some(signer));
+        fixture
     }
 
     fn publish(&self, signer: Option<&Signer>) {
@@ -97,7 +97,7 @@ impl World {
             signer.map(|signer| json!({"keys": [{"kty": "oct", "k": "AA"}, signer.jwk]}));
     }
 
-    async fn user(&self, token: &str) -> Result<UserInfo, Flaw> {
+    async fn user(&self, token: &str) -> Result<UserInfo, IdTokenError> {
         self.oidc.user(token, jiff::Timestamp::UNIX_EPOCH).await
     }
 
@@ -109,7 +109,7 @@ impl World {
 #[tokio::test(start_paused = true)]
 async fn claims_name_the_user() {
     let signer = Signer::new();
-    let mut world = World::new(&signer);
+    let mut fixture = Fixture::new(&signer);
     let token =
         signer.token(&json!({"aud": ["x", "hub"], "nbf": 60, "exp": 0.5, "groups": "dev", "email": "a@b"}));
     for (claim, prefix, name) in [
@@ -118,29 +118,29 @@ async fn claims_name_the_user() {
         ("email", "", "a@b"),
         ("email", "id:", "id:a@b"),
     ] {
-        world.oidc.config.username_claim = claim.into();
-        world.oidc.config.username_prefix = prefix.into();
-        assert_eq!(world.user(&token).await, Ok(UserInfo::new(name, &["id:dev"])));
+        fixture.oidc.config.username_claim = claim.into();
+        fixture.oidc.config.username_prefix = prefix.into();
+        assert_eq!(fixture.user(&token).await, Ok(UserInfo::new(name, &["id:dev"])));
     }
     let unverified = signer.token(&json!({"email": "a@b", "email_verified": false}));
     assert_eq!(
-        world.user(&unverified).await,
-        Err(Flaw::Claim("email_verified".into()))
+        fixture.user(&unverified).await,
+        Err(IdTokenError::Claim("email_verified".into()))
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn refuses_signed_tokens_with_a_wrong_claim() {
+async fn rejects_signed_tokens_with_a_wrong_claim() {
     let signer = Signer::new();
-    let world = World::new(&signer);
+    let fixture = Fixture::new(&signer);
     let wrong = json!({
         "iss": ["https://id/", null], "aud": ["other", [], null], "exp": [0, "0", "inf", null], "nbf": [61, "61"],
         "sub": ["", null], "team": ["b", ["a"], null], "groups": [1, [1]],
     });
     for (claim, values) in wrong.as_object().unwrap() {
         for value in values.as_array().unwrap() {
-            let found = world.user(&signer.token(&json!({claim: value}))).await;
-            assert_eq!(found, Err(Flaw::Claim(claim.clone())), "{value}");
+            let found = fixture.user(&signer.token(&json!({claim: value}))).await;
+            assert_eq!(found, Err(IdTokenError::Claim(claim.clone())), "{value}");
         }
     }
 }
@@ -149,51 +149,54 @@ async fn refuses_signed_tokens_with_a_wrong_claim() {
 async fn times_may_be_in_quotes() {
     let signer = Signer::new();
     let token = signer.token(&json!({"exp": "9", "nbf": "0"}));
-    assert!(World::new(&signer).user(&token).await.is_ok());
+    assert!(Fixture::new(&signer).user(&token).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn refuses_forgeries() {
+async fn rejects_forgeries() {
     let (signer, forger, same) = (Signer::new(), Signer::new(), &Value::Null);
-    let world = World::new(&signer);
+    let fixture = Fixture::new(&signer);
     let header = &json!({"alg": "ES256"});
     let good = signer.sign(header, same);
-    assert!(world.user(&good).await.is_ok());
+    assert!(fixture.user(&good).await.is_ok());
     let (signed, signature) = good.rsplit_once('.').unwrap();
-    for (token, flaw) in [
+    for (token, error) in [
         (
             format!("{}.", message(&json!({"alg": "none"}), same)),
-            Flaw::Header,
+            IdTokenError::Header,
         ),
-        (signer.sign(&json!({"alg": "HS256"}), same), Flaw::Header),
-        (signer.sign(&json!({"alg": "ES384"}), same), Flaw::Header),
+        (signer.sign(&json!({"alg": "HS256"}), same), IdTokenError::Header),
+        (signer.sign(&json!({"alg": "ES384"}), same), IdTokenError::Header),
         (
             signer.sign(&json!({"alg": "ES256", "crit": ["b64"]}), same),
-            Flaw::Header,
+            IdTokenError::Header,
         ),
-        (signer.sign(&json!({"alg": "RS256"}), same), Flaw::Signature),
+        (
+            signer.sign(&json!({"alg": "RS256"}), same),
+            IdTokenError::Signature,
+        ),
         (
             forger.sign(&json!({"alg": "ES256", "kid": signer.jwk["kid"]}), same),
-            Flaw::Signature,
+            IdTokenError::Signature,
         ),
         (
             forger.sign(
                 &json!({"alg": "ES256", "jwk": forger.jwk, "jku": "https://evil"}),
                 same,
             ),
-            Flaw::Signature,
+            IdTokenError::Signature,
         ),
         (
             format!("{}.{signature}", message(header, &json!({"sub": "root"}))),
-            Flaw::Signature,
+            IdTokenError::Signature,
         ),
-        (format!("{signed}."), Flaw::Signature),
+        (format!("{signed}."), IdTokenError::Signature),
         (
             format!("{signed}.{}", URL_SAFE_NO_PAD.encode([0; 64])),
-            Flaw::Signature,
+            IdTokenError::Signature,
         ),
     ] {
-        assert_eq!(world.user(&token).await, Err(flaw), "{token}");
+        assert_eq!(fixture.user(&token).await, Err(error), "{token}");
     }
     assert!("HS256".parse::<SigningAlgorithm>().is_err());
 }
@@ -201,37 +204,37 @@ async fn refuses_forgeries() {
 #[tokio::test(start_paused = true)]
 async fn follows_a_rotation_without_flooding_the_provider() {
     let (old, new) = (Signer::new(), Signer::new());
-    let world = World::new(&old);
+    let fixture = Fixture::new(&old);
     assert_eq!(
-        tokio::join!(world.accepts(&old), world.accepts(&old)),
+        tokio::join!(fixture.accepts(&old), fixture.accepts(&old)),
         (true, true)
     );
-    world.publish(Some(&new));
-    assert!(!world.accepts(&new).await, "it was asked a moment ago");
+    fixture.publish(Some(&new));
+    assert!(!fixture.accepts(&new).await, "it was asked a moment ago");
     sleep(MIN_INTERVAL).await;
-    assert!(world.accepts(&new).await && !world.accepts(&old).await);
-    assert_eq!(world.provider.lock().unwrap().1, 2);
+    assert!(fixture.accepts(&new).await && !fixture.accepts(&old).await);
+    assert_eq!(fixture.provider.lock().unwrap().1, 2);
 
-    world.publish(Some(&old));
+    fixture.publish(Some(&old));
     sleep(MAX_AGE).await;
-    world.accepts(&new).await;
+    fixture.accepts(&new).await;
     sleep(2 * LATENCY).await;
     assert!(
-        !world.accepts(&new).await,
+        !fixture.accepts(&new).await,
         "a withdrawn key ends although no other is used"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn known_keys_outlive_the_provider_and_wait_for_nothing() {
+async fn cached_keys_work_during_a_provider_outage() {
     let signer = Signer::new();
-    let world = World::new(&signer);
-    assert!(world.accepts(&signer).await);
-    world.publish(None);
+    let fixture = Fixture::new(&signer);
+    assert!(fixture.accepts(&signer).await);
+    fixture.publish(None);
     for _ in 0..3 {
         sleep(MAX_AGE).await;
         let begin = Instant::now();
-        assert!(world.accepts(&signer).await);
+        assert!(fixture.accepts(&signer).await);
         assert_eq!(begin.elapsed(), Duration::ZERO);
     }
 }
@@ -245,12 +248,12 @@ async fn a_token_may_be_as_long_as_the_headers() {
         source: Arc::new(crate::authz::fake::FakeSource::default()),
         tokens: Arc::new(TokenKeys::seeded(&env, "https://api", &audiences).unwrap()),
         env,
-        client_authorities_pem: None,
+        client_cas_pem: None,
         front_proxy: None,
         anonymous: Anonymous::Allowed,
     })
     .unwrap();
-    authenticator.accept(World::new(&signer).oidc);
+    authenticator.set_oidc(Fixture::new(&signer).oidc);
     for (bytes, accepted) in [(1, true), (48_000, true), (50_000, false)] {
         let token = signer.token(&json!({"exp": 600, "groups": "g".repeat(bytes)}));
         let found = authenticator.authenticate_token(&token, &audiences).await;

@@ -1,10 +1,10 @@
-//! What a kubelet may do without any binding: keep its own objects, and read what its pods need
-//! (<https://kubernetes.io/docs/reference/access-authn-authz/node/>). The entry type is [`WithNodes`].
+//! The node authorizer: a kubelet may manage its own objects and read what its pods need
+//! (<https://kubernetes.io/docs/reference/access-authn-authz/node/>). The entry type is [`NodeAuthorizer`].
 //!
-//! There is no index: what a node's pods refer to is looked up when it asks, so it costs nothing while none does.
+//! There is no index: references are looked up per request, so it costs nothing while no node calls.
 
+mod permissions;
 mod references;
-mod rights;
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use source::{Key, Object, ObjectSource, Resource};
 
 use super::{Attributes, Authorizer, Decision, RoleRef, Rule, forbidden};
 use crate::{error, stored};
+use permissions::Permission;
 use references::{CLAIMS, is_mirror};
-use rights::Right;
 
 /// The node that a user is.
 pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
@@ -52,23 +52,23 @@ pub(crate) fn check_node_write(
 
 /// The rights of nodes, before those that another authorizer gives.
 #[derive(Debug)]
-pub struct WithNodes<A> {
+pub struct NodeAuthorizer<A> {
     source: Arc<dyn ObjectSource>,
     next: A,
 }
 
-impl<A: Authorizer> WithNodes<A> {
+impl<A: Authorizer> NodeAuthorizer<A> {
     /// Over the pods and volumes of a source.
     pub fn new(source: Arc<dyn ObjectSource>, next: A) -> Self {
         Self { source, next }
     }
 
     async fn decide(&self, node: &str, user: &UserInfo, action: &Attributes) -> Result<Decision, ApiError> {
-        let mut reason = match rights::of(node, action) {
-            Right::Granted => return Ok(Decision::allowed("")),
-            Right::Refused(reason) => reason,
-            Right::IfRelated(key) => {
-                if self.is_related(node, &key).await.map_err(error::of_source)? {
+        let mut reason = match permissions::look_up(node, action) {
+            Permission::Granted => return Ok(Decision::allowed("")),
+            Permission::Refused(reason) => reason,
+            Permission::IfRelated(key) => {
+                if self.is_related(node, &key).await.map_err(error::from_source)? {
                     return Ok(Decision::allowed(""));
                 }
                 format!("no relationship found between node '{node}' and this object")
@@ -102,10 +102,10 @@ impl<A: Authorizer> WithNodes<A> {
     }
 
     async fn is_used_by_pod(&self, node: &str, key: &Key) -> Result<bool, source::Error> {
-        let is_there = |pod: &Object| {
+        let exists = |pod: &Object| {
             pod.key.namespace == key.namespace && pod.head.field("spec.nodeName") == Some(node)
         };
-        let pods = self.list("pods", Some(&key.namespace), &is_there).await?;
+        let pods = self.list("pods", Some(&key.namespace), &exists).await?;
         // Only the claim of an ephemeral volume is not spelt out in its pod.
         let name = Finder::new(if key.resource.as_str() == CLAIMS {
             ""
@@ -131,7 +131,7 @@ impl<A: Authorizer> WithNodes<A> {
     }
 
     async fn is_mounted(&self, node: &str, volume: &Value) -> Result<bool, source::Error> {
-        match references::claim_of(volume) {
+        match references::bound_claim(volume) {
             Some(claim) => self.is_used_by_pod(node, &claim).await,
             None => Ok(false),
         }
@@ -154,7 +154,7 @@ fn parse(object: &Object) -> Value {
     serde_json::from_slice(&object.json).unwrap_or_default()
 }
 
-impl<A: Authorizer> Authorizer for WithNodes<A> {
+impl<A: Authorizer> Authorizer for NodeAuthorizer<A> {
     fn authorize<'a>(
         &'a self,
         user: &'a UserInfo,

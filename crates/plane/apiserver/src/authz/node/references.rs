@@ -1,4 +1,4 @@
-//! Where pods and persistent volumes name the objects that a kubelet needs for them. Pure.
+//! Finds the objects that pods and persistent volumes reference and a kubelet needs. No I/O.
 
 use machinery::meta;
 use serde_json::Value;
@@ -10,7 +10,7 @@ const RESOURCE_CLAIMS: &str = "resource.k8s.io/resourceclaims";
 /// Resources, and the paths to their names. `*` is every item or field: `spec.*.*` has the three lists of containers,
 /// `spec.volumes.*.*` the sources of volumes.
 #[rustfmt::skip]
-const IN_PODS: [(&str, &str); 16] = [
+const POD_REFERENCES: [(&str, &str); 16] = [
     ("serviceaccounts", "spec.serviceAccountName"),
     ("secrets", "spec.imagePullSecrets.*.name"),
     ("secrets", "spec.*.*.env.*.valueFrom.secretKeyRef.name"),
@@ -31,7 +31,7 @@ const IN_PODS: [(&str, &str); 16] = [
 
 /// The paths to references to Secrets, with their fields for namespace and name. Those of CSI's controllers are not a
 /// node's to read.
-const IN_VOLUMES: [(&str, &str, &str); 5] = [
+const VOLUME_REFERENCES: [(&str, &str, &str); 5] = [
     ("spec.*.secretRef", "namespace", "name"),
     ("spec.csi.nodePublishSecretRef", "namespace", "name"),
     ("spec.csi.nodeStageSecretRef", "namespace", "name"),
@@ -39,16 +39,16 @@ const IN_VOLUMES: [(&str, &str, &str); 5] = [
     ("spec.azureFile", "secretNamespace", "secretName"),
 ];
 
-fn any_at(value: &Value, path: &str, holds: &dyn Fn(&Value) -> bool) -> bool {
+fn any_at(value: &Value, path: &str, predicate: &dyn Fn(&Value) -> bool) -> bool {
     match path.split_once('.').unwrap_or((path, "")) {
-        ("", _) => holds(value),
+        ("", _) => predicate(value),
         ("*", rest) => {
             let fields = value.as_object().into_iter().flat_map(serde_json::Map::values);
             fields
                 .chain(value.as_array().into_iter().flatten())
-                .any(|part| any_at(part, rest, holds))
+                .any(|part| any_at(part, rest, predicate))
         }
-        (field, rest) => value.get(field).is_some_and(|part| any_at(part, rest, holds)),
+        (field, rest) => value.get(field).is_some_and(|part| any_at(part, rest, predicate)),
     }
 }
 
@@ -60,7 +60,7 @@ pub(super) fn is_mirror(pod: &Value) -> bool {
 /// Whether a pod needs an object of its namespace. Mirror pods need none: nodes make them.
 pub(super) fn pod_uses(pod: &Value, key: &Key) -> bool {
     let (resource, name) = (key.resource.as_str(), key.name.as_str());
-    let mut paths = IN_PODS.iter().filter(|(of, _)| *of == resource);
+    let mut paths = POD_REFERENCES.iter().filter(|(of, _)| *of == resource);
     let is_named = paths.any(|(_, path)| any_at(pod, path, &|found| found == name));
     let is_claim_of = |volume: &Value| {
         let suffix = name
@@ -72,7 +72,7 @@ pub(super) fn pod_uses(pod: &Value, key: &Key) -> bool {
 }
 
 /// The claim that a persistent volume is bound to.
-pub(super) fn claim_of(volume: &Value) -> Option<Key> {
+pub(super) fn bound_claim(volume: &Value) -> Option<Key> {
     let claim = &volume["spec"]["claimRef"];
     Some(Key::new(
         &Resource::from(CLAIMS),
@@ -83,7 +83,7 @@ pub(super) fn claim_of(volume: &Value) -> Option<Key> {
 
 /// Whether a Secret is needed to mount a persistent volume. One without a namespace is beside the claim.
 pub(super) fn volume_uses(volume: &Value, secret: &Key) -> bool {
-    IN_VOLUMES.iter().any(|(path, namespace, name)| {
+    VOLUME_REFERENCES.iter().any(|(path, namespace, name)| {
         any_at(volume, path, &|reference| {
             let namespace = reference
                 .get(namespace)
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_needs_what_it_names_unless_it_is_a_mirror() {
+    fn only_non_mirror_pods_use_their_references() {
         let pod = json!({"metadata": {"name": "p"}, "spec": {
             "initContainers": [{"envFrom": [{"secretRef": {"name": "env"}}]}],
             "volumes": [

@@ -1,4 +1,4 @@
-//! Who depends on whom: only objects with owners are in it, and those that are being deleted.
+//! The ownership graph. It holds only objects that have owners or are being deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -6,7 +6,7 @@ use smol_str::SmolStr;
 use source::{Key, Object, Resource};
 
 /// How many uids of deleted objects are remembered: they tell what became of owners whose kind is gone too.
-const REMEMBERED: usize = 4_096;
+const MAX_DELETED_UIDS: usize = 4_096;
 
 /// Dependents by owner, and objects that wait for theirs.
 #[derive(Debug, Default)]
@@ -14,13 +14,13 @@ pub(super) struct Graph {
     dependents: BTreeMap<SmolStr, BTreeSet<Key>>,
     owners: BTreeMap<Key, Box<[SmolStr]>>,
     deleting: BTreeMap<SmolStr, Key>,
-    gone: BTreeSet<SmolStr>,
-    gone_order: VecDeque<SmolStr>,
+    deleted: BTreeSet<SmolStr>,
+    deleted_order: VecDeque<SmolStr>,
 }
 
 impl Graph {
     /// Takes a version in; pushes the objects to look at because of it.
-    pub(super) fn put(&mut self, object: &Object, wanted: &mut Vec<Key>) {
+    pub(super) fn put(&mut self, object: &Object, dirty: &mut Vec<Key>) {
         let key = &object.key;
         let owners: Box<[SmolStr]> = object.head.owners().map(SmolStr::new).collect();
         let old = self.owners.get(key).cloned().unwrap_or_default();
@@ -34,36 +34,36 @@ impl Graph {
             }
             if !owners.is_empty() {
                 self.owners.insert(key.clone(), owners);
-                wanted.push(key.clone());
+                dirty.push(key.clone());
             }
         }
         // An owner that waits may have lost the last dependent that blocks it.
-        wanted.extend(old.iter().filter_map(|owner| self.deleting.get(owner).cloned()));
+        dirty.extend(old.iter().filter_map(|owner| self.deleting.get(owner).cloned()));
         if object.head.deleting {
             self.deleting.insert(object.head.uid().into(), key.clone());
-            wanted.push(key.clone());
+            dirty.push(key.clone());
         }
     }
 
     /// Takes a deletion in; pushes the objects to look at because of it.
-    pub(super) fn gone(&mut self, object: &Object, wanted: &mut Vec<Key>) {
+    pub(super) fn remove(&mut self, object: &Object, dirty: &mut Vec<Key>) {
         let uid = object.head.uid();
         self.deleting.remove(uid);
         if let Some(owners) = self.owners.get(&object.key) {
-            wanted.extend(
+            dirty.extend(
                 owners
                     .iter()
                     .filter_map(|owner| self.deleting.get(owner).cloned()),
             );
         }
         self.unlink(&object.key);
-        wanted.extend(self.dependents_of(uid));
-        if !uid.is_empty() && self.gone.insert(uid.into()) {
-            self.gone_order.push_back(uid.into());
-            if self.gone_order.len() > REMEMBERED
-                && let Some(oldest) = self.gone_order.pop_front()
+        dirty.extend(self.dependents_of(uid));
+        if !uid.is_empty() && self.deleted.insert(uid.into()) {
+            self.deleted_order.push_back(uid.into());
+            if self.deleted_order.len() > MAX_DELETED_UIDS
+                && let Some(oldest) = self.deleted_order.pop_front()
             {
-                self.gone.remove(&oldest);
+                self.deleted.remove(&oldest);
             }
         }
     }
@@ -96,7 +96,7 @@ impl Graph {
     }
 
     /// The owners of an object that are being deleted, and theirs in turn.
-    pub(super) fn deleting_above(&self, key: &Key) -> BTreeSet<Key> {
+    pub(super) fn deleting_ancestors(&self, key: &Key) -> BTreeSet<Key> {
         let (mut found, mut open) = (BTreeSet::new(), vec![key]);
         while let Some(key) = open.pop() {
             let owners = self.owners.get(key).into_iter().flatten();
@@ -107,8 +107,8 @@ impl Graph {
     }
 
     /// Whether an object is known to have been deleted.
-    pub(super) fn is_gone(&self, uid: &str) -> bool {
-        self.gone.contains(uid)
+    pub(super) fn is_deleted(&self, uid: &str) -> bool {
+        self.deleted.contains(uid)
     }
 
     fn unlink(&mut self, key: &Key) {

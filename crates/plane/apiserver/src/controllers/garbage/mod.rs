@@ -1,6 +1,6 @@
 //! Garbage collection by owner references: background, foreground (`foregroundDeletion`, `blockOwnerDeletion`) and
-//! orphaning. The graph says what to look at; whether an owner is there, and that no dependent is left,
-//! is always asked of the source itself.
+//! orphan. The graph selects what to reconcile; whether an owner exists, and that no dependent remains, is always
+//! checked against the source.
 
 mod graph;
 mod plan;
@@ -15,30 +15,30 @@ use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Key, Object, ObjectSource, Revision, Write};
 
-use super::feed::Notice;
-use super::local::{Local, only, path};
-use super::work::{Controller, Next};
+use super::loopback::{LoopbackClient, delete_options, path};
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
 use crate::registry::{Registry, Served, Snapshot};
 use crate::server::ApiServer;
 use crate::{error, stored};
 use graph::Graph;
-use plan::{Dependents, FOREGROUND, ORPHAN, Owner, Verdict, judge};
+use plan::{Decision, Dependents, FOREGROUND, ORPHAN, OwnerState, decide};
 
 /// When to look again at an object whose owner's kind is not served.
-const LATER: Duration = Duration::from_secs(60);
+const UNKNOWN_KIND_RETRY: Duration = Duration::from_secs(60);
 
 /// See the module.
-pub(super) struct Garbage {
+pub(super) struct GarbageCollector {
     source: Arc<dyn ObjectSource>,
-    registry: RegistryOf,
-    api: Local,
+    registry: WeakRegistry,
+    api: LoopbackClient,
     graph: Mutex<Graph>,
 }
 
 /// Where the kinds are: the server's registry, without keeping the server alive.
-pub(super) struct RegistryOf(std::sync::Weak<ApiServer>);
+pub(super) struct WeakRegistry(std::sync::Weak<ApiServer>);
 
-impl RegistryOf {
+impl WeakRegistry {
     pub(super) fn new(server: &Arc<ApiServer>) -> Self {
         Self(Arc::downgrade(server))
     }
@@ -51,55 +51,55 @@ impl RegistryOf {
     }
 }
 
-impl Garbage {
-    pub(super) fn new(server: &Arc<ApiServer>, api: Local) -> Self {
+impl GarbageCollector {
+    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient) -> Self {
         Self {
             source: server.source().clone(),
-            registry: RegistryOf::new(server),
+            registry: WeakRegistry::new(server),
             api,
             graph: Mutex::default(),
         }
     }
 
-    fn graph<T>(&self, look: impl FnOnce(&mut Graph) -> T) -> T {
-        look(&mut self.graph.lock().unwrap_or_else(PoisonError::into_inner))
+    fn graph<T>(&self, f: impl FnOnce(&mut Graph) -> T) -> T {
+        f(&mut self.graph.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn read(&self, key: &Key) -> Result<Option<Value>, ApiError> {
-        let object = self.source.get(key).await.map_err(error::of_source)?;
+        let object = self.source.get(key).await.map_err(error::from_source)?;
         let Some(object) = object else { return Ok(None) };
         serde_json::from_slice(&object.json)
             .map(Some)
             .map_err(|error| ApiError::internal(format!("{key} is damaged: {error}")))
     }
 
-    async fn tend(&self, key: &Key, wanted: &mut Vec<Key>) -> Result<Next, ApiError> {
+    async fn sync(&self, key: &Key, dirty: &mut Vec<Key>) -> Result<Requeue, ApiError> {
         let Some(object) = self.read(key).await? else {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         };
         let snapshot = self.registry.snapshot();
-        let Some(served) = served_from(&snapshot, key) else {
-            return Ok(Next::After(LATER));
+        let Some(served) = served_by_key(&snapshot, key) else {
+            return Ok(Requeue::After(UNKNOWN_KIND_RETRY));
         };
-        let place = path(served, &key.namespace, &key.name);
+        let object_path = path(served, &key.namespace, &key.name);
         if meta::is_deleting(&object) {
             if meta::has_finalizer(&object, ORPHAN) {
-                return self.orphan(key, &object, &place, &snapshot).await;
+                return self.orphan(key, &object, &object_path, &snapshot).await;
             }
             if meta::has_finalizer(&object, FOREGROUND) {
-                return self.release(key, &object, &place, wanted).await;
+                return self.delete_in_foreground(key, &object, &object_path, dirty).await;
             }
             if served.strategy.grace_period.is_some() {
-                self.finish(key, &object).await?;
+                self.finish_pod_deletion(key, &object).await?;
             }
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         }
         let references = meta::owner_references(&object);
         let mut owners = Vec::with_capacity(references.len());
         for reference in &references {
             owners.push((
                 reference.uid.clone(),
-                self.state_of(&snapshot, served, key, reference).await?,
+                self.owner_state(&snapshot, served, key, reference).await?,
             ));
         }
         let finalizers: Vec<&str> = meta::finalizers(&object).collect();
@@ -109,20 +109,22 @@ impl Garbage {
         } else {
             Dependents::Some
         };
-        match judge(&owners, &finalizers, dependents) {
-            Verdict::Keep => Ok(Next::Done),
-            Verdict::Undecided => Ok(Next::After(LATER)),
-            Verdict::Forget(lost) => {
-                self.api.merge(&place, &without_owners(&object, &lost)).await?;
-                Ok(Next::Done)
+        match decide(&owners, &finalizers, dependents) {
+            Decision::Keep => Ok(Requeue::No),
+            Decision::Requeue => Ok(Requeue::After(UNKNOWN_KIND_RETRY)),
+            Decision::RemoveOwners(stale) => {
+                self.api
+                    .merge(&object_path, &without_owners(&object, &stale))
+                    .await?;
+                Ok(Requeue::No)
             }
-            Verdict::Delete(policy) => {
-                let mut options = only(uid, Some(policy));
+            Decision::Delete(policy) => {
+                let mut options = delete_options(uid, Some(policy));
                 // Owners may be added meanwhile: then the decision is not ours any more.
                 options["preconditions"]["resourceVersion"] = json!(meta::resource_version(&object));
-                match self.api.delete(&place, &options).await {
-                    Err(error) if error.code == 404 => Ok(Next::Done),
-                    done => done.map(|_| Next::Done),
+                match self.api.delete(&object_path, &options).await {
+                    Err(error) if error.code == 404 => Ok(Requeue::No),
+                    done => done.map(|_| Requeue::No),
                 }
             }
         }
@@ -130,7 +132,7 @@ impl Garbage {
 
     /// Removes a pod that nothing holds any more. Its deletion is two writes, so that watchers see it terminating; a
     /// crash, or a client that goes away, can come between them. It was admitted before the first.
-    async fn finish(&self, key: &Key, object: &Value) -> Result<(), ApiError> {
+    async fn finish_pod_deletion(&self, key: &Key, object: &Value) -> Result<(), ApiError> {
         if object["metadata"]["deletionGracePeriodSeconds"] != 0 || meta::finalizers(object).next().is_some()
         {
             return Ok(());
@@ -144,26 +146,26 @@ impl Garbage {
         };
         match self.source.write(write).await {
             Ok(_) | Err(Error::Conflict { .. } | Error::NotFound(_)) => Ok(()),
-            Err(error) => Err(error::of_source(error)),
+            Err(error) => Err(error::from_source(error)),
         }
     }
 
-    async fn state_of(
+    async fn owner_state(
         &self,
         snapshot: &Snapshot,
         served: &Served,
         key: &Key,
         reference: &OwnerReference,
-    ) -> Result<Owner, ApiError> {
-        if self.graph(|graph| graph.is_gone(&reference.uid)) {
-            return Ok(Owner::Gone);
+    ) -> Result<OwnerState, ApiError> {
+        if self.graph(|graph| graph.is_deleted(&reference.uid)) {
+            return Ok(OwnerState::Absent);
         }
-        let Some(owner) = served_kind(snapshot, reference) else {
-            return Ok(Owner::Unknown);
+        let Some(owner) = served_by_kind(snapshot, reference) else {
+            return Ok(OwnerState::Unknown);
         };
         if owner.namespaced && !served.namespaced {
             // Kubernetes leaves such objects alone too: nobody can say in which namespace the owner would be.
-            return Ok(Owner::Unknown);
+            return Ok(OwnerState::Unknown);
         }
         let namespace = if owner.namespaced {
             key.namespace.as_str()
@@ -171,18 +173,18 @@ impl Garbage {
             ""
         };
         let owner_key = Key::new(&owner.storage, namespace, &reference.name);
-        let found = self.source.get(&owner_key).await.map_err(error::of_source)?;
+        let found = self.source.get(&owner_key).await.map_err(error::from_source)?;
         let Some(found) = found.filter(|found| found.head.uid() == reference.uid) else {
-            return Ok(Owner::Gone);
+            return Ok(OwnerState::Absent);
         };
         if !found.head.deleting {
-            return Ok(Owner::Solid);
+            return Ok(OwnerState::Present);
         }
         let value: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
         Ok(if meta::has_finalizer(&value, FOREGROUND) {
-            Owner::Waiting
+            OwnerState::Waiting
         } else {
-            Owner::Solid
+            OwnerState::Present
         })
     }
 
@@ -196,7 +198,7 @@ impl Garbage {
         for resource in resources {
             let page = stored::matching(self.source.as_ref(), resource, namespace, &depends)
                 .await
-                .map_err(error::of_source)?;
+                .map_err(error::from_source)?;
             found.extend(page.objects.iter().map(|object| object.key.clone()));
         }
         Ok(found)
@@ -207,15 +209,15 @@ impl Garbage {
         &self,
         owner: &Key,
         object: &Value,
-        place: &str,
+        object_path: &str,
         snapshot: &Snapshot,
-    ) -> Result<Next, ApiError> {
+    ) -> Result<Requeue, ApiError> {
         let uid = meta::uid(object).to_owned();
         for key in self.search_dependents(owner, &uid).await? {
             let Some(dependent) = self.read(&key).await? else {
                 continue;
             };
-            let Some(served) = served_from(snapshot, &key) else {
+            let Some(served) = served_by_key(snapshot, &key) else {
                 continue;
             };
             if !meta::owner_references(&dependent)
@@ -234,27 +236,27 @@ impl Garbage {
                 done => drop(done?),
             }
         }
-        self.drop_finalizer(object, place, ORPHAN).await
+        self.drop_finalizer(object, object_path, ORPHAN).await
     }
 
     /// Lets an object go once no dependent that blocks it is left; sees to its dependents before.
-    async fn release(
+    async fn delete_in_foreground(
         &self,
         owner: &Key,
         object: &Value,
-        place: &str,
-        wanted: &mut Vec<Key>,
-    ) -> Result<Next, ApiError> {
+        object_path: &str,
+        dirty: &mut Vec<Key>,
+    ) -> Result<Requeue, ApiError> {
         let uid = meta::uid(object);
         let known = self.graph(|graph| graph.dependents_of(uid));
-        if self.any_blocks(owner, uid, known, wanted).await? {
-            return Ok(Next::Done);
+        if self.any_blocks(owner, uid, known, dirty).await? {
+            return Ok(Requeue::No);
         }
         let all = self.search_dependents(owner, uid).await?;
-        if self.any_blocks(owner, uid, all, wanted).await? {
-            return Ok(Next::Retry);
+        if self.any_blocks(owner, uid, all, dirty).await? {
+            return Ok(Requeue::Backoff);
         }
-        self.drop_finalizer(object, place, FOREGROUND).await
+        self.drop_finalizer(object, object_path, FOREGROUND).await
     }
 
     /// Whether one of some dependents holds its owner back; pushes those that are not being deleted yet.
@@ -263,10 +265,10 @@ impl Garbage {
         owner: &Key,
         uid: &str,
         dependents: Vec<Key>,
-        wanted: &mut Vec<Key>,
+        dirty: &mut Vec<Key>,
     ) -> Result<bool, ApiError> {
         // In a circle each would wait for the next.
-        let above = self.graph(|graph| graph.deleting_above(owner));
+        let ancestors = self.graph(|graph| graph.deleting_ancestors(owner));
         let blocks = |json: &[u8]| {
             let dependent: Value = serde_json::from_slice(json).unwrap_or_default();
             let mut references = dependent["metadata"]["ownerReferences"]
@@ -276,26 +278,31 @@ impl Garbage {
             references.any(|reference| reference["uid"] == uid && reference["blockOwnerDeletion"] == true)
         };
         let mut blocked = false;
-        for key in dependents.into_iter().filter(|key| !above.contains(key)) {
-            if let Some(dependent) = self.source.get(&key).await.map_err(error::of_source)? {
+        for key in dependents.into_iter().filter(|key| !ancestors.contains(key)) {
+            if let Some(dependent) = self.source.get(&key).await.map_err(error::from_source)? {
                 blocked = blocked || blocks(&dependent.json);
-                wanted.extend((!dependent.head.deleting).then_some(key));
+                dirty.extend((!dependent.head.deleting).then_some(key));
             }
         }
         Ok(blocked)
     }
 
-    async fn drop_finalizer(&self, object: &Value, place: &str, finalizer: &str) -> Result<Next, ApiError> {
+    async fn drop_finalizer(
+        &self,
+        object: &Value,
+        object_path: &str,
+        finalizer: &str,
+    ) -> Result<Requeue, ApiError> {
         let patch = without_finalizer(object, finalizer);
-        match self.api.merge(place, &patch).await {
-            Err(error) if error.code == 404 => Ok(Next::Done),
-            done => done.map(|_| Next::Done),
+        match self.api.merge(object_path, &patch).await {
+            Err(error) if error.code == 404 => Ok(Requeue::No),
+            done => done.map(|_| Requeue::No),
         }
     }
 }
 
 /// The served resource that objects with a key can be reached by; the stored version if it is served.
-pub(super) fn served_from<'a>(snapshot: &'a Snapshot, key: &Key) -> Option<&'a Arc<Served>> {
+pub(super) fn served_by_key<'a>(snapshot: &'a Snapshot, key: &Key) -> Option<&'a Arc<Served>> {
     let mut candidates = snapshot
         .all()
         .iter()
@@ -309,9 +316,9 @@ pub(super) fn served_from<'a>(snapshot: &'a Snapshot, key: &Key) -> Option<&'a A
         .or(Some(first))
 }
 
-fn served_kind<'a>(snapshot: &'a Snapshot, reference: &OwnerReference) -> Option<&'a Arc<Served>> {
+fn served_by_kind<'a>(snapshot: &'a Snapshot, reference: &OwnerReference) -> Option<&'a Arc<Served>> {
     let gvk = Gvk::new(&reference.api_version, &reference.kind);
-    snapshot.of_kind(&gvk).or_else(|| {
+    snapshot.find_kind(&gvk).or_else(|| {
         snapshot
             .all()
             .iter()
@@ -327,32 +334,36 @@ pub(super) fn without_finalizer(object: &Value, finalizer: &str) -> Value {
 }
 
 /// A merge patch that makes an object forget owners, if it has not changed meanwhile.
-fn without_owners(object: &Value, lost: &[String]) -> Value {
+fn without_owners(object: &Value, stale: &[String]) -> Value {
     let left: Vec<&Value> = object["metadata"]["ownerReferences"]
         .as_array()
         .into_iter()
         .flatten()
-        .filter(|owner| !lost.iter().any(|uid| owner["uid"] == uid.as_str()))
+        .filter(|owner| !stale.iter().any(|uid| owner["uid"] == uid.as_str()))
         .collect();
     let left = if left.is_empty() { Value::Null } else { json!(left) };
     json!({"metadata": {"resourceVersion": meta::resource_version(object), "ownerReferences": left}})
 }
 
-impl Controller for Garbage {
+impl Controller for GarbageCollector {
     type Key = Key;
     const NAME: &'static str = "garbage";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<Key>) {
-        self.graph(|graph| match notice {
-            Notice::Reset(resource) => graph.reset(resource),
-            Notice::Put(object) => graph.put(object, wanted),
-            Notice::Gone(object) => graph.gone(object, wanted),
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Key>) {
+        self.graph(|graph| match event {
+            WatchEvent::Reset(resource) => graph.reset(resource),
+            WatchEvent::Put(object) => graph.put(object, dirty),
+            WatchEvent::Deleted(object) => graph.remove(object, dirty),
             // Owners may have gone before this resource was followed.
-            Notice::Synced => wanted.extend(graph.owned()),
+            WatchEvent::Synced => dirty.extend(graph.owned()),
         });
     }
 
-    fn look<'a>(&'a self, key: &'a Key, wanted: &'a mut Vec<Key>) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(key, wanted))
+    fn reconcile<'a>(
+        &'a self,
+        key: &'a Key,
+        dirty: &'a mut Vec<Key>,
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key, dirty))
     }
 }

@@ -1,12 +1,12 @@
-//! What becomes of an object whose owners are in certain states. Pure.
+//! Decides what to do with an object from the states of its owners. No I/O.
 
 /// How one owner of an object is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum OwnerState {
     /// It is there.
-    Solid,
+    Present,
     /// It is not there, or another object has its name.
-    Gone,
+    Absent,
     /// It is being deleted and waits for its dependents.
     Waiting,
     /// Its kind is not served here: nobody can tell.
@@ -15,13 +15,13 @@ pub(super) enum Owner {
 
 /// What to do with an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Decision {
     /// Nothing.
     Keep,
     /// Nothing now; look again later.
-    Undecided,
+    Requeue,
     /// It has an owner left: make it forget these.
-    Forget(Vec<String>),
+    RemoveOwners(Vec<String>),
     /// It has no owner left: delete it, with this propagation policy.
     Delete(&'static str),
 }
@@ -39,30 +39,34 @@ pub(super) const FOREGROUND: &str = "foregroundDeletion";
 pub(super) const ORPHAN: &str = "orphan";
 
 /// Judges an object that is not being deleted: the states of its owners by uid, its finalizers, its dependents.
-pub(super) fn judge(owners: &[(String, Owner)], finalizers: &[&str], dependents: Dependents) -> Verdict {
-    let has = |wanted: Owner| owners.iter().any(|(_, state)| *state == wanted);
+pub(super) fn decide(
+    owners: &[(String, OwnerState)],
+    finalizers: &[&str],
+    dependents: Dependents,
+) -> Decision {
+    let has = |target: OwnerState| owners.iter().any(|(_, state)| *state == target);
     if owners.is_empty() {
-        return Verdict::Keep;
+        return Decision::Keep;
     }
-    if has(Owner::Solid) {
-        let lost: Vec<String> = owners
+    if has(OwnerState::Present) {
+        let stale: Vec<String> = owners
             .iter()
-            .filter(|(_, state)| matches!(state, Owner::Gone | Owner::Waiting))
+            .filter(|(_, state)| matches!(state, OwnerState::Absent | OwnerState::Waiting))
             .map(|(uid, _)| uid.clone())
             .collect();
-        return if lost.is_empty() {
-            Verdict::Keep
+        return if stale.is_empty() {
+            Decision::Keep
         } else {
-            Verdict::Forget(lost)
+            Decision::RemoveOwners(stale)
         };
     }
-    if has(Owner::Unknown) {
-        return Verdict::Undecided;
+    if has(OwnerState::Unknown) {
+        return Decision::Requeue;
     }
-    if has(Owner::Waiting) && dependents == Dependents::Some {
-        return Verdict::Delete("Foreground");
+    if has(OwnerState::Waiting) && dependents == Dependents::Some {
+        return Decision::Delete("Foreground");
     }
-    Verdict::Delete(if finalizers.contains(&ORPHAN) {
+    Decision::Delete(if finalizers.contains(&ORPHAN) {
         "Orphan"
     } else if finalizers.contains(&FOREGROUND) {
         "Foreground"
@@ -73,42 +77,53 @@ pub(super) fn judge(owners: &[(String, Owner)], finalizers: &[&str], dependents:
 
 #[cfg(test)]
 mod tests {
-    use super::Owner::{Gone, Solid, Unknown, Waiting};
+    use super::OwnerState::{Absent, Present, Unknown, Waiting};
     use super::*;
 
     #[test]
-    fn judges_by_what_is_left_of_the_owners() {
-        let check = |owners: &[Owner], finalizers: &[&str], dependents: Dependents, want: Verdict| {
-            let owners: Vec<(String, Owner)> = owners
-                .iter()
-                .enumerate()
-                .map(|(index, owner)| (index.to_string(), *owner))
-                .collect();
-            assert_eq!(judge(&owners, finalizers, dependents), want, "{owners:?}");
-        };
+    fn decides_by_the_remaining_owners() {
+        let check =
+            |owners: &[OwnerState], finalizers: &[&str], dependents: Dependents, expected: Decision| {
+                let owners: Vec<(String, OwnerState)> = owners
+                    .iter()
+                    .enumerate()
+                    .map(|(index, owner)| (index.to_string(), *owner))
+                    .collect();
+                assert_eq!(decide(&owners, finalizers, dependents), expected, "{owners:?}");
+            };
         let none = Dependents::None;
-        check(&[], &[], none, Verdict::Keep);
-        check(&[Solid], &[], none, Verdict::Keep);
-        check(&[Solid, Unknown], &[], none, Verdict::Keep);
-        check(&[Gone], &[], none, Verdict::Delete("Background"));
+        check(&[], &[], none, Decision::Keep);
+        check(&[Present], &[], none, Decision::Keep);
+        check(&[Present, Unknown], &[], none, Decision::Keep);
+        check(&[Absent], &[], none, Decision::Delete("Background"));
         check(
-            &[Gone, Gone],
+            &[Absent, Absent],
             &[],
             Dependents::Some,
-            Verdict::Delete("Background"),
+            Decision::Delete("Background"),
         );
-        check(&[Gone], &[ORPHAN], none, Verdict::Delete("Orphan"));
-        check(&[Gone], &[FOREGROUND], none, Verdict::Delete("Foreground"));
-        check(&[Gone, Solid], &[], none, Verdict::Forget(vec!["0".into()]));
-        check(&[Solid, Waiting], &[], none, Verdict::Forget(vec!["1".into()]));
-        check(&[Unknown], &[], none, Verdict::Undecided);
-        check(&[Gone, Unknown], &[], none, Verdict::Undecided);
-        check(&[Waiting], &[], none, Verdict::Delete("Background"));
+        check(&[Absent], &[ORPHAN], none, Decision::Delete("Orphan"));
+        check(&[Absent], &[FOREGROUND], none, Decision::Delete("Foreground"));
         check(
-            &[Waiting, Gone],
+            &[Absent, Present],
+            &[],
+            none,
+            Decision::RemoveOwners(vec!["0".into()]),
+        );
+        check(
+            &[Present, Waiting],
+            &[],
+            none,
+            Decision::RemoveOwners(vec!["1".into()]),
+        );
+        check(&[Unknown], &[], none, Decision::Requeue);
+        check(&[Absent, Unknown], &[], none, Decision::Requeue);
+        check(&[Waiting], &[], none, Decision::Delete("Background"));
+        check(
+            &[Waiting, Absent],
             &[],
             Dependents::Some,
-            Verdict::Delete("Foreground"),
+            Decision::Delete("Foreground"),
         );
     }
 }

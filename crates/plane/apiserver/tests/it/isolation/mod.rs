@@ -1,4 +1,4 @@
-//! One client cannot hurt another: floods, slow senders and readers, deadlines, a full disk.
+//! Tests client isolation: floods, slow senders and readers, deadlines and a full disk.
 
 mod queues;
 mod reads;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apiserver::authz::AllowAll;
-use apiserver::bootstrap_policy::Facts;
+use apiserver::bootstrap_policy::BootstrapConfig;
 use apiserver::{ApiServer, Config};
 use clock::disk::SimDisk;
 use futures::future::BoxFuture;
@@ -29,9 +29,9 @@ const BUSY: Duration = Duration::from_millis(10);
 
 /// A store whose slow writes, as those of one with a thread, happen even if nobody waits for them any more.
 #[derive(Debug)]
-struct Slow(Arc<Store>);
+struct SlowStore(Arc<Store>);
 
-impl ObjectSource for Slow {
+impl ObjectSource for SlowStore {
     fn revision(&self) -> Revision {
         self.0.revision()
     }
@@ -56,7 +56,7 @@ impl ObjectSource for Slow {
         };
         let store = self.0.clone();
         let written = tokio::spawn(async move {
-            pass(time).await;
+            advance(time).await;
             store.write(write).await
         });
         Box::pin(async { written.await.unwrap() })
@@ -65,29 +65,29 @@ impl ObjectSource for Slow {
 
 /// Wall time that follows the runtime's.
 #[derive(Debug)]
-struct Following(Instant);
+struct RuntimeClock(Instant);
 
-impl clock::Clock for Following {
+impl clock::Clock for RuntimeClock {
     fn now(&self) -> jiff::Timestamp {
         jiff::Timestamp::constant(1_800_000_000, 0) + self.0.elapsed()
     }
 }
 
 /// Lets paused time pass, and everything happen that is due in it.
-async fn pass(time: Duration) {
+async fn advance(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
 #[derive(Clone)]
-struct Plane {
+struct TestServer {
     server: Arc<ApiServer>,
     disk: SimDisk,
 }
 
-impl Plane {
+impl TestServer {
     async fn start() -> Self {
         let env = clock::Env {
-            clock: Arc::new(Following(Instant::now())),
+            clock: Arc::new(RuntimeClock(Instant::now())),
             ..clock::Env::system()
         };
         let disk = SimDisk::new(1);
@@ -96,10 +96,10 @@ impl Plane {
             ..Options::new(env.clone())
         };
         let store = Store::open(Arc::new(disk.clone()), options, Mode::Inline).unwrap();
-        let server = ApiServer::start(Config::new(Arc::new(Slow(store)), env, Arc::new(AllowAll)))
+        let server = ApiServer::start(Config::new(Arc::new(SlowStore(store)), env, Arc::new(AllowAll)))
             .await
             .unwrap();
-        apiserver::controllers::govern(&server, Facts::default(), &CancellationToken::new())
+        apiserver::controllers::start_all(&server, BootstrapConfig::default(), &CancellationToken::new())
             .await
             .unwrap();
         Self { server, disk }
@@ -133,7 +133,7 @@ impl Plane {
     /// Creates ConfigMaps of 20 kB.
     async fn fill(&self, count: usize) {
         for _ in 0..count {
-            assert_eq!(self.post(MAPS, map(20_000)).await.status(), 201);
+            assert_eq!(self.post(MAPS, config_map(20_000)).await.status(), 201);
         }
     }
 
@@ -145,7 +145,7 @@ impl Plane {
     }
 }
 
-fn map(size: usize) -> Value {
+fn config_map(size: usize) -> Value {
     json!({"metadata": {"generateName": "map-"}, "data": {"filler": "x".repeat(size)}})
 }
 

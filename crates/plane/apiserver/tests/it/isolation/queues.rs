@@ -9,13 +9,17 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{MAPS, Plane, expect, map, pass};
+use super::{MAPS, TestServer, advance, config_map, expect};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Creates whose bodies never come.
-async fn stuck(plane: &Plane, user: &'static str, count: usize) -> Vec<JoinHandle<Response<Body>>> {
-    let send = |plane: Plane| {
+async fn stalled_creates(
+    plane: &TestServer,
+    user: &'static str,
+    count: usize,
+) -> Vec<JoinHandle<Response<Body>>> {
+    let send = |plane: TestServer| {
         tokio::spawn(async move {
             plane
                 .send(user, "POST", MAPS, Body::from_stream(futures::stream::pending()))
@@ -23,12 +27,12 @@ async fn stuck(plane: &Plane, user: &'static str, count: usize) -> Vec<JoinHandl
         })
     };
     let requests = vec![plane.clone(); count].into_iter().map(send).collect();
-    pass(SECOND).await;
+    advance(SECOND).await;
     requests
 }
 
 /// How many requests of the default level run, and how many wait.
-fn held(plane: &Plane) -> [u64; 2] {
+fn running_and_queued(plane: &TestServer) -> [u64; 2] {
     ["executing", "inqueue"].map(|state| {
         plane.metric(&format!(
             "apiserver_flowcontrol_current_{state}_requests{{priority_level=\"global-default\""
@@ -37,15 +41,15 @@ fn held(plane: &Plane) -> [u64; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_slow_requests_holds_up_nobody_else_and_ends() {
-    let plane = Plane::start().await;
-    let flood = stuck(&plane, "noisy", 400).await;
-    assert_eq!(held(&plane), [4, 300]);
+async fn slow_request_flood_blocks_nobody_and_times_out() {
+    let plane = TestServer::start().await;
+    let flood = stalled_creates(&plane, "noisy", 400).await;
+    assert_eq!(running_and_queued(&plane), [4, 300]);
     let start = Instant::now();
-    let refused = plane.get("noisy", MAPS).await;
-    assert_eq!(refused.headers()["retry-after"], "1");
-    assert_eq!(expect(429, refused).await["reason"], "TooManyRequests");
-    expect(201, plane.post(MAPS, map(200_000)).await).await;
+    let rejected = plane.get("noisy", MAPS).await;
+    assert_eq!(rejected.headers()["retry-after"], "1");
+    assert_eq!(expect(429, rejected).await["reason"], "TooManyRequests");
+    expect(201, plane.post(MAPS, config_map(200_000)).await).await;
     for (user, uri) in [
         ("quiet", MAPS),
         ("noisy", "/readyz"),
@@ -63,53 +67,66 @@ async fn a_flood_of_slow_requests_holds_up_nobody_else_and_ends() {
     )
     .await;
     assert_eq!(start.elapsed(), Duration::ZERO);
-    let answers = join_all(flood).await;
-    let count = |code: u16| answers.iter().flatten().filter(|it| it.status() == code).count();
-    assert_eq!((count(429), count(504), held(&plane)), (396, 4, [0, 0]));
+    let responses = join_all(flood).await;
+    let count = |code: u16| {
+        responses
+            .iter()
+            .flatten()
+            .filter(|it| it.status() == code)
+            .count()
+    };
+    assert_eq!(
+        (count(429), count(504), running_and_queued(&plane)),
+        (396, 4, [0, 0])
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_that_wait_for_something_slow_leave_room_for_others() {
-    let plane = Plane::start().await;
+async fn slow_writes_leave_seats_for_others() {
+    let plane = TestServer::start().await;
     for (size, count, expected) in [(1, 100, [64, 36]), (200_000, 6, [4, 2])] {
-        let slow = map(size).to_string().replace("map-", "slow-");
+        let slow = config_map(size).to_string().replace("map-", "slow-");
         let flood = join_all((0..count).map(|_| plane.send("noisy", "POST", MAPS, slow.clone().into())));
         let other = async {
-            pass(3 * SECOND).await;
-            assert_eq!(held(&plane), expected);
-            expect(201, plane.post(&format!("{MAPS}?timeout=1ms"), map(size)).await).await;
+            advance(3 * SECOND).await;
+            assert_eq!(running_and_queued(&plane), expected);
+            expect(
+                201,
+                plane.post(&format!("{MAPS}?timeout=1ms"), config_map(size)).await,
+            )
+            .await;
         };
-        let (answers, ()) = tokio::join!(flood, other);
-        assert!(answers.iter().all(|answer| answer.status() == 201));
+        let (responses, ()) = tokio::join!(flood, other);
+        assert!(responses.iter().all(|response| response.status() == 201));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_that_go_away_leave_their_seats_and_places() {
-    let plane = Plane::start().await;
-    let flood = stuck(&plane, "noisy", 10).await;
+async fn disconnects_free_seats_and_queue_slots() {
+    let plane = TestServer::start().await;
+    let flood = stalled_creates(&plane, "noisy", 10).await;
     flood.iter().for_each(JoinHandle::abort);
     join_all(flood).await;
-    assert_eq!(held(&plane), [0, 0]);
+    assert_eq!(running_and_queued(&plane), [0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn five_thousand_users_at_once_are_all_answered() {
-    let plane = Plane::start().await;
+async fn serves_five_thousand_concurrent_users() {
+    let plane = TestServer::start().await;
     let users: Vec<String> = (0..5_000).map(|index| format!("agent-{index}")).collect();
-    let answers = join_all(users.iter().map(|user| plane.get(user, MAPS))).await;
-    assert!(answers.iter().all(|answer| answer.status() == 200));
+    let responses = join_all(users.iter().map(|user| plane.get(user, MAPS))).await;
+    assert!(responses.iter().all(|response| response.status() == 200));
 }
 
 #[tokio::test(start_paused = true)]
 async fn watches_hold_no_seats_and_are_bounded_for_each_user() {
-    let plane = Plane::start().await;
+    let plane = TestServer::start().await;
     let (uri, mut open) = ("/api/v1/pods?watch=1", Vec::new());
     for _ in 0..12_000 {
         open.push(plane.get("noisy", uri).await);
     }
-    assert!(open.iter().all(|answer| answer.status() == 200));
-    assert_eq!(held(&plane), [0, 0]);
+    assert!(open.iter().all(|response| response.status() == 200));
+    assert_eq!(running_and_queued(&plane), [0, 0]);
     assert_eq!(plane.get("noisy", uri).await.status(), 429);
     assert_eq!(plane.get("quiet", uri).await.status(), 200);
     open.pop();
@@ -117,25 +134,25 @@ async fn watches_hold_no_seats_and_are_bounded_for_each_user() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_list_keeps_its_seat_until_it_is_read_or_its_time_is_up() {
-    let plane = Plane::start().await;
+async fn long_list_holds_its_seat_until_read_or_timeout() {
+    let plane = TestServer::start().await;
     plane.fill(30).await;
     let (read, unread) = (plane.get("noisy", MAPS).await, plane.get("noisy", MAPS).await);
-    assert_eq!(held(&plane), [2, 0]);
+    assert_eq!(running_and_queued(&plane), [2, 0]);
     expect(200, read).await;
-    assert_eq!(held(&plane), [1, 0]);
-    pass(61 * SECOND).await;
-    assert_eq!(held(&plane), [0, 0]);
+    assert_eq!(running_and_queued(&plane), [1, 0]);
+    advance(61 * SECOND).await;
+    assert_eq!(running_and_queued(&plane), [0, 0]);
     assert!(unread.into_body().read(usize::MAX).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flow_schema_counts_once_its_level_exists_and_defaults_come_back() {
+async fn flow_schema_needs_its_level_and_defaults_are_recreated() {
     const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
     const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
-    let plane = Plane::start().await;
+    let plane = TestServer::start().await;
     let dangling = async |name: &str| {
-        pass(SECOND).await;
+        advance(SECOND).await;
         let schema = expect(200, plane.get("quiet", &format!("{SCHEMAS}/{name}")).await).await;
         schema["status"]["conditions"][0]["status"].clone()
     };
@@ -153,12 +170,12 @@ async fn a_flow_schema_counts_once_its_level_exists_and_defaults_come_back() {
     }});
     let level = expect(201, plane.post(LEVELS, level).await).await;
     assert_eq!(dangling("tight").await, "False");
-    stuck(&plane, "noisy", 1).await;
-    let refused = plane.get("noisy", MAPS).await;
-    assert_eq!(refused.status(), 429);
+    stalled_creates(&plane, "noisy", 1).await;
+    let rejected = plane.get("noisy", MAPS).await;
+    assert_eq!(rejected.status(), 429);
     for (word, object) in [("flowschema", schema), ("prioritylevel", level)] {
-        let told = &refused.headers()[format!("x-kubernetes-pf-{word}-uid")];
-        assert_eq!(told.to_str().unwrap(), object["metadata"]["uid"]);
+        let header = &rejected.headers()[format!("x-kubernetes-pf-{word}-uid")];
+        assert_eq!(header.to_str().unwrap(), object["metadata"]["uid"]);
     }
     expect(200, plane.send("quiet", "DELETE", LEVELS, Body::empty()).await).await;
     assert_eq!(dangling("catch-all").await, "False");

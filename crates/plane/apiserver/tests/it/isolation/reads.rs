@@ -1,4 +1,4 @@
-//! Lists and watches: consistent, compressed, and made no faster than they are read.
+//! Tests consistency, compression and backpressure of lists and watches.
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use rest::{Body, Caller, Peer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::{MAPS, Plane, expect, map, pass};
+use super::{MAPS, TestServer, advance, config_map, expect};
 
 #[tokio::test(start_paused = true)]
-async fn long_lists_are_compressed_for_those_who_ask() {
-    let plane = Plane::start().await;
-    pass(Duration::from_secs(1)).await;
+async fn compresses_long_lists_on_request() {
+    let plane = TestServer::start().await;
+    advance(Duration::from_secs(1)).await;
     let list = async |accept: &str, coding: &str| {
         let request = Request::get(MAPS)
             .header("accept", accept)
@@ -51,8 +51,8 @@ async fn long_lists_are_compressed_for_those_who_ask() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_show_what_was_written_before_them_and_pages_one_state_for_five_minutes() {
-    let plane = Plane::start().await;
+async fn lists_are_fresh_and_pages_consistent_for_five_minutes() {
+    let plane = TestServer::start().await;
     plane.fill(20).await;
     let unread = plane.get("quiet", MAPS).await;
     let first = expect(200, plane.get("quiet", &format!("{MAPS}?limit=1")).await).await;
@@ -63,16 +63,16 @@ async fn lists_show_what_was_written_before_them_and_pages_one_state_for_five_mi
         let token = of["metadata"]["continue"].as_str().unwrap();
         plane.get("quiet", &format!("{MAPS}?continue={token}")).await
     };
-    pass(Duration::from_secs(299)).await;
+    advance(Duration::from_secs(299)).await;
     assert_eq!(count(expect(200, next(&first).await).await), 19);
-    pass(Duration::from_secs(1)).await;
+    advance(Duration::from_secs(1)).await;
     let expired = expect(410, next(&first).await).await;
     assert_eq!(count(expect(200, next(&expired).await).await), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_with_much_to_tell_tells_it_in_small_pieces() {
-    let plane = Plane::start().await;
+async fn watch_sends_a_backlog_in_small_chunks() {
+    let plane = TestServer::start().await;
     let behind = format!("resourceVersion={}", plane.server.source().revision());
     plane.fill(30).await;
     for query in [
@@ -94,16 +94,16 @@ async fn a_watch_with_much_to_tell_tells_it_in_small_pieces() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_leaves_much_unread_gets_nothing_new_until_that_is_sent() {
-    let plane = Plane::start().await;
-    let made = expect(201, plane.post(MAPS, map(1_000_000)).await).await;
+async fn unread_responses_throttle_their_user() {
+    let plane = TestServer::start().await;
+    let made = expect(201, plane.post(MAPS, config_map(1_000_000)).await).await;
     let large = format!("{MAPS}/{}", made["metadata"]["name"].as_str().unwrap());
     let watched = format!("{MAPS}?watch=1");
     for uri in [&large, &watched] {
         let mut watch = plane.get("deaf", &watched).await.into_body();
         // As a connection holds them whose client does not read.
         let mut unsent = Vec::new();
-        let refusal = loop {
+        let rejection = loop {
             let answer = plane.get("deaf", uri).await;
             if answer.status() != 200 || unsent.len() > 70 {
                 break expect(429, answer).await;
@@ -111,13 +111,13 @@ async fn who_leaves_much_unread_gets_nothing_new_until_that_is_sent() {
             unsent.push(answer.into_body().frame().await);
         };
         assert!(
-            refusal["message"].to_string().contains("has not read 64 MiB"),
-            "{refusal}"
+            rejection["message"].to_string().contains("has not read 64 MiB"),
+            "{rejection}"
         );
         assert!(unsent.len() > 60, "{uri}: {}", unsent.len());
         assert_eq!(plane.get("quiet", uri).await.status(), 200);
         let next = tokio::spawn(async move { watch.frame().await.is_some() });
-        pass(Duration::from_secs(1)).await;
+        advance(Duration::from_secs(1)).await;
         assert!(!next.is_finished(), "{uri}: the watch waits");
         drop(unsent);
         assert!(next.await.unwrap());
@@ -125,9 +125,9 @@ async fn who_leaves_much_unread_gets_nothing_new_until_that_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stranger_who_does_not_read_shuts_no_other_out() {
-    let plane = Plane::start().await;
-    plane.post(MAPS, map(1_000_000)).await;
+async fn stalled_anonymous_client_blocks_no_other() {
+    let plane = TestServer::start().await;
+    plane.post(MAPS, config_map(1_000_000)).await;
     let watch = |host: u8| {
         let peer = Peer {
             address: Some(([192, 0, 2, host], 1).into()),
@@ -144,8 +144,8 @@ async fn a_stranger_who_does_not_read_shuts_no_other_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_selector_is_bounded_and_lets_others_run_while_it_passes_over_much() {
-    let plane = Plane::start().await;
+async fn selectors_are_bounded_and_long_scans_yield() {
+    let plane = TestServer::start().await;
     let terms = |count: usize| {
         (0..count)
             .map(|term| format!("k{term}"))
@@ -170,16 +170,16 @@ async fn a_selector_is_bounded_and_lets_others_run_while_it_passes_over_much() {
 }
 
 /// One HTTP/2 connection to a new listener of the plane.
-async fn connect(plane: &Plane) -> http2::SendRequest<Body> {
+async fn connect(plane: &TestServer) -> http2::SendRequest<Body> {
     let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
-    let authority = pki.ca.certificate_pem();
-    let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[authority]).unwrap();
+    let ca = pki.ca.certificate_pem();
+    let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[ca]).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let server = plane.server.clone();
     tokio::spawn(async move { server.serve(listener, tls, CancellationToken::new()).await });
-    let mut config = client_config(authority, None).unwrap();
+    let mut config = client_config(ca, None).unwrap();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let stream = connector
@@ -197,10 +197,10 @@ async fn connect(plane: &Plane) -> http2::SendRequest<Body> {
 }
 
 #[tokio::test]
-async fn stalled_watchers_stall_no_other_stream_and_nothing_piles_up_for_them() {
+async fn stalled_watchers_block_nobody_and_buffer_little() {
     const STALLED: u64 = 20;
     const EVENTS: u64 = 100;
-    let plane = Plane::start().await;
+    let plane = TestServer::start().await;
     let (mut shared, mut other) = (connect(&plane).await, connect(&plane).await);
     let watch = async |sender: &mut http2::SendRequest<Body>| {
         let request = Request::get(format!("https://localhost{MAPS}?watch=1")).body(Body::empty());
@@ -210,11 +210,11 @@ async fn stalled_watchers_stall_no_other_stream_and_nothing_piles_up_for_them() 
     for _ in 0..STALLED {
         stalled.push(watch(&mut shared).await);
     }
-    let mut lively = [watch(&mut shared).await, watch(&mut other).await];
+    let mut active = [watch(&mut shared).await, watch(&mut other).await];
     let all_arrive = async {
         for _ in 0..EVENTS {
             plane.fill(1).await;
-            for body in &mut lively {
+            for body in &mut active {
                 while !body
                     .frame()
                     .await
@@ -244,9 +244,9 @@ async fn stalled_watchers_stall_no_other_stream_and_nothing_piles_up_for_them() 
 
 #[tokio::test]
 async fn bodies_of_queued_requests_do_not_block_their_connection() {
-    let plane = Plane::start().await;
+    let plane = TestServer::start().await;
     let mut sender = connect(&plane).await;
-    let body = map(300_000).to_string();
+    let body = config_map(300_000).to_string();
     let creates = (0..20).map(|_| {
         let request = Request::post(format!("https://localhost{MAPS}?dryRun=All"));
         sender.send_request(request.body(Body::from(body.clone())).unwrap())

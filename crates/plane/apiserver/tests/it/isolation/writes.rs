@@ -1,4 +1,4 @@
-//! Writes that meet each other, or run out of time or of room.
+//! Tests concurrent writes, write timeouts and a full disk.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use rest::Body;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{MAPS, Plane, SLOW, expect, map, pass};
+use super::{MAPS, SLOW, TestServer, advance, config_map, expect};
 
 #[tokio::test(start_paused = true)]
-async fn a_request_ends_when_its_client_says_and_after_a_minute_at_the_latest() {
-    let plane = Plane::start().await;
+async fn request_timeout_is_capped_at_a_minute() {
+    let plane = TestServer::start().await;
     for (timeout, code, seconds) in [("2s", 504, 2), ("0s", 504, 60), ("3m", 504, 60), ("soon", 400, 0)] {
         let (start, never) = (Instant::now(), Body::from_stream(futures::stream::pending()));
         expect(
@@ -26,10 +26,10 @@ async fn a_request_ends_when_its_client_says_and_after_a_minute_at_the_latest() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_names_no_version_succeeds_however_many_others_are_faster() {
+async fn unconditional_write_succeeds_under_contention() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
-    const RIVALS: usize = 40;
-    let plane = Plane::start().await;
+    const WRITERS: usize = 40;
+    let plane = TestServer::start().await;
     for (name, method, part, body, code) in [
         (
             "busy-1",
@@ -60,23 +60,23 @@ async fn a_write_that_names_no_version_succeeds_however_many_others_are_faster()
         });
         expect(201, plane.post(PODS, pod).await).await;
         let uri = format!("{PODS}/{name}");
-        let rivals = (0..RIVALS).map(|rival| {
-            let patch = json!({"metadata": {"annotations": {rival.to_string(): "was here"}}});
+        let writers = (0..WRITERS).map(|writer| {
+            let patch = json!({"metadata": {"annotations": {writer.to_string(): "was here"}}});
             plane.send("rival", "PATCH", &uri, patch.to_string().into())
         });
         let whole = format!("{uri}{part}");
         let last = plane.send("writer", method, &whole, body.to_string().into());
-        let (rivals, last) = tokio::join!(biased; join_all(rivals), last);
+        let (writers, last) = tokio::join!(biased; join_all(writers), last);
         expect(code, last).await;
-        assert!(rivals.iter().all(|answer| answer.status() == 200), "{name}");
+        assert!(writers.iter().all(|response| response.status() == 200), "{name}");
         let pod = expect(200, plane.get("quiet", &uri).await).await;
-        assert_eq!(pod["metadata"]["annotations"].as_object().unwrap().len(), RIVALS);
+        assert_eq!(pod["metadata"]["annotations"].as_object().unwrap().len(), WRITERS);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_creates_or_changes_does_the_other_if_it_is_overtaken() {
-    let plane = Plane::start().await;
+async fn upsert_switches_mode_after_a_lost_race() {
+    let plane = TestServer::start().await;
     for (kind, plural, method, query) in [
         ("ConfigMap", "configmaps", "PATCH", "?fieldManager=m"),
         ("Endpoints", "endpoints", "PUT", ""),
@@ -104,9 +104,9 @@ async fn a_write_that_creates_or_changes_does_the_other_if_it_is_overtaken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_follows_its_service_though_the_request_has_timed_out() {
+async fn allocation_survives_a_request_timeout() {
     const SERVICES: &str = "/api/v1/namespaces/default/services";
-    let plane = Plane::start().await;
+    let plane = TestServer::start().await;
     let service = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.96.0.77", "ports": [{"port": 80}]}});
     expect(
         504,
@@ -117,7 +117,7 @@ async fn an_address_follows_its_service_though_the_request_has_timed_out() {
     .await;
     for _under_way_then_stored in 0..2 {
         expect(422, plane.post(SERVICES, service("other")).await).await;
-        pass(SLOW).await;
+        advance(SLOW).await;
     }
     expect(
         504,
@@ -131,15 +131,15 @@ async fn an_address_follows_its_service_though_the_request_has_timed_out() {
             .await,
     )
     .await;
-    pass(SLOW).await;
+    advance(SLOW).await;
     expect(201, plane.post(SERVICES, service("other")).await).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_served_follows_a_definition_though_the_request_has_timed_out() {
-    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let plane = Plane::start().await;
-    let definition = json!({
+async fn crd_takes_effect_after_a_request_timeout() {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let plane = TestServer::start().await;
+    let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "slows.example.com"},
         "spec": {
@@ -147,19 +147,15 @@ async fn what_is_served_follows_a_definition_though_the_request_has_timed_out() 
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
         },
     });
-    expect(
-        504,
-        plane.post(&format!("{DEFINITIONS}?timeout=1s"), definition).await,
-    )
-    .await;
-    pass(5 * SLOW).await;
+    expect(504, plane.post(&format!("{CRDS}?timeout=1s"), crd).await).await;
+    advance(5 * SLOW).await;
     assert_eq!(
         plane.get("quiet", "/apis/example.com/v1/slows").await.status(),
         200
     );
-    let uri = format!("{DEFINITIONS}/slows.example.com?timeout=1s");
+    let uri = format!("{CRDS}/slows.example.com?timeout=1s");
     expect(504, plane.send("writer", "DELETE", &uri, Body::empty()).await).await;
-    pass(5 * SLOW).await;
+    advance(5 * SLOW).await;
     assert_eq!(
         plane.get("quiet", "/apis/example.com/v1/slows").await.status(),
         404
@@ -167,23 +163,23 @@ async fn what_is_served_follows_a_definition_though_the_request_has_timed_out() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_refuses_creates_with_507_until_there_is_room_again() {
-    let plane = Plane::start().await;
+async fn full_disk_rejects_creates_with_507_until_freed() {
+    let plane = TestServer::start().await;
     plane.fill(50).await;
     let fill_up = async || {
         for _ in 0..500 {
-            let answer = plane.post(MAPS, map(20_000)).await;
-            if answer.status() != 201 {
-                return expect(507, answer).await;
+            let response = plane.post(MAPS, config_map(20_000)).await;
+            if response.status() != 201 {
+                return expect(507, response).await;
             }
         }
         panic!("the disk never fills");
     };
     plane.disk.set_capacity(Some(plane.disk.used()));
-    let refusal = fill_up().await;
+    let rejection = fill_up().await;
     assert!(
-        refusal["message"].to_string().contains("no space left"),
-        "{refusal}"
+        rejection["message"].to_string().contains("no space left"),
+        "{rejection}"
     );
     for uri in [MAPS, "/api/v1/pods?watch=1", "/readyz"] {
         assert_eq!(plane.get("quiet", uri).await.status(), 200, "{uri}");
@@ -199,10 +195,10 @@ async fn a_full_disk_refuses_creates_with_507_until_there_is_room_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_fails_shows_in_the_health_checks() {
-    let plane = Plane::start().await;
+    let plane = TestServer::start().await;
     assert_eq!(plane.get("quiet", "/livez/etcd").await.status(), 200);
     plane.disk.fail_sync_at(0);
-    assert!(plane.post(MAPS, map(1)).await.status().is_server_error());
+    assert!(plane.post(MAPS, config_map(1)).await.status().is_server_error());
     assert_eq!(plane.get("quiet", "/livez/etcd").await.status(), 500);
     assert_eq!(plane.get("quiet", "/livez").await.status(), 500);
     assert_eq!(plane.get("quiet", "/livez?exclude=etcd").await.status(), 200);

@@ -1,4 +1,4 @@
-//! Admission around every verb, with webhooks over TLS.
+//! Tests admission for every verb, with webhooks over TLS.
 
 use std::sync::{Arc, Mutex};
 
@@ -23,13 +23,13 @@ const CORE: &str = "/api/v1/namespaces/default";
 
 /// Answers by a function of the webhook's name, and keeps what it was asked. `meet…` waits for another such call,
 /// `held` until the test has met it twice, `hang` for ever.
-struct Script {
+struct FakeWebhook {
     respond: fn(&str) -> Value,
-    asked: Mutex<Vec<(String, Value)>>,
-    meeting: Barrier,
+    calls: Mutex<Vec<(String, Value)>>,
+    barrier: Barrier,
 }
 
-impl Handle for Script {
+impl Handle for FakeWebhook {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
             let name = request.uri().path()[1..].to_owned();
@@ -38,50 +38,50 @@ impl Handle for Script {
             if name == "hang" {
                 std::future::pending::<()>().await;
             } else if name == "held" {
-                self.meeting.wait().await;
-                self.meeting.wait().await;
+                self.barrier.wait().await;
+                self.barrier.wait().await;
             } else if name.starts_with("meet") {
-                self.meeting.wait().await;
+                self.barrier.wait().await;
             }
             review["response"] = json!({"uid": review["request"]["uid"], "allowed": true});
             merge_patch(&mut review["response"], &(self.respond)(&name));
-            self.asked.lock().unwrap().push((name, review["request"].take()));
+            self.calls.lock().unwrap().push((name, review["request"].take()));
             Response::new(Body::from(review.to_string().into_bytes()))
         })
     }
 }
 
-struct Setup {
+struct Fixture {
     api: Harness,
-    script: Arc<Script>,
+    fake: Arc<FakeWebhook>,
     port: u16,
-    authority: String,
+    ca: String,
 }
 
-impl Setup {
+impl Fixture {
     async fn new(respond: fn(&str) -> Value) -> Self {
         let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
-        let authority = pki.ca.certificate_pem();
-        let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[authority]).unwrap();
+        let ca = pki.ca.certificate_pem();
+        let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[ca]).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let script = Arc::new(Script {
+        let fake = Arc::new(FakeWebhook {
             respond,
-            asked: Mutex::default(),
-            meeting: Barrier::new(2),
+            calls: Mutex::default(),
+            barrier: Barrier::new(2),
         });
         tokio::spawn(serve(
             listener,
             tls,
-            script.clone(),
+            fake.clone(),
             Limits::default(),
             CancellationToken::new(),
         ));
         Self {
             api: Harness::new().await,
-            script,
+            fake,
             port,
-            authority: STANDARD.encode(authority),
+            ca: STANDARD.encode(ca),
         }
     }
 
@@ -90,7 +90,7 @@ impl Setup {
         let webhooks = Value::from_iter(webhooks.iter().map(|(name, change)| {
             let mut webhook = json!({
                 "name": format!("{name}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
-                "clientConfig": {"url": format!("https://127.0.0.1:{}/{name}", self.port), "caBundle": self.authority},
+                "clientConfig": {"url": format!("https://127.0.0.1:{}/{name}", self.port), "caBundle": self.ca},
                 "rules": rules("*", "*/*"),
             });
             merge_patch(&mut webhook, change);
@@ -103,15 +103,15 @@ impl Setup {
     }
 
     /// The calls since it was last asked: the webhook's name, and what the request has at some pointers.
-    fn asked(&self, pointers: &[&str]) -> Vec<String> {
-        let asked = std::mem::take(&mut *self.script.asked.lock().unwrap());
+    fn take_calls(&self, pointers: &[&str]) -> Vec<String> {
+        let take_calls = std::mem::take(&mut *self.fake.calls.lock().unwrap());
         let line = |(name, request): (String, Value)| {
             let found = pointers
                 .iter()
                 .map(|pointer| request.pointer(pointer).map_or("-".to_owned(), Value::to_string));
             found.fold(name, |line, word| format!("{line} {}", word.trim_matches('"')))
         };
-        asked.into_iter().map(line).collect()
+        take_calls.into_iter().map(line).collect()
     }
 }
 
@@ -119,7 +119,7 @@ fn rules(version: &str, resource: &str) -> Value {
     json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": [version], "resources": [resource]}])
 }
 
-fn adding(path: &str, value: impl Into<Value>) -> Value {
+fn add_patch(path: &str, value: impl Into<Value>) -> Value {
     let patch = json!([{"op": "add", "path": path, "value": value.into()}]);
     json!({"patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
 }
@@ -136,7 +136,7 @@ fn pod() -> Value {
 
 #[tokio::test]
 async fn every_verb_passes_both_phases_once() {
-    let setup = Setup::new(|_| json!({})).await;
+    let setup = Fixture::new(|_| json!({})).await;
     setup.configure("mutating", &[("m", json!({}))]).await;
     setup.configure("validating", &[("v", json!({}))]).await;
     let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
@@ -210,7 +210,7 @@ async fn every_verb_passes_both_phases_once() {
     ] {
         let headers =
             Vec::from_iter((method == "PATCH").then_some(("content-type", "application/apply-patch+yaml")));
-        let answer = setup
+        let response = setup
             .api
             .send(
                 method,
@@ -219,7 +219,7 @@ async fn every_verb_passes_both_phases_once() {
                 body.to_string().into(),
             )
             .await;
-        let asked = setup.asked(&[
+        let calls = setup.take_calls(&[
             "/operation",
             "/object/kind",
             "/oldObject/kind",
@@ -227,16 +227,16 @@ async fn every_verb_passes_both_phases_once() {
             "/dryRun",
         ]);
         assert_eq!(
-            asked,
+            calls,
             [format!("m {seen}"), format!("v {seen}")],
-            "{path}: {answer:?}"
+            "{path}: {response:?}"
         );
     }
 }
 
 #[tokio::test]
-async fn bodies_that_are_not_stored_are_shown_in_their_usual_form() {
-    let setup = Setup::new(|_| json!({"allowed": false})).await;
+async fn webhooks_see_unstored_bodies_in_their_usual_form() {
+    let setup = Fixture::new(|_| json!({"allowed": false})).await;
     setup.configure("validating", &[("v", json!({}))]).await;
     let eviction = json!({"apiVersion": "policy/v1beta1", "kind": "Eviction", "metadata": {"name": "a"}});
     setup
@@ -249,14 +249,14 @@ async fn bodies_that_are_not_stored_are_shown_in_their_usual_form() {
         .get(&format!("{CORE}/pods/a/proxy/admin/"))
         .await
         .expect(400);
-    let asked = setup.asked(&["/object/apiVersion", "/object/metadata/namespace", "/object/path"]);
-    assert_eq!(asked, ["v policy/v1 default -", "v v1 - /admin/"]);
+    let calls = setup.take_calls(&["/object/apiVersion", "/object/metadata/namespace", "/object/path"]);
+    assert_eq!(calls, ["v policy/v1 default -", "v v1 - /admin/"]);
 }
 
 #[tokio::test]
-async fn what_a_webhook_adds_is_defaulted_is_nobodys_and_is_shown_to_those_before_it() {
-    let setup = Setup::new(|name| match name {
-        "sidecar" => adding(
+async fn mutations_are_defaulted_unowned_and_cause_reinvocation() {
+    let setup = Fixture::new(|name| match name {
+        "sidecar" => add_patch(
             "/spec/initContainers",
             json!([{"name": "side", "image": "two", "unknown": 1}]),
         ),
@@ -270,25 +270,25 @@ async fn what_a_webhook_adds_is_defaulted_is_nobodys_and_is_shown_to_those_befor
             &[("again", again), ("once", json!({})), ("sidecar", json!({}))],
         )
         .await;
-    let made = setup.api.post(&format!("{CORE}/pods"), pod()).await.expect(201);
+    let created = setup.api.post(&format!("{CORE}/pods"), pod()).await.expect(201);
     assert_eq!(
-        setup.asked(&["/object/spec/initContainers/0/name"]),
+        setup.take_calls(&["/object/spec/initContainers/0/name"]),
         ["again -", "once -", "sidecar -", "again side"]
     );
-    let sidecar = &made["spec"]["initContainers"][0];
+    let sidecar = &created["spec"]["initContainers"][0];
     assert_eq!(
         (&sidecar["imagePullPolicy"], &sidecar["unknown"]),
         (&json!("Always"), &Value::Null)
     );
     assert_eq!(sidecar["volumeMounts"][0]["readOnly"], true);
-    assert!(!made["metadata"].to_string().contains("initContainers"));
+    assert!(!created["metadata"].to_string().contains("initContainers"));
 }
 
 #[tokio::test]
-async fn a_webhook_changes_another_version_and_a_scale_in_their_own_terms() {
-    let setup = Setup::new(|name| match name {
-        "old" => adding("/spec/targetCPUUtilizationPercentage", 42),
-        _ => adding("/spec/replicas", 4),
+async fn webhook_mutates_other_versions_and_scales() {
+    let setup = Fixture::new(|name| match name {
+        "old" => add_patch("/spec/targetCPUUtilizationPercentage", 42),
+        _ => add_patch("/spec/replicas", 4),
     })
     .await;
     let webhooks = [("old", "horizontalpodautoscalers"), ("scale", "*/scale")];
@@ -301,13 +301,13 @@ async fn a_webhook_changes_another_version_and_a_scale_in_their_own_terms() {
     let target = json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "a"});
     let autoscaler = json!({"metadata": {"name": "a"}, "spec": {"maxReplicas": 2, "scaleTargetRef": target}});
     let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
-    let made = setup.api.post(path, autoscaler).await.expect(201);
+    let created = setup.api.post(path, autoscaler).await.expect(201);
     assert_eq!(
-        made["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"],
+        created["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"],
         42
     );
     assert_eq!(
-        setup.asked(&["/kind/version", "/requestKind/version"]),
+        setup.take_calls(&["/kind/version", "/requestKind/version"]),
         ["old v1 v2"]
     );
     let path = format!("{CORE}/replicationcontrollers");
@@ -324,7 +324,7 @@ async fn a_webhook_changes_another_version_and_a_scale_in_their_own_terms() {
         .await;
     assert_eq!(scaled.expect(200)["spec"]["replicas"], 4);
     assert_eq!(
-        setup.asked(&[
+        setup.take_calls(&[
             "/object/kind",
             "/oldObject/spec/replicas",
             "/object/spec/replicas"
@@ -334,34 +334,34 @@ async fn a_webhook_changes_another_version_and_a_scale_in_their_own_terms() {
 }
 
 #[tokio::test]
-async fn validating_webhooks_run_at_once_and_all_are_heard() {
+async fn validating_webhooks_all_run_concurrently() {
     let setup =
-        Setup::new(|name| json!({"allowed": name == "meet1", "warnings": [name], "status": {"code": 403}}))
+        Fixture::new(|name| json!({"allowed": name == "meet1", "warnings": [name], "status": {"code": 403}}))
             .await;
     setup
         .configure("validating", &[("meet0", json!({})), ("meet1", json!({}))])
         .await;
-    let answer = setup.api.post(&format!("{CORE}/configmaps"), named("a")).await;
+    let response = setup.api.post(&format!("{CORE}/configmaps"), named("a")).await;
     assert_eq!(
-        Vec::from_iter(answer.headers.get_all("warning")),
+        Vec::from_iter(response.headers.get_all("warning")),
         ["299 - \"meet0\"", "299 - \"meet1\""]
     );
-    answer.expect(403);
+    response.expect(403);
     setup.api.get(&format!("{CORE}/configmaps/a")).await.expect(404);
     let metrics = setup.api.get("/metrics").await.bytes;
     assert!(String::from_utf8_lossy(&metrics).contains("rejection_count_total{name=\"meet0.example.com\""));
 }
 
 #[tokio::test]
-async fn a_failed_call_follows_the_failure_policy_and_a_bad_patch_is_always_refused() {
-    let setup = Setup::new(|name| match name {
+async fn failure_policy_covers_calls_but_not_bad_patches() {
+    let setup = Fixture::new(|name| match name {
         "stranger" => json!({"uid": "other"}),
         "garbage" => json!({"patchType": "JSONPatch", "patch": STANDARD.encode("[".repeat(10_000))}),
-        "unfit" => adding("/no/such/path", 1),
-        "mistyped" => adding("/data", 1),
-        "number" => adding("", 1),
-        "moved" => adding("/metadata/namespace", "other"),
-        "metadata" => adding("/metadata", 1),
+        "unfit" => add_patch("/no/such/path", 1),
+        "mistyped" => add_patch("/data", 1),
+        "number" => add_patch("", 1),
+        "moved" => add_patch("/metadata/namespace", "other"),
+        "metadata" => add_patch("/metadata", 1),
         _ => json!({}),
     })
     .await;
@@ -391,21 +391,21 @@ async fn a_failed_call_follows_the_failure_policy_and_a_bad_patch_is_always_refu
         for (policy, code) in ["Fail", "Ignore"].into_iter().zip(codes) {
             change["failurePolicy"] = policy.into();
             setup.configure("mutating", &[(name, change.clone())]).await;
-            let answer = setup
+            let response = setup
                 .api
                 .post(&format!("{CORE}/configmaps"), named(name))
                 .await
                 .expect(code);
             assert!(
-                code == 201 || answer["message"].to_string().contains(words),
-                "{answer}"
+                code == 201 || response["message"].to_string().contains(words),
+                "{response}"
             );
         }
     }
 }
 
 #[tokio::test]
-async fn a_policy_counts_from_its_binding_to_its_deletion_and_across_a_restart() {
+async fn policy_applies_while_bound_and_after_a_restart() {
     let api = Harness::new().await;
     let policy = json!({"metadata": {"name": "p"}, "spec": {
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "matchConstraints": {"resourceRules": rules("*", "secrets")},
@@ -442,45 +442,45 @@ async fn a_policy_counts_from_its_binding_to_its_deletion_and_across_a_restart()
 }
 
 #[tokio::test]
-async fn applying_a_pod_again_undoes_nothing_that_admission_gave_it() {
+async fn reapplying_a_pod_keeps_admission_changes() {
     let api = Harness::new().await;
     let path = format!("{CORE}/pods/a?fieldManager=deployer");
-    let made = api.patch(&path, "apply", pod()).await.expect(201);
-    assert_eq!(made["spec"]["tolerations"][2]["tolerationSeconds"], 300);
-    assert_eq!(api.patch(&path, "apply", pod()).await.expect(200), made);
+    let created = api.patch(&path, "apply", pod()).await.expect(201);
+    assert_eq!(created["spec"]["tolerations"][2]["tolerationSeconds"], 300);
+    assert_eq!(api.patch(&path, "apply", pod()).await.expect(200), created);
 }
 
 #[tokio::test]
-async fn what_a_webhook_makes_of_a_binding_must_be_a_binding() {
-    let setup = Setup::new(|_| adding("/metadata/annotations", json!({"a": 1}))).await;
+async fn mutated_binding_must_stay_valid() {
+    let setup = Fixture::new(|_| add_patch("/metadata/annotations", json!({"a": 1}))).await;
     setup.api.post(&format!("{CORE}/pods"), pod()).await.expect(201);
     setup.configure("mutating", &[("m", json!({}))]).await;
     let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
-    let answer = setup.api.post(&format!("{CORE}/pods/a/binding"), binding).await;
-    assert!(answer.expect(500).to_string().contains("after admission"));
+    let response = setup.api.post(&format!("{CORE}/pods/a/binding"), binding).await;
+    assert!(response.expect(500).to_string().contains("after admission"));
 }
 
 #[tokio::test]
-async fn nothing_is_created_in_a_namespace_that_was_deleted_while_a_webhook_was_asked() {
+async fn rejects_create_if_namespace_is_deleted_during_a_webhook() {
     const OTHER: &str = "/api/v1/namespaces/other";
-    let setup = Setup::new(|_| json!({})).await;
+    let setup = Fixture::new(|_| json!({})).await;
     let held = json!({"rules": rules("*", "configmaps"), "timeoutSeconds": 30});
     setup.configure("validating", &[("held", held)]).await;
     let meanwhile = async {
-        setup.script.meeting.wait().await;
+        setup.fake.barrier.wait().await;
         setup.api.delete(OTHER).await.expect(200);
-        setup.script.meeting.wait().await;
+        setup.fake.barrier.wait().await;
     };
     let path = format!("{OTHER}/configmaps");
-    let (answer, ()) = futures::join!(setup.api.post(&path, named("a")), meanwhile);
-    answer.expect(403);
+    let (response, ()) = futures::join!(setup.api.post(&path, named("a")), meanwhile);
+    response.expect(403);
 }
 
 #[tokio::test]
-async fn the_audit_log_tells_what_admission_did_and_shows_patches_only_with_bodies() {
+async fn audits_admission_and_logs_patches_only_with_bodies() {
     for level in ["Metadata", "Request"] {
-        let setup = Setup::new(|name| match name {
-            "adds" => adding("/data", json!({"a": "b"})),
+        let setup = Fixture::new(|name| match name {
+            "adds" => add_patch("/data", json!({"a": "b"})),
             "stranger" => json!({"uid": "other"}),
             _ => json!({"auditAnnotations": {"seen": "yes"}}),
         })
@@ -537,7 +537,7 @@ async fn the_audit_log_tells_what_admission_did_and_shows_patches_only_with_bodi
 
 #[tokio::test]
 async fn a_webhook_for_an_equivalent_version_is_reached_through_the_conversion_webhook() {
-    let mut setup = Setup::new(|_| adding("/color", "green")).await;
+    let mut setup = Fixture::new(|_| add_patch("/color", "green")).await;
     setup.api = super::versions::with_red_pot().await;
     let matching = |policy: &str| json!({"rules": rules("v2", "pots"), "matchPolicy": policy});
     let webhooks = [
@@ -551,49 +551,47 @@ async fn a_webhook_for_an_equivalent_version_is_reached_through_the_conversion_w
         .await
         .expect(200);
     assert_eq!((&pot["colour"], pot.get("color")), (&json!("green"), None));
-    let asked = setup.asked(&[
+    let calls = setup.take_calls(&[
         "/requestKind/version",
         "/kind/version",
         "/oldObject/color",
         "/object/color",
     ]);
-    assert_eq!(asked, ["equivalent v1 v2 red blue"]);
+    assert_eq!(calls, ["equivalent v1 v2 red blue"]);
 }
 
 #[tokio::test]
-async fn a_slow_create_does_not_outlive_its_definition() {
-    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+async fn slow_create_does_not_outlive_its_crd() {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     const POTS: &str = "/apis/example.com/v1/pots";
-    let setup = Setup::new(|_| json!({})).await;
-    let (api, definition) = (&setup.api, super::versions::definition("pots"));
-    api.post(DEFINITIONS, definition.clone()).await.expect(201);
+    let setup = Fixture::new(|_| json!({})).await;
+    let (api, crd) = (&setup.api, super::versions::crd("pots"));
+    api.post(CRDS, crd.clone()).await.expect(201);
     let held = json!({"rules": rules("*", "pots"), "timeoutSeconds": 30});
     setup.configure("validating", &[("held", held)]).await;
     let meanwhile = async {
-        setup.script.meeting.wait().await;
-        api.delete(&format!("{DEFINITIONS}/pots.example.com"))
-            .await
-            .expect(200);
-        api.post(DEFINITIONS, definition).await.expect(201);
-        setup.script.meeting.wait().await;
+        setup.fake.barrier.wait().await;
+        api.delete(&format!("{CRDS}/pots.example.com")).await.expect(200);
+        api.post(CRDS, crd).await.expect(201);
+        setup.fake.barrier.wait().await;
     };
     let pot = json!({"apiVersion": "example.com/v1", "kind": "Pot", "metadata": {"name": "a"}});
-    let (answer, ()) = futures::join!(api.post(POTS, pot), meanwhile);
-    answer.expect(404);
+    let (response, ()) = futures::join!(api.post(POTS, pot), meanwhile);
+    response.expect(404);
     assert_eq!(api.get(POTS).await.expect(200)["items"], json!([]));
 }
 
 #[tokio::test]
 async fn the_audit_log_names_a_mutating_webhook_that_denies() {
-    let setup = Setup::new(|_| json!({"allowed": false})).await;
+    let setup = Fixture::new(|_| json!({"allowed": false})).await;
     setup.configure("mutating", &[("denies", json!({}))]).await;
     let audited =
         json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata"}]});
     let audited = Policy::parse(&audited.to_string()).unwrap();
     let (auditor, mut lines) = Auditor::new(audited, clock::Env::system(), |_| false);
     setup.api.server.audit(auditor);
-    let answer = setup.api.post(&format!("{CORE}/configmaps"), named("a")).await;
-    assert!(!answer.status.is_success());
+    let response = setup.api.post(&format!("{CORE}/configmaps"), named("a")).await;
+    assert!(!response.status.is_success());
     let last = std::iter::from_fn(|| lines.try_recv().ok()).last().unwrap();
     let event: Value = serde_json::from_slice(&last.text).unwrap();
     let note = &event["annotations"]["mutation.webhook.admission.k8s.io/round_0_index_0"];

@@ -1,8 +1,8 @@
-//! APIServices, with a backend on loopback that answers as a test tells it to.
+//! Tests APIServices with a scripted backend on loopback.
 
 use std::sync::Arc;
 
-use apiserver::bootstrap_policy::Facts;
+use apiserver::bootstrap_policy::BootstrapConfig;
 use apiserver::controllers;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::future::BoxFuture;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::harness::Harness;
 
-const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const NAME: &str = "v1.example.com";
 const HOST: &str = "api.default.svc";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -28,14 +28,14 @@ struct Backend(Value);
 
 impl listen::Handle for Backend {
     fn handle(self: Arc<Self>, mut request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
-        let answer = Response::builder();
-        let answer = match request.uri().path().rsplit('/').next() {
-            Some("moved") => answer
+        let response = Response::builder();
+        let response = match request.uri().path().rsplit('/').next() {
+            Some("moved") => response
                 .status(307)
                 .header("location", "https://example.com")
                 .body(Body::empty()),
             Some("teapot") if request.headers()["host"].to_str().unwrap().starts_with(HOST) => {
-                answer.status(418).body(Body::empty())
+                response.status(418).body(Body::empty())
             }
             Some("echo") => {
                 let upgrade = hyper::upgrade::on(&mut request);
@@ -43,7 +43,7 @@ impl listen::Handle for Backend {
                     let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
                     tokio::io::copy(&mut from, &mut to).await
                 });
-                answer
+                response
                     .status(101)
                     .header("connection", "upgrade")
                     .header("upgrade", "echo")
@@ -58,15 +58,15 @@ impl listen::Handle for Backend {
                     .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
                     .collect();
                 headers.sort();
-                answer.body(
+                response.body(
                     json!({"headers": headers, "certificates": peer.certificates.len()})
                         .to_string()
                         .into(),
                 )
             }
-            Some(_) | None => answer.body(self.0.to_string().into()),
+            Some(_) | None => response.body(self.0.to_string().into()),
         };
-        Box::pin(async { answer.unwrap() })
+        Box::pin(async { response.unwrap() })
     }
 }
 
@@ -100,18 +100,18 @@ async fn serve(handler: Arc<impl listen::Handle>, identity: &Identity) -> u16 {
 async fn registered(trusted: &Identity) -> Harness {
     let api = Harness::new().await;
     let keys = Pki::ephemeral(&[], api.server.env()).unwrap();
-    let facts = Facts {
+    let bootstrap = BootstrapConfig {
         front_proxy: Some(ServingCertificate::new(&keys.front_proxy).unwrap()),
-        ..Facts::default()
+        ..BootstrapConfig::default()
     };
-    controllers::govern(&api.server, facts, &CancellationToken::new())
+    controllers::start_all(&api.server, bootstrap, &CancellationToken::new())
         .await
         .unwrap();
     let spec = json!({
         "group": "example.com", "version": "v1", "groupPriorityMinimum": 17_900, "versionPriority": 1,
         "service": {"namespace": "default", "name": "api"}, "caBundle": BASE64_STANDARD.encode(&trusted.certificate_pem),
     });
-    api.post(SERVICES, json!({"metadata": {"name": NAME}, "spec": spec}))
+    api.post(API_SERVICES, json!({"metadata": {"name": NAME}, "spec": spec}))
         .await
         .expect(201);
     api
@@ -119,10 +119,10 @@ async fn registered(trusted: &Identity) -> Harness {
 
 async fn apply(api: &Harness, collection: &str, mut object: Value) {
     object["metadata"] = json!({"name": "api", "labels": {"kubernetes.io/service-name": "api"}});
-    let answer = api
+    let response = api
         .patch(&format!("{collection}/api?fieldManager=test"), "apply", object)
         .await;
-    assert!(answer.status.is_success(), "{}", answer.json());
+    assert!(response.status.is_success(), "{}", response.json());
 }
 
 async fn service(api: &Harness, spec: Value) {
@@ -134,31 +134,35 @@ async fn service(api: &Harness, spec: Value) {
     .await;
 }
 
-async fn change(api: &Harness, spec: Value) {
-    api.patch(&format!("{SERVICES}/{NAME}"), "merge", json!({ "spec": spec }))
-        .await
-        .expect(200);
+async fn update_api_service(api: &Harness, spec: Value) {
+    api.patch(
+        &format!("{API_SERVICES}/{NAME}"),
+        "merge",
+        json!({ "spec": spec }),
+    )
+    .await
+    .expect(200);
 }
 
-async fn backed(document: Value, shown: &Identity, trusted: &Identity) -> Harness {
+async fn with_backend(document: Value, presented: &Identity, trusted: &Identity) -> Harness {
     let (api, port) = (
         registered(trusted).await,
-        serve(Arc::new(Backend(document)), shown).await,
+        serve(Arc::new(Backend(document)), presented).await,
     );
-    change(&api, json!({"service": {"port": port}})).await;
+    update_api_service(&api, json!({"service": {"port": port}})).await;
     service(&api, json!({"type": "ExternalName", "externalName": "localhost"})).await;
     api
 }
 
 async fn available(document: Value) -> Harness {
     let identity = self_signed(HOST, 3000);
-    let api = backed(document, &identity, &identity).await;
-    until(&api, SERVICES, NAME, "Passed").await;
+    let api = with_backend(document, &identity, &identity).await;
+    wait_for_event(&api, API_SERVICES, NAME, "Passed").await;
     api
 }
 
 /// Waits for an event about an object that has a text in it.
-async fn until(api: &Harness, collection: &str, name: &str, text: &str) {
+async fn wait_for_event(api: &Harness, collection: &str, name: &str, text: &str) {
     let uri = format!("{collection}?watch=1&timeoutSeconds=60&fieldSelector=metadata.name={name}");
     let (mut events, mut last) = (api.watch(&uri, "application/json").await, String::new());
     while !last.contains(text) {
@@ -171,12 +175,12 @@ async fn until(api: &Harness, collection: &str, name: &str, text: &str) {
 }
 
 #[tokio::test]
-async fn the_condition_says_what_is_missing() {
+async fn condition_reports_what_is_missing() {
     let api = registered(&self_signed(HOST, 3000)).await;
-    until(&api, SERVICES, NAME, "ServiceNotFound").await;
+    wait_for_event(&api, API_SERVICES, NAME, "ServiceNotFound").await;
     for (port, reason) in [(80, "ServicePortError"), (443, "EndpointsNotFound")] {
         service(&api, json!({"ports": [{"port": port}]})).await;
-        until(&api, SERVICES, NAME, reason).await;
+        wait_for_event(&api, API_SERVICES, NAME, reason).await;
     }
     let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4"});
     apply(
@@ -185,9 +189,9 @@ async fn the_condition_says_what_is_missing() {
         slice,
     )
     .await;
-    until(&api, SERVICES, NAME, "MissingEndpoints").await;
-    change(&api, json!({"caBundle": null, "insecureSkipTLSVerify": true})).await;
-    until(&api, SERVICES, NAME, "InsecureSkipTLSVerify").await;
+    wait_for_event(&api, API_SERVICES, NAME, "MissingEndpoints").await;
+    update_api_service(&api, json!({"caBundle": null, "insecureSkipTLSVerify": true})).await;
+    wait_for_event(&api, API_SERVICES, NAME, "InsecureSkipTLSVerify").await;
     api.get("/apis/example.com/v1/things").await.expect(503);
     let group = &api.get_as("/apis", AGGREGATED).await.expect(200)["items"][1];
     assert_eq!(
@@ -198,16 +202,16 @@ async fn the_condition_says_what_is_missing() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_bundle_must_be_valid_and_for_the_service() {
+async fn bundle_certificate_must_be_valid_for_the_service() {
     let (expired, misnamed) = (self_signed(HOST, 2000), self_signed("localhost", 3000));
-    for (shown, trusted) in [
+    for (presented, trusted) in [
         (&expired, &expired),
         (&misnamed, &misnamed),
         (&self_signed(HOST, 3000), &self_signed(HOST, 3000)),
     ] {
-        until(
-            &backed(json!({}), shown, trusted).await,
-            SERVICES,
+        wait_for_event(
+            &with_backend(json!({}), presented, trusted).await,
+            API_SERVICES,
             NAME,
             "invalid peer certificate",
         )
@@ -216,7 +220,7 @@ async fn a_certificate_of_the_bundle_must_be_valid_and_for_the_service() {
 }
 
 #[tokio::test]
-async fn a_backend_hears_who_asks_and_nothing_that_the_client_claims() {
+async fn backend_gets_only_the_authenticated_identity() {
     let api = available(json!({})).await;
     let ask = |user| {
         let request = Request::get("/apis/example.com/v1/things/heard")
@@ -228,14 +232,14 @@ async fn a_backend_hears_who_asks_and_nothing_that_the_client_claims() {
     };
     let mut user = UserInfo::new("jane", &[]);
     user.extra.insert("example.com/Scope".into(), vec!["all".into()]);
-    let heard: Value =
+    let received: Value =
         serde_json::from_slice(&ask(user).await.into_body().read(1_024).await.unwrap()).unwrap();
     let headers = [
         "x-remote-extra-example.com%2f%53cope: all",
         "x-remote-group: system:authenticated",
         "x-remote-user: jane",
     ];
-    assert_eq!(heard, json!({"headers": headers, "certificates": 1}));
+    assert_eq!(received, json!({"headers": headers, "certificates": 1}));
     assert_eq!(
         ask(UserInfo::new("jane", &[" system:masters"])).await.status(),
         400
@@ -243,10 +247,10 @@ async fn a_backend_hears_who_asks_and_nothing_that_the_client_claims() {
 }
 
 #[tokio::test]
-async fn a_backend_hears_the_address_of_the_client_last() {
+async fn client_address_is_last_in_forwarded_for() {
     const FOR: &str = "x-forwarded-for";
     let api = available(json!({})).await;
-    for (headers, way) in [
+    for (headers, hops) in [
         (vec![], "192.0.2.1"),
         (vec![(FOR, "a, b"), (FOR, "c")], "a, b, c, 192.0.2.1"),
         (vec![(FOR, "a"), ("connection", FOR)], "192.0.2.1"),
@@ -261,13 +265,13 @@ async fn a_backend_hears_the_address_of_the_client_last() {
         });
         let request = request.body(Body::empty()).unwrap();
         let body = api.server.handle(request, caller).await.into_body();
-        let heard: Value = serde_json::from_slice(&body.read(1_024).await.unwrap()).unwrap();
-        assert_eq!(heard["headers"][0], format!("{FOR}: {way}"));
+        let received: Value = serde_json::from_slice(&body.read(1_024).await.unwrap()).unwrap();
+        assert_eq!(received["headers"][0], format!("{FOR}: {hops}"));
     }
 }
 
 #[tokio::test]
-async fn discovery_passes_over_nulls_and_is_whole_or_fails() {
+async fn discovery_skips_nulls_and_is_never_partial() {
     let sparse = json!({"name": null, "namespaced": null, "singularName": null, "group": null, "version": null,
         "kind": null, "verbs": [null], "shortNames": null, "categories": null});
     let mut resources = vec![sparse; 1_500];
@@ -278,8 +282,8 @@ async fn discovery_passes_over_nulls_and_is_whole_or_fails() {
     assert_eq!(found.map(Vec::len), Some(1_500));
 
     let (identity, resources) = (self_signed(HOST, 3000), vec![json!({}); 10_001]);
-    let api = backed(json!({ "resources": resources }), &identity, &identity).await;
-    until(&api, SERVICES, NAME, "the limit is 10000").await;
+    let api = with_backend(json!({ "resources": resources }), &identity, &identity).await;
+    wait_for_event(&api, API_SERVICES, NAME, "the limit is 10000").await;
 }
 
 #[tokio::test]
@@ -301,17 +305,17 @@ async fn an_upgrade_passes_and_a_redirect_does_not() {
     let request = Request::get("/apis/example.com/v1/things/echo")
         .header("connection", "upgrade")
         .header("upgrade", "echo");
-    let answer = client
+    let response = client
         .send_request(request.body(Body::empty()).unwrap())
         .await
         .unwrap();
-    let mut stream = TokioIo::new(hyper::upgrade::on(answer).await.unwrap());
+    let mut stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     stream.write_u32(7).await.unwrap();
     assert_eq!(stream.read_u32().await.unwrap(), 7);
 }
 
 #[tokio::test]
-async fn a_backend_cannot_spoil_the_documents_that_all_share() {
+async fn backend_cannot_corrupt_shared_documents() {
     const POD: &str = "io.k8s.api.core.v1.Pod";
     const KINDS: &str = "x-kubernetes-group-version-kind";
     let thing = json!({KINDS: [{"group": "", "version": "v1", "kind": "Pod"}]});
@@ -328,33 +332,33 @@ async fn a_backend_cannot_spoil_the_documents_that_all_share() {
     assert!(api.get("/openapi/v2").await.expect(200)["definitions"]["Thing"].is_null());
 
     let identity = self_signed(HOST, 3000);
-    let api = backed(
+    let api = with_backend(
         json!({"resources": [{"name": "things", "verbs": 1}]}),
         &identity,
         &identity,
     )
     .await;
-    until(&api, SERVICES, NAME, "expected a sequence").await;
+    wait_for_event(&api, API_SERVICES, NAME, "expected a sequence").await;
 }
 
 #[tokio::test]
-async fn a_local_service_comes_and_goes_with_its_definition() {
-    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+async fn local_api_service_follows_its_crd() {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let api = registered(&self_signed(HOST, 3000)).await;
-    until(&api, SERVICES, "v1.apps", "Local APIServices").await;
-    let definition = json!({"metadata": {"name": "things.example.com"}, "spec": {
+    wait_for_event(&api, API_SERVICES, "v1.apps", "Local APIServices").await;
+    let crd = json!({"metadata": {"name": "things.example.com"}, "spec": {
         "group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
         "versions": [{"name": "v2", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
     }});
-    let uri = format!("{SERVICES}?watch=1&timeoutSeconds=60&fieldSelector=metadata.name=v2.example.com");
+    let uri = format!("{API_SERVICES}?watch=1&timeoutSeconds=60&fieldSelector=metadata.name=v2.example.com");
     let mut events = api.watch(&uri, "application/json").await;
-    api.post(DEFINITIONS, definition).await.expect(201);
+    api.post(CRDS, crd).await.expect(201);
     assert_eq!(events.line().await, "ADDED v2.example.com");
-    api.delete(&format!("{DEFINITIONS}/things.example.com"))
+    api.delete(&format!("{CRDS}/things.example.com"))
         .await
         .expect(200);
     assert_eq!(events.line().await, "DELETED v2.example.com");
-    api.get(&format!("{SERVICES}/{NAME}")).await.expect(200);
+    api.get(&format!("{API_SERVICES}/{NAME}")).await.expect(200);
 }
 
 #[tokio::test]
@@ -372,9 +376,9 @@ async fn a_webhook_is_called_by_the_name_of_its_service() {
     }]});
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     api.post(path, configuration).await.expect(201);
-    let answer = api
+    let response = api
         .post("/api/v1/nodes", json!({"metadata": {"name": "a"}}))
         .await;
-    let status = answer.expect(500).to_string();
+    let status = response.expect(500).to_string();
     assert!(status.contains("the answer is 418"), "{status}");
 }

@@ -41,10 +41,10 @@ async fn fields_of_a_wrong_type_are_the_clients_fault() {
             pod_of(json!({"metadata": {"labels": "x"}, "spec": "x"})),
         ] {
             odd["metadata"]["name"] = json!("a");
-            let answer = it
+            let response = it
                 .post(&format!("/{group}/namespaces/default/{plural}"), odd.clone())
                 .await;
-            let code = answer.status.as_u16();
+            let code = response.status.as_u16();
             // What a kind does not know is left out, so that some of it is accepted.
             assert!(code < 500, "{code} to {odd} as {plural}");
         }
@@ -60,20 +60,20 @@ async fn fields_of_a_wrong_type_are_the_clients_fault() {
 #[tokio::test]
 async fn deployments_get_their_defaults_and_generations() {
     let it = Harness::new().await;
-    let made = it.post(DEPLOYMENTS, deployment("d")).await.expect(201);
-    assert_eq!(made["spec"]["strategy"]["type"], "RollingUpdate");
+    let created = it.post(DEPLOYMENTS, deployment("d")).await.expect(201);
+    assert_eq!(created["spec"]["strategy"]["type"], "RollingUpdate");
     assert_eq!(
-        made["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"],
+        created["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"],
         "IfNotPresent"
     );
-    assert_eq!(made["metadata"]["generation"], 1);
-    assert_eq!(made["metadata"]["managedFields"][0]["operation"], "Update");
+    assert_eq!(created["metadata"]["generation"], 1);
+    assert_eq!(created["metadata"]["managedFields"][0]["operation"], "Update");
     let uri = format!("{DEPLOYMENTS}/d");
     let same = it
         .patch(&uri, "merge", json!({"spec": {"replicas": 2}}))
         .await
         .expect(200);
-    assert_eq!(same, made, "nothing changed");
+    assert_eq!(same, created, "nothing changed");
     let changed = it
         .patch(
             &uri,
@@ -136,17 +136,17 @@ async fn deployments_get_their_defaults_and_generations() {
 async fn apply_creates_merges_and_reports_conflicts() {
     let it = Harness::new().await;
     let uri = format!("{DEPLOYMENTS}/d");
-    let made = it
+    let created = it
         .patch(&format!("{uri}?fieldManager=one"), "apply", deployment("d"))
         .await
         .expect(201);
-    assert_eq!(made["metadata"]["managedFields"][0]["manager"], "one");
-    assert_eq!(made["metadata"]["managedFields"][0]["operation"], "Apply");
+    assert_eq!(created["metadata"]["managedFields"][0]["manager"], "one");
+    assert_eq!(created["metadata"]["managedFields"][0]["operation"], "Apply");
     let again = it
         .patch(&format!("{uri}?fieldManager=one"), "apply", deployment("d"))
         .await
         .expect(200);
-    assert_eq!(again, made, "applying again changes nothing");
+    assert_eq!(again, created, "applying again changes nothing");
     let mut other = deployment("d");
     other["spec"]["replicas"] = json!(7);
     let status = it
@@ -171,7 +171,7 @@ async fn apply_creates_merges_and_reports_conflicts() {
 }
 
 #[tokio::test]
-async fn who_applies_nothing_any_longer_manages_nothing() {
+async fn empty_apply_releases_all_fields() {
     let it = Harness::new().await;
     let uri = "/api/v1/namespaces/default/configmaps/c";
     let map = |value: Option<&str>| {
@@ -194,11 +194,11 @@ async fn who_applies_nothing_any_longer_manages_nothing() {
 }
 
 #[tokio::test]
-async fn evictions_are_tried_and_kept_to_their_preconditions() {
+async fn evictions_honor_dry_run_and_preconditions() {
     let it = Harness::new().await;
     let pods = "/api/v1/namespaces/default/pods";
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-    let made = it.post(pods, pod).await.expect(201);
+    let created = it.post(pods, pod).await.expect(201);
     let evict = async |query: &str, options: Value| {
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"},
             "deleteOptions": options});
@@ -220,7 +220,7 @@ async fn evictions_are_tried_and_kept_to_their_preconditions() {
         .await
         .expect(400);
     it.get(&format!("{pods}/p")).await.expect(200);
-    let found = json!({"preconditions": {"resourceVersion": made["metadata"]["resourceVersion"]}});
+    let found = json!({"preconditions": {"resourceVersion": created["metadata"]["resourceVersion"]}});
     evict("", found).await.expect(201);
     it.get(&format!("{pods}/p")).await.expect(404);
 }
@@ -258,7 +258,7 @@ async fn services_share_no_address() {
 }
 
 #[tokio::test]
-async fn each_group_selects_events_in_its_own_words() {
+async fn each_event_group_has_its_own_field_selectors() {
     let it = Harness::new().await;
     let (core, new) = (
         "/api/v1/namespaces/default/events",
@@ -292,20 +292,20 @@ async fn the_store_is_the_only_component() {
 async fn some_namespaces_may_not_be_deleted() {
     let it = Harness::new().await;
     for name in ["default", "kube-system", "kube-public"] {
-        let refused = it.delete(&format!("/api/v1/namespaces/{name}")).await.expect(403);
+        let rejected = it.delete(&format!("/api/v1/namespaces/{name}")).await.expect(403);
         let why = format!("namespaces \"{name}\" is forbidden: this namespace may not be deleted");
-        assert_eq!(refused["message"], json!(why));
+        assert_eq!(rejected["message"], json!(why));
     }
 }
 
 #[tokio::test]
-async fn namespaces_end_in_two_steps() {
+async fn namespaces_are_deleted_in_two_steps() {
     let it = Harness::new().await;
-    let made = it.post("/api/v1/namespaces", namespace("n")).await.expect(201);
-    assert_eq!(made["metadata"]["labels"]["kubernetes.io/metadata.name"], "n");
-    assert_eq!(made["status"]["phase"], "Active");
-    let going = it.delete("/api/v1/namespaces/n").await.expect(200);
-    assert_eq!(going["status"]["phase"], "Terminating");
+    let created = it.post("/api/v1/namespaces", namespace("n")).await.expect(201);
+    assert_eq!(created["metadata"]["labels"]["kubernetes.io/metadata.name"], "n");
+    assert_eq!(created["status"]["phase"], "Active");
+    let terminating = it.delete("/api/v1/namespaces/n").await.expect(200);
+    assert_eq!(terminating["status"]["phase"], "Terminating");
     let status = it
         .post(
             "/api/v1/namespaces/n/configmaps",
@@ -320,7 +320,7 @@ async fn namespaces_end_in_two_steps() {
             .contains("because it is being terminated"),
         "{status}"
     );
-    let mut done = going;
+    let mut done = terminating;
     done["spec"]["finalizers"] = json!([]);
     it.put("/api/v1/namespaces/n/finalize", done).await.expect(200);
     it.get("/api/v1/namespaces/n").await.expect(404);
@@ -341,9 +341,9 @@ async fn objects_come_as_tables_metadata_and_protobuf() {
     assert!(list["items"][0]["spec"].is_null());
     let protobuf = "application/vnd.kubernetes.protobuf";
     for uri in [format!("{DEPLOYMENTS}/d"), DEPLOYMENTS.to_owned()] {
-        let answer = it.get_as(&uri, protobuf).await;
-        assert_eq!(answer.headers["content-type"], protobuf);
-        let decoded = codec::protobuf::decode(&answer.bytes).unwrap();
+        let response = it.get_as(&uri, protobuf).await;
+        assert_eq!(response.headers["content-type"], protobuf);
+        let decoded = codec::protobuf::decode(&response.bytes).unwrap();
         let json = it.get(&uri).await.expect(200);
         assert_eq!(decoded["kind"], json["kind"]);
         assert_eq!(
@@ -352,11 +352,11 @@ async fn objects_come_as_tables_metadata_and_protobuf() {
         );
     }
     let body = codec::protobuf::encode(&deployment("p")).unwrap().to_vec();
-    let made = it
+    let created = it
         .send("POST", DEPLOYMENTS, &[("content-type", protobuf)], body)
         .await
         .expect(201);
-    assert_eq!(made["spec"]["replicas"], 2);
+    assert_eq!(created["spec"]["replicas"], 2);
     let status = it.get_as(&format!("{DEPLOYMENTS}/none"), protobuf).await;
     assert_eq!(
         codec::protobuf::decode(&status.bytes).unwrap()["reason"],
@@ -391,14 +391,14 @@ async fn events_are_one_set_of_objects_in_two_groups() {
 }
 
 #[tokio::test]
-async fn the_server_says_what_it_serves() {
+async fn serves_discovery_and_openapi() {
     let it = Harness::new().await;
     assert_eq!(it.get("/version").await.expect(200)["minor"], "34");
     assert_eq!(it.get("/api").await.expect(200)["versions"], json!(["v1"]));
     let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-    let answer = it.get_as("/apis", aggregated).await;
-    assert_eq!(answer.headers["content-type"], aggregated);
-    assert_eq!(answer.json()["kind"], "APIGroupDiscoveryList");
+    let response = it.get_as("/apis", aggregated).await;
+    assert_eq!(response.headers["content-type"], aggregated);
+    assert_eq!(response.json()["kind"], "APIGroupDiscoveryList");
     let apps = it.get("/apis/apps/v1").await.expect(200);
     assert_eq!(apps["groupVersion"], "apps/v1");
     it.get("/apis/none").await.expect(404);
@@ -407,31 +407,31 @@ async fn the_server_says_what_it_serves() {
         .as_str()
         .unwrap()
         .to_owned();
-    let answer = it.get(&url).await;
-    let tag = answer.headers["etag"].to_str().unwrap().to_owned();
+    let response = it.get(&url).await;
+    let tag = response.headers["etag"].to_str().unwrap().to_owned();
     assert!(url.ends_with(tag.trim_matches('"')), "{url}: {tag}");
-    assert_eq!(answer.headers["cache-control"], "public, immutable");
+    assert_eq!(response.headers["cache-control"], "public, immutable");
     let stale = it.get(&format!("{url}0")).await;
     assert_ne!(
         stale.headers.get("cache-control"),
-        answer.headers.get("cache-control")
+        response.headers.get("cache-control")
     );
     let again = it.send("GET", &url, &[("if-none-match", &tag)], Vec::new()).await;
     assert_eq!((again.status.as_u16(), again.bytes.len()), (304, 0));
-    let document = answer.expect(200);
+    let document = response.expect(200);
     assert!(document["components"]["schemas"]["io.k8s.api.apps.v1.Deployment"].is_object());
     let old = it.get("/openapi/v2").await.expect(200);
     assert!(old["definitions"]["io.k8s.api.apps.v1.Deployment"].is_object());
     let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-    let answer = it.get_as("/openapi/v2", protobuf).await;
+    let response = it.get_as("/openapi/v2", protobuf).await;
     assert_eq!(
-        answer.headers["content-type"],
+        response.headers["content-type"],
         protobuf.replace('@', ".").as_str()
     );
-    assert_eq!(answer.bytes.as_ref(), codec::openapi::encode(&old));
+    assert_eq!(response.bytes.as_ref(), codec::openapi::encode(&old));
     let known = [
         ("accept", protobuf),
-        ("if-none-match", answer.headers["etag"].to_str().unwrap()),
+        ("if-none-match", response.headers["etag"].to_str().unwrap()),
     ];
     let again = it.send("GET", "/openapi/v2", &known, Vec::new()).await;
     assert_eq!((again.status.as_u16(), again.bytes.len()), (304, 0));
@@ -447,8 +447,8 @@ async fn kubectl_finds_what_it_prints() {
     let mut object = deployment("d");
     object["metadata"]["annotations"] = json!({});
     object["metadata"]["labels"] = json!({"a": "b"});
-    let made = it.post(DEPLOYMENTS, object).await.expect(201);
-    assert!(made["metadata"].get("annotations").is_none(), "{made}");
+    let created = it.post(DEPLOYMENTS, object).await.expect(201);
+    assert!(created["metadata"].get("annotations").is_none(), "{created}");
     let uri = format!("{DEPLOYMENTS}/d");
     let bare = it
         .patch(&uri, "merge", json!({"metadata": {"labels": {"a": null}}}))
@@ -488,9 +488,9 @@ async fn kubectl_finds_what_it_prints() {
 }
 
 #[tokio::test]
-async fn signing_requests_say_who_asks() {
+async fn csrs_record_the_requester() {
     let it = Harness::new().await;
-    let made = it
+    let created = it
         .post(
             "/apis/certificates.k8s.io/v1/certificatesigningrequests",
             json!({"metadata": {"name": "c"}, "spec": {"request": signing_request(), "usages": ["client auth"],
@@ -498,35 +498,35 @@ async fn signing_requests_say_who_asks() {
         )
         .await
         .expect(201);
-    assert_ne!(made["spec"]["username"], "somebody-else");
-    assert!(!made["spec"]["username"].as_str().unwrap().is_empty());
+    assert_ne!(created["spec"]["username"], "somebody-else");
+    assert!(!created["spec"]["username"].as_str().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn hostile_bodies_get_short_answers() {
+async fn hostile_bodies_get_short_responses() {
     let it = Harness::new().await;
     let keys: serde_json::Map<String, Value> = (0..10_000).map(|n| (format!("!{n}"), json!(""))).collect();
     let maps = "/api/v1/namespaces/default/configmaps";
-    let refused = it
+    let rejected = it
         .post(maps, json!({"metadata": {"name": "m"}, "data": keys}))
         .await
         .expect(422);
-    assert_eq!(refused["details"]["causes"].as_array().unwrap().len(), 101);
+    assert_eq!(rejected["details"]["causes"].as_array().unwrap().len(), 101);
 
     let mut unknown: serde_json::Map<String, Value> =
         (0..10_000).map(|n| (format!("u{n}"), json!(1))).collect();
     unknown.insert("metadata".to_owned(), json!({"name": "m"}));
-    let made = it.post(maps, Value::Object(unknown)).await;
-    let size: usize = made
+    let created = it.post(maps, Value::Object(unknown)).await;
+    let size: usize = created
         .headers
         .get_all("warning")
         .iter()
         .map(http::HeaderValue::len)
         .sum();
     assert!(
-        made.status == 201 && (1..8_192).contains(&size),
+        created.status == 201 && (1..8_192).contains(&size),
         "{} {size}",
-        made.status
+        created.status
     );
 
     // Merging lists takes no time that grows with their square.
@@ -553,7 +553,7 @@ async fn hostile_bodies_get_short_answers() {
 async fn autoscalers_are_one_set_of_objects_in_two_versions() {
     let it = Harness::new().await;
     let old = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
-    let made = it
+    let created = it
         .post(
             old,
             json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 3, "targetCPUUtilizationPercentage": 50,
@@ -561,7 +561,7 @@ async fn autoscalers_are_one_set_of_objects_in_two_versions() {
         )
         .await
         .expect(201);
-    assert_eq!(made["spec"]["targetCPUUtilizationPercentage"], 50, "{made}");
+    assert_eq!(created["spec"]["targetCPUUtilizationPercentage"], 50, "{created}");
     let new = it.get(&old.replace("v1", "v2")).await.expect(200);
     let target = &new["items"][0]["spec"]["metrics"][0]["resource"]["target"];
     assert_eq!(target["averageUtilization"], 50, "{new}");
@@ -581,17 +581,17 @@ async fn built_in_lists_may_repeat_keys() {
     object["spec"]["template"]["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
     object["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "v", "mountPath": "/v"}, {"name": "v", "mountPath": "/v"}]);
-    let refused = it.post(DEPLOYMENTS, object).await.expect(422);
+    let rejected = it.post(DEPLOYMENTS, object).await.expect(422);
     assert!(
-        refused["message"].as_str().unwrap().contains("volumeMounts[1]"),
-        "{refused}"
+        rejected["message"].as_str().unwrap().contains("volumeMounts[1]"),
+        "{rejected}"
     );
 }
 
 /// Where a kind is made, its name, what an object says, and what becomes of that.
-type Sparse = (String, &'static str, Value, Vec<(&'static str, Value)>);
+type EmptyStringCase = (String, &'static str, Value, Vec<(&'static str, Value)>);
 
-fn with_empty_texts() -> Vec<Sparse> {
+fn empty_string_cases() -> Vec<EmptyStringCase> {
     let pod = json!({"containers": [{"name": "c", "image": "i:1", "imagePullPolicy": "", "workingDir": "",
         "env": [{"name": "A", "value": ""}], "ports": [{"containerPort": 1, "protocol": "", "name": ""}]}],
         "nodeName": "", "restartPolicy": "", "dnsPolicy": "", "schedulerName": "", "priorityClassName": ""});
@@ -681,9 +681,9 @@ fn with_empty_texts() -> Vec<Sparse> {
 
 /// Go's types know no difference between a text that is empty and one that is not there.
 #[tokio::test]
-async fn an_empty_text_is_an_unset_one() {
+async fn empty_string_means_unset() {
     let it = Harness::new().await;
-    for (uri, kind, rest, want) in with_empty_texts() {
+    for (uri, kind, rest, expected) in empty_string_cases() {
         let group = uri.trim_start_matches("/apis/").trim_start_matches("/api/");
         let api_version = group.split("/namespaces").next().unwrap();
         let mut object =
@@ -697,14 +697,18 @@ async fn an_empty_text_is_an_unset_one() {
             // the volume of its token would have another name each time
             object["spec"]["automountServiceAccountToken"] = json!(false);
         }
-        let made = it.post(&uri, object.clone()).await.expect(201);
-        for (path, want) in want {
-            assert_eq!(made.pointer(path).unwrap_or(&Value::Null), &want, "{kind} {path}");
+        let created = it.post(&uri, object.clone()).await.expect(201);
+        for (path, expected) in expected {
+            assert_eq!(
+                created.pointer(path).unwrap_or(&Value::Null),
+                &expected,
+                "{kind} {path}"
+            );
         }
-        assert!(made["metadata"].get("generateName").is_none());
+        assert!(created["metadata"].get("generateName").is_none());
         if kind == "Service" {
-            assert_eq!(made["spec"]["ports"][0]["targetPort"], 1);
-            assert_eq!(made["spec"]["ports"][1]["targetPort"], 2);
+            assert_eq!(created["spec"]["ports"][0]["targetPort"], 1);
+            assert_eq!(created["spec"]["ports"][1]["targetPort"], 2);
         }
         // the same is said in protobuf, both ways
         let own = format!("{uri}/e");
@@ -715,7 +719,7 @@ async fn an_empty_text_is_an_unset_one() {
         let body = codec::protobuf::encode(&object).unwrap().to_vec();
         let headers = [("content-type", codec::protobuf::CONTENT_TYPE)];
         let again = it.send("POST", &uri, &headers, body).await.expect(201);
-        let mut wanted = made.clone();
+        let mut wanted = created.clone();
         for field in ["uid", "resourceVersion", "creationTimestamp", "managedFields"] {
             wanted["metadata"][field] = again["metadata"][field].clone();
         }
@@ -729,7 +733,7 @@ async fn an_empty_text_is_an_unset_one() {
 }
 
 #[tokio::test]
-async fn a_pod_of_no_node_is_bound_to_one() {
+async fn binds_an_unscheduled_pod() {
     let it = Harness::new().await;
     let uri = "/api/v1/namespaces/default/pods";
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
@@ -743,7 +747,7 @@ async fn a_pod_of_no_node_is_bound_to_one() {
 
 /// As a real server has it: who applies owns what they wrote, also what is not kept; applying again changes nothing.
 #[tokio::test]
-async fn who_applies_what_is_empty_owns_it() {
+async fn apply_owns_empty_fields() {
     let it = Harness::new().await;
     let uri = format!("{DEPLOYMENTS}/q");
     let object = |cpu: Value| {
@@ -757,9 +761,9 @@ async fn who_applies_what_is_empty_owns_it() {
         it.patch(&format!("{uri}?fieldManager={manager}"), "apply", object(cpu))
             .await
     };
-    let made = apply("one", json!(0.5)).await.expect(201);
+    let created = apply("one", json!(0.5)).await.expect(201);
     assert_eq!(
-        made["metadata"]["managedFields"][0]["fieldsV1"],
+        created["metadata"]["managedFields"][0]["fieldsV1"],
         json!({"f:spec": {"f:selector": {}, "f:strategy": {"f:type": {}}, "f:template": {
             "f:metadata": {"f:labels": {"f:a": {}}},
             "f:spec": {"f:nodeName": {}, "f:tolerations": {}, "f:containers": {"k:{\"name\":\"c\"}": {
@@ -767,17 +771,17 @@ async fn who_applies_what_is_empty_owns_it() {
                 "f:env": {"k:{\"name\":\"A\"}": {".": {}, "f:name": {}, "f:value": {}}},
                 "f:resources": {"f:limits": {"f:cpu": {}}}}}}}}})
     );
-    assert_eq!(apply("one", json!(0.5)).await.expect(200), made);
+    assert_eq!(apply("one", json!(0.5)).await.expect(200), created);
     for (cpu, conflicts) in [("0.5", 6), ("500m", 5)] {
-        let refused = apply("two", json!(cpu)).await.expect(409);
+        let rejected = apply("two", json!(cpu)).await.expect(409);
         assert_eq!(
-            refused["details"]["causes"].as_array().unwrap().len(),
+            rejected["details"]["causes"].as_array().unwrap().len(),
             conflicts,
-            "{refused}"
+            "{rejected}"
         );
     }
-    let refused = it.post(DEPLOYMENTS, object(json!("lots"))).await.expect(400);
-    let message = refused["message"].as_str().unwrap();
+    let rejected = it.post(DEPLOYMENTS, object(json!("lots"))).await.expect(400);
+    let message = rejected["message"].as_str().unwrap();
     assert!(
         message.starts_with(
             "Deployment in version \"v1\" cannot be handled as a Deployment: spec.template.spec.containers[0]"
@@ -792,9 +796,9 @@ async fn a_pod_needs_its_account() {
     let core = "/api/v1/namespaces/default";
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
         "spec": {"serviceAccountName": "robot", "containers": [{"name": "c", "image": "i"}]}});
-    let refused = it.post(&format!("{core}/pods"), pod.clone()).await.expect(403);
+    let rejected = it.post(&format!("{core}/pods"), pod.clone()).await.expect(403);
     assert_eq!(
-        refused["message"],
+        rejected["message"],
         "pods \"p\" is forbidden: error looking up service account default/robot: serviceaccount \"robot\" not found"
     );
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
@@ -803,11 +807,11 @@ async fn a_pod_needs_its_account() {
         .expect(201);
     it.post(&format!("{core}/pods"), pod).await.expect(201);
     let status = json!({"status": {"podIP": "bad"}});
-    let refused = it
+    let rejected = it
         .patch(&format!("{core}/pods/p/status"), "merge", status)
         .await
         .expect(422);
-    assert_eq!(refused["details"]["causes"][0]["field"], "status.podIPs[0]");
+    assert_eq!(rejected["details"]["causes"][0]["field"], "status.podIPs[0]");
     let status = json!({"status": {"podIP": "10.0.0.1"}});
     let kept = it
         .patch(&format!("{core}/pods/p/status"), "merge", status)

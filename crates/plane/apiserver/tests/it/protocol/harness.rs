@@ -1,4 +1,4 @@
-//! A server over a store on a simulated disk, and a client without a socket.
+//! A server on a simulated disk, and an in-process client.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use serde_json::Value;
 
 /// What came back.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) bytes: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     /// The body as JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.bytes)
@@ -75,7 +75,7 @@ impl Harness {
         uri: &str,
         headers: &[(&str, &str)],
         body: Vec<u8>,
-    ) -> Answer {
+    ) -> TestResponse {
         let mut request = Request::builder().method(method).uri(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -86,35 +86,35 @@ impl Harness {
             .handle(request, Caller::User(UserInfo::loopback()))
             .await;
         let (parts, body) = response.into_parts();
-        Answer {
+        TestResponse {
             status: parts.status,
             headers: parts.headers,
             bytes: body.collect().await.unwrap().to_bytes(),
         }
     }
 
-    pub(crate) async fn get(&self, uri: &str) -> Answer {
+    pub(crate) async fn get(&self, uri: &str) -> TestResponse {
         self.send("GET", uri, &[], Vec::new()).await
     }
 
-    pub(crate) async fn get_as(&self, uri: &str, accept: &str) -> Answer {
+    pub(crate) async fn get_as(&self, uri: &str, accept: &str) -> TestResponse {
         self.send("GET", uri, &[("accept", accept)], Vec::new()).await
     }
 
-    pub(crate) async fn post(&self, uri: &str, body: Value) -> Answer {
+    pub(crate) async fn post(&self, uri: &str, body: Value) -> TestResponse {
         self.send("POST", uri, &[], body.to_string().into_bytes()).await
     }
 
-    pub(crate) async fn put(&self, uri: &str, body: Value) -> Answer {
+    pub(crate) async fn put(&self, uri: &str, body: Value) -> TestResponse {
         self.send("PUT", uri, &[], body.to_string().into_bytes()).await
     }
 
-    pub(crate) async fn delete(&self, uri: &str) -> Answer {
+    pub(crate) async fn delete(&self, uri: &str) -> TestResponse {
         self.send("DELETE", uri, &[], Vec::new()).await
     }
 
     /// A patch; `kind` is `merge`, `json`, `strategic`…
-    pub(crate) async fn patch(&self, uri: &str, kind: &str, body: Value) -> Answer {
+    pub(crate) async fn patch(&self, uri: &str, kind: &str, body: Value) -> TestResponse {
         let kind = match kind {
             "merge" => "application/merge-patch+json",
             "json" => "application/json-patch+json",

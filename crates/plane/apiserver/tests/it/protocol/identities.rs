@@ -1,4 +1,4 @@
-//! What is written stays the object that its URL names, whatever a body leaves out or says otherwise.
+//! Tests that a write keeps the identity in its URL, whatever the body omits or contradicts.
 
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
 /// What a body lacks, or has wrong.
-const FLAWS: [&str; 17] = [
+const DEFECTS: [&str; 17] = [
     "no name",
     "empty name",
     "null name",
@@ -32,8 +32,8 @@ const FLAWS: [&str; 17] = [
     "nothing",
 ];
 
-fn flawed(whole: &Value, flaw: &str) -> Value {
-    let mut body = whole.clone();
+fn with_defect(valid: &Value, defect: &str) -> Value {
+    let mut body = valid.clone();
     let metadata = |body: &mut Value, field: &str, value: Option<Value>| {
         let map = body["metadata"].as_object_mut().unwrap();
         match value {
@@ -45,7 +45,7 @@ fn flawed(whole: &Value, flaw: &str) -> Value {
         let map = body.as_object_mut().unwrap();
         map.retain(|field, _| !fields.contains(&field.as_str()));
     };
-    match flaw {
+    match defect {
         "no name" => metadata(&mut body, "name", None),
         "empty name" => metadata(&mut body, "name", Some(json!(""))),
         "null name" => metadata(&mut body, "name", Some(Value::Null)),
@@ -62,7 +62,7 @@ fn flawed(whole: &Value, flaw: &str) -> Value {
         "null metadata" => body["metadata"] = Value::Null,
         "metadata that are a list" => body["metadata"] = json!([]),
         "nothing but apiVersion and kind" => {
-            body = json!({"apiVersion": whole["apiVersion"], "kind": whole["kind"]});
+            body = json!({"apiVersion": valid["apiVersion"], "kind": valid["kind"]});
         }
         "nothing" => body = json!({}),
         other => panic!("{other} is no flaw"),
@@ -78,17 +78,17 @@ const UNTYPED: &str = "invalid object type: ";
 
 /// What a Kubernetes API server says, but that it says 422 or 500 for some bodies that cannot be read at all: `None`
 /// for 200, the start of the message of a 400 otherwise.
-fn expected(verb: &str, is_custom: bool, namespaced: bool, flaw: &str) -> Option<&'static str> {
+fn expected(verb: &str, is_custom: bool, namespaced: bool, defect: &str) -> Option<&'static str> {
     let is_untyped = matches!(
-        flaw,
+        defect,
         "no apiVersion" | "no kind" | "no apiVersion and kind" | "nothing"
     );
-    match (verb, flaw) {
+    match (verb, defect) {
         (_, "other name") => Some(MISNAMED),
         (_, "no namespace" | "empty namespace") => None,
         (_, "other namespace") => Some(MISPLACED).filter(|_| namespaced),
         (_, "metadata that are a list") => Some("metadata must be an object"),
-        ("apply", _) if is_untyped || flaw.starts_with("other") => Some(UNTYPED),
+        ("apply", _) if is_untyped || defect.starts_with("other") => Some(UNTYPED),
         ("apply", "empty name" | "null name") => Some(NAMELESS),
         // The name is that of what it is applied to.
         ("apply", _) => None,
@@ -110,7 +110,7 @@ fn expected(verb: &str, is_custom: bool, namespaced: bool, flaw: &str) -> Option
         (_, "no apiVersion" | "no apiVersion and kind") => Some(NAMELESS),
         (_, "other apiVersion") => Some("the API version in the data (foo/v1) does not match"),
         (_, "other kind") => Some("the kind in the data (Node) does not match"),
-        (verb, flaw) => panic!("{verb} {flaw}"),
+        (verb, defect) => panic!("{verb} {defect}"),
     }
 }
 
@@ -119,7 +119,7 @@ async fn prepared() -> Harness {
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {
         "spec": {"type": "object", "properties": {"replicas": {"type": "integer"}}},
         "status": {"type": "object", "properties": {"replicas": {"type": "integer"}}}}}});
-    let definition = json!({
+    let crd = json!({
         "metadata": {"name": "widgets.example.com"},
         "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": {
@@ -127,7 +127,7 @@ async fn prepared() -> Harness {
                     "statusReplicasPath": ".status.replicas"}}}]},
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
     });
-    it.post(CRDS, definition).await.expect(201);
+    it.post(CRDS, crd).await.expect(201);
     let metadata = json!({"name": "x", "labels": {"demo": "yes"}, "finalizers": ["example.com/keep"]});
     let pod = json!({"containers": [{"name": "c", "image": "i"}]});
     let maps = format!("{NAMESPACED}/configmaps");
@@ -163,7 +163,7 @@ async fn prepared() -> Harness {
 }
 
 #[tokio::test]
-async fn a_body_that_lost_its_identity_is_not_written() {
+async fn rejects_a_body_without_its_identity() {
     let it = prepared().await;
     let patches: &[&str] = &["put", "json", "merge", "strategic", "apply"];
     for (object, subresource, verbs) in [
@@ -193,39 +193,42 @@ async fn a_body_that_lost_its_identity_is_not_written() {
         let uri = format!("{object}{subresource}");
         let is_custom = object.starts_with(WIDGETS);
         let namespaced = object.contains("/namespaces/default/");
-        for (verb, flaw) in verbs.iter().flat_map(|verb| FLAWS.map(|flaw| (*verb, flaw))) {
+        for (verb, defect) in verbs
+            .iter()
+            .flat_map(|verb| DEFECTS.map(|defect| (*verb, defect)))
+        {
             if verb == "strategic" && is_custom {
                 continue;
             }
-            let case = format!("{verb} {uri} with {flaw}");
+            let case = format!("{verb} {uri} with {defect}");
             let before = it.get(&object).await.expect(200);
-            let whole = match subresource {
+            let valid = match subresource {
                 "/scale" => it.get(&uri).await.expect(200),
                 _ => before.clone(),
             };
-            let answer = match verb {
-                "put" => it.put(&uri, flawed(&whole, flaw)).await,
+            let response = match verb {
+                "put" => it.put(&uri, with_defect(&valid, defect)).await,
                 "json" => {
-                    let patch = json!([{"op": "replace", "path": "", "value": flawed(&whole, flaw)}]);
+                    let patch = json!([{"op": "replace", "path": "", "value": with_defect(&valid, defect)}]);
                     it.patch(&uri, verb, patch).await
                 }
                 "apply" => {
-                    let named = json!({"name": "x", "namespace": whole["metadata"]["namespace"]});
+                    let named = json!({"name": "x", "namespace": valid["metadata"]["namespace"]});
                     let config =
-                        json!({"apiVersion": whole["apiVersion"], "kind": whole["kind"], "metadata": named});
-                    let config = flawed(&config, flaw);
+                        json!({"apiVersion": valid["apiVersion"], "kind": valid["kind"], "metadata": named});
+                    let config = with_defect(&config, defect);
                     it.patch(&format!("{uri}?fieldManager=m"), verb, config).await
                 }
                 _ => {
-                    it.patch(&uri, verb, merge_diff(&whole, &flawed(&whole, flaw)))
+                    it.patch(&uri, verb, merge_diff(&valid, &with_defect(&valid, defect)))
                         .await
                 }
             };
-            let answered = (answer.status.as_u16(), answer.json());
+            let outcome = (response.status.as_u16(), response.json());
             let after = it.get(&object).await.expect(200);
-            match expected(verb, is_custom && subresource != "/scale", namespaced, flaw) {
+            match expected(verb, is_custom && subresource != "/scale", namespaced, defect) {
                 None => {
-                    assert_eq!(answered.0, 200, "{case}: {}", answered.1);
+                    assert_eq!(outcome.0, 200, "{case}: {}", outcome.1);
                     for field in ["apiVersion", "kind"] {
                         assert_eq!(after[field], before[field], "{case}");
                     }
@@ -234,18 +237,18 @@ async fn a_body_that_lost_its_identity_is_not_written() {
                     }
                 }
                 // Kubernetes' answer to whatever is applied with a wrong type.
-                Some(_) if (verb, flaw, answered.0) == ("apply", "metadata that are a list", 500) => {
+                Some(_) if (verb, defect, outcome.0) == ("apply", "metadata that are a list", 500) => {
                     assert_eq!(after, before, "{case}");
                 }
                 Some(message) => {
                     assert_eq!(
-                        (answered.0, &answered.1["reason"]),
+                        (outcome.0, &outcome.1["reason"]),
                         (400, &json!("BadRequest")),
                         "{case}: {}",
-                        answered.1
+                        outcome.1
                     );
-                    let said = answered.1["message"].as_str().unwrap();
-                    assert!(said.starts_with(message), "{case}: {said}");
+                    let actual = outcome.1["message"].as_str().unwrap();
+                    assert!(actual.starts_with(message), "{case}: {actual}");
                     assert_eq!(after, before, "{case}");
                 }
             }
@@ -254,7 +257,7 @@ async fn a_body_that_lost_its_identity_is_not_written() {
 }
 
 #[tokio::test]
-async fn a_patch_cannot_take_an_object_away() {
+async fn patch_cannot_erase_an_object() {
     let it = prepared().await;
     for (object, is_custom) in [
         (format!("{NAMESPACED}/secrets/x"), false),
@@ -278,8 +281,8 @@ async fn a_patch_cannot_take_an_object_away() {
         let strategic = strategic.into_iter().filter(|_| !is_custom);
         let patches = strategic.map(|patch| ("strategic", patch));
         for (kind, patch) in patches.chain(json.map(|patch| ("json", patch))) {
-            let refused = it.patch(&object, kind, patch.clone()).await.expect(400);
-            assert_eq!(refused["message"], NAMELESS, "{object} {patch}");
+            let rejected = it.patch(&object, kind, patch.clone()).await.expect(400);
+            assert_eq!(rejected["message"], NAMELESS, "{object} {patch}");
         }
         assert_eq!(it.get(&object).await.expect(200), before);
     }
@@ -287,7 +290,7 @@ async fn a_patch_cannot_take_an_object_away() {
 
 /// What is applied and not there has to have a name of its own, and so has what is made by an update.
 #[tokio::test]
-async fn what_is_made_by_an_apply_or_an_update_is_named() {
+async fn create_by_apply_or_update_needs_a_name() {
     let it = prepared().await;
     let typed = json!({"apiVersion": "v1", "kind": "ConfigMap"});
     let with = |metadata: Value| {
@@ -317,10 +320,10 @@ async fn what_is_made_by_an_apply_or_an_update_is_named() {
             "invalid object type: /v2, Kind=ConfigMap",
         ),
     ] {
-        let refused = it
+        let rejected = it
             .patch(&format!("{uri}?fieldManager=m"), "apply", config.clone())
             .await;
-        assert_eq!(refused.expect(400)["message"], *message, "{config}");
+        assert_eq!(rejected.expect(400)["message"], *message, "{config}");
     }
     it.get(&uri).await.expect(404);
     let applied = it
@@ -333,8 +336,8 @@ async fn what_is_made_by_an_apply_or_an_update_is_named() {
     assert_eq!(applied.expect(201)["metadata"]["namespace"], "default");
 
     let lease = "/apis/coordination.k8s.io/v1/namespaces/default/leases/new";
-    let refused = it.put(lease, json!({})).await.expect(400);
-    assert_eq!(refused["message"], *nameless);
+    let rejected = it.put(lease, json!({})).await.expect(400);
+    assert_eq!(rejected["message"], *nameless);
     it.get(lease).await.expect(404);
     it.put(lease, json!({"metadata": {"name": "new"}}))
         .await
@@ -342,7 +345,7 @@ async fn what_is_made_by_an_apply_or_an_update_is_named() {
 }
 
 #[tokio::test]
-async fn what_is_asked_of_an_object_names_it() {
+async fn subresource_bodies_must_name_their_object() {
     let it = prepared().await;
     let pod = format!("{NAMESPACED}/pods/x");
     let account = format!("{NAMESPACED}/serviceaccounts/x");
@@ -357,10 +360,10 @@ async fn what_is_asked_of_an_object_names_it() {
             "TokenRequest",
         ),
     ] {
-        let whole = json!({"apiVersion": api_version, "kind": kind, "spec": {"audiences": ["a"]},
+        let valid = json!({"apiVersion": api_version, "kind": kind, "spec": {"audiences": ["a"]},
             "metadata": {"name": "x", "namespace": "default"}, "target": {"kind": "Node", "name": "n"}});
         let before = it.get(&pod).await.expect(200);
-        for (flaw, message) in [
+        for (defect, message) in [
             ("other namespace", MISPLACED),
             ("other kind", other_kind),
             ("other apiVersion", other_version),
@@ -375,13 +378,13 @@ async fn what_is_asked_of_an_object_names_it() {
             if kind == "TokenRequest" && message.starts_with("name") {
                 continue;
             }
-            let refused = it.post(&uri, flawed(&whole, flaw)).await.expect(400);
-            let said = refused["message"].as_str().unwrap();
-            assert!(said.starts_with(message), "{uri} {flaw}: {said}");
-            assert_eq!(it.get(&pod).await.expect(200), before, "{uri} {flaw}");
+            let rejected = it.post(&uri, with_defect(&valid, defect)).await.expect(400);
+            let actual = rejected["message"].as_str().unwrap();
+            assert!(actual.starts_with(message), "{uri} {defect}: {actual}");
+            assert_eq!(it.get(&pod).await.expect(200), before, "{uri} {defect}");
         }
         if kind == "Binding" {
-            it.post(&uri, flawed(&whole, "no apiVersion and kind"))
+            it.post(&uri, with_defect(&valid, "no apiVersion and kind"))
                 .await
                 .expect(201);
         }
@@ -393,7 +396,7 @@ async fn what_is_asked_of_an_object_names_it() {
 }
 
 #[tokio::test]
-async fn no_write_makes_an_object_another_or_ends_it() {
+async fn writes_cannot_change_uid_or_deletion_timestamp() {
     let it = prepared().await;
     let time = "2020-01-01T00:00:00Z";
     for (uri, kind) in [
@@ -411,22 +414,22 @@ async fn no_write_makes_an_object_another_or_ends_it() {
             let metadata = json!({"name": "x", field: value});
             let typed =
                 json!({"apiVersion": before["apiVersion"], "kind": before["kind"], "metadata": metadata});
-            let mut whole = before.clone();
-            whole["metadata"][field] = value.clone();
+            let mut valid = before.clone();
+            valid["metadata"][field] = value.clone();
             let apply = format!("{uri}?fieldManager=m");
             let put = if field == "uid" { 409 } else { 422 };
-            for (answer, code) in [
+            for (response, code) in [
                 (
                     it.patch(&uri, "merge", json!({"metadata": {field: value}})).await,
                     422,
                 ),
                 (it.patch(&apply, "apply", typed).await, 422),
-                (it.put(&uri, whole).await, put),
+                (it.put(&uri, valid).await, put),
             ] {
-                let refused = answer.expect(code);
+                let rejected = response.expect(code);
                 if code == 422 {
                     assert_eq!(
-                        refused["message"],
+                        rejected["message"],
                         format!(
                             "{kind} \"x\" is invalid: metadata.{field}: Invalid value: {value}: field is immutable"
                         ),
@@ -450,13 +453,13 @@ async fn no_write_makes_an_object_another_or_ends_it() {
     // Of what is on its way out the time stays, and nobody has to repeat it.
     let uri = format!("{NAMESPACED}/configmaps/x");
     it.delete(&uri).await.expect(200);
-    let going = it.get(&uri).await.expect(200);
+    let terminating = it.get(&uri).await.expect(200);
     for value in [json!(time), Value::Null] {
         let patch = json!({"metadata": {"deletionTimestamp": value}});
         let patched = it.patch(&uri, "merge", patch).await.expect(200);
         assert_eq!(
             patched["metadata"]["deletionTimestamp"],
-            going["metadata"]["deletionTimestamp"]
+            terminating["metadata"]["deletionTimestamp"]
         );
     }
 }

@@ -1,11 +1,11 @@
-//! The Kubernetes REST protocol, spoken with a server in this process.
+//! Tests the Kubernetes REST protocol against an in-process server.
 
 mod admission;
 mod aggregation;
 mod builtins;
-mod customs;
-mod forms;
-mod guests;
+mod crds;
+mod extensions;
+mod formats;
 mod harness;
 mod identities;
 mod networks;

@@ -1,4 +1,4 @@
-//! What the addresses of Services depend on: one another, ServiceCIDRs and IPAddresses.
+//! Tests cluster IP allocation with Services, ServiceCIDRs and IPAddresses.
 
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -18,21 +18,21 @@ fn range(name: &str, cidr: &str) -> Value {
 }
 
 #[tokio::test]
-async fn of_many_who_ask_at_once_one_gets_the_address() {
+async fn one_concurrent_request_gets_the_address() {
     let it = Harness::new().await;
-    let asks = (0..16).map(|index| it.post(SERVICES, service(&format!("s{index}"), "10.96.0.10")));
-    let answers = join_all(asks).await;
+    let requests = (0..16).map(|index| it.post(SERVICES, service(&format!("s{index}"), "10.96.0.10")));
+    let responses = join_all(requests).await;
     assert_eq!(
-        answers
+        responses
             .iter()
-            .filter(|answer| answer.json()["kind"] == "Service")
+            .filter(|response| response.json()["kind"] == "Service")
             .count(),
         1
     );
 }
 
 #[tokio::test]
-async fn what_is_not_stored_holds_no_address() {
+async fn unstored_service_holds_no_address() {
     let it = Harness::new().await;
     it.post(&format!("{SERVICES}?dryRun=All"), service("dry", "10.96.0.10"))
         .await
@@ -65,7 +65,7 @@ async fn a_full_range_is_extended_by_another_that_is_ready() {
 }
 
 #[tokio::test]
-async fn an_ip_address_of_anothers_reserves_its_address() {
+async fn foreign_ip_address_reserves_its_address() {
     let it = Harness::new().await;
     it.post(SERVICES, service("first", "")).await.expect(201);
     let parent = json!({"resource": "gateways", "name": "g"});
@@ -81,7 +81,7 @@ async fn an_ip_address_of_anothers_reserves_its_address() {
 }
 
 #[tokio::test]
-async fn what_a_write_to_status_creates_is_admitted_and_holds_its_address() {
+async fn create_through_status_is_admitted_and_allocated() {
     let it = Harness::new().await;
     let nowhere = "/api/v1/namespaces/none/services/a/status";
     it.put(nowhere, service("a", "")).await.expect(404);

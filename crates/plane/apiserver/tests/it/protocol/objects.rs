@@ -6,19 +6,22 @@ use super::harness::Harness;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn map(name: &str) -> Value {
+fn config_map(name: &str) -> Value {
     json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": name, "labels": {"a": name}}, "data": {"k": "v"}})
 }
 
 #[tokio::test]
 async fn an_object_is_created_read_changed_and_deleted() {
     let it = Harness::new().await;
-    let made = it.post(MAPS, map("one")).await.expect(201);
-    assert_eq!(made["metadata"]["namespace"], "default");
-    assert_eq!(made["metadata"]["uid"].as_str().unwrap().len(), 36);
-    assert_eq!(made["metadata"]["creationTimestamp"].as_str().unwrap().len(), 20);
+    let created = it.post(MAPS, config_map("one")).await.expect(201);
+    assert_eq!(created["metadata"]["namespace"], "default");
+    assert_eq!(created["metadata"]["uid"].as_str().unwrap().len(), 36);
+    assert_eq!(
+        created["metadata"]["creationTimestamp"].as_str().unwrap().len(),
+        20
+    );
     let read = it.get(&format!("{MAPS}/one")).await.expect(200);
-    assert_eq!(read, made);
+    assert_eq!(read, created);
 
     let mut changed = read.clone();
     changed["data"]["k"] = json!("w");
@@ -39,39 +42,42 @@ async fn an_object_is_created_read_changed_and_deleted() {
 
     let status = it.delete(&format!("{MAPS}/one")).await.expect(200);
     assert_eq!(status["status"], "Success");
-    assert_eq!(status["details"]["uid"], made["metadata"]["uid"]);
+    assert_eq!(status["details"]["uid"], created["metadata"]["uid"]);
     let status = it.get(&format!("{MAPS}/one")).await.expect(404);
     assert_eq!(status["message"], "configmaps \"one\" not found");
 }
 
 #[tokio::test]
-async fn bad_creates_are_refused_with_a_status() {
+async fn rejects_bad_creates_with_a_status() {
     let it = Harness::new().await;
-    it.post(MAPS, map("one")).await.expect(201);
-    let check = |answer: Value, reason: &str, message: &str| {
-        assert_eq!(answer["kind"], "Status");
-        assert_eq!(answer["reason"], reason, "{answer}");
-        assert!(answer["message"].as_str().unwrap().contains(message), "{answer}");
+    it.post(MAPS, config_map("one")).await.expect(201);
+    let check = |response: Value, reason: &str, message: &str| {
+        assert_eq!(response["kind"], "Status");
+        assert_eq!(response["reason"], reason, "{response}");
+        assert!(
+            response["message"].as_str().unwrap().contains(message),
+            "{response}"
+        );
     };
     check(
-        it.post(MAPS, map("one")).await.expect(409),
+        it.post(MAPS, config_map("one")).await.expect(409),
         "AlreadyExists",
         "configmaps \"one\" already exists",
     );
     check(
-        it.post("/api/v1/namespaces/none/configmaps", map("one"))
+        it.post("/api/v1/namespaces/none/configmaps", config_map("one"))
             .await
             .expect(404),
         "NotFound",
         "namespaces \"none\" not found",
     );
     check(
-        it.post(MAPS, map("No_Good")).await.expect(422),
+        it.post(MAPS, config_map("No_Good")).await.expect(422),
         "Invalid",
         "metadata.name: Invalid value: \"No_Good\"",
     );
     check(
-        it.post("/api/v1/namespaces/default/secrets", map("x"))
+        it.post("/api/v1/namespaces/default/secrets", config_map("x"))
             .await
             .expect(400),
         "BadRequest",
@@ -117,7 +123,7 @@ async fn bad_creates_are_refused_with_a_status() {
         "could not find",
     );
     check(
-        it.put(MAPS, map("one")).await.expect(405),
+        it.put(MAPS, config_map("one")).await.expect(405),
         "MethodNotAllowed",
         "does not allow this method",
     );
@@ -130,7 +136,7 @@ async fn bad_creates_are_refused_with_a_status() {
 
 /// A body that is none of its kind is the client's mistake, whatever it is written in and whatever is wrong with it.
 #[tokio::test]
-async fn broken_bodies_are_refused() {
+async fn rejects_malformed_bodies() {
     const JSON: &str = "application/json";
     const YAML: &str = "application/yaml";
     const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
@@ -164,10 +170,10 @@ async fn broken_bodies_are_refused() {
         }
     }
     for (kind, body) in table {
-        let answer = it
+        let response = it
             .send("POST", MAPS, &[("content-type", kind)], body.clone())
             .await;
-        let status = answer.expect(400);
+        let status = response.expect(400);
         assert_eq!(
             (&status["kind"], &status["reason"]),
             (&json!("Status"), &json!("BadRequest")),
@@ -182,12 +188,12 @@ async fn broken_bodies_are_refused() {
 }
 
 #[tokio::test]
-async fn fields_given_twice_and_unknown_ones_are_told_of() {
+async fn reports_duplicate_and_unknown_fields() {
     let it = Harness::new().await;
     let strict = async |body: &[u8]| {
         let uri = format!("{MAPS}?fieldValidation=Strict");
-        let refused = it.send("POST", &uri, &[], body.to_vec()).await.expect(400);
-        refused["message"].as_str().unwrap().to_owned()
+        let rejected = it.send("POST", &uri, &[], body.to_vec()).await.expect(400);
+        rejected["message"].as_str().unwrap().to_owned()
     };
     let twice = br#"{"kind":"ConfigMap","metadata":{"name":"twice"},"data":{"a":"1","a":"2"}}"#;
     let message = strict(twice).await;
@@ -209,12 +215,12 @@ async fn fields_given_twice_and_unknown_ones_are_told_of() {
 #[tokio::test]
 async fn names_are_generated_and_dry_runs_write_nothing() {
     let it = Harness::new().await;
-    let mut wanted = map("x");
-    wanted["metadata"] = json!({"generateName": "gen-"});
-    let made = it.post(MAPS, wanted).await.expect(201);
-    let name = made["metadata"]["name"].as_str().unwrap();
+    let mut expected = config_map("x");
+    expected["metadata"] = json!({"generateName": "gen-"});
+    let created = it.post(MAPS, expected).await.expect(201);
+    let name = created["metadata"]["name"].as_str().unwrap();
     assert!(name.starts_with("gen-") && name.len() == 9, "{name}");
-    it.post(&format!("{MAPS}?dryRun=All"), map("dry"))
+    it.post(&format!("{MAPS}?dryRun=All"), config_map("dry"))
         .await
         .expect(201);
     it.get(&format!("{MAPS}/dry")).await.expect(404);
@@ -222,7 +228,7 @@ async fn names_are_generated_and_dry_runs_write_nothing() {
         .await
         .expect(200);
     it.get(&format!("{MAPS}/{name}")).await.expect(200);
-    it.post(&format!("{MAPS}?dryRun=Some"), map("dry"))
+    it.post(&format!("{MAPS}?dryRun=Some"), config_map("dry"))
         .await
         .expect(422);
 }
@@ -231,7 +237,7 @@ async fn names_are_generated_and_dry_runs_write_nothing() {
 async fn lists_are_selected_and_paged() {
     let it = Harness::new().await;
     for name in ["a", "b", "c", "d", "e"] {
-        it.post(MAPS, map(name)).await.expect(201);
+        it.post(MAPS, config_map(name)).await.expect(201);
     }
     let names = |list: &Value| -> Vec<String> {
         list["items"]
@@ -285,15 +291,15 @@ async fn lists_are_selected_and_paged() {
 }
 
 #[tokio::test]
-async fn finalizers_hold_an_object_until_they_are_gone() {
+async fn finalizers_block_deletion() {
     let it = Harness::new().await;
-    let mut wanted = map("held");
-    wanted["metadata"]["finalizers"] = json!(["example.com/wait"]);
-    it.post(MAPS, wanted).await.expect(201);
+    let mut expected = config_map("held");
+    expected["metadata"]["finalizers"] = json!(["example.com/wait"]);
+    it.post(MAPS, expected).await.expect(201);
     let uri = format!("{MAPS}/held");
-    let going = it.delete(&uri).await.expect(200);
-    assert_eq!(going["kind"], "ConfigMap");
-    assert!(going["metadata"]["deletionTimestamp"].is_string());
+    let terminating = it.delete(&uri).await.expect(200);
+    assert_eq!(terminating["kind"], "ConfigMap");
+    assert!(terminating["metadata"]["deletionTimestamp"].is_string());
     let status = it
         .patch(
             &uri,
@@ -310,9 +316,9 @@ async fn finalizers_hold_an_object_until_they_are_gone() {
 }
 
 #[tokio::test]
-async fn deletes_keep_their_preconditions() {
+async fn deletes_honor_preconditions() {
     let it = Harness::new().await;
-    it.post(MAPS, map("one")).await.expect(201);
+    it.post(MAPS, config_map("one")).await.expect(201);
     let uri = format!("{MAPS}/one");
     let options = |body: Value| body.to_string().into_bytes();
     it.send(
@@ -331,7 +337,7 @@ async fn deletes_keep_their_preconditions() {
     )
     .await
     .expect(422);
-    let going = it
+    let terminating = it
         .send(
             "DELETE",
             &uri,
@@ -340,9 +346,12 @@ async fn deletes_keep_their_preconditions() {
         )
         .await
         .expect(200);
-    assert_eq!(going["metadata"]["finalizers"], json!(["foregroundDeletion"]));
+    assert_eq!(
+        terminating["metadata"]["finalizers"],
+        json!(["foregroundDeletion"])
+    );
     for name in ["x", "y"] {
-        it.post(MAPS, map(name)).await.expect(201);
+        it.post(MAPS, config_map(name)).await.expect(201);
     }
     let gone = it
         .delete(&format!("{MAPS}?labelSelector=a%3Dx"))

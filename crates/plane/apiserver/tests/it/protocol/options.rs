@@ -1,13 +1,13 @@
-//! What queries and the bodies of deletes ask for: every option with values good and bad, for every verb that has it.
+//! Tests every query and delete-body option, with valid and invalid values, for each verb that has it.
 
 use serde_json::{Value, json};
 
-use super::harness::{Answer, Harness};
+use super::harness::{Harness, TestResponse};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A server with one ConfigMap.
-async fn with_one() -> Harness {
+async fn with_config_map() -> Harness {
     let it = Harness::new().await;
     it.post(MAPS, json!({"metadata": {"name": "one"}}))
         .await
@@ -16,7 +16,7 @@ async fn with_one() -> Harness {
 }
 
 /// What a case is about: a verb on a collection or on `one`, always with the same harmless body.
-async fn send(it: &Harness, verb: &str, query: &str) -> Answer {
+async fn send(it: &Harness, verb: &str, query: &str) -> TestResponse {
     let (method, path, kind) = match verb {
         "get" => ("GET", "/one", ""),
         "list" => ("GET", "", ""),
@@ -50,9 +50,9 @@ async fn send(it: &Harness, verb: &str, query: &str) -> Answer {
 
 /// The reason, and the message with its kind of options cut off; a 422's causes name every field that its message names.
 #[track_caller]
-fn refusal(answer: Answer, case: &str) -> (u16, String) {
-    let code = answer.status.as_u16();
-    let status = answer.json();
+fn rejection(response: TestResponse, case: &str) -> (u16, String) {
+    let code = response.status.as_u16();
+    let status = response.json();
     let message = status["message"].as_str().unwrap_or_default().to_owned();
     let reason = match code {
         400 => "BadRequest",
@@ -63,12 +63,12 @@ fn refusal(answer: Answer, case: &str) -> (u16, String) {
     assert_eq!(status["reason"], reason, "{case}: {status}");
     for cause in status["details"]["causes"].as_array().into_iter().flatten() {
         if code == 422 {
-            let told = format!(
+            let formatted = format!(
                 "{}: {}",
                 cause["field"].as_str().unwrap(),
                 cause["message"].as_str().unwrap()
             );
-            assert!(message.contains(&told), "{case}: {status}");
+            assert!(message.contains(&formatted), "{case}: {status}");
         }
     }
     (code, message)
@@ -84,21 +84,21 @@ const NO_RULE: &str = "sendInitialEvents requires setting resourceVersionMatch t
 type Case<'a> = (&'a str, &'a str, u16, &'a str);
 
 async fn check(cases: &[Case<'_>]) {
-    for (verbs, query, code, says) in cases {
+    for (verbs, query, code, expected) in cases {
         for verb in verbs.split(' ') {
-            let it = with_one().await;
+            let it = with_config_map().await;
             let case = format!("{verb} ?{query}");
             let encoded = query.replace(' ', "+");
-            let (found, message) = refusal(send(&it, verb, &encoded).await, &case);
+            let (found, message) = rejection(send(&it, verb, &encoded).await, &case);
             let own = if verb == "create" { 201 } else { 200 };
             assert_eq!(found, if *code == 0 { own } else { *code }, "{case}: {message}");
-            assert!(message.contains(says), "{case}: {message}");
+            assert!(message.contains(expected), "{case}: {message}");
         }
     }
 }
 
 #[tokio::test]
-async fn numbers_are_numbers() {
+async fn validates_numeric_options() {
     check(&[
         ("list watch deletecollection", "limit=abc", 400, NO_NUMBER),
         (
@@ -134,7 +134,7 @@ async fn numbers_are_numbers() {
 }
 
 #[tokio::test]
-async fn booleans_are_on_but_for_zero_and_false() {
+async fn booleans_are_true_except_zero_and_false() {
     check(&[
         ("list", "watch=false", 0, ""),
         ("list", "watch=FALSE", 0, ""),
@@ -165,7 +165,7 @@ async fn booleans_are_on_but_for_zero_and_false() {
 }
 
 #[tokio::test]
-async fn revisions_and_pages_go_together() {
+async fn validates_revision_and_paging_combinations() {
     check(&[
         ("get list", "resourceVersion=0", 0, ""),
         (
@@ -256,7 +256,7 @@ async fn revisions_and_pages_go_together() {
 }
 
 #[tokio::test]
-async fn selectors_can_be_read() {
+async fn validates_selectors() {
     check(&[
         ("list watch deletecollection", "labelSelector=a in (", 400, ""),
         ("list watch deletecollection", "fieldSelector=a", 400, ""),
@@ -271,7 +271,7 @@ async fn selectors_can_be_read() {
 }
 
 #[tokio::test]
-async fn values_have_names() {
+async fn validates_enum_options() {
     check(&[
         ("delete deletecollection", "propagationPolicy=Foo", 422, NOT_KNOWN),
         (
@@ -325,7 +325,7 @@ async fn values_have_names() {
 }
 
 #[tokio::test]
-async fn managers_are_short_and_can_be_seen() {
+async fn field_managers_must_be_short_and_printable() {
     let long = format!("fieldManager={}", "m".repeat(129));
     let longest = format!("fieldManager={}", "m".repeat(128));
     check(&[
@@ -370,7 +370,7 @@ async fn managers_are_short_and_can_be_seen() {
 }
 
 #[tokio::test]
-async fn everything_that_is_wrong_is_told_of() {
+async fn reports_every_invalid_option() {
     check(&[
         (
             "create",
@@ -410,21 +410,21 @@ async fn a_query_has_preconditions() {
 }
 
 #[tokio::test]
-async fn options_count_for_subresources_and_not_for_what_is_connected() {
+async fn options_apply_to_subresources_except_connect() {
     let it = Harness::new().await;
     let apps = "/apis/apps/v1/namespaces/default/deployments";
     let template =
         json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
-    let made = it
+    let created = it
         .post(apps, json!({"metadata": {"name": "d"}, "spec": spec}))
         .await;
-    let made = made.expect(201);
+    let created = created.expect(201);
     for part in ["scale", "status"] {
-        let answer = it
-            .put(&format!("{apps}/d/{part}?fieldValidation=Foo"), made.clone())
+        let response = it
+            .put(&format!("{apps}/d/{part}?fieldValidation=Foo"), created.clone())
             .await;
-        answer.expect(422);
+        response.expect(422);
     }
     let pods = "/api/v1/namespaces/default/pods";
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
@@ -439,7 +439,7 @@ async fn options_count_for_subresources_and_not_for_what_is_connected() {
 }
 
 #[tokio::test]
-async fn a_deletes_body_is_typed_and_all_that_counts() {
+async fn delete_body_is_typed_and_overrides_the_query() {
     let cases = [
         (json!({}), 200, ""),
         (
@@ -478,15 +478,15 @@ async fn a_deletes_body_is_typed_and_all_that_counts() {
         ),
         (json!({"dryRun": ["All", "Some"]}), 422, r#"["All","Some"]"#),
     ];
-    for (body, code, says) in cases {
+    for (body, code, expected) in cases {
         for path in ["/one", ""] {
-            let it = with_one().await;
+            let it = with_config_map().await;
             // Only a request without a body is asked for its query.
             let uri = format!("{MAPS}{path}?propagationPolicy=Foo&gracePeriodSeconds=x");
-            let answer = it.send("DELETE", &uri, &[], body.to_string().into_bytes()).await;
-            let (found, message) = refusal(answer, &body.to_string());
+            let response = it.send("DELETE", &uri, &[], body.to_string().into_bytes()).await;
+            let (found, message) = rejection(response, &body.to_string());
             assert_eq!(found, code, "{body} {path}: {message}");
-            assert!(message.contains(says), "{body}: {message}");
+            assert!(message.contains(expected), "{body}: {message}");
         }
     }
 }
@@ -505,19 +505,19 @@ async fn a_deletes_body_may_be_protobuf() {
     ];
     for (mut options, code) in cases {
         for path in ["/one", ""] {
-            let it = with_one().await;
+            let it = with_config_map().await;
             options["apiVersion"] = Value::from("v1");
             options["kind"] = Value::from("DeleteOptions");
             let bytes = codec::protobuf::encode(&options).unwrap().to_vec();
             let kind = [("content-type", "application/vnd.kubernetes.protobuf")];
-            let answer = it.send("DELETE", &format!("{MAPS}{path}"), &kind, bytes).await;
-            assert_eq!(answer.status.as_u16(), code, "{options} {path}");
+            let response = it.send("DELETE", &format!("{MAPS}{path}"), &kind, bytes).await;
+            assert_eq!(response.status.as_u16(), code, "{options} {path}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_collective_delete_keeps_to_its_page() {
+async fn delete_collection_honors_the_limit() {
     let it = Harness::new().await;
     for name in ["a", "b", "c"] {
         it.post(MAPS, json!({"metadata": {"name": name}}))
@@ -537,8 +537,8 @@ async fn a_collective_delete_keeps_to_its_page() {
 }
 
 #[tokio::test]
-async fn only_tables_ask_what_comes_with_their_rows() {
-    let it = with_one().await;
+async fn include_object_applies_only_to_tables() {
+    let it = with_config_map().await;
     let table = "application/json;as=Table;g=meta.k8s.io;v=v1";
     let uri = format!("{MAPS}?includeObject=Foo");
     it.get(&uri).await.expect(200);

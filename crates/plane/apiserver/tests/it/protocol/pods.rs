@@ -1,4 +1,4 @@
-//! The subresources of pods that change a part of them.
+//! Tests the subresources that update part of a pod.
 
 use serde_json::{Value, json};
 
@@ -40,15 +40,15 @@ async fn put(part: &str, change: Change) -> Result<(Value, Value), String> {
     sent["spec"]["nodeName"] = json!("changed");
     sent["status"]["phase"] = json!("Failed");
     change(&mut sent);
-    let answer = it.put(&format!("{PODS}/p/{part}"), sent).await;
-    let (code, answer) = (answer.status.as_u16(), answer.json());
+    let response = it.put(&format!("{PODS}/p/{part}"), sent).await;
+    let (code, response) = (response.status.as_u16(), response.json());
     let stored = it.get(&format!("{PODS}/p")).await.expect(200);
     if code == 200 {
-        assert_eq!(answer, stored);
+        assert_eq!(response, stored);
         return Ok((before, stored));
     }
     assert_eq!(stored, before, "what is refused changes nothing");
-    let causes = answer["details"]["causes"].as_array();
+    let causes = response["details"]["causes"].as_array();
     let causes = causes.into_iter().flatten().map(|cause| {
         let text = |field: &str| cause[field].as_str().unwrap_or_default().to_owned();
         format!("{}: {}", text("field"), text("message"))
@@ -57,7 +57,7 @@ async fn put(part: &str, change: Change) -> Result<(Value, Value), String> {
 }
 
 /// A pod without what every write changes.
-fn rest(mut pod: Value, without: &[&str]) -> Value {
+fn strip_volatile(mut pod: Value, without: &[&str]) -> Value {
     for field in ["resourceVersion", "generation", "managedFields"] {
         pod["metadata"][field] = Value::Null;
     }
@@ -74,7 +74,10 @@ async fn ephemeral_containers_are_added_and_nothing_else() {
         push(pod, "ephemeralContainers", json!({"name": "more", "image": "m"}));
     };
     let (before, after) = put("ephemeralcontainers", add).await.unwrap();
-    assert_eq!(rest(before.clone(), &[list]), rest(after.clone(), &[list]));
+    assert_eq!(
+        strip_volatile(before.clone(), &[list]),
+        strip_volatile(after.clone(), &[list])
+    );
     assert_eq!(
         after["spec"]["ephemeralContainers"][1]["imagePullPolicy"],
         "Always"
@@ -86,7 +89,7 @@ async fn ephemeral_containers_are_added_and_nothing_else() {
     let (before, after) = put("ephemeralcontainers", |_| {}).await.unwrap();
     // As in Kubernetes, managers lose the fields that were sent changed, though these are ignored.
     assert_eq!(before["metadata"]["generation"], after["metadata"]["generation"]);
-    assert_eq!(rest(before, &[]), rest(after, &[]));
+    assert_eq!(strip_volatile(before, &[]), strip_volatile(after, &[]));
     let cases: &[(Change, &str)] = &[
         (
             |pod| pod["spec"]["ephemeralContainers"] = json!([]),
@@ -135,17 +138,17 @@ async fn ephemeral_containers_are_added_and_nothing_else() {
         (|pod| pod["metadata"]["resourceVersion"] = json!("1"), "409 "),
         (|pod| pod["metadata"]["uid"] = json!("other"), "409 "),
     ];
-    for (index, (change, refusal)) in cases.iter().enumerate() {
+    for (index, (change, rejection)) in cases.iter().enumerate() {
         assert_eq!(
             put("ephemeralcontainers", *change).await.unwrap_err(),
-            *refusal,
+            *rejection,
             "case {index}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_resize_changes_processors_and_memory_and_nothing_else() {
+async fn resize_changes_only_cpu_and_memory() {
     let resources = "/spec/containers/0/resources";
     let grow: Change = |pod| {
         pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("150m");
@@ -154,8 +157,8 @@ async fn a_resize_changes_processors_and_memory_and_nothing_else() {
     };
     let (before, after) = put("resize", grow).await.unwrap();
     assert_eq!(
-        rest(before.clone(), &[resources]),
-        rest(after.clone(), &[resources])
+        strip_volatile(before.clone(), &[resources]),
+        strip_volatile(after.clone(), &[resources])
     );
     let changed = after.pointer(resources).unwrap();
     assert_eq!(
@@ -204,17 +207,17 @@ async fn a_resize_changes_processors_and_memory_and_nothing_else() {
         ),
         (|pod| pod["metadata"]["resourceVersion"] = json!("1"), "409 "),
     ];
-    for (index, (change, refusal)) in cases.iter().enumerate() {
+    for (index, (change, rejection)) in cases.iter().enumerate() {
         assert_eq!(
             put("resize", *change).await.unwrap_err(),
-            *refusal,
+            *rejection,
             "case {index}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_pods_own_update_changes_neither() {
+async fn pod_update_cannot_resize_or_add_ephemeral_containers() {
     let (it, pod) = with_pod().await;
     let cases: &[Change] = &[
         |pod| pod["spec"]["ephemeralContainers"] = json!([]),
@@ -224,13 +227,13 @@ async fn a_pods_own_update_changes_neither() {
     for (index, change) in cases.iter().enumerate() {
         let mut sent = pod.clone();
         change(&mut sent);
-        let answer = it.put(&format!("{PODS}/p"), sent).await;
-        assert_eq!(answer.status.as_u16(), 422, "case {index}");
+        let response = it.put(&format!("{PODS}/p"), sent).await;
+        assert_eq!(response.status.as_u16(), 422, "case {index}");
     }
 }
 
 #[tokio::test]
-async fn evictions_keep_to_the_budget_and_note_what_they_took() {
+async fn evictions_respect_and_update_the_budget() {
     let it = Harness::new().await;
     let spec = json!({"containers": [{"name": "c", "image": "i"}]});
     for name in ["one", "two"] {
@@ -250,11 +253,11 @@ async fn evictions_keep_to_the_budget_and_note_what_they_took() {
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
         it.post(&format!("{PODS}/{name}/eviction{query}"), eviction).await
     };
-    let refused = evict("one", "").await.expect(429);
-    assert_eq!(refused["reason"], "TooManyRequests");
+    let rejected = evict("one", "").await.expect(429);
+    assert_eq!(rejected["reason"], "TooManyRequests");
     assert_eq!(
-        refused["details"]["causes"][0]["reason"], "DisruptionBudget",
-        "{refused}"
+        rejected["details"]["causes"][0]["reason"], "DisruptionBudget",
+        "{rejected}"
     );
     let counted = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": 1, "currentHealthy": 2,
         "desiredHealthy": 1, "expectedPods": 2}});

@@ -1,10 +1,10 @@
-//! What the options of a read change: pages, selected fields, indentation.
+//! Tests read options: pagination, field selectors and pretty-printing.
 
 use serde_json::json;
 
 use super::harness::Harness;
 
-const SPACES: &str = "/api/v1/namespaces";
+const NAMESPACES: &str = "/api/v1/namespaces";
 
 #[tokio::test(start_paused = true)]
 async fn a_list_of_any_revision_is_not_paged() {
@@ -14,7 +14,7 @@ async fn a_list_of_any_revision_is_not_paged() {
         ("resourceVersion=0", 2),
         ("resourceVersion=0&resourceVersionMatch=NotOlderThan", 2),
     ] {
-        let list = it.get(&format!("{SPACES}?limit=1&{query}")).await.expect(200);
+        let list = it.get(&format!("{NAMESPACES}?limit=1&{query}")).await.expect(200);
         assert_eq!(list["items"].as_array().unwrap().len(), count, "{query}");
     }
 }
@@ -22,7 +22,7 @@ async fn a_list_of_any_revision_is_not_paged() {
 #[tokio::test(start_paused = true)]
 async fn fields_are_selectable_as_in_kubernetes() {
     let it = Harness::new().await;
-    let pods = format!("{SPACES}/default/pods");
+    let pods = format!("{NAMESPACES}/default/pods");
     let spec = json!({"nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
     it.post(&pods, json!({"metadata": {"name": "p"}, "spec": spec}))
         .await
@@ -76,7 +76,7 @@ async fn jobs_are_selected_by_how_many_pods_succeeded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_data_of_a_revision_has_the_bytes_that_go_wrote() {
+async fn controller_revision_data_keeps_go_escaping() {
     const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
     const DATA: &str = r#"{"a":"x \u0026\u0026 y \u003cin \u003eout","b":["\u2028\u2029é"]}"#;
     let it = Harness::new().await;
@@ -86,24 +86,24 @@ async fn the_data_of_a_revision_has_the_bytes_that_go_wrote() {
         .expect(201);
     for accept in ["application/json", "application/vnd.kubernetes.protobuf"] {
         for rest in ["", "/r", "?watch=1&timeoutSeconds=1"] {
-            let answer = it.get_as(&format!("{REVISIONS}{rest}"), accept).await;
-            let text = String::from_utf8_lossy(&answer.bytes);
+            let response = it.get_as(&format!("{REVISIONS}{rest}"), accept).await;
+            let text = String::from_utf8_lossy(&response.bytes);
             assert!(text.contains(DATA), "{accept} {rest}: {text}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn json_is_indented_for_people_and_for_who_asks() {
+async fn indents_json_for_humans_and_on_request() {
     let it = Harness::new().await;
     let large = json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(300_000)}});
-    it.post(&format!("{SPACES}/default/configmaps"), large)
+    it.post(&format!("{NAMESPACES}/default/configmaps"), large)
         .await
         .expect(201);
     let (indented, compact, gzip) = (*b"{\n", *b"{\"", [0x1f, 0x8b]);
     for (uri, agent, start) in [
-        (SPACES, "kubectl", compact),
-        (SPACES, "curl/8", indented),
+        (NAMESPACES, "kubectl", compact),
+        (NAMESPACES, "curl/8", indented),
         ("/api", "Wget/1", indented),
         ("/api/v1/namespaces/missing", "Mozilla/5.0 (X11)", indented),
         ("/api?pretty=false", "curl/8", compact),
@@ -117,11 +117,11 @@ async fn json_is_indented_for_people_and_for_who_asks() {
         ),
     ] {
         let headers = [("user-agent", agent), ("accept-encoding", "gzip")];
-        let answer = it.send("GET", uri, &headers, Vec::new()).await;
-        assert!(answer.bytes.starts_with(&start), "{uri} for {agent}");
+        let response = it.send("GET", uri, &headers, Vec::new()).await;
+        assert!(response.bytes.starts_with(&start), "{uri} for {agent}");
     }
     for accept in ["application/yaml", "application/vnd.kubernetes.protobuf"] {
-        let asked = it.get_as(&format!("{SPACES}?pretty=true"), accept).await;
-        assert_eq!(asked.bytes, it.get_as(SPACES, accept).await.bytes);
+        let requested = it.get_as(&format!("{NAMESPACES}?pretty=true"), accept).await;
+        assert_eq!(requested.bytes, it.get_as(NAMESPACES, accept).await.bytes);
     }
 }

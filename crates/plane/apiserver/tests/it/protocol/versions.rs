@@ -1,4 +1,4 @@
-//! Custom resources in several versions, with a conversion webhook over TLS, and under definitions that change.
+//! Tests multi-version custom resources, with a conversion webhook over TLS and changing CRDs.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,30 +14,30 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::harness::{Answer, Harness};
+use super::harness::{Harness, TestResponse};
 
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/pots.example.com";
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const CRD: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/pots.example.com";
 const V1: &str = "/apis/example.com/v1/pots";
 const V2: &str = "/apis/example.com/v2/pots";
 
 #[derive(Clone, Copy, PartialEq)]
-enum Mood {
+enum Mode {
     Converts,
     /// Fails for more than one object.
-    Chokes,
+    FailsBatches,
     Fails,
     Hangs,
 }
 
 /// What is `colour` in v1 is `color` in v2, also in `spec`. Counts the objects that it is sent.
-struct Webhook(Mutex<Mood>, AtomicUsize);
+struct Webhook(Mutex<Mode>, AtomicUsize);
 
 impl Handle for Webhook {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
-        let mood = *self.0.lock().unwrap();
+        let mode = *self.0.lock().unwrap();
         Box::pin(async move {
-            if mood == Mood::Hangs {
+            if mode == Mode::Hangs {
                 std::future::pending::<()>().await;
             }
             let body = request.into_body().read(usize::MAX).await.unwrap();
@@ -63,7 +63,7 @@ impl Handle for Webhook {
             }
             let count = objects.as_array().unwrap().len();
             self.1.fetch_add(count, Ordering::Relaxed);
-            let fails = mood == Mood::Fails || (mood == Mood::Chokes && count > 1);
+            let fails = mode == Mode::Fails || (mode == Mode::FailsBatches && count > 1);
             let status = if fails { "Failure" } else { "Success" };
             review["response"] = json!({"uid": review["request"]["uid"], "result": {"status": status}, "convertedObjects": objects});
             Response::new(Body::from(review.to_string().into_bytes()))
@@ -71,7 +71,7 @@ impl Handle for Webhook {
     }
 }
 
-pub(crate) fn definition(plural: &str) -> Value {
+pub(crate) fn crd(plural: &str) -> Value {
     let version = |name: &str, field: &str| {
         json!({
             "name": name, "served": true, "storage": name == "v1", "selectableFields": [{"jsonPath": format!(".{field}")}],
@@ -89,15 +89,15 @@ async fn start() -> (Harness, Arc<Webhook>) {
     let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
     let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[]).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut definition = definition("pots");
-    definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
+    let mut crd = crd("pots");
+    crd["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
         "conversionReviewVersions": ["v9", "v1"],
         "clientConfig": {
             "url": format!("https://{}/", listener.local_addr().unwrap()),
             "caBundle": BASE64_STANDARD.encode(pki.ca.certificate_pem()),
         },
     }});
-    let webhook = Arc::new(Webhook(Mutex::new(Mood::Converts), AtomicUsize::new(0)));
+    let webhook = Arc::new(Webhook(Mutex::new(Mode::Converts), AtomicUsize::new(0)));
     tokio::spawn(serve(
         listener,
         tls,
@@ -106,7 +106,7 @@ async fn start() -> (Harness, Arc<Webhook>) {
         CancellationToken::new(),
     ));
     let it = Harness::new().await;
-    it.post(DEFINITIONS, definition).await.expect(201);
+    it.post(CRDS, crd).await.expect(201);
     apply(&it, "first", "v1", "a", json!({"colour": "red"}))
         .await
         .expect(201);
@@ -118,7 +118,7 @@ pub(crate) async fn with_red_pot() -> Harness {
     start().await.0
 }
 
-async fn apply(it: &Harness, manager: &str, version: &str, name: &str, mut pot: Value) -> Answer {
+async fn apply(it: &Harness, manager: &str, version: &str, name: &str, mut pot: Value) -> TestResponse {
     pot["apiVersion"] = format!("example.com/{version}").into();
     pot["kind"] = "Pot".into();
     pot["metadata"]["name"] = name.into();
@@ -131,9 +131,9 @@ async fn apply(it: &Harness, manager: &str, version: &str, name: &str, mut pot: 
 }
 
 /// Sets fields below `spec.versions`.
-async fn redefine(it: &Harness, changes: &[(&str, Value)]) {
+async fn update_crd(it: &Harness, changes: &[(&str, Value)]) {
     let change = |(path, value): &(&str, Value)| json!({"op": "add", "path": format!("/spec/versions/{path}"), "value": value});
-    it.patch(DEFINITION, "json", changes.iter().map(change).collect())
+    it.patch(CRD, "json", changes.iter().map(change).collect())
         .await
         .expect(200);
 }
@@ -148,15 +148,15 @@ fn names(list: &Value) -> String {
 }
 
 #[tokio::test]
-async fn selectors_pages_and_watches_see_objects_in_the_version_that_is_asked_for() {
+async fn selectors_pages_and_watches_use_the_requested_version() {
     let (it, _) = start().await;
     let red = format!("{V2}?fieldSelector=color%3Dred");
     let mut events = it.watch(&format!("{red}&watch=1"), "").await;
     for (name, color) in [("b", "blue"), ("c", "red"), ("d", "red"), ("e", "blue")] {
-        let made = apply(&it, "second", "v2", name, json!({"color": color}))
+        let created = apply(&it, "second", "v2", name, json!({"color": color}))
             .await
             .expect(201);
-        assert_eq!((&made["color"], made.get("colour")), (&json!(color), None));
+        assert_eq!((&created["color"], created.get("colour")), (&json!(color), None));
     }
     let page = it.get(&format!("{red}&limit=2")).await.expect(200);
     let token = page["metadata"]["continue"].as_str().unwrap();
@@ -170,7 +170,7 @@ async fn selectors_pages_and_watches_see_objects_in_the_version_that_is_asked_fo
         .await
         .expect(200);
     it.delete(&red).await.expect(200);
-    for want in [
+    for expected in [
         "ADDED a",
         "ADDED c",
         "ADDED d",
@@ -178,7 +178,7 @@ async fn selectors_pages_and_watches_see_objects_in_the_version_that_is_asked_fo
         "DELETED c",
         "DELETED d",
     ] {
-        assert_eq!(events.line().await, want);
+        assert_eq!(events.line().await, expected);
     }
     assert_eq!(
         names(
@@ -191,12 +191,12 @@ async fn selectors_pages_and_watches_see_objects_in_the_version_that_is_asked_fo
 }
 
 #[tokio::test]
-async fn managers_of_different_versions_meet_in_a_field_that_has_two_names() {
+async fn managers_conflict_on_a_field_renamed_between_versions() {
     let (it, _) = start().await;
-    let refused = apply(&it, "second", "v2", "a", json!({"color": "blue"}))
+    let rejected = apply(&it, "second", "v2", "a", json!({"color": "blue"}))
         .await
         .expect(409);
-    assert_eq!(refused["details"]["causes"][0]["field"], ".colour");
+    assert_eq!(rejected["details"]["causes"][0]["field"], ".colour");
     apply(&it, "second", "v2", "a", json!({"color": "red"}))
         .await
         .expect(200);
@@ -213,9 +213,9 @@ async fn managers_of_different_versions_meet_in_a_field_that_has_two_names() {
 #[tokio::test]
 async fn an_update_that_changes_nothing_moves_an_object_to_the_new_storage_version() {
     let (it, webhook) = start().await;
-    redefine(&it, &[("0/storage", json!(false)), ("1/storage", json!(true))]).await;
+    update_crd(&it, &[("0/storage", json!(false)), ("1/storage", json!(true))]).await;
     let drop_v1 = json!([{"op": "remove", "path": "/spec/versions/0"}]);
-    it.patch(DEFINITION, "json", drop_v1.clone()).await.expect(422);
+    it.patch(CRD, "json", drop_v1.clone()).await.expect(422);
 
     let pot = format!("{V2}/a");
     let before = it.get(&pot).await.expect(200);
@@ -227,11 +227,11 @@ async fn an_update_that_changes_nothing_moves_an_object_to_the_new_storage_versi
     assert_eq!(it.put(&pot, moved.clone()).await.expect(200), moved);
 
     let migrated = json!({"status": {"storedVersions": ["v2"]}});
-    it.patch(&format!("{DEFINITION}/status"), "merge", migrated)
+    it.patch(&format!("{CRD}/status"), "merge", migrated)
         .await
         .expect(200);
-    it.patch(DEFINITION, "json", drop_v1).await.expect(200);
-    *webhook.0.lock().unwrap() = Mood::Fails;
+    it.patch(CRD, "json", drop_v1).await.expect(200);
+    *webhook.0.lock().unwrap() = Mode::Fails;
     assert_eq!(it.get(&pot).await.expect(200)["color"], "red");
 }
 
@@ -239,13 +239,9 @@ async fn an_update_that_changes_nothing_moves_an_object_to_the_new_storage_versi
 async fn a_new_schema_ends_watches_and_prunes_defaults_and_selects_what_is_stored() {
     let (it, _) = start().await;
     let mut events = it.watch(&format!("{V1}?watch=1"), "").await;
-    it.patch(
-        DEFINITION,
-        "merge",
-        json!({"metadata": {"labels": {"no": "spec"}}}),
-    )
-    .await
-    .expect(200);
+    it.patch(CRD, "merge", json!({"metadata": {"labels": {"no": "spec"}}}))
+        .await
+        .expect(200);
     apply(&it, "first", "v1", "b", json!({"size": 3}))
         .await
         .expect(201);
@@ -255,14 +251,14 @@ async fn a_new_schema_ends_watches_and_prunes_defaults_and_selects_what_is_store
         "0/schema/openAPIV3Schema/properties",
         json!({"size": {"type": "integer", "default": 3}}),
     );
-    redefine(&it, &[fields, ("0/selectableFields/0/jsonPath", json!(".size"))]).await;
+    update_crd(&it, &[fields, ("0/selectableFields/0/jsonPath", json!(".size"))]).await;
     assert_eq!(events.line().await, "END");
     let list = it.get(&format!("{V1}?fieldSelector=size%3D3")).await.expect(200);
     assert_eq!((&*names(&list), list["items"][0].get("colour")), ("ab", None));
 }
 
 #[tokio::test]
-async fn without_its_webhook_the_storage_version_works_and_the_definition_can_be_deleted() {
+async fn storage_version_and_crd_deletion_need_no_webhook() {
     let (it, webhook) = start().await;
     apply(
         &it,
@@ -273,7 +269,7 @@ async fn without_its_webhook_the_storage_version_works_and_the_definition_can_be
     )
     .await
     .expect(200);
-    *webhook.0.lock().unwrap() = Mood::Fails;
+    *webhook.0.lock().unwrap() = Mode::Fails;
     let failed = it.get(V2).await.expect(500).to_string();
     assert!(
         failed.contains("conversion webhook for example.com/v1, Kind=Pot failed"),
@@ -281,7 +277,7 @@ async fn without_its_webhook_the_storage_version_works_and_the_definition_can_be
     );
 
     let mut events = it.watch(&format!("{V1}?watch=1"), "").await;
-    it.delete(DEFINITION).await.expect(200);
+    it.delete(CRD).await.expect(200);
     it.patch(
         &format!("{V1}/a"),
         "merge",
@@ -289,16 +285,16 @@ async fn without_its_webhook_the_storage_version_works_and_the_definition_can_be
     )
     .await
     .expect(200);
-    it.get(DEFINITION).await.expect(404);
-    for want in ["ADDED a", "MODIFIED a", "DELETED a", "END"] {
-        assert_eq!(events.line().await, want);
+    it.get(CRD).await.expect(404);
+    for expected in ["ADDED a", "MODIFIED a", "DELETED a", "END"] {
+        assert_eq!(events.line().await, expected);
     }
 }
 
 #[tokio::test]
-async fn only_one_request_waits_for_a_webhook_that_has_stopped_answering() {
+async fn only_one_request_waits_for_a_hung_webhook() {
     let (it, webhook) = start().await;
-    *webhook.0.lock().unwrap() = Mood::Hangs;
+    *webhook.0.lock().unwrap() = Mode::Hangs;
     tokio::time::pause();
     let waits = || async {
         let began = Instant::now();
@@ -308,16 +304,16 @@ async fn only_one_request_waits_for_a_webhook_that_has_stopped_answering() {
     assert!(waits().await);
     assert_eq!(futures::join!(waits(), waits(), waits()), (true, false, false));
     tokio::time::resume();
-    *webhook.0.lock().unwrap() = Mood::Converts;
+    *webhook.0.lock().unwrap() = Mode::Converts;
     it.get(V2).await.expect(200);
 }
 
 #[tokio::test]
-async fn a_definition_is_established_when_the_one_that_had_its_kind_is_gone() {
+async fn crd_is_established_once_its_name_conflict_ends() {
     let (it, _) = start().await;
-    it.post(DEFINITIONS, definition("pans")).await.expect(201);
+    it.post(CRDS, crd("pans")).await.expect(201);
     it.get("/apis/example.com/v1/pans").await.expect(404);
-    it.delete(DEFINITION).await.expect(200);
+    it.delete(CRD).await.expect(200);
     it.get("/apis/example.com/v1/pans").await.expect(200);
 }
 
@@ -325,7 +321,7 @@ async fn a_definition_is_established_when_the_one_that_had_its_kind_is_gone() {
 async fn objects_that_could_each_be_written_are_listed_together() {
     let (it, webhook) = start().await;
     let any = json!({"x-kubernetes-preserve-unknown-fields": true});
-    redefine(&it, &[("0/schema/openAPIV3Schema/properties/spec", any)]).await;
+    update_crd(&it, &[("0/schema/openAPIV3Schema/properties/spec", any)]).await;
     // More than half of what a body may hold, so `b` outgrows any body.
     let heavy = json!(vec![json!({"a": {"a": {"a": 1}}}); 18_000]);
     for name in ["b", "c"] {
@@ -336,49 +332,49 @@ async fn objects_that_could_each_be_written_are_listed_together() {
     it.patch(&format!("{V1}/b"), "merge", json!({"spec": {"two": heavy}}))
         .await
         .expect(200);
-    *webhook.0.lock().unwrap() = Mood::Chokes;
+    *webhook.0.lock().unwrap() = Mode::FailsBatches;
     assert_eq!(names(&it.get(V2).await.expect(200)), "abc");
     assert_eq!(webhook.1.load(Ordering::Relaxed), 3, "each went alone at once");
 }
 
 #[tokio::test]
-async fn a_batch_that_fails_is_tried_in_parts() {
+async fn splits_and_retries_a_failed_batch() {
     let (it, webhook) = start().await;
     for name in ["b", "c", "d", "e"] {
         apply(&it, "first", "v1", name, json!({"size": 1}))
             .await
             .expect(201);
     }
-    *webhook.0.lock().unwrap() = Mood::Chokes;
+    *webhook.0.lock().unwrap() = Mode::FailsBatches;
     assert_eq!(names(&it.get(V2).await.expect(200)), "abcde");
-    *webhook.0.lock().unwrap() = Mood::Fails;
+    *webhook.0.lock().unwrap() = Mode::Fails;
     it.get(V2).await.expect(500);
 }
 
 /// The path of a watch in v2 that begins now.
-async fn from_now(it: &Harness) -> String {
+async fn watch_path(it: &Harness) -> String {
     let list = it.get(V1).await.expect(200);
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
     format!("{V2}?watch=1&resourceVersion={revision}")
 }
 
 #[tokio::test]
-async fn watchers_share_a_conversion_unless_it_failed_is_old_or_of_another_definition() {
+async fn watchers_share_only_recent_successful_conversions() {
     let (it, webhook) = start().await;
-    let path = from_now(&it).await;
+    let path = watch_path(&it).await;
     let first = || async { it.watch(&path, "").await.line().await };
     let sent = || webhook.1.swap(0, Ordering::Relaxed);
     apply(&it, "first", "v1", "b", json!({"size": 1}))
         .await
         .expect(201);
-    *webhook.0.lock().unwrap() = Mood::Fails;
+    *webhook.0.lock().unwrap() = Mode::Fails;
     assert_eq!((&*first().await, sent()), ("ERROR -", 1));
-    *webhook.0.lock().unwrap() = Mood::Converts;
+    *webhook.0.lock().unwrap() = Mode::Converts;
     let (one, other) = futures::join!(first(), first());
     assert_eq!([one, other, first().await], ["ADDED b"; 3]);
     assert_eq!(sent(), 1);
 
-    redefine(&it, &[("1/deprecated", json!(true))]).await;
+    update_crd(&it, &[("1/deprecated", json!(true))]).await;
     let mut events = it.watch(&path, "").await;
     assert_eq!((&*events.line().await, sent()), ("ADDED b", 1));
 
@@ -391,9 +387,9 @@ async fn watchers_share_a_conversion_unless_it_failed_is_old_or_of_another_defin
 }
 
 #[tokio::test]
-async fn what_has_another_name_than_the_selected_one_is_not_converted() {
+async fn name_selector_converts_no_other_objects() {
     let (it, webhook) = start().await;
-    let (path, only) = (from_now(&it).await, "fieldSelector=metadata.name%3Dc");
+    let (path, only) = (watch_path(&it).await, "fieldSelector=metadata.name%3Dc");
     for name in ["b", "c"] {
         apply(&it, "first", "v1", name, json!({"size": 1}))
             .await
@@ -413,7 +409,7 @@ async fn scaling_in_any_version_takes_the_replicas_from_a_manager_of_any_version
     for (index, (_, field)) in versions.into_iter().enumerate() {
         let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
         let scale = json!({"specReplicasPath": format!(".spec.{field}"), "statusReplicasPath": ".status.n"});
-        redefine(
+        update_crd(
             &it,
             &[
                 (&*format!("{index}/schema/openAPIV3Schema/properties/spec"), spec),

@@ -110,7 +110,7 @@ async fn only_the_first_table_of_a_watch_names_its_columns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_from_a_revision_that_never_was_is_refused() {
+async fn rejects_a_watch_from_a_future_revision() {
     let it = Harness::new().await;
     let status = it
         .get(&format!("{MAPS}?watch=1&resourceVersion=9999999999999999"))
@@ -123,11 +123,11 @@ async fn a_watch_from_a_revision_that_never_was_is_refused() {
 }
 
 #[tokio::test]
-async fn a_watch_over_websocket_is_a_connection_until_the_server_ends() {
+async fn websocket_watch_stays_open_until_shutdown() {
     let it = Harness::new().await;
     let pki = Pki::ephemeral(&[], it.server.env()).unwrap();
-    let authority = pki.ca.certificate_pem();
-    let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[authority]).unwrap();
+    let ca = pki.ca.certificate_pem();
+    let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[ca]).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
     let limits = Limits {
@@ -135,7 +135,7 @@ async fn a_watch_over_websocket_is_a_connection_until_the_server_ends() {
         ..Limits::default()
     };
     let served = tokio::spawn(serve(listener, tls, it.server.clone(), limits, shutdown.clone()));
-    let mut config = client_config(authority, None).unwrap();
+    let mut config = client_config(ca, None).unwrap();
     config.alpn_protocols.clear();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
@@ -149,15 +149,18 @@ async fn a_watch_over_websocket_is_a_connection_until_the_server_ends() {
     request
         .headers_mut()
         .insert("sec-websocket-protocol", offered.parse().unwrap());
-    let (mut socket, answer) = tokio_tungstenite::client_async(request, stream).await.unwrap();
-    assert_eq!(answer.headers()["sec-websocket-protocol"], "base64.binary.k8s.io");
-    let made = it
+    let (mut socket, response) = tokio_tungstenite::client_async(request, stream).await.unwrap();
+    assert_eq!(
+        response.headers()["sec-websocket-protocol"],
+        "base64.binary.k8s.io"
+    );
+    let created = it
         .post(MAPS, json!({"metadata": {"name": "a"}}))
         .await
         .expect(201);
     let message = socket.next().await.unwrap().unwrap();
     let event: Value = serde_json::from_str(message.to_text().unwrap()).unwrap();
-    assert_eq!(event, json!({"type": "ADDED", "object": made}));
+    assert_eq!(event, json!({"type": "ADDED", "object": created}));
 
     let second = TcpStream::connect(address).await.unwrap();
     assert!(connector.connect(name, second).await.is_err());

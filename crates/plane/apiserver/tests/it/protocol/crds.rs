@@ -1,4 +1,4 @@
-//! Custom resources and their definitions.
+//! Tests CRDs and custom resources.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use super::harness::Harness;
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
 
-fn definition() -> Value {
+fn widget_crd() -> Value {
     let schema = json!({"openAPIV3Schema": {"type": "object", "required": ["spec"], "properties": {
         "spec": {"type": "object", "required": ["size"], "properties": {
             "size": {"type": "integer", "minimum": 1}, "colour": {"type": "string", "default": "red"},
@@ -35,27 +35,27 @@ fn widget(name: &str, size: i64) -> Value {
 }
 
 #[tokio::test]
-async fn a_definition_takes_effect_at_once() {
+async fn crd_takes_effect_immediately() {
     let it = Harness::new().await;
     it.post(WIDGETS, widget("a", 1)).await.expect(404);
-    it.post(CRDS, definition()).await.expect(201);
-    let made = it.get(&format!("{CRDS}/widgets.example.com")).await.expect(200);
-    assert_eq!(made["status"]["conditions"][1]["type"], "Established");
-    assert_eq!(made["status"]["conditions"][1]["status"], "True");
-    assert_eq!(made["status"]["acceptedNames"]["listKind"], "WidgetList");
+    it.post(CRDS, widget_crd()).await.expect(201);
+    let created = it.get(&format!("{CRDS}/widgets.example.com")).await.expect(200);
+    assert_eq!(created["status"]["conditions"][1]["type"], "Established");
+    assert_eq!(created["status"]["conditions"][1]["status"], "True");
+    assert_eq!(created["status"]["acceptedNames"]["listKind"], "WidgetList");
 
     let mut wanted = widget("a", 1);
     wanted["spec"]["unknown"] = json!(true);
     wanted["status"] = json!({"phase": "set by nobody"});
-    let answer = it.post(WIDGETS, wanted).await;
+    let response = it.post(WIDGETS, wanted).await;
     assert_eq!(
-        answer.headers["warning"],
+        response.headers["warning"],
         "299 - \"unknown field \\\"spec.unknown\\\"\""
     );
-    let made = answer.expect(201);
-    assert_eq!(made["spec"], json!({"size": 1, "colour": "red"}));
-    assert!(made["status"].is_null());
-    assert_eq!(made["metadata"]["generation"], 1);
+    let created = response.expect(201);
+    assert_eq!(created["spec"], json!({"size": 1, "colour": "red"}));
+    assert!(created["status"].is_null());
+    assert_eq!(created["metadata"]["generation"], 1);
 
     let status = it.post(WIDGETS, widget("b", 0)).await.expect(422);
     assert_eq!(
@@ -71,9 +71,9 @@ async fn a_definition_takes_effect_at_once() {
 }
 
 #[tokio::test]
-async fn status_and_scale_are_written_apart_and_versions_differ_in_name_only() {
+async fn subresources_are_separate_and_versions_differ_in_name_only() {
     let it = Harness::new().await;
-    it.post(CRDS, definition()).await.expect(201);
+    it.post(CRDS, widget_crd()).await.expect(201);
     it.post(WIDGETS, widget("a", 1)).await.expect(201);
     let uri = format!("{WIDGETS}/a");
     let changed = it
@@ -133,9 +133,9 @@ async fn status_and_scale_are_written_apart_and_versions_differ_in_name_only() {
 }
 
 #[tokio::test]
-async fn objects_with_finalizers_hold_their_definition() {
+async fn object_finalizers_block_crd_deletion() {
     let it = Harness::new().await;
-    it.post(CRDS, definition()).await.expect(201);
+    it.post(CRDS, widget_crd()).await.expect(201);
     let mut held = widget("held", 1);
     held["metadata"]["finalizers"] = json!(["example.com/wait"]);
     it.post(WIDGETS, held).await.expect(201);
@@ -158,9 +158,9 @@ async fn objects_with_finalizers_hold_their_definition() {
 }
 
 #[tokio::test]
-async fn objects_that_a_stricter_definition_would_refuse_can_still_change_and_go() {
+async fn validation_ratchets_under_a_stricter_crd() {
     let it = Harness::new().await;
-    it.post(CRDS, definition()).await.expect(201);
+    it.post(CRDS, widget_crd()).await.expect(201);
     let mut held = widget("held", 100);
     held["metadata"]["finalizers"] = json!(["example.com/wait"]);
     it.post(WIDGETS, held).await.expect(201);
@@ -200,21 +200,21 @@ async fn objects_that_a_stricter_definition_would_refuse_can_still_change_and_go
 }
 
 #[tokio::test]
-async fn definitions_need_schemas_that_say_all_and_rules_that_compile() {
+async fn crds_need_structural_schemas_and_valid_rules() {
     let it = Harness::new().await;
     let with = |field: Value, rule: Option<&str>| {
         let mut spec = json!({"type": "object", "properties": {"a": field, "n": {"type": "integer"}}});
         if let Some(rule) = rule {
             spec["x-kubernetes-validations"] = json!([{"rule": rule}]);
         }
-        let mut made = definition();
-        for version in made["spec"]["versions"].as_array_mut().unwrap() {
+        let mut created = widget_crd();
+        for version in created["spec"]["versions"].as_array_mut().unwrap() {
             version["schema"]["openAPIV3Schema"]["properties"]["spec"] = spec.clone();
         }
-        made
+        created
     };
     let spec = "spec.validation.openAPIV3Schema.properties[spec]";
-    for (made, field, message) in [
+    for (created, field, message) in [
         (
             with(json!({}), None),
             format!("{spec}.properties[a].type"),
@@ -245,20 +245,20 @@ async fn definitions_need_schemas_that_say_all_and_rules_that_compile() {
             "Invalid value: \"string\":  in body must be of type integer: \"string\"",
         ),
     ] {
-        let refused = it.post(CRDS, made).await.expect(422);
-        let causes = &refused["details"]["causes"];
-        assert_eq!(causes[0]["field"], field.as_str(), "{refused}");
+        let rejected = it.post(CRDS, created).await.expect(422);
+        let causes = &rejected["details"]["causes"];
+        assert_eq!(causes[0]["field"], field.as_str(), "{rejected}");
         assert!(
             causes[0]["message"].as_str().unwrap().contains(message),
-            "{refused}"
+            "{rejected}"
         );
     }
     // versions that differ are told apart
     let mut differs = with(json!({}), None);
     differs["spec"]["versions"][1]["schema"]["openAPIV3Schema"] = json!({"type": "object"});
-    let refused = it.post(CRDS, differs).await.expect(422);
+    let rejected = it.post(CRDS, differs).await.expect(422);
     assert_eq!(
-        refused["details"]["causes"][0]["field"],
+        rejected["details"]["causes"][0]["field"],
         "spec.versions[0].schema.openAPIV3Schema.properties[spec].properties[a].type"
     );
 
@@ -273,11 +273,11 @@ async fn definitions_need_schemas_that_say_all_and_rules_that_compile() {
     it.post(CRDS, two).await.expect(201);
     let mut object = widget("w", 1);
     object["spec"] = json!({"n": 9});
-    let refused = it.post(WIDGETS, object).await.expect(422);
+    let rejected = it.post(WIDGETS, object).await.expect(422);
     assert_eq!(
-        refused["details"]["causes"].as_array().unwrap().len(),
+        rejected["details"]["causes"].as_array().unwrap().len(),
         2,
-        "{refused}"
+        "{rejected}"
     );
     it.delete(&format!("{CRDS}/widgets.example.com"))
         .await
@@ -289,9 +289,9 @@ async fn definitions_need_schemas_that_say_all_and_rules_that_compile() {
         .expect(201);
     let mut object = widget("w", 1);
     object["spec"] = json!({"a": "2h"});
-    let refused = it.post(WIDGETS, object.clone()).await.expect(422);
+    let rejected = it.post(WIDGETS, object.clone()).await.expect(422);
     assert_eq!(
-        refused["details"]["causes"][0]["message"],
+        rejected["details"]["causes"][0]["message"],
         format!("Invalid value: \"object\": failed rule: {rule}")
     );
     object["spec"] = json!({"a": "59m", "n": 3});

@@ -1,5 +1,5 @@
-//! The end of a definition: its objects go first, each in the version in which it is stored, so that no conversion
-//! webhook is needed.
+//! Finalizes a deleted CRD. Its objects are deleted first, each in its stored version, so no conversion webhook is
+//! needed.
 
 use machinery::meta;
 use serde_json::Value;
@@ -8,17 +8,17 @@ use strategy::definition::{self, CLEANUP};
 
 use super::{key, replace, write_status};
 use crate::server::ApiServer;
-use crate::stored::{all, tree};
+use crate::stored::{all, parse};
 use crate::{handlers, object};
 
 /// Deletes the objects of a definition that is being deleted, and lets it go once there is none. Tells whether this
 /// must be tried again.
-pub(super) async fn clean_up(server: &ApiServer, name: &str) -> Result<bool, Error> {
+pub(super) async fn finalize(server: &ApiServer, name: &str) -> Result<bool, Error> {
     let Some(stored) = server.source().get(&key(name)).await? else {
         return Ok(false);
     };
-    let mut definition = tree(&stored);
-    if !stored.head.deleting || !meta::has_finalizer(&definition, CLEANUP) {
+    let mut crd = parse(&stored);
+    if !stored.head.deleting || !meta::has_finalizer(&crd, CLEANUP) {
         return Ok(false);
     }
     let (plural, group) = name.split_once('.').unwrap_or_default();
@@ -26,20 +26,20 @@ pub(super) async fn clean_up(server: &ApiServer, name: &str) -> Result<bool, Err
     let mut built_in = machinery::builtin::resources().iter();
     let has_objects = !built_in.any(|resource| resource.group == group && resource.plural == plural);
     let now = handlers::timestamp(server.env().now());
-    if has_objects && !remove_objects(server, &Resource::new(group, plural), &now).await? {
+    if has_objects && !delete_objects(server, &Resource::new(group, plural), &now).await? {
         return Ok(true);
     }
-    definition::end_deletion(&mut definition, &now);
-    let is_held = meta::finalizers(&definition).next().is_some();
+    definition::end_deletion(&mut crd, &now);
+    let is_held = meta::finalizers(&crd).next().is_some();
     let written = if is_held {
-        write_status(server, &stored, definition).await
+        write_status(server, &stored, crd).await
     } else {
         replace(server, &stored, Change::Delete).await
     };
-    lost_a_race(written)
+    is_conflict(written)
 }
 
-fn lost_a_race<T>(written: Result<T, Error>) -> Result<bool, Error> {
+fn is_conflict<T>(written: Result<T, Error>) -> Result<bool, Error> {
     match written {
         Ok(_) | Err(Error::NotFound(_)) => Ok(false),
         Err(Error::Conflict { .. }) => Ok(true),
@@ -48,27 +48,27 @@ fn lost_a_race<T>(written: Result<T, Error>) -> Result<bool, Error> {
 }
 
 /// Deletes all objects of a resource; whether none is left.
-async fn remove_objects(server: &ApiServer, resource: &Resource, now: &str) -> Result<bool, Error> {
+async fn delete_objects(server: &ApiServer, resource: &Resource, now: &str) -> Result<bool, Error> {
     let mut left = false;
     for stored in all(server.source().as_ref(), resource).await?.objects {
         if stored.head.deleting {
             left = true;
             continue;
         }
-        let value = tree(&stored);
+        let value = parse(&stored);
         let is_held = meta::finalizers(&value).next().is_some();
         let change = if is_held {
-            mark(&stored, value, now)
+            mark_deleted(&stored, value, now)
         } else {
             Change::Delete
         };
-        left |= lost_a_race(replace(server, &stored, change).await)? || is_held;
+        left |= is_conflict(replace(server, &stored, change).await)? || is_held;
     }
     Ok(!left)
 }
 
 /// An object of any version with a deletion timestamp, its selectable fields as they were.
-fn mark(stored: &Object, mut value: Value, now: &str) -> Change {
+fn mark_deleted(stored: &Object, mut value: Value, now: &str) -> Change {
     value["metadata"]["deletionTimestamp"] = Value::from(now);
     value["metadata"]["deletionGracePeriodSeconds"] = Value::from(0);
     value["metadata"]["generation"] = Value::from(meta::generation(&value) + 1);

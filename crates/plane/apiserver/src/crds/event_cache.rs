@@ -1,4 +1,4 @@
-//! [`Recent`]: one conversion of an event for all who watch a version. Knows nothing of how events are converted.
+//! [`EventCache`] shares one conversion of an event among all watchers of a version. The caller does the converting.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,37 +10,37 @@ use source::{Error, Event, Revision};
 use super::View;
 
 /// So many bytes of converted objects are kept for watchers that come a little later.
-const KEPT_BYTES: usize = 1 << 20;
+const MAX_BYTES: usize = 1 << 20;
 
 type Events = Vec<Arc<Event>>;
 type Converting = BoxFuture<'static, Result<Events, Error>>;
 
 /// The newest events of one version under one `spec` of its definition.
 #[derive(Debug, Default)]
-pub(super) struct Recent(Mutex<State>);
+pub(super) struct EventCache(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     /// Whoever waits for one of these drives it, so a stalled watcher holds up nobody. It ends with the last of them.
-    begun: BTreeMap<Revision, WeakShared<Converting>>,
-    kept: BTreeMap<Revision, Arc<Event>>,
-    kept_bytes: usize,
+    in_flight: BTreeMap<Revision, WeakShared<Converting>>,
+    cached: BTreeMap<Revision, Arc<Event>>,
+    cached_bytes: usize,
 }
 
-impl Recent {
+impl EventCache {
     /// Events as they are shown. `view` converts those that are neither kept nor being converted.
-    pub(super) async fn share(self: Arc<Self>, stored: Events, view: View) -> Result<Events, Error> {
-        let (mut shown, mut awaited) = (Events::new(), Vec::new());
+    pub(super) async fn get_or_convert(self: Arc<Self>, stored: Events, view: View) -> Result<Events, Error> {
+        let (mut converted, mut awaited) = (Events::new(), Vec::new());
         {
             let (mut state, mut missing) = (self.state(), Events::new());
             state
-                .begun
+                .in_flight
                 .retain(|_, call| call.upgrade().is_some_and(|call| call.peek().is_none()));
             for event in stored {
                 let revision = event.revision();
-                if let Some(kept) = state.kept.get(&revision) {
-                    shown.push(kept.clone());
-                } else if let Some(call) = state.begun.get(&revision).and_then(WeakShared::upgrade) {
+                if let Some(cached) = state.cached.get(&revision) {
+                    converted.push(cached.clone());
+                } else if let Some(call) = state.in_flight.get(&revision).and_then(WeakShared::upgrade) {
                     awaited.push((revision, call));
                 } else {
                     missing.push(event);
@@ -49,12 +49,12 @@ impl Recent {
             if !missing.is_empty() {
                 let call = self
                     .clone()
-                    .keep(view.events(missing.clone()).boxed())
+                    .insert(view.events(missing.clone()).boxed())
                     .boxed()
                     .shared();
                 for event in missing {
                     state
-                        .begun
+                        .in_flight
                         .extend(call.downgrade().map(|call| (event.revision(), call)));
                     awaited.push((event.revision(), call.clone()));
                 }
@@ -62,25 +62,25 @@ impl Recent {
         }
         for (revision, call) in awaited {
             let events = call.await?;
-            shown.extend(events.into_iter().find(|event| event.revision() == revision));
+            converted.extend(events.into_iter().find(|event| event.revision() == revision));
         }
-        shown.sort_by_key(|event| event.revision());
-        Ok(shown)
+        converted.sort_by_key(|event| event.revision());
+        Ok(converted)
     }
 
     /// Keeps what a conversion gives, at the cost of the oldest events.
-    async fn keep(self: Arc<Self>, converting: Converting) -> Result<Events, Error> {
+    async fn insert(self: Arc<Self>, converting: Converting) -> Result<Events, Error> {
         let events = converting.await?;
         let mut state = self.state();
         for event in &events {
-            state.kept_bytes += bytes(event);
-            let replaced = state.kept.insert(event.revision(), event.clone());
-            state.kept_bytes -= replaced.as_deref().map_or(0, bytes);
+            state.cached_bytes += bytes(event);
+            let replaced = state.cached.insert(event.revision(), event.clone());
+            state.cached_bytes -= replaced.as_deref().map_or(0, bytes);
         }
-        while state.kept_bytes > KEPT_BYTES
-            && let Some((_, oldest)) = state.kept.pop_first()
+        while state.cached_bytes > MAX_BYTES
+            && let Some((_, oldest)) = state.cached.pop_first()
         {
-            state.kept_bytes -= bytes(&oldest);
+            state.cached_bytes -= bytes(&oldest);
         }
         Ok(events)
     }

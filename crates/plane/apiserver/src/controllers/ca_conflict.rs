@@ -1,5 +1,5 @@
-//! A kube-controller-manager publishes the authorities too, as they were when it started. Once they have changed, each of
-//! the two would undo the other's writes at once, without end.
+//! Avoids a write loop with kube-controller-manager, which also publishes the CAs as they were at its start. After a CA
+//! change, each would otherwise undo the other's writes forever.
 
 use std::time::Duration;
 
@@ -8,40 +8,40 @@ use machinery::meta;
 use rest::throttled_log::ThrottledLog;
 use serde_json::Value;
 
-use super::work::Next;
+use super::workqueue::Requeue;
 
 /// For so long what it wrote stays.
-const TRUCE: Duration = Duration::from_mins(1);
+const HOLD_OFF: Duration = Duration::from_mins(1);
 
 /// See the module.
-pub(super) struct Rival {
+pub(super) struct CaConflict {
     env: clock::Env,
-    complaint: ThrottledLog,
+    conflict_log: ThrottledLog,
 }
 
-impl Rival {
+impl CaConflict {
     pub(super) fn new(env: &clock::Env) -> Self {
         Self {
             env: env.clone(),
-            complaint: ThrottledLog::default(),
+            conflict_log: ThrottledLog::default(),
         }
     }
 
     /// When to look again at an object with other authorities than ours, if it is not to be put right now.
-    pub(super) fn truce(&self, object: &Value) -> Option<Next> {
+    pub(super) fn hold_off(&self, object: &Value) -> Option<Requeue> {
         let entries = object["metadata"]["managedFields"].as_array()?;
         let entry = entries.iter().find(|entry| {
             entry["manager"] == "kube-controller-manager"
                 && entry["fieldsV1"]["f:data"]["f:ca.crt"].is_object()
         })?;
         let written: Timestamp = entry["time"].as_str()?.parse().ok()?;
-        let left = TRUCE.checked_sub(self.env.now().duration_since(written).unsigned_abs());
-        let left = left.filter(|left| !left.is_zero())?;
-        self.complaint.warn(
+        let remaining = HOLD_OFF.checked_sub(self.env.now().duration_since(written).unsigned_abs());
+        let remaining = remaining.filter(|remaining| !remaining.is_zero())?;
+        self.conflict_log.warn(
             "kube-controller-manager publishes outdated certificate authorities: start it again, without --root-ca-file",
             &format_args!("{}/{}", meta::namespace(object), meta::name(object)),
         );
-        Some(Next::After(left))
+        Some(Requeue::After(remaining))
     }
 }
 
@@ -52,9 +52,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_controller_manager_has_just_published_stays() {
+    fn defers_only_to_recent_controller_manager_writes() {
         const NOW: i64 = 1_800_000_000;
-        let rival = Rival::new(&clock::Env::standing_at(NOW).0);
+        let conflict = CaConflict::new(&clock::Env::standing_at(NOW).0);
         for (manager, field, age, stays) in [
             ("kube-controller-manager", "f:ca.crt", 0, Some(60)),
             ("kube-controller-manager", "f:ca.crt", 45, Some(15)),
@@ -65,9 +65,9 @@ mod tests {
         ] {
             let time = Timestamp::from_second(NOW - age).unwrap().to_string();
             let entry = json!({"manager": manager, "time": time, "fieldsV1": {"f:data": {field: {}}}});
-            let next = rival.truce(&json!({"metadata": {"managedFields": [entry]}}));
-            let wanted = stays.map(|seconds| Next::After(Duration::from_secs(seconds)));
-            assert_eq!(next, wanted, "{manager} wrote {field} {age} s ago");
+            let next = conflict.hold_off(&json!({"metadata": {"managedFields": [entry]}}));
+            let expected = stays.map(|seconds| Requeue::After(Duration::from_secs(seconds)));
+            assert_eq!(next, expected, "{manager} wrote {field} {age} s ago");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A conversion webhook: the `ConversionReview` that it is sent, and how far its answer is believed.
+//! Sends a `ConversionReview` to a conversion webhook and validates the response.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,7 @@ const ANNOTATIONS_LIMIT: usize = 256 * 1_024;
 
 /// What went wrong, as the end of a sentence about the webhook.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum ConversionError {
     #[error("failed: {0}")]
     Call(String),
     #[error("returned {found} objects, expected {expected}")]
@@ -59,7 +59,11 @@ impl Webhook {
     }
 
     /// Replaces objects by what the webhook makes of them.
-    pub(super) async fn convert(&self, objects: &mut [&mut Value], api_version: &str) -> Result<(), Failure> {
+    pub(super) async fn convert(
+        &self,
+        objects: &mut [&mut Value],
+        api_version: &str,
+    ) -> Result<(), ConversionError> {
         let offered = self.config["conversionReviewVersions"]
             .as_array()
             .into_iter()
@@ -67,25 +71,25 @@ impl Webhook {
         let version = offered
             .filter_map(Value::as_str)
             .find(|version| REVIEW_VERSIONS.contains(version));
-        let version =
-            version.ok_or_else(|| Failure::Call("no supported conversion review versions".to_owned()))?;
+        let version = version
+            .ok_or_else(|| ConversionError::Call("no supported conversion review versions".to_owned()))?;
         let review = json!({
             "apiVersion": format!("apiextensions.k8s.io/{version}"), "kind": "ConversionReview",
             "request": {"uid": self.env.uuid(), "desiredAPIVersion": api_version, "objects": objects},
         });
-        let answer = self
+        let reply = self
             .call(&review, objects.len() * BODY_LIMIT)
             .await
-            .map_err(Failure::Call)?;
-        let converted = converted_objects(&review, answer).map_err(Failure::Call)?;
+            .map_err(ConversionError::Call)?;
+        let converted = converted_objects(&review, reply).map_err(ConversionError::Call)?;
         if converted.len() != objects.len() {
-            return Err(Failure::Count {
+            return Err(ConversionError::Count {
                 found: converted.len(),
                 expected: objects.len(),
             });
         }
         for (object, converted) in objects.iter_mut().zip(converted) {
-            **object = believed(object, converted, api_version)?;
+            **object = check_converted(object, converted, api_version)?;
         }
         Ok(())
     }
@@ -98,30 +102,30 @@ impl Webhook {
     async fn call(&self, review: &Value, limit: usize) -> Result<Value, String> {
         let remote = self
             .remote
-            .get_or_init(|| Remote::of_webhook(self.source.clone(), &self.config["clientConfig"]));
-        let (remote, path) = remote.as_ref().map_err(outbound::Error::told)?;
+            .get_or_init(|| Remote::for_webhook(self.source.clone(), &self.config["clientConfig"]));
+        let (remote, path) = remote.as_ref().map_err(outbound::Error::with_causes)?;
         let probe = self.is_stalled().then(|| self.probe.try_lock());
         let _probe = probe.transpose().map_err(|_| "it has stopped answering")?;
         let began = tokio::time::Instant::now();
         let path = format!("{path}?timeout={}s", TIMEOUT.as_secs());
-        let answer = remote.json(&path, Some(review), TIMEOUT, limit).await;
+        let reply = remote.json(&path, Some(review), TIMEOUT, limit).await;
         self.stalled.store(
-            answer.is_err() && began.elapsed() >= SLOW_FAILURE,
+            reply.is_err() && began.elapsed() >= SLOW_FAILURE,
             Ordering::Relaxed,
         );
-        answer.map_err(|error| error.told())
+        reply.map_err(|error| error.with_causes())
     }
 }
 
 /// The objects of a successful answer to a review.
-fn converted_objects(review: &Value, mut answer: Value) -> Result<Vec<Value>, String> {
+fn converted_objects(review: &Value, mut reply: Value) -> Result<Vec<Value>, String> {
     // The beta version asked less of webhooks.
     let is_strict = review["apiVersion"] == "apiextensions.k8s.io/v1";
-    let (expected, found) = (meta::gvk(review), meta::gvk(&answer));
+    let (expected, found) = (meta::gvk(review), meta::gvk(&reply));
     if is_strict && expected != found {
         return Err(format!("expected webhook response of {expected}, got {found}"));
     }
-    let response = answer.get_mut("response").filter(|response| response.is_object());
+    let response = reply.get_mut("response").filter(|response| response.is_object());
     let response = response.ok_or("no response provided")?;
     let (expected, found) = (&review["request"]["uid"], &response["uid"]);
     if is_strict && expected != found {
@@ -139,10 +143,14 @@ fn converted_objects(review: &Value, mut answer: Value) -> Result<Vec<Value>, St
 }
 
 /// A converted object, which must be the same one. Of its metadata only labels and annotations are the webhook's.
-fn believed(original: &Value, mut converted: Value, api_version: &str) -> Result<Value, Failure> {
+fn check_converted(
+    original: &Value,
+    mut converted: Value,
+    api_version: &str,
+) -> Result<Value, ConversionError> {
     let found = meta::api_version(&converted);
     if found != api_version {
-        return Err(Failure::Object(format!(
+        return Err(ConversionError::Object(format!(
             "invalid groupVersion (expected {api_version}, received {found})"
         )));
     }
@@ -155,7 +163,7 @@ fn believed(original: &Value, mut converted: Value, api_version: &str) -> Result
     ] {
         let (expected, found) = (of(original), of(&converted));
         if expected != found {
-            return Err(Failure::Object(format!(
+            return Err(ConversionError::Object(format!(
                 "must have the same {what}: {expected} != {found}"
             )));
         }
@@ -167,7 +175,7 @@ fn believed(original: &Value, mut converted: Value, api_version: &str) -> Result
             metadata.remove(field);
         } else if *given != original["metadata"][field] {
             check_entries(field, given)
-                .map_err(|why| Failure::Metadata(format!("metadata.{field}: {why}")))?;
+                .map_err(|why| ConversionError::Metadata(format!("metadata.{field}: {why}")))?;
             metadata.insert(field.to_owned(), given.clone());
         }
     }
@@ -205,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn of_metadata_a_webhook_changes_only_labels_and_annotations() {
+    fn only_labels_and_annotations_may_change() {
         let original = json!({"apiVersion": "a/v2", "kind": "K", "metadata": {
             "name": "n", "uid": "u", "finalizers": ["a/f"], "annotations": {"a": "b"}}});
         let allowed = patched(
@@ -216,8 +224,8 @@ mod tests {
             &allowed,
             &json!({"metadata": {"finalizers": null, "generation": 9}}),
         );
-        assert_eq!(believed(&original, sent, "a/v2").unwrap(), allowed);
-        for (patch, want) in [
+        assert_eq!(check_converted(&original, sent, "a/v2").unwrap(), allowed);
+        for (patch, expected) in [
             (json!(7), "invalid groupVersion"),
             (json!({"apiVersion": "a/v1"}), "invalid groupVersion"),
             (json!({"kind": "L"}), "same kind"),
@@ -233,17 +241,17 @@ mod tests {
                 "metadata.annotations",
             ),
         ] {
-            let failure = believed(&original, patched(&original, &patch), "a/v2").unwrap_err();
-            assert!(failure.to_string().contains(want), "{patch}: {failure}");
+            let failure = check_converted(&original, patched(&original, &patch), "a/v2").unwrap_err();
+            assert!(failure.to_string().contains(expected), "{patch}: {failure}");
         }
     }
 
     #[test]
-    fn an_answer_is_a_success_and_belongs_to_its_review() {
+    fn response_must_succeed_and_match_the_review() {
         let review = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "request": {"uid": "1"},
             "response": {"uid": "1", "result": {"status": "Success"}, "convertedObjects": [{}]}});
         assert_eq!(converted_objects(&review, review.clone()), Ok(vec![json!({})]));
-        for (patch, want) in [
+        for (patch, expected) in [
             (json!({"kind": "Status"}), "expected webhook response of"),
             (json!({"response": 1}), "no response provided"),
             (json!({"response": {"uid": "2"}}), "expected response.uid"),
@@ -257,7 +265,7 @@ mod tests {
             ),
         ] {
             let why = converted_objects(&review, patched(&review, &patch)).unwrap_err();
-            assert!(why.starts_with(want), "{patch}: {why}");
+            assert!(why.starts_with(expected), "{patch}: {why}");
         }
     }
 }

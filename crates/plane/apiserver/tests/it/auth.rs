@@ -1,12 +1,12 @@
-//! The way in, from the socket to the object: certificates, tokens, rights, reviews, over a real store.
+//! Tests certificates, tokens, RBAC and reviews over a socket and a real store.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use apiserver::authn::{Anonymous, Authenticator, Config as Authn};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::Facts;
-use apiserver::controllers::govern;
+use apiserver::bootstrap_policy::BootstrapConfig;
+use apiserver::controllers::start_all;
 use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
 use apiserver::{ApiServer, Config};
 use base64::Engine as _;
@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
-struct Plane {
+struct TestServer {
     server: Arc<ApiServer>,
     pki: Pki,
     address: SocketAddr,
@@ -31,7 +31,7 @@ struct Plane {
     served: tokio::task::JoinHandle<()>,
 }
 
-impl Plane {
+impl TestServer {
     async fn start() -> Self {
         let env = clock::Env::system();
         let disk = clock::disk::SimDisk::new(1);
@@ -55,7 +55,7 @@ impl Plane {
             source: store.clone(),
             env: env.clone(),
             tokens: Arc::new(tokens),
-            client_authorities_pem: Some(pki.ca.certificate_pem().to_owned()),
+            client_cas_pem: Some(pki.ca.certificate_pem().to_owned()),
             front_proxy: Some(front_proxy.unwrap()),
             anonymous: Anonymous::Allowed,
         })
@@ -68,7 +68,7 @@ impl Plane {
         let shutdown = CancellationToken::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        govern(&server, Facts::of(&pki, address), &shutdown)
+        start_all(&server, BootstrapConfig::from_pki(&pki, address), &shutdown)
             .await
             .unwrap();
         let certificate = ServingCertificate::new(&pki.serving).unwrap();
@@ -131,9 +131,9 @@ impl Plane {
     }
 
     async fn admin(&self, method: &str, path: &str, body: Value) -> Value {
-        let (code, answer) = self.send(Some(&self.pki.admin), method, path, &[], &body).await;
-        assert!(code < 300, "{method} {path}: {code} {answer}");
-        answer
+        let (code, reply) = self.send(Some(&self.pki.admin), method, path, &[], &body).await;
+        assert!(code < 300, "{method} {path}: {code} {reply}");
+        reply
     }
 
     async fn bearer(&self, token: &str, method: &str, path: &str, body: Value) -> (u16, Value) {
@@ -142,7 +142,7 @@ impl Plane {
             .await
     }
 
-    async fn end(self) {
+    async fn stop(self) {
         self.shutdown.cancel();
         self.served.await.unwrap();
     }
@@ -151,7 +151,7 @@ impl Plane {
 const CORE: &str = "/api/v1/namespaces/default";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-async fn robot(plane: &Plane) -> String {
+async fn robot(plane: &TestServer) -> String {
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
     plane
         .admin("POST", &format!("{CORE}/serviceaccounts"), account)
@@ -162,17 +162,17 @@ async fn robot(plane: &Plane) -> String {
     let mut of_another = request.clone();
     of_another["metadata"] = json!({"name": "other"});
     let path = format!("{CORE}/serviceaccounts/robot/token");
-    let (code, refused) = plane
+    let (code, rejected) = plane
         .send(Some(&plane.pki.admin), "POST", &path, &[], &of_another)
         .await;
-    assert_eq!(code, 422, "{refused}");
-    let answer = plane.admin("POST", &path, request).await;
-    answer["status"]["token"].as_str().unwrap().to_owned()
+    assert_eq!(code, 422, "{rejected}");
+    let reply = plane.admin("POST", &path, request).await;
+    reply["status"]["token"].as_str().unwrap().to_owned()
 }
 
 #[tokio::test]
-async fn a_service_account_may_what_a_role_says_from_the_moment_that_it_says_so() {
-    let plane = Plane::start().await;
+async fn role_changes_apply_immediately() {
+    let plane = TestServer::start().await;
     let token = robot(&plane).await;
     let (code, status) = plane
         .bearer(&token, "GET", &format!("{CORE}/pods"), Value::Null)
@@ -230,13 +230,13 @@ async fn a_service_account_may_what_a_role_says_from_the_moment_that_it_says_so(
             .0,
         401
     );
-    plane.end().await;
+    plane.stop().await;
 }
 
 #[tokio::test]
-async fn strangers_learn_what_everybody_may_know() {
-    let plane = Plane::start().await;
-    for (path, want) in [
+async fn unauthenticated_clients_see_only_public_paths() {
+    let plane = TestServer::start().await;
+    for (path, expected) in [
         ("/healthz", 200),
         ("/readyz", 200),
         ("/version", 200),
@@ -247,7 +247,7 @@ async fn strangers_learn_what_everybody_may_know() {
     ] {
         assert_eq!(
             plane.send(None, "GET", path, &[], &Value::Null).await.0,
-            want,
+            expected,
             "{path}"
         );
     }
@@ -293,29 +293,29 @@ async fn strangers_learn_what_everybody_may_know() {
             .0,
         200
     );
-    let stranger = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
+    let untrusted = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
     assert_eq!(
         plane
-            .send(Some(&stranger.admin), "GET", "/version", &[], &Value::Null)
+            .send(Some(&untrusted.admin), "GET", "/version", &[], &Value::Null)
             .await
             .0,
         401
     );
-    plane.end().await;
+    plane.stop().await;
 }
 
 #[tokio::test]
-async fn reviews_answer_over_the_wire() {
-    let plane = Plane::start().await;
+async fn serves_reviews_over_tls() {
+    let plane = TestServer::start().await;
     let token = robot(&plane).await;
     let review =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-    let answer = plane
+    let reply = plane
         .admin("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review)
         .await;
-    assert_eq!(answer["status"]["authenticated"], true);
+    assert_eq!(reply["status"]["authenticated"], true);
     assert_eq!(
-        answer["status"]["user"]["username"],
+        reply["status"]["user"]["username"],
         "system:serviceaccount:default:robot"
     );
     let ask = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
@@ -328,17 +328,17 @@ async fn reviews_answer_over_the_wire() {
     assert_eq!(plane.admin("POST", path, ask).await["status"]["allowed"], true);
     let who = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let (_, answer) = plane.bearer(&token, "POST", path, who).await;
+    let (_, reply) = plane.bearer(&token, "POST", path, who).await;
     assert_eq!(
-        answer["status"]["userInfo"]["username"],
+        reply["status"]["userInfo"]["username"],
         "system:serviceaccount:default:robot"
     );
-    plane.end().await;
+    plane.stop().await;
 }
 
 #[tokio::test]
-async fn a_bootstrap_token_gets_its_groups_in() {
-    let plane = Plane::start().await;
+async fn bootstrap_token_authenticates_with_its_groups() {
+    let plane = TestServer::start().await;
     let data = |text: &str| json!(base64::engine::general_purpose::STANDARD.encode(text));
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
@@ -387,11 +387,11 @@ async fn a_bootstrap_token_gets_its_groups_in() {
             .0,
         401
     );
-    plane.end().await;
+    plane.stop().await;
 }
 
 /// Lets the robot do what some rules say.
-async fn grant(plane: &Plane, rules: Value) {
+async fn grant(plane: &TestServer, rules: Value) {
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "robot"},
         "rules": rules});
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
@@ -405,8 +405,8 @@ async fn grant(plane: &Plane, rules: Value) {
 }
 
 #[tokio::test]
-async fn who_may_only_change_objects_makes_none_by_changing_them() {
-    let plane = Plane::start().await;
+async fn create_on_update_needs_the_create_verb() {
+    let plane = TestServer::start().await;
     let token = robot(&plane).await;
     grant(
         &plane,
@@ -440,19 +440,19 @@ async fn who_may_only_change_objects_makes_none_by_changing_them() {
             message.contains("\"system:serviceaccount:default:robot\" cannot create resource"),
             "{message}"
         );
-        let made = plane.admin("POST", &collection, object.clone()).await;
-        let (code, answer) = change(method, &path, if method == "PUT" { &made } else { object }).await;
-        assert_eq!(code, 200, "{method} {path}: {answer}");
+        let created = plane.admin("POST", &collection, object.clone()).await;
+        let (code, reply) = change(method, &path, if method == "PUT" { &created } else { object }).await;
+        assert_eq!(code, 200, "{method} {path}: {reply}");
         plane
             .admin("DELETE", &format!("{collection}/s"), Value::Null)
             .await;
     }
-    plane.end().await;
+    plane.stop().await;
 }
 
 #[tokio::test]
-async fn a_binding_of_a_missing_role_of_its_own_name_is_refused_and_not_tried_again() {
-    let plane = Plane::start().await;
+async fn rejects_binding_to_a_missing_namesake_role_without_retry() {
+    let plane = TestServer::start().await;
     let authorization = format!("Bearer {}", robot(&plane).await);
     let rule = json!({"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["rolebindings"],
         "verbs": ["create", "update", "patch"]});
@@ -479,12 +479,12 @@ async fn a_binding_of_a_missing_role_of_its_own_name_is_refused_and_not_tried_ag
             assert_eq!(code, 404, "{method}, exists: {exists}: {status}");
         }
     }
-    plane.end().await;
+    plane.stop().await;
 }
 
 #[tokio::test]
-async fn who_may_see_one_object_may_list_and_watch_it_alone() {
-    let plane = Plane::start().await;
+async fn resource_names_restrict_list_and_watch() {
+    let plane = TestServer::start().await;
     let token = robot(&plane).await;
     grant(
         &plane,
@@ -507,17 +507,17 @@ async fn who_may_see_one_object_may_list_and_watch_it_alone() {
             "{query}"
         );
     }
-    plane.end().await;
+    plane.stop().await;
 }
 
 #[tokio::test]
-async fn the_loopback_user_may_everything_in_process() {
-    let plane = Plane::start().await;
+async fn loopback_user_has_full_access() {
+    let plane = TestServer::start().await;
     let request = Request::get("/api/v1/secrets").body(Body::empty()).unwrap();
     let response = plane
         .server
         .handle(request, Caller::User(UserInfo::loopback()))
         .await;
     assert_eq!(response.status(), 200);
-    plane.end().await;
+    plane.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Custom objects from one version of their definition to another, as trees. Knows nothing of storage.
+//! Converts custom objects between the versions of their CRD. Knows nothing of storage.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ pub(super) struct Conversion {
 
 impl Conversion {
     /// Of a definition; a webhook's Service is looked for in `source`.
-    pub(super) fn new(definition: &Value, source: &Arc<dyn ObjectSource>, env: &clock::Env) -> Self {
-        let conversion = &definition["spec"]["conversion"];
+    pub(super) fn new(crd: &Value, source: &Arc<dyn ObjectSource>, env: &clock::Env) -> Self {
+        let conversion = &crd["spec"]["conversion"];
         Self {
-            versions: Served::versions(definition),
+            versions: Served::versions(crd),
             webhook: (conversion["strategy"] == "Webhook")
                 .then(|| Webhook::new(conversion["webhook"].clone(), source.clone(), env.clone())),
         }
@@ -47,7 +47,7 @@ impl Conversion {
     }
 
     /// Prunes an object and fills in its defaults, by the schema that its version has now.
-    pub(super) fn refresh(&self, object: &mut Value) -> Result<(), Error> {
+    pub(super) fn prune_and_default(&self, object: &mut Value) -> Result<(), Error> {
         if let Some(schema) = self.schema(meta::api_version(object))? {
             schema.prune(object);
             schema.fill_defaults(object);

@@ -1,5 +1,4 @@
-//! What happens to objects, as a stream of notices: a list first, then every change, a list again when the source has
-//! forgotten where the feed was.
+//! Lists and watches resources for controllers, and relists when the source has compacted its history.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -10,13 +9,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::work::Controller;
+use super::workqueue::Controller;
 use crate::server::ApiServer;
 use crate::stored;
 
 /// What a controller learns.
 #[derive(Debug)]
-pub(super) enum Notice {
+pub(super) enum WatchEvent {
     /// Everything known of a resource is void: its objects follow.
     Reset(Resource),
     /// An object is there, or has a new version.
@@ -24,44 +23,44 @@ pub(super) enum Notice {
     /// All objects of a resource were shown: the changes follow.
     Synced,
     /// An object is gone; this was its last version.
-    Gone(Arc<Object>),
+    Deleted(Arc<Object>),
 }
 
 /// A controller as its feeds know it: shown every notice, it has put in its queue only what it wants to look at.
 pub(super) struct Observer<C: Controller> {
     controller: Arc<C>,
-    wanted: mpsc::Sender<C::Key>,
+    queue: mpsc::Sender<C::Key>,
 }
 
 impl<C: Controller> Clone for Observer<C> {
     fn clone(&self) -> Self {
-        Self::new(self.controller.clone(), self.wanted.clone())
+        Self::new(self.controller.clone(), self.queue.clone())
     }
 }
 
 impl<C: Controller> Observer<C> {
-    pub(super) fn new(controller: Arc<C>, wanted: mpsc::Sender<C::Key>) -> Self {
-        Self { controller, wanted }
+    pub(super) fn new(controller: Arc<C>, queue: mpsc::Sender<C::Key>) -> Self {
+        Self { controller, queue }
     }
 
     /// Whether somebody still listens.
-    async fn show(&self, notice: &Notice) -> bool {
-        let mut wanted = Vec::new();
-        self.controller.observe(notice, &mut wanted);
-        for key in wanted {
-            if self.wanted.send(key).await.is_err() {
+    async fn notify(&self, event: &WatchEvent) -> bool {
+        let mut queue = Vec::new();
+        self.controller.observe(event, &mut queue);
+        for key in queue {
+            if self.queue.send(key).await.is_err() {
                 return false;
             }
         }
-        !self.wanted.is_closed()
+        !self.queue.is_closed()
     }
 }
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// Shows one resource until the controller's queue or the source is gone, or it is `retired` and all that has happened
 /// to it is shown.
-pub(super) async fn feed<C: Controller>(
+pub(super) async fn reflect<C: Controller>(
     source: Arc<dyn ObjectSource>,
     resource: Resource,
     observer: Observer<C>,
@@ -72,7 +71,7 @@ pub(super) async fn feed<C: Controller>(
         let ended = tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            ended = follow(source.as_ref(), &resource, &observer, &retired) => ended,
+            ended = list_and_watch(source.as_ref(), &resource, &observer, &retired) => ended,
         };
         match ended {
             Ok(()) | Err(Error::Closed(_)) => return,
@@ -82,7 +81,7 @@ pub(super) async fn feed<C: Controller>(
                 tokio::select! {
                     biased;
                     () = shutdown.cancelled() => return,
-                    () = tokio::time::sleep(RETRY) => {}
+                    () = tokio::time::sleep(RETRY_PERIOD) => {}
                 }
             }
         }
@@ -90,7 +89,7 @@ pub(super) async fn feed<C: Controller>(
 }
 
 /// `Ok` once nobody listens, or nothing more is to come.
-async fn follow<C: Controller>(
+async fn list_and_watch<C: Controller>(
     source: &dyn ObjectSource,
     resource: &Resource,
     observer: &Observer<C>,
@@ -98,11 +97,11 @@ async fn follow<C: Controller>(
 ) -> Result<(), Error> {
     let page = stored::all(source, resource).await?;
     let after = page.revision;
-    let shown = page.objects.into_iter().map(Notice::Put);
-    let first = std::iter::once(Notice::Reset(resource.clone()));
-    let last = std::iter::once(Notice::Synced);
-    for notice in first.chain(shown).chain(last) {
-        if !observer.show(&notice).await {
+    let shown = page.objects.into_iter().map(WatchEvent::Put);
+    let first = std::iter::once(WatchEvent::Reset(resource.clone()));
+    let last = std::iter::once(WatchEvent::Synced);
+    for watch_event in first.chain(shown).chain(last) {
+        if !observer.notify(&watch_event).await {
             return Ok(());
         }
     }
@@ -119,11 +118,11 @@ async fn follow<C: Controller>(
             () = retired.cancelled() => return Ok(()),
         };
         for event in events {
-            let notice = match event.kind {
-                EventKind::Added | EventKind::Modified => Notice::Put(event.object.clone()),
-                EventKind::Deleted => Notice::Gone(event.object.clone()),
+            let watch_event = match event.kind {
+                EventKind::Added | EventKind::Modified => WatchEvent::Put(event.object.clone()),
+                EventKind::Deleted => WatchEvent::Deleted(event.object.clone()),
             };
-            if !observer.show(&notice).await {
+            if !observer.notify(&watch_event).await {
                 return Ok(());
             }
         }
@@ -131,10 +130,10 @@ async fn follow<C: Controller>(
 }
 
 /// How often custom resources are looked for that came or went.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const DISCOVERY_PERIOD: Duration = Duration::from_secs(1);
 
 /// Shows every resource that the server stores, custom ones as they come and go.
-pub(super) async fn feed_all<C: Controller>(
+pub(super) async fn reflect_all<C: Controller>(
     server: Weak<ApiServer>,
     observer: Observer<C>,
     tasks: TaskTracker,
@@ -146,24 +145,24 @@ pub(super) async fn feed_all<C: Controller>(
         let Some(server) = server.upgrade() else { return };
         let snapshot = server.registry.snapshot();
         if !last.as_ref().is_some_and(|last| Arc::ptr_eq(last, &snapshot)) {
-            let mut wanted = BTreeMap::new();
+            let mut queue = BTreeMap::new();
             for served in snapshot.all() {
                 if served.allows("list") && served.allows("watch") {
-                    wanted.insert(served.storage.clone(), ());
+                    queue.insert(served.storage.clone(), ());
                 }
             }
             running.retain(|resource, end| {
-                let stays = wanted.contains_key(resource);
+                let stays = queue.contains_key(resource);
                 if !stays {
                     end.cancel();
                 }
                 stays
             });
-            for resource in wanted.into_keys() {
+            for resource in queue.into_keys() {
                 running.entry(resource).or_insert_with_key(|resource| {
                     let end = CancellationToken::new();
                     let source = server.source().clone();
-                    tasks.spawn(feed(
+                    tasks.spawn(reflect(
                         source,
                         resource.clone(),
                         observer.clone(),
@@ -179,7 +178,7 @@ pub(super) async fn feed_all<C: Controller>(
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(LOOK_AGAIN) => {}
+            () = tokio::time::sleep(DISCOVERY_PERIOD) => {}
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Keeps the four objects called `kubernetes`: the default ServiceCIDR, and the Service, Endpoints and EndpointSlice
-//! that lead to this server.
+//! Maintains the four objects named `kubernetes`: the default ServiceCIDR, and this server's Service, Endpoints and
+//! EndpointSlice.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -10,12 +10,12 @@ use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 use source::{Change, Expect, Key, Resource, Write};
 
-use super::feed::Notice;
-use super::local::{Local, path};
-use super::work::{Controller, Next};
-use crate::addresses::{DEFAULT_NETWORK, KUBERNETES, SERVICE_CIDRS, SERVICES};
+use super::loopback::{LoopbackClient, path};
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
+use crate::allocator::{DEFAULT_NETWORK, KUBERNETES, SERVICE_CIDRS, SERVICES};
 use crate::server::ApiServer;
-use crate::stored::tree;
+use crate::stored::parse;
 use crate::{error, handlers, object};
 
 const ENDPOINTS: &str = "endpoints";
@@ -24,12 +24,12 @@ const SLICES: &str = "discovery.k8s.io/endpointslices";
 pub(super) const RESOURCES: [&str; 4] = [SERVICE_CIDRS, SERVICES, ENDPOINTS, SLICES];
 
 /// See the module.
-pub(super) struct OwnService {
+pub(super) struct KubernetesService {
     server: Weak<ApiServer>,
     address: SocketAddr,
 }
 
-impl OwnService {
+impl KubernetesService {
     /// For a server that listens at an address. Of one that listens everywhere, only the loopback address is sure.
     pub(super) fn new(server: &Arc<ApiServer>, mut address: SocketAddr) -> Self {
         if address.ip().is_unspecified() {
@@ -45,7 +45,7 @@ impl OwnService {
     }
 
     /// What a new object starts with, and what is kept so, as a merge patch.
-    fn wanted(&self, resource: &str, now: &str) -> (Value, Value) {
+    fn desired(&self, resource: &str, now: &str) -> (Value, Value) {
         let (ip, port) = (self.address.ip().to_string(), self.address.port());
         let ports = json!([{"name": "https", "protocol": "TCP", "port": port}]);
         match resource {
@@ -80,26 +80,26 @@ impl OwnService {
         }
     }
 
-    async fn tend(&self, resource: &Resource) -> Result<Next, ApiError> {
+    async fn sync(&self, resource: &Resource) -> Result<Requeue, ApiError> {
         let Some(server) = self.server.upgrade() else {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         };
         let snapshot = server.registry.snapshot();
         let Some(served) = snapshot.all().iter().find(|served| served.storage == *resource) else {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         };
         let namespace = if served.namespaced { "default" } else { "" };
         let key = Key::new(resource, namespace, KUBERNETES);
-        let found = server.source().get(&key).await.map_err(error::of_source)?;
+        let found = server.source().get(&key).await.map_err(error::from_source)?;
         let now = handlers::timestamp(server.env().now());
-        let (mut first, kept) = self.wanted(resource.as_str(), &now);
+        let (mut initial, enforced) = self.desired(resource.as_str(), &now);
         let metadata = json!({"name": KUBERNETES, "namespace": namespace, "uid": server.env().uuid(), "creationTimestamp": now});
-        merge_patch(&mut first, &json!({"metadata": metadata}));
-        let old = found.as_deref().map(tree);
-        let mut new = old.clone().unwrap_or(first);
-        merge_patch(&mut new, &kept);
+        merge_patch(&mut initial, &json!({"metadata": metadata}));
+        let old = found.as_deref().map(parse);
+        let mut new = old.clone().unwrap_or(initial);
+        merge_patch(&mut new, &enforced);
         if old.as_ref() == Some(&new) {
-            return Ok(Next::Done);
+            return Ok(Requeue::No);
         }
         if matches!(resource.as_str(), ENDPOINTS | SLICES) {
             // Past the rules, which let no client name a loopback address.
@@ -112,39 +112,39 @@ impl OwnService {
                 .source()
                 .write(write)
                 .await
-                .map_err(|error| error::of_object(served, KUBERNETES, error))?;
+                .map_err(|error| error::for_object(served, KUBERNETES, error))?;
         } else if old.is_some() {
-            Local::new(&server)
+            LoopbackClient::new(&server)
                 .replace(&path(served, namespace, KUBERNETES), &new)
                 .await?;
         } else {
-            Local::new(&server)
+            LoopbackClient::new(&server)
                 .create(&path(served, namespace, ""), &new)
                 .await?;
         }
-        Ok(Next::Done)
+        Ok(Requeue::No)
     }
 }
 
-impl Controller for OwnService {
+impl Controller for KubernetesService {
     type Key = Resource;
     const NAME: &'static str = "kubernetes service";
 
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<Resource>) {
-        match notice {
-            Notice::Put(object) | Notice::Gone(object) if object.key.name == KUBERNETES => {
-                wanted.push(object.key.resource.clone());
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Resource>) {
+        match event {
+            WatchEvent::Put(object) | WatchEvent::Deleted(object) if object.key.name == KUBERNETES => {
+                dirty.push(object.key.resource.clone());
             }
-            Notice::Reset(resource) => wanted.push(resource.clone()),
-            Notice::Put(_) | Notice::Gone(_) | Notice::Synced => {}
+            WatchEvent::Reset(resource) => dirty.push(resource.clone()),
+            WatchEvent::Put(_) | WatchEvent::Deleted(_) | WatchEvent::Synced => {}
         }
     }
 
-    fn look<'a>(
+    fn reconcile<'a>(
         &'a self,
         key: &'a Resource,
         _: &'a mut Vec<Resource>,
-    ) -> BoxFuture<'a, Result<Next, ApiError>> {
-        Box::pin(self.tend(key))
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key))
     }
 }

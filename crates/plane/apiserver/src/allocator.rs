@@ -1,8 +1,8 @@
-//! Cluster IPs and node ports: each is given to one Service only.
+//! Allocates unique cluster IPs and node ports to Services.
 //!
-//! The stored Services are the truth. The [`Ledger`] is a superset of what they and the writes under way hold: nothing
-//! is ever given back to it, so no failed or abandoned request has anything to undo. It is read anew before a Service
-//! is refused for what seems taken, and when it has doubled.
+//! Stored Services are the source of truth. The [`Ledger`] is a superset of what they and in-flight writes hold.
+//! Nothing is released to it, so a failed or cancelled request has nothing to undo. It is reloaded before a conflict is
+//! reported, and when it has doubled in size.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -14,7 +14,7 @@ use strategy::service::{Claim, Pool, Refusal, claims};
 use tokio::sync::Mutex;
 
 use crate::handlers::Call;
-use crate::stored::{self, tree};
+use crate::stored::{self, parse};
 use crate::{error, handlers};
 
 /// What the default ServiceCIDR and the server's own Service are called.
@@ -25,23 +25,23 @@ pub(crate) const SERVICES: &str = "services";
 pub(crate) const SERVICE_CIDRS: &str = "networking.k8s.io/servicecidrs";
 pub(crate) const IP_ADDRESSES: &str = "networking.k8s.io/ipaddresses";
 /// The label of the IPAddresses that mirror Services. Any other IPAddress reserves its address.
-pub(crate) const MIRROR: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
+pub(crate) const MIRROR_LABEL: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 /// A ledger may grow to this size, however few Services there are.
-const SMALL: usize = 1_024;
+const MIN_LEDGER_LIMIT: usize = 1_024;
 
 /// What a request was given, and nobody else gets while this lives. To be kept until the write has ended.
-pub(crate) type Grant = Arc<BTreeSet<Claim>>;
+pub(crate) type Allocation = Arc<BTreeSet<Claim>>;
 
 /// Gives addresses and ports.
 #[derive(Debug, Default)]
-pub(crate) struct Addresses(Mutex<Ledger>);
+pub(crate) struct Allocator(Mutex<Ledger>);
 
 #[derive(Debug, Default)]
 struct Ledger {
     taken: BTreeSet<Claim>,
     /// At this size `taken` is read anew; 0 before it ever was.
     limit: usize,
-    grants: Vec<Weak<BTreeSet<Claim>>>,
+    allocations: Vec<Weak<BTreeSet<Claim>>>,
 }
 
 /// Completes a prepared Service with its families, address and ports. Other kinds, and an unchanged spec, need nothing.
@@ -52,7 +52,7 @@ pub(crate) async fn allocate(
     call: &Call<'_>,
     object: &mut Value,
     old: Option<&Value>,
-) -> Result<Option<Grant>, ApiError> {
+) -> Result<Option<Allocation>, ApiError> {
     let (served, by_status) = (&call.served, call.info.subresource == "status");
     let is_complete =
         |old: &Value| by_status || old["spec"] == object["spec"] && old["spec"]["clusterIP"].is_string();
@@ -62,13 +62,13 @@ pub(crate) async fn allocate(
     let before = &old.unwrap_or(&Value::Null)["spec"];
     match Box::pin(assign(call, &object["spec"], before))
         .await
-        .map_err(error::of_source)?
+        .map_err(error::from_source)?
     {
         // What a write to `status` creates is given nothing, unless it names something that no other may have.
         Ok(_) if by_status && claims(&object["spec"]).next().is_none() => Ok(None),
-        Ok((spec, grant)) => {
+        Ok((spec, allocation)) => {
             strategy::set_field(object, "spec", spec);
-            Ok(Some(grant))
+            Ok(Some(allocation))
         }
         Err(Refusal::Failed(why)) => Err(ApiError::internal(why)),
         Err(Refusal::Repeated(port)) => Err(ApiError::new(
@@ -87,7 +87,7 @@ async fn assign(
     call: &Call<'_>,
     spec: &Value,
     before: &Value,
-) -> Result<Result<(Value, Grant), Refusal>, source::Error> {
+) -> Result<Result<(Value, Allocation), Refusal>, source::Error> {
     let (server, dry_run) = (call.server, call.options.dry_run);
     let source = server.source().as_ref();
     let networks = &networks(source).await?;
@@ -104,46 +104,50 @@ async fn assign(
         Ok((spec, Arc::new(drawn)))
     };
     // What needs nothing new, or is refused whatever is free, waits for nobody.
-    let alone = attempt(&BTreeSet::new());
-    if !alone.as_ref().is_ok_and(|(_, grant)| !grant.is_empty()) {
-        return Ok(alone);
+    let first_try = attempt(&BTreeSet::new());
+    if !first_try
+        .as_ref()
+        .is_ok_and(|(_, allocation)| !allocation.is_empty())
+    {
+        return Ok(first_try);
     }
-    let mut ledger = server.addresses.0.lock().await;
+    let mut ledger = server.allocator.0.lock().await;
     let mut outcome = attempt(&ledger.taken);
     let is_sure = match &outcome {
-        Ok((_, grant)) => ledger.taken.len() < ledger.limit && !is_reserved(source, grant).await?,
+        Ok((_, allocation)) => ledger.taken.len() < ledger.limit && !is_reserved(source, allocation).await?,
         Err(_) => false,
     };
     if !is_sure {
-        ledger.read(source).await?;
+        ledger.reload(source).await?;
         outcome = attempt(&ledger.taken);
     }
-    if !dry_run && let Ok((_, grant)) = &outcome {
-        ledger.note(grant);
+    if !dry_run && let Ok((_, allocation)) = &outcome {
+        ledger.record(allocation);
     }
     Ok(outcome)
 }
 
 impl Ledger {
-    fn note(&mut self, grant: &Grant) {
-        self.taken.extend(grant.iter());
-        self.grants.retain(|grant| grant.strong_count() > 0);
-        self.grants.push(Arc::downgrade(grant));
+    fn record(&mut self, allocation: &Allocation) {
+        self.taken.extend(allocation.iter());
+        self.allocations
+            .retain(|allocation| allocation.strong_count() > 0);
+        self.allocations.push(Arc::downgrade(allocation));
     }
 
-    async fn read(&mut self, source: &dyn ObjectSource) -> Result<(), source::Error> {
+    async fn reload(&mut self, source: &dyn ObjectSource) -> Result<(), source::Error> {
         let mut taken = BTreeSet::new();
         // Grants first: one that has ended by now is in the list below, or came to nothing.
-        for grant in self.grants.iter().filter_map(Weak::upgrade) {
-            taken.extend(grant.iter().copied());
+        for allocation in self.allocations.iter().filter_map(Weak::upgrade) {
+            taken.extend(allocation.iter().copied());
         }
-        for service in all(source, SERVICES).await? {
-            taken.extend(claims(&tree(&service)["spec"]));
+        for service in list_all(source, SERVICES).await? {
+            taken.extend(claims(&parse(&service)["spec"]));
         }
-        let addresses = all(source, IP_ADDRESSES).await?;
+        let addresses = list_all(source, IP_ADDRESSES).await?;
         let reserved = addresses.iter().filter(|address| !is_mirror(address));
         taken.extend(reserved.filter_map(|address| Claim::address(&address.key.name)));
-        self.limit = SMALL.max(2 * taken.len());
+        self.limit = MIN_LEDGER_LIMIT.max(2 * taken.len());
         self.taken = taken;
         Ok(())
     }
@@ -151,12 +155,12 @@ impl Ledger {
 
 /// Whether an IPAddress only shows what a Service has.
 pub(crate) fn is_mirror(address: &Object) -> bool {
-    address.head.label(MIRROR.0) == Some(MIRROR.1)
+    address.head.label(MIRROR_LABEL.0) == Some(MIRROR_LABEL.1)
 }
 
-async fn is_reserved(source: &dyn ObjectSource, grant: &Grant) -> Result<bool, source::Error> {
+async fn is_reserved(source: &dyn ObjectSource, allocation: &Allocation) -> Result<bool, source::Error> {
     // A grant has one address at most, and addresses sort first.
-    let Some(Claim::Address(address)) = grant.first() else {
+    let Some(Claim::Address(address)) = allocation.first() else {
         return Ok(false);
     };
     let key = Key::new(&IP_ADDRESSES.into(), "", &address.to_string());
@@ -165,7 +169,7 @@ async fn is_reserved(source: &dyn ObjectSource, grant: &Grant) -> Result<bool, s
 
 /// The networks of the ServiceCIDRs that are ready, the default one first.
 async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, source::Error> {
-    let mut ranges = all(source, SERVICE_CIDRS).await?;
+    let mut ranges = list_all(source, SERVICE_CIDRS).await?;
     ranges.sort_by_key(|range| range.key.name != KUBERNETES);
     let mut networks = Vec::new();
     if ranges.first().is_none_or(|range| range.key.name != KUBERNETES) {
@@ -174,7 +178,7 @@ async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, source::Erro
     for range in ranges
         .iter()
         .filter(|range| !range.head.deleting)
-        .map(|range| tree(range))
+        .map(|range| parse(range))
     {
         let mut conditions = range["status"]["conditions"].as_array().into_iter().flatten();
         if conditions.all(|condition| condition["type"] != "Ready" || condition["status"] == "True") {
@@ -185,6 +189,6 @@ async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, source::Erro
     Ok(networks)
 }
 
-async fn all(source: &dyn ObjectSource, resource: &str) -> Result<Vec<Arc<Object>>, source::Error> {
+async fn list_all(source: &dyn ObjectSource, resource: &str) -> Result<Vec<Arc<Object>>, source::Error> {
     Ok(stored::all(source, &Resource::from(resource)).await?.objects)
 }

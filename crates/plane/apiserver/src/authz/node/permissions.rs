@@ -1,13 +1,13 @@
-//! The rights of a node, as a table. Pure.
+//! The table of a node's permissions. No I/O.
 
 use source::{Key, Resource};
 
 use crate::authz::{Attributes, Target};
-use Reach::{Any, Own, Related, Selected, SelectedOrRelated};
+use Scope::{Any, Own, Related, Selected, SelectedOrRelated};
 
 /// Which objects of a resource a right is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reach {
+enum Scope {
     Any,
     /// The one that is named as the node is.
     Own,
@@ -20,7 +20,7 @@ enum Reach {
 
 /// API group, resources, verbs.
 #[rustfmt::skip]
-const RIGHTS: [(&str, &str, &str, Reach); 28] = [
+const PERMISSIONS: [(&str, &str, &str, Scope); 28] = [
     ("", "nodes events", "create update patch", Any),
     ("", "nodes", "get list watch", Own),
     ("", "nodes/status pods/status", "update patch", Any),
@@ -55,7 +55,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// What the table says about an action.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Right {
+pub(super) enum Permission {
     Granted,
     /// It depends on other objects.
     IfRelated(Key),
@@ -63,7 +63,7 @@ pub(super) enum Right {
     Refused(String),
 }
 
-pub(super) fn of(node: &str, action: &Attributes) -> Right {
+pub(super) fn look_up(node: &str, action: &Attributes) -> Permission {
     let Target::Resource {
         group,
         resource,
@@ -73,35 +73,35 @@ pub(super) fn of(node: &str, action: &Attributes) -> Right {
         ..
     } = &action.target
     else {
-        return Right::Refused(String::new());
+        return Permission::Refused(String::new());
     };
-    let is_meant =
+    let is_match =
         |one: &str| one.split_once('/').unwrap_or((one, "")) == (resource.as_str(), subresource.as_str());
-    let row = RIGHTS.iter().find(|(of, resources, verbs, _)| {
-        *of == group.as_str()
-            && resources.split(' ').any(is_meant)
+    let row = PERMISSIONS.iter().find(|(look_up, resources, verbs, _)| {
+        *look_up == group.as_str()
+            && resources.split(' ').any(is_match)
             && verbs.split(' ').any(|verb| verb == action.verb)
     });
-    let Some((.., reach)) = row.filter(|_| !node.is_empty()) else {
-        return Right::Refused(String::new());
+    let Some((.., scope)) = row.filter(|_| !node.is_empty()) else {
+        return Permission::Refused(String::new());
     };
     if resource == "leases" && namespace != LEASE_NAMESPACE {
-        return Right::Refused(format!(
+        return Permission::Refused(format!(
             "can only access leases in the {LEASE_NAMESPACE:?} system namespace"
         ));
     }
-    match reach {
-        Any => Right::Granted,
-        Own if name == node => Right::Granted,
-        Selected | SelectedOrRelated if action.selected_node == node => Right::Granted,
+    match scope {
+        Any => Permission::Granted,
+        Own if name == node => Permission::Granted,
+        Selected | SelectedOrRelated if action.selected_node == node => Permission::Granted,
         Related | SelectedOrRelated if !name.is_empty() => {
-            Right::IfRelated(Key::new(&Resource::new(group, resource), namespace, name))
+            Permission::IfRelated(Key::new(&Resource::new(group, resource), namespace, name))
         }
-        Own => Right::Refused(format!(
+        Own => Permission::Refused(format!(
             "node '{node}' can only access the object with its own name"
         )),
-        Related => Right::Refused("No Object name found".to_owned()),
-        Selected | SelectedOrRelated => Right::Refused(format!(
+        Related => Permission::Refused("No Object name found".to_owned()),
+        Selected | SelectedOrRelated => Permission::Refused(format!(
             "can only list/watch {resource} with spec.nodeName field selector"
         )),
     }
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_reaches_what_is_its_own() {
+    fn node_may_access_its_own_objects() {
         for (node, action, selected, expected) in [
             ("n", "get,,nodes,,n", "", "Granted"),
             ("n", "list,,nodes,,", "n", "Refused"),
@@ -138,10 +138,10 @@ mod tests {
             ),
         ] {
             let part: Vec<&str> = action.split(',').collect();
-            let mut asked = Attributes::resource(part[0], part[1], part[2], part[3], part[4]);
-            asked.selected_node = selected.into();
-            let right = format!("{:?}", of(node, &asked));
-            assert!(right.starts_with(expected), "{action}: {right}");
+            let mut attributes = Attributes::resource(part[0], part[1], part[2], part[3], part[4]);
+            attributes.selected_node = selected.into();
+            let permission = format!("{:?}", look_up(node, &attributes));
+            assert!(permission.starts_with(expected), "{action}: {permission}");
         }
     }
 }

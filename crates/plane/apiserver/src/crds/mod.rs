@@ -1,10 +1,10 @@
-//! Custom resource definitions at run time. Before a write to one is answered its status is brought up to date and the
-//! registry serves what it says ([`follow`]); its objects are read and written through a [`View`] for each version.
+//! Serves CRDs. Before a CRD write returns, its status and the registry are updated ([`reconcile`]). Its objects are
+//! read and written through one [`View`] per version.
 
 mod conversion;
+mod event_cache;
+mod finalizer;
 mod memo;
-mod recent;
-mod removal;
 mod view;
 mod webhook;
 
@@ -22,90 +22,94 @@ use tokio::sync::Mutex;
 
 use crate::registry::Snapshot;
 use crate::server::ApiServer;
-use crate::stored::{all, tree};
+use crate::stored::{all, parse};
 use crate::{handlers, object};
 use conversion::Conversion;
-pub(crate) use memo::Memo;
-pub(crate) use view::{View, is_outdated, mark_outdated, stamp};
+pub(crate) use memo::ConversionMemo;
+pub(crate) use view::{View, generation_field, is_outdated, mark_outdated};
 
 /// The storage name of definitions.
-pub(crate) const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+pub(crate) const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 
 /// The definitions that are in effect, by name. One changes at a time, so that no name is given twice.
 #[derive(Debug, Default)]
-pub(crate) struct InEffect(Mutex<BTreeMap<SmolStr, Known>>);
+pub(crate) struct ActiveCrds(Mutex<BTreeMap<SmolStr, CrdState>>);
 
 #[derive(Debug)]
-struct Known {
+struct CrdState {
     revision: Revision,
     /// UID and generation: what tells one `spec` from another.
     spec: (String, i64),
     /// Whether it wants a name that another has.
-    waits: bool,
+    has_name_conflict: bool,
     deleting: bool,
     /// Ends the watches that began under this `spec`.
-    superseded: Arc<view::Ending>,
+    superseded: Arc<view::EndSignal>,
 }
 
 fn key(name: &str) -> Key {
-    Key::new(&Resource::from(DEFINITIONS), "", name)
+    Key::new(&Resource::from(CRDS), "", name)
 }
 
 /// Serves every stored definition as its status says. Writes nothing: what a crash left undone is the controller's.
 pub(crate) async fn load(server: &ApiServer) -> Result<(), Error> {
-    let mut known = server.definitions.0.lock().await;
-    let page = all(server.source().as_ref(), &Resource::from(DEFINITIONS)).await?;
+    let mut known = server.crds.0.lock().await;
+    let page = all(server.source().as_ref(), &Resource::from(CRDS)).await?;
     for stored in page.objects {
-        let served = serve(server, &tree(&stored), stored.revision, None);
+        let served = serve(server, &parse(&stored), stored.revision, None);
         known.insert(stored.key.name.clone(), served);
     }
     Ok(())
 }
 
 /// Does all that follows from what is stored of a definition. Tells whether its deletion waits for objects.
-pub(crate) async fn follow(server: &ApiServer, name: &str) -> Result<bool, Error> {
-    if !take_in(server, name).await? {
+pub(crate) async fn reconcile(server: &ApiServer, name: &str) -> Result<bool, Error> {
+    if !activate(server, name).await? {
         return Ok(false);
     }
-    let waits = removal::clean_up(server, name).await?;
-    take_in(server, name).await?;
+    let waits = finalizer::finalize(server, name).await?;
+    activate(server, name).await?;
     Ok(waits)
 }
 
 /// Puts a definition into effect, and then those that may have waited for its names. Tells whether it is being deleted.
-async fn take_in(server: &ApiServer, name: &str) -> Result<bool, Error> {
-    let mut known = server.definitions.0.lock().await;
+async fn activate(server: &ApiServer, name: &str) -> Result<bool, Error> {
+    let mut known = server.crds.0.lock().await;
     refresh(server, &mut known, name).await?;
     let waiting = known
         .iter()
-        .filter(|(other, known)| known.waits && *other != name);
+        .filter(|(other, known)| known.has_name_conflict && *other != name);
     for other in waiting.map(|(other, _)| other.clone()).collect::<Vec<_>>() {
         refresh(server, &mut known, &other).await?;
     }
     Ok(known.get(name).is_some_and(|known| known.deleting))
 }
 
-async fn refresh(server: &ApiServer, known: &mut BTreeMap<SmolStr, Known>, name: &str) -> Result<(), Error> {
+async fn refresh(
+    server: &ApiServer,
+    known: &mut BTreeMap<SmolStr, CrdState>,
+    name: &str,
+) -> Result<(), Error> {
     while let Some(stored) = server.source().get(&key(name)).await? {
         let before = known.get(name);
-        if before.is_some_and(|known| known.revision == stored.revision && !known.waits) {
+        if before.is_some_and(|known| known.revision == stored.revision && !known.has_name_conflict) {
             return Ok(());
         }
-        let mut definition = tree(&stored);
-        let status = definition["status"].clone();
+        let mut crd = parse(&stored);
+        let status = crd["status"].clone();
         let snapshot = server.registry.snapshot();
         let now = handlers::timestamp(server.env().now());
-        definition::settle(&mut definition, &taken(&snapshot, name), &now);
-        let is_settled = definition["status"] == status;
+        definition::settle(&mut crd, &taken_names(&snapshot, name), &now);
+        let is_settled = crd["status"] == status;
         if is_settled && before.is_some_and(|known| known.revision == stored.revision) {
             return Ok(());
         }
         // It is served before anybody can read that it is established, and looked at again until that is written.
-        let mut served = serve(server, &definition, Revision::default(), before);
+        let mut served = serve(server, &crd, Revision::default(), before);
         let written = if is_settled {
             Ok(stored)
         } else {
-            write_status(server, &stored, definition).await
+            write_status(server, &stored, crd).await
         };
         served.revision = written
             .as_ref()
@@ -123,45 +127,45 @@ async fn refresh(server: &ApiServer, known: &mut BTreeMap<SmolStr, Known>, name:
 }
 
 /// The names that the other resources in a definition's group have.
-fn taken<'a>(snapshot: &'a Snapshot, definition: &str) -> Taken<'a> {
-    let (plural, group) = definition.split_once('.').unwrap_or_default();
-    let mut taken = Taken::default();
+fn taken_names<'a>(snapshot: &'a Snapshot, crd: &str) -> Taken<'a> {
+    let (plural, group) = crd.split_once('.').unwrap_or_default();
+    let mut taken_names = Taken::default();
     for other in snapshot.all().iter().filter(|other| other.group == group) {
         if other.plural != plural || other.custom.is_none() {
             let names = [&other.plural, &other.singular]
                 .into_iter()
                 .chain(&other.short_names);
-            taken.resources.extend(names.map(SmolStr::as_str));
-            taken
+            taken_names.resources.extend(names.map(SmolStr::as_str));
+            taken_names
                 .kinds
                 .extend([other.kind.as_str(), other.list_kind.as_str()]);
         }
     }
-    taken
+    taken_names
 }
 
-fn serve(server: &ApiServer, definition: &Value, revision: Revision, before: Option<&Known>) -> Known {
-    let spec = (meta::uid(definition).to_owned(), meta::generation(definition));
+fn serve(server: &ApiServer, crd: &Value, revision: Revision, before: Option<&CrdState>) -> CrdState {
+    let spec = (meta::uid(crd).to_owned(), meta::generation(crd));
     let same = before.filter(|before| before.spec == spec);
     let superseded = same.map(|same| same.superseded.clone()).unwrap_or_default();
-    let conversion = Conversion::new(definition, server.source(), server.env());
+    let conversion = Conversion::new(crd, server.source(), server.env());
     let served = View::attach(conversion, server.source(), &superseded);
-    server.registry.set_custom(meta::name(definition), served);
+    server.registry.set_custom(meta::name(crd), served);
     if let (Some(before), None) = (before, same) {
         before.superseded.announce(server.source().revision());
     }
-    Known {
+    CrdState {
         revision,
         spec,
-        waits: definition["spec"]["names"] != definition["status"]["acceptedNames"]
-            || !definition::is(definition, "Established"),
-        deleting: meta::is_deleting(definition),
+        has_name_conflict: crd["spec"]["names"] != crd["status"]["acceptedNames"]
+            || !definition::is(crd, "Established"),
+        deleting: meta::is_deleting(crd),
         superseded,
     }
 }
 
 /// Stores what the server itself says of a definition.
-async fn write_status(server: &ApiServer, stored: &Object, definition: Value) -> Result<Arc<Object>, Error> {
+async fn write_status(server: &ApiServer, stored: &Object, crd: Value) -> Result<Arc<Object>, Error> {
     let snapshot = server.registry.snapshot();
     let served = snapshot.find("apiextensions.k8s.io", "v1", "customresourcedefinitions");
     let served = served.expect("definitions are built in");
@@ -175,7 +179,7 @@ async fn write_status(server: &ApiServer, stored: &Object, definition: Value) ->
         empty: &Value::Null,
         now: server.env().now(),
     };
-    let draft = object::draft(served, &managed::update(&tree(stored), definition, &writer));
+    let draft = object::draft(served, &managed::update(&parse(stored), crd, &writer));
     replace(server, stored, Change::Put(draft)).await
 }
 

@@ -1,4 +1,4 @@
-//! The way into the server: who is it, whom does it act for, may it. One call for each request.
+//! Authenticates, impersonates and authorizes each request in one call.
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ const ALWAYS_ALLOWED: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
 /// Authentication, impersonation and authorization, in that order.
 #[derive(Debug, Clone)]
-pub struct Gate {
+pub struct AuthFilter {
     authenticator: Option<Arc<Authenticator>>,
     authorizer: Arc<dyn Authorizer>,
 }
 
-impl Gate {
+impl AuthFilter {
     /// Without an authenticator whoever comes over a connection is anonymous.
     pub fn new(authenticator: Option<Arc<Authenticator>>, authorizer: Arc<dyn Authorizer>) -> Self {
         Self {
@@ -35,7 +35,7 @@ impl Gate {
     ///
     /// # Errors
     /// 401 for credentials that are not accepted, 403 for what the user may not do.
-    pub async fn admit(
+    pub async fn check(
         &self,
         caller: Caller,
         headers: &mut HeaderMap,

@@ -1,8 +1,8 @@
-//! [`View`]: the objects of a custom resource as one version shows them. It is an [`ObjectSource`] over the store, so
-//! that handlers never meet another version, nor an object that was pruned and defaulted by an earlier schema.
+//! [`View`] presents a custom resource in one version. It is an [`ObjectSource`] over the store, so handlers never see
+//! another version, or an object pruned and defaulted by an earlier schema.
 //!
-//! The head of a stored object tells under which generation of its definition it was written ([`stamp`]). If that is
-//! the present one, the storage version shows its bytes as they are.
+//! A stored object's head records the CRD generation at its write ([`generation_field`]). If that is current, the
+//! storage version serves its bytes unchanged.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -18,30 +18,33 @@ use source::{
 use tokio_util::sync::CancellationToken;
 
 use super::conversion::Conversion;
-use super::recent::Recent;
+use super::event_cache::EventCache;
 use super::webhook::Webhook;
 use crate::object;
 use crate::registry::Served;
-use crate::stored::tree;
+use crate::stored::parse;
 
 /// The field of a head that holds the generation: the first in order, and none that a selector can name.
-const STAMP: &str = "";
+const GENERATION_FIELD: &str = "";
 /// The generation that an object has if what is stored of it is not what would be stored now.
 const OUTDATED: &str = "0";
 /// So many objects are trees at a time, and go to a webhook in one call.
-const BATCH: usize = 64;
+const BATCH_SIZE: usize = 64;
 /// Several objects in a batch have at most so many bytes. As trees they may take 128 times as much.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// The field for the head of an object that is written now.
-pub(crate) fn stamp(served: &Served) -> Option<(SmolStr, SmolStr)> {
-    Some((STAMP.into(), served.custom.as_ref()?.generation?.to_smolstr()))
+pub(crate) fn generation_field(served: &Served) -> Option<(SmolStr, SmolStr)> {
+    Some((
+        GENERATION_FIELD.into(),
+        served.custom.as_ref()?.generation?.to_smolstr(),
+    ))
 }
 
 /// Whether an object as it was shown is to be stored anew even by an update that changes nothing: that is how objects
 /// are migrated to another storage version.
-pub(crate) fn is_outdated(shown: &Object) -> bool {
-    shown.head.field(STAMP) == Some(OUTDATED)
+pub(crate) fn is_outdated(converted: &Object) -> bool {
+    converted.head.field(GENERATION_FIELD) == Some(OUTDATED)
 }
 
 /// Has the next update store an object anew.
@@ -50,21 +53,21 @@ pub(crate) fn mark_outdated(draft: &mut Draft) {
         .head
         .fields
         .iter()
-        .filter(|(path, _)| path != STAMP)
+        .filter(|(path, _)| path != GENERATION_FIELD)
         .cloned();
-    draft.head.fields = std::iter::once((STAMP.into(), OUTDATED.into()))
+    draft.head.fields = std::iter::once((GENERATION_FIELD.into(), OUTDATED.into()))
         .chain(others)
         .collect();
 }
 
 /// The end of the time in which one `spec` of a definition holds.
 #[derive(Debug, Default)]
-pub(super) struct Ending {
+pub(super) struct EndSignal {
     at: OnceLock<Revision>,
     signal: CancellationToken,
 }
 
-impl Ending {
+impl EndSignal {
     /// Watches tell what happened up to a revision, and end.
     pub(super) fn announce(&self, at: Revision) {
         self.at.get_or_init(|| at);
@@ -78,7 +81,7 @@ pub(crate) struct View {
     shared: Arc<Shared>,
     /// Which of the conversion's versions it shows.
     index: usize,
-    recent: Arc<Recent>,
+    event_cache: Arc<EventCache>,
     /// Lists and watches pass over objects of other names.
     name: Option<SmolStr>,
 }
@@ -87,7 +90,7 @@ pub(crate) struct View {
 struct Shared {
     conversion: Conversion,
     store: Arc<dyn ObjectSource>,
-    superseded: Arc<Ending>,
+    superseded: Arc<EndSignal>,
     /// Objects of earlier generations to which the present one was found to make no difference.
     unaffected: Mutex<BTreeSet<Revision>>,
 }
@@ -97,7 +100,7 @@ impl View {
     pub(super) fn attach(
         conversion: Conversion,
         store: &Arc<dyn ObjectSource>,
-        superseded: &Arc<Ending>,
+        superseded: &Arc<EndSignal>,
     ) -> Vec<Served> {
         let shared = Arc::new(Shared {
             conversion,
@@ -110,7 +113,7 @@ impl View {
             version.view = Some(Self {
                 shared: shared.clone(),
                 index,
-                recent: Arc::default(),
+                event_cache: Arc::default(),
                 name: None,
             });
             Some(version)
@@ -126,7 +129,7 @@ impl View {
     }
 
     /// The same for lists and watches that may select one name: no other object is converted for them.
-    pub(crate) fn narrowed(&self, name: Option<&str>) -> Self {
+    pub(crate) fn for_name(&self, name: Option<&str>) -> Self {
         Self {
             name: name.map(SmolStr::new),
             ..self.clone()
@@ -158,9 +161,9 @@ impl View {
     }
 
     /// What would be read after an object was written.
-    pub(crate) async fn rehearse(&self, object: Value) -> Result<Value, Error> {
+    pub(crate) async fn dry_run(&self, object: Value) -> Result<Value, Error> {
         let mut stored = self.for_storage(object).await?;
-        self.shared.conversion.refresh(&mut stored)?;
+        self.shared.conversion.prune_and_default(&mut stored)?;
         Ok(self
             .convert(vec![stored], &self.version().api_version)
             .await?
@@ -175,7 +178,7 @@ impl View {
     }
 
     /// A draft in this version as it is stored. The defaults of the storage version are not in it: they come when it is read.
-    async fn redraft(&self, draft: &Draft) -> Result<Draft, Error> {
+    async fn storage_draft(&self, draft: &Draft) -> Result<Draft, Error> {
         let object = self
             .for_storage(serde_json::from_slice(&draft.json).unwrap_or_default())
             .await?;
@@ -184,7 +187,7 @@ impl View {
             &object,
         );
         let mut read = object.clone();
-        self.shared.conversion.refresh(&mut read)?;
+        self.shared.conversion.prune_and_default(&mut read)?;
         if read != object {
             mark_outdated(&mut draft);
         }
@@ -201,7 +204,7 @@ impl View {
 
     /// Whether every object is shown as it is stored.
     fn is_transparent(&self) -> bool {
-        self.is_storage_version() && stamp(self.version()).is_none()
+        self.is_storage_version() && generation_field(self.version()).is_none()
     }
 
     fn unaffected(&self) -> MutexGuard<'_, BTreeSet<Revision>> {
@@ -213,23 +216,23 @@ impl View {
 
     /// Whether an object is known to be stored as it would be now.
     fn is_current(&self, stored: &Object) -> bool {
-        stamp(self.version()).is_none_or(|(field, generation)| {
+        generation_field(self.version()).is_none_or(|(field, generation)| {
             stored.head.field(&field) == Some(&generation) || self.unaffected().contains(&stored.revision)
         })
     }
 
-    fn shows_as_stored(&self, stored: &Object) -> bool {
+    fn is_served_as_stored(&self, stored: &Object) -> bool {
         self.is_storage_version() && self.is_current(stored)
     }
 
     /// A stored object as its own version has it now.
     fn read(&self, stored: &Object) -> Result<Value, Error> {
-        let mut value = tree(stored);
+        let mut value = parse(stored);
         if self.is_current(stored) {
             return Ok(value);
         }
         let before = value.clone();
-        self.shared.conversion.refresh(&mut value)?;
+        self.shared.conversion.prune_and_default(&mut value)?;
         let version = self.shared.conversion.version(meta::api_version(&value))?;
         let is_indexed = version
             .selectable
@@ -246,10 +249,10 @@ impl View {
     }
 
     /// Replaces stored objects by what this version shows of them.
-    async fn show(&self, mut objects: Vec<&mut Arc<Object>>) -> Result<(), Error> {
-        objects.retain(|stored| !self.shows_as_stored(stored));
+    async fn convert_stored(&self, mut objects: Vec<&mut Arc<Object>>) -> Result<(), Error> {
+        objects.retain(|stored| !self.is_served_as_stored(stored));
         let webhook = self.shared.conversion.webhook.as_ref();
-        let (mut done, mut most) = (0, BATCH);
+        let (mut done, mut most) = (0, BATCH_SIZE);
         while done < objects.len() {
             let count = batch_length(&objects[done..]).min(most);
             let batch = &mut objects[done..done + count];
@@ -274,7 +277,7 @@ impl View {
                 **stored = Arc::new(Object::new(stored.key.clone(), stored.revision, &draft));
             }
             done += count;
-            if done < objects.len() || count == BATCH {
+            if done < objects.len() || count == BATCH_SIZE {
                 tokio::task::yield_now().await;
             }
         }
@@ -284,7 +287,7 @@ impl View {
     /// A filter sees objects as they are shown, so the store may have to be asked several times for one page.
     async fn page(&self, request: &ListRequest<'_>) -> Result<Page, Error> {
         let filter = |stored: &Object| {
-            self.includes(stored) && (!self.shows_as_stored(stored) || (request.filter)(stored))
+            self.includes(stored) && (!self.is_served_as_stored(stored) || (request.filter)(stored))
         };
         let (mut selected, mut at, mut last) = (Vec::new(), request.at, None::<Key>);
         loop {
@@ -306,7 +309,7 @@ impl View {
                 Some(page.revision),
                 page.objects.last().map(|object| object.key.clone()),
             );
-            self.show(page.objects.iter_mut().collect()).await?;
+            self.convert_stored(page.objects.iter_mut().collect()).await?;
             for object in page.objects.drain(..) {
                 if !(request.filter)(&object) {
                     page.remaining = None;
@@ -339,7 +342,7 @@ impl View {
             objects.push(&mut event.object);
             objects.extend(&mut event.previous);
         }
-        self.show(objects).await?;
+        self.convert_stored(objects).await?;
         Ok(events.into_iter().map(Arc::new).collect())
     }
 }
@@ -347,7 +350,7 @@ impl View {
 /// How many of the first objects make a batch: at least one.
 fn batch_length(objects: &[&mut Arc<Object>]) -> usize {
     let mut bytes = 0;
-    let fitting = objects.iter().take(BATCH).take_while(|object| {
+    let fitting = objects.iter().take(BATCH_SIZE).take_while(|object| {
         bytes += object.json.len();
         bytes <= BATCH_BYTES
     });
@@ -366,7 +369,7 @@ impl ObjectSource for View {
         }
         Box::pin(async move {
             let mut found = found.await?;
-            self.show(found.iter_mut().collect()).await?;
+            self.convert_stored(found.iter_mut().collect()).await?;
             Ok(found)
         })
     }
@@ -382,7 +385,7 @@ impl ObjectSource for View {
         Box::pin(async move {
             let stored = self.shared.store.watch(request).await?;
 
-            Ok(Box::new(Shown {
+            Ok(Box::new(ViewWatch {
                 view: self.clone(),
                 stored,
                 converting: None,
@@ -398,10 +401,10 @@ impl ObjectSource for View {
             if let Change::Put(draft) = &mut write.change
                 && !self.is_storage_version()
             {
-                *draft = Box::pin(self.redraft(draft)).await?;
+                *draft = Box::pin(self.storage_draft(draft)).await?;
             }
             let mut written = self.shared.store.write(write).await?;
-            self.show(vec![&mut written]).await?;
+            self.convert_stored(vec![&mut written]).await?;
             Ok(written)
         })
     }
@@ -410,7 +413,7 @@ impl ObjectSource for View {
 type NextEvents<'a> = BoxFuture<'a, Result<Vec<Arc<Event>>, Error>>;
 
 /// A watch of a view.
-struct Shown {
+struct ViewWatch {
     view: View,
     stored: Box<dyn Watch>,
 
@@ -419,16 +422,16 @@ struct Shown {
     converting: Option<(Revision, NextEvents<'static>)>,
 }
 
-impl Shown {
+impl ViewWatch {
     /// The next events of the store that belong to this `spec` of the definition.
     async fn stored_events(&mut self) -> Result<Vec<Arc<Event>>, Error> {
-        let ending = &self.view.shared.superseded;
+        let end_signal = &self.view.shared.superseded;
         let mut events = tokio::select! {
             biased;
             events = self.stored.next() => events?,
-            () = ending.signal.cancelled() => Vec::new(),
+            () = end_signal.signal.cancelled() => Vec::new(),
         };
-        events.retain(|event| ending.at.get().is_none_or(|end| event.revision() <= *end));
+        events.retain(|event| end_signal.at.get().is_none_or(|end| event.revision() <= *end));
         if events.is_empty() {
             return Err(Error::Closed("the definition has changed".to_owned()));
         }
@@ -436,7 +439,7 @@ impl Shown {
     }
 }
 
-impl Watch for Shown {
+impl Watch for ViewWatch {
     fn next(&mut self) -> NextEvents<'_> {
         Box::pin(async move {
             loop {
@@ -450,19 +453,23 @@ impl Watch for Shown {
                 if events.is_empty() {
                     continue;
                 }
-                let is_shown = |event: &Arc<Event>| {
+                let is_included = |event: &Arc<Event>| {
                     event
                         .previous
                         .iter()
                         .chain([&event.object])
-                        .all(|stored| self.view.shows_as_stored(stored))
+                        .all(|stored| self.view.is_served_as_stored(stored))
                 };
-                if events.iter().all(is_shown) {
+                if events.iter().all(is_included) {
                     return Ok(events);
                 }
                 let before = Revision(events[0].revision().0 - 1);
-                let shown = self.view.recent.clone().share(events, self.view.clone());
-                self.converting = Some((before, Box::pin(shown)));
+                let converted = self
+                    .view
+                    .event_cache
+                    .clone()
+                    .get_or_convert(events, self.view.clone());
+                self.converting = Some((before, Box::pin(converted)));
             }
         })
     }

@@ -1,5 +1,5 @@
-//! What a request holds while it is answered, and until when: a seat until its answer begins (a long list: until that
-//! is sent), a place among its user's long-running requests until its answer ends.
+//! What a running request holds: a seat until its response starts (for a long list, until it is sent), and a slot among
+//! its user's long-running requests until the response ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,21 +19,21 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::level::Seat;
-use super::{lock, too_many};
+use super::{lock, too_many_requests};
 
 /// How many watches and other long-running requests one user may have open.
-const STREAMS: u32 = 12_000;
+const MAX_STREAMS: u32 = 12_000;
 /// A connection is handed so much of a list at once: it takes whatever it is given, whether its client reads or not.
-const PIECE: usize = 4 * LARGE;
+const CHUNK_BYTES: usize = 4 * LARGE;
 
 /// Lets a request be answered.
-pub(crate) struct Pass {
+pub(crate) struct Permit {
     pub(super) deadline: Option<Instant>,
     pub(super) seat: Option<Seat>,
-    pub(super) stream: Option<Stream>,
+    pub(super) stream: Option<StreamGuard>,
 }
 
-impl Pass {
+impl Permit {
     /// Waits for an answer.
     ///
     /// # Errors
@@ -41,17 +41,17 @@ impl Pass {
     pub(crate) async fn run(
         &mut self,
         info: &RequestInfo,
-        answer: impl Future<Output = Result<Response<Body>, ApiError>>,
+        handler: impl Future<Output = Result<Response<Body>, ApiError>>,
     ) -> Result<Response<Body>, ApiError> {
         let response = match self.deadline {
-            Some(deadline) => timeout_at(deadline, answer).await.map_err(|_| timed_out())??,
-            None => answer.await?,
+            Some(deadline) => timeout_at(deadline, handler).await.map_err(|_| timed_out())??,
+            None => handler.await?,
         };
-        Ok(response.map(|body| self.escort(info, body)))
+        Ok(response.map(|body| self.attach_to(info, body)))
     }
 
     /// Hands over to a body what must last as long as it does.
-    fn escort(&mut self, info: &RequestInfo, body: Body) -> Body {
+    fn attach_to(&mut self, info: &RequestInfo, body: Body) -> Body {
         if let Some(stream) = self.stream.take() {
             return Body::new(body.map_err(move |error| {
                 let _held = &stream;
@@ -60,7 +60,7 @@ impl Pass {
         }
         let is_long = body.size_hint().upper().is_none_or(|size| size > LARGE as u64);
         match self.seat.take().zip(self.deadline) {
-            Some((seat, deadline)) if is_long && info.verb == "list" => seated(body, seat, deadline),
+            Some((seat, deadline)) if is_long && info.verb == "list" => body_with_seat(body, seat, deadline),
             Some(_) | None => body,
         }
     }
@@ -81,22 +81,22 @@ struct Unsent {
 }
 
 impl Unsent {
-    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
+    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
         if self.chunk.is_empty() {
             match ready!(self.rest.poll_next_unpin(context)) {
-                Some(Ok(chunk)) if chunk.len() > PIECE => self.chunk = chunk,
+                Some(Ok(chunk)) if chunk.len() > CHUNK_BYTES => self.chunk = chunk,
                 other => return Poll::Ready(other),
             }
         }
         // A copy, because a slice would keep all of it alive.
-        let piece = self.chunk.split_to(self.chunk.len().min(PIECE));
+        let piece = self.chunk.split_to(self.chunk.len().min(CHUNK_BYTES));
         Poll::Ready(Some(Ok(Bytes::copy_from_slice(&piece))))
     }
 }
 
 /// A body that keeps a seat. Nobody polls it while its client does not read, so it is a task that frees seat and
 /// memory at the deadline.
-fn seated(body: Body, seat: Seat, deadline: Instant) -> Body {
+fn body_with_seat(body: Body, seat: Seat, deadline: Instant) -> Body {
     let unsent = Arc::new(Mutex::new(Some(Unsent {
         chunk: Bytes::new(),
         rest: body.into_data_stream(),
@@ -115,7 +115,7 @@ fn seated(body: Body, seat: Seat, deadline: Instant) -> Body {
         let _held = &timer;
         waker.register(context.waker());
         match &mut *lock(&unsent) {
-            Some(unsent) => unsent.poll_piece(context),
+            Some(unsent) => unsent.poll_chunk(context),
             None => Poll::Ready(Some(Err(timed_out().into()))),
         }
     }))
@@ -123,33 +123,33 @@ fn seated(body: Body, seat: Seat, deadline: Instant) -> Body {
 
 /// How many long-running requests each user has open.
 #[derive(Debug, Default)]
-pub(super) struct Streams(Mutex<BTreeMap<SmolStr, u32>>);
+pub(super) struct StreamCounts(Mutex<BTreeMap<SmolStr, u32>>);
 
 /// One of them, until this is dropped.
-pub(super) struct Stream {
-    all: Arc<Streams>,
+pub(super) struct StreamGuard {
+    all: Arc<StreamCounts>,
     user: SmolStr,
 }
 
-impl Streams {
-    pub(super) fn open(self: &Arc<Self>, user: &str) -> Result<Stream, ApiError> {
+impl StreamCounts {
+    pub(super) fn open(self: &Arc<Self>, user: &str) -> Result<StreamGuard, ApiError> {
         let user = SmolStr::new(user);
         let mut users = lock(&self.0);
         let open = users.entry(user.clone()).or_default();
-        if *open >= STREAMS {
-            return Err(too_many(&format!(
-                "user {user:?} has {STREAMS} watches and other long-running requests open"
+        if *open >= MAX_STREAMS {
+            return Err(too_many_requests(&format!(
+                "user {user:?} has {MAX_STREAMS} watches and other long-running requests open"
             )));
         }
         *open += 1;
-        Ok(Stream {
+        Ok(StreamGuard {
             all: self.clone(),
             user,
         })
     }
 }
 
-impl Drop for Stream {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         let mut users = lock(&self.all.0);
         match users.get_mut(&self.user) {

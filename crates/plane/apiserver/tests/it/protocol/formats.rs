@@ -1,4 +1,4 @@
-//! Tables and metadata, in the versions that clients ask for, of objects and of lists.
+//! Tests the Table and PartialObjectMetadata formats of objects and lists.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use super::harness::Harness;
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn forms_come_in_two_versions_and_fit_what_they_are_of() {
+async fn formats_have_two_versions_and_must_fit_the_request() {
     let it = Harness::new().await;
     it.post(MAPS, json!({"metadata": {"name": "x"}}))
         .await
@@ -17,7 +17,7 @@ async fn forms_come_in_two_versions_and_fit_what_they_are_of() {
     let of_one = "you requested PartialObjectMetadataList, but the requested object is not a list";
     for version in ["v1", "v1beta1"] {
         let api_version = json!(format!("meta.k8s.io/{version}"));
-        for (uri, form, refusal) in [
+        for (uri, form, rejection) in [
             (MAPS, "Table", None),
             (&one, "Table", None),
             (MAPS, "PartialObjectMetadataList", None),
@@ -26,17 +26,17 @@ async fn forms_come_in_two_versions_and_fit_what_they_are_of() {
             (&one, "PartialObjectMetadataList", Some(of_one)),
         ] {
             let accept = format!("application/json;as={form};v={version};g=meta.k8s.io");
-            let answer = it.get_as(uri, &accept).await;
-            if let Some(refusal) = refusal {
-                let refused = answer.expect(406);
+            let response = it.get_as(uri, &accept).await;
+            if let Some(rejection) = rejection {
+                let rejected = response.expect(406);
                 assert_eq!(
-                    (&refused["reason"], &refused["message"]),
-                    (&json!("NotAcceptable"), &json!(refusal)),
+                    (&rejected["reason"], &rejected["message"]),
+                    (&json!("NotAcceptable"), &json!(rejection)),
                     "{uri} {accept}"
                 );
                 continue;
             }
-            let shown = answer.expect(200);
+            let shown = response.expect(200);
             assert_eq!(
                 (&shown["kind"], &shown["apiVersion"]),
                 (&json!(form), &api_version),
@@ -79,8 +79,8 @@ async fn finalizers_of_built_in_kinds_have_a_domain() {
     let both = "finalizer orphan and foregroundDeletion cannot be both set";
     let held = |finalizers: &Value| json!({"metadata": {"name": "x", "finalizers": finalizers}});
     let uri = format!("{MAPS}/x");
-    for is_there in [false, true] {
-        if is_there {
+    for exists in [false, true] {
+        if exists {
             it.post(MAPS, json!({"metadata": {"name": "x"}}))
                 .await
                 .expect(201);
@@ -90,14 +90,14 @@ async fn finalizers_of_built_in_kinds_have_a_domain() {
             (json!(["example.com/ok", "a b"]), unqualified),
             (json!(["orphan", "foregroundDeletion"]), both),
         ] {
-            let mut answers = vec![it.post(MAPS, held(&finalizers)).await];
-            if is_there {
-                answers.push(it.put(&uri, held(&finalizers)).await);
-                answers.push(it.patch(&uri, "merge", held(&finalizers)).await);
+            let mut responses = vec![it.post(MAPS, held(&finalizers)).await];
+            if exists {
+                responses.push(it.put(&uri, held(&finalizers)).await);
+                responses.push(it.patch(&uri, "merge", held(&finalizers)).await);
             }
-            for answer in answers {
-                let refused = answer.expect(422);
-                assert!(refused["message"].as_str().unwrap().contains(why), "{refused}");
+            for response in responses {
+                let rejected = response.expect(422);
+                assert!(rejected["message"].as_str().unwrap().contains(why), "{rejected}");
             }
         }
     }

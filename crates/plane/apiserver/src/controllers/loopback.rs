@@ -1,5 +1,5 @@
-//! A client of the server in its own process: JSON requests through [`ApiServer::handle`], so that every rule of the
-//! API holds for controllers too.
+//! An in-process client. It sends JSON requests through [`ApiServer::handle`], so all API rules apply to controllers
+//! too.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, Weak};
@@ -15,15 +15,15 @@ use crate::registry::Served;
 use crate::server::ApiServer;
 
 /// Answers larger than this are no single objects.
-const ANSWER_LIMIT: usize = 64 * 1024 * 1024;
+const RESPONSE_LIMIT: usize = 64 * 1024 * 1024;
 
 /// Acts on a server as the control plane itself. Does not keep the server alive.
 #[derive(Debug, Clone)]
-pub struct Local {
+pub struct LoopbackClient {
     server: Weak<ApiServer>,
 }
 
-impl Local {
+impl LoopbackClient {
     /// A client of a server.
     pub fn new(server: &Arc<ApiServer>) -> Self {
         Self {
@@ -109,7 +109,7 @@ impl Local {
         let code = response.status().as_u16();
         let bytes = response
             .into_body()
-            .read(ANSWER_LIMIT)
+            .read(RESPONSE_LIMIT)
             .await
             .map_err(|error| ApiError::internal(error.to_string()))?;
         if code >= 400 {
@@ -138,26 +138,26 @@ pub(super) fn path(served: &Served, namespace: &str, name: &str) -> String {
     path.push_str(&served.plural);
     if !name.is_empty() {
         path.push('/');
-        path.push_str(&segment(name));
+        path.push_str(&escape_segment(name));
     }
     path
 }
 
 /// A name as part of a path. That of a role may have blanks, `?` and `#` in it.
-pub(super) fn segment(name: &str) -> String {
-    let mut segment = String::with_capacity(name.len());
+pub(super) fn escape_segment(name: &str) -> String {
+    let mut escape_segment = String::with_capacity(name.len());
     for byte in name.bytes() {
         if byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte) {
-            segment.push(char::from(byte));
+            escape_segment.push(char::from(byte));
         } else {
-            write!(segment, "%{byte:02X}").expect("a String takes any text");
+            write!(escape_segment, "%{byte:02X}").expect("a String takes any text");
         }
     }
-    segment
+    escape_segment
 }
 
 /// `DeleteOptions` that hold for one object only.
-pub(super) fn only(uid: &str, policy: Option<&str>) -> Value {
+pub(super) fn delete_options(uid: &str, policy: Option<&str>) -> Value {
     let mut options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": {"uid": uid}});
     if let Some(policy) = policy {
         options["propagationPolicy"] = json!(policy);

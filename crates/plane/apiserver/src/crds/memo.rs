@@ -1,5 +1,5 @@
-//! Conversion by webhook for field management, which is pure and cannot wait: it runs with the conversions that are at
-//! hand, the first that it missed is fetched, and it runs again until it misses none.
+//! Webhook conversion for field management, which is synchronous. It runs with the memoized conversions, the first miss
+//! is fetched, and it runs again until nothing is missed.
 
 use std::sync::OnceLock;
 
@@ -13,16 +13,16 @@ use super::View;
 const MAX_CONVERSIONS: usize = 48;
 
 /// An object, and the version that it is wanted in.
-type Question = (Value, String);
+type ConversionKey = (Value, String);
 
 /// The conversions of one write.
 #[derive(Debug, Default)]
-pub(crate) struct Memo {
-    known: Vec<(Question, Value)>,
-    missed: OnceLock<Box<Question>>,
+pub(crate) struct ConversionMemo {
+    known: Vec<(ConversionKey, Value)>,
+    missed: OnceLock<Box<ConversionKey>>,
 }
 
-impl Convert for Memo {
+impl Convert for ConversionMemo {
     fn convert(&self, object: &mut Value, api_version: &str) {
         match self
             .known
@@ -38,11 +38,11 @@ impl Convert for Memo {
     }
 }
 
-impl Memo {
+impl ConversionMemo {
     /// Fetches what was missed, and tells whether anything was. If not, or if that fails, it forgets what it knew.
     pub(crate) async fn fetch(&mut self, view: Option<&View>) -> Result<bool, Error> {
         let Self { mut known, missed } = std::mem::take(self);
-        let (Some(question), Some(view)) = (missed.into_inner(), view) else {
+        let (Some(key), Some(view)) = (missed.into_inner(), view) else {
             return Ok(false);
         };
         if known.len() >= MAX_CONVERSIONS {
@@ -50,10 +50,10 @@ impl Memo {
                 "the object's fields are managed in too many versions".to_owned(),
             ));
         }
-        let converted = Box::pin(view.convert(vec![question.0.clone()], &question.1))
+        let converted = Box::pin(view.convert(vec![key.0.clone()], &key.1))
             .await?
             .remove(0);
-        known.push((*question, converted));
+        known.push((*key, converted));
         self.known = known;
         Ok(true)
     }

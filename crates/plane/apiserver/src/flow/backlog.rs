@@ -1,5 +1,5 @@
-//! What was made for each user and is not sent yet. A connection takes any chunk that it is given and keeps it for as long
-//! as its client does not read, so a user who has too much of that gets nothing new.
+//! Counts each user's unsent response bytes. A connection buffers every chunk until its client reads it, so a user over
+//! the limit gets nothing new.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use smol_str::SmolStr;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-use super::{lock, too_many};
+use super::{lock, too_many_requests};
 
 /// With so many bytes unread a user's requests are refused, and the answers that go on wait.
 const LIMIT: usize = 64 << 20;
@@ -24,65 +24,65 @@ const OVERHEAD: usize = 1_024;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Unread {
+pub(super) struct Backlog {
     bytes: Mutex<BTreeMap<SmolStr, usize>>,
     /// Somebody is below the limit again.
-    relieved: Arc<Notify>,
+    below_limit: Arc<Notify>,
 }
 
 /// Whom an answer counts for.
 #[derive(Debug, Clone)]
-pub(crate) struct Reader {
-    all: Arc<Unread>,
+pub(crate) struct BacklogAccount {
+    all: Arc<Backlog>,
     user: SmolStr,
 }
 
-impl Unread {
+impl Backlog {
     /// # Errors
     /// 429 if the user is at the limit.
-    pub(super) fn reader(self: &Arc<Self>, user: &str) -> Result<Reader, ApiError> {
-        let reader = Reader {
+    pub(super) fn account(self: &Arc<Self>, user: &str) -> Result<BacklogAccount, ApiError> {
+        let account = BacklogAccount {
             all: self.clone(),
             user: user.into(),
         };
-        if reader.is_behind() {
+        if account.is_over_limit() {
             let why = format!("user {user:?} has not read {} MiB of answers", LIMIT >> 20);
-            return Err(too_many(&why));
+            return Err(too_many_requests(&why));
         }
-        Ok(reader)
+        Ok(account)
     }
 }
 
-impl Reader {
+impl BacklogAccount {
     /// The same body, whose chunks count until the connection lets go of them.
     pub(crate) fn count(self, body: Body) -> Body {
-        Body::new(Counted {
+        Body::new(CountedBody {
             body,
-            reader: self,
-            relieved: None,
+            account: self,
+            below_limit: None,
         })
     }
 
-    fn is_behind(&self) -> bool {
+    fn is_over_limit(&self) -> bool {
         lock(&self.all.bytes).get(&self.user) >= Some(&LIMIT)
     }
 
-    fn owe(&self, chunk: Bytes) -> Bytes {
-        let (reader, bytes) = (self.clone(), OVERHEAD + chunk.len());
+    fn charge(&self, chunk: Bytes) -> Bytes {
+        let (account, bytes) = (self.clone(), OVERHEAD + chunk.len());
         *lock(&self.all.bytes).entry(self.user.clone()).or_default() += bytes;
-        with_guard(chunk, Debt { reader, bytes })
+        with_guard(chunk, Charge { account, bytes })
     }
 }
 
 /// Bytes that count until this is dropped.
-struct Debt {
-    reader: Reader,
+struct Charge {
+    account: BacklogAccount,
     bytes: usize,
 }
 
-impl Drop for Debt {
+impl Drop for Charge {
     fn drop(&mut self) {
-        let Reader { all, user } = &self.reader;
+        let BacklogAccount { all, user } = &self.account;
         let mut users = lock(&all.bytes);
         let before = users.remove(user).unwrap_or(self.bytes);
         let left = before - self.bytes;
@@ -91,18 +91,18 @@ impl Drop for Debt {
         }
         drop(users);
         if left < LIMIT && LIMIT <= before {
-            all.relieved.notify_waiters();
+            all.below_limit.notify_waiters();
         }
     }
 }
 
-struct Counted {
+struct CountedBody {
     body: Body,
-    reader: Reader,
-    relieved: Option<Pin<Box<OwnedNotified>>>,
+    account: BacklogAccount,
+    below_limit: Option<Pin<Box<OwnedNotified>>>,
 }
 
-impl http_body::Body for Counted {
+impl http_body::Body for CountedBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -112,21 +112,21 @@ impl http_body::Body for Counted {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Self {
             body,
-            reader,
-            relieved,
+            account,
+            below_limit,
         } = self.get_mut();
         // What has a known size is made already: waiting would only keep it uncounted.
-        while body.size_hint().exact().is_none() && reader.is_behind() {
+        while body.size_hint().exact().is_none() && account.is_over_limit() {
             // Made before the next look, so that no relief is slept through.
-            let next = || Box::pin(reader.all.relieved.clone().notified_owned());
-            if let Some(relieved) = relieved {
-                ready!(relieved.as_mut().poll(context));
+            let next = || Box::pin(account.all.below_limit.clone().notified_owned());
+            if let Some(below_limit) = below_limit {
+                ready!(below_limit.as_mut().poll(context));
             }
-            *relieved = Some(next());
+            *below_limit = Some(next());
         }
-        *relieved = None;
+        *below_limit = None;
         let frame = Pin::new(body).poll_frame(context);
-        frame.map_ok(|frame| frame.map_data(|chunk| reader.owe(chunk)))
+        frame.map_ok(|frame| frame.map_data(|chunk| account.charge(chunk)))
     }
 
     fn is_end_stream(&self) -> bool {

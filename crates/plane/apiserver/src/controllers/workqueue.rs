@@ -1,5 +1,5 @@
-//! The frame of a controller: notices say what to look at, a queue without duplicates says when, a bounded number of
-//! looks runs at once. A key is never looked at twice at the same time; what changes meanwhile is looked at again.
+//! The controller runtime: events enqueue keys in a deduplicating queue, and a bounded number are reconciled
+//! concurrently. A key never runs twice at once; if it changes meanwhile, it is requeued.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -15,18 +15,18 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::feed::Notice;
+use super::reflector::WatchEvent;
 
 /// How many keys are looked at at once: enough to share the store's syncs.
-const PARALLEL: usize = 32;
+const CONCURRENCY: usize = 32;
 
 /// What to do with a key after a look at it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum Requeue {
     /// Nothing until something changes.
-    Done,
+    No,
     /// Look again soon, later and later.
-    Retry,
+    Backoff,
     /// Look again after a while.
     After(Duration),
 }
@@ -40,14 +40,14 @@ pub(super) trait Controller: Send + Sync + 'static {
     const NAME: &'static str;
 
     /// Takes a notice in; pushes what to look at because of it.
-    fn observe(&self, notice: &Notice, wanted: &mut Vec<Self::Key>);
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Self::Key>);
 
     /// Looks at a thing and brings it in order; pushes what else to look at because of that.
-    fn look<'a>(
+    fn reconcile<'a>(
         &'a self,
         key: &'a Self::Key,
-        wanted: &'a mut Vec<Self::Key>,
-    ) -> BoxFuture<'a, Result<Next, ApiError>>;
+        dirty: &'a mut Vec<Self::Key>,
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>>;
 }
 
 /// What waits, what runs and when to look again. Pure but for the time it is given.
@@ -55,14 +55,14 @@ pub(super) trait Controller: Send + Sync + 'static {
 struct Queue<K> {
     ready: BTreeSet<(u64, K)>,
     /// The place of each key in `ready`.
-    places: BTreeMap<K, u64>,
-    next_place: u64,
-    later: BTreeSet<(Instant, K)>,
-    /// The time of each key in `later`.
+    positions: BTreeMap<K, u64>,
+    next_position: u64,
+    delayed: BTreeSet<(Instant, K)>,
+    /// The due time of each key in `delayed`.
     due: BTreeMap<K, Instant>,
     running: BTreeSet<K>,
     /// Running keys to look at again once they are done.
-    again: BTreeSet<K>,
+    rerun: BTreeSet<K>,
     retries: BTreeMap<K, Backoff>,
 }
 
@@ -70,61 +70,61 @@ impl<K: Ord + Clone> Queue<K> {
     fn new() -> Self {
         Self {
             ready: BTreeSet::new(),
-            places: BTreeMap::new(),
-            next_place: 0,
-            later: BTreeSet::new(),
+            positions: BTreeMap::new(),
+            next_position: 0,
+            delayed: BTreeSet::new(),
             due: BTreeMap::new(),
             running: BTreeSet::new(),
-            again: BTreeSet::new(),
+            rerun: BTreeSet::new(),
             retries: BTreeMap::new(),
         }
     }
 
     fn add(&mut self, key: K) {
         if self.running.contains(&key) {
-            self.again.insert(key);
-        } else if !self.places.contains_key(&key) {
-            self.places.insert(key.clone(), self.next_place);
-            self.ready.insert((self.next_place, key));
-            self.next_place += 1;
+            self.rerun.insert(key);
+        } else if !self.positions.contains_key(&key) {
+            self.positions.insert(key.clone(), self.next_position);
+            self.ready.insert((self.next_position, key));
+            self.next_position += 1;
         }
     }
 
     fn add_at(&mut self, key: &K, at: Instant) {
         self.due.insert(key.clone(), at);
-        self.later.insert((at, key.clone()));
+        self.delayed.insert((at, key.clone()));
     }
 
     fn take(&mut self, now: Instant) -> Option<K> {
-        while self.later.first().is_some_and(|(at, _)| *at <= now) {
-            if let Some((_, key)) = self.later.pop_first() {
+        while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
+            if let Some((_, key)) = self.delayed.pop_first() {
                 self.add(key);
             }
         }
-        if self.running.len() >= PARALLEL {
+        if self.running.len() >= CONCURRENCY {
             return None;
         }
         let (_, key) = self.ready.pop_first()?;
-        self.places.remove(&key);
+        self.positions.remove(&key);
         // This look says when the next is due: else every notice would start a series of its own.
         if let Some(at) = self.due.remove(&key) {
-            self.later.remove(&(at, key.clone()));
+            self.delayed.remove(&(at, key.clone()));
         }
         self.running.insert(key.clone());
         Some(key)
     }
 
-    fn done(&mut self, key: K, next: Next, now: Instant, random: u64) {
+    fn done(&mut self, key: K, next: Requeue, now: Instant, random: u64) {
         self.running.remove(&key);
         match next {
-            Next::Done => {
+            Requeue::No => {
                 self.retries.remove(&key);
             }
-            Next::After(delay) => {
+            Requeue::After(delay) => {
                 self.retries.remove(&key);
                 self.add_at(&key, now + delay);
             }
-            Next::Retry => {
+            Requeue::Backoff => {
                 let backoff = self
                     .retries
                     .entry(key.clone())
@@ -133,20 +133,20 @@ impl<K: Ord + Clone> Queue<K> {
                 self.add_at(&key, now + delay);
             }
         }
-        if self.again.remove(&key) {
+        if self.rerun.remove(&key) {
             self.add(key);
         }
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        self.later.first().map(|(at, _)| *at)
+        self.delayed.first().map(|(at, _)| *at)
     }
 }
 
 /// Runs a controller on what its feeds want it to look at, until they end.
 pub(super) async fn run<C: Controller>(
     controller: Arc<C>,
-    mut wanted: mpsc::Receiver<C::Key>,
+    mut dirty: mpsc::Receiver<C::Key>,
     env: Env,
     shutdown: CancellationToken,
 ) {
@@ -156,9 +156,9 @@ pub(super) async fn run<C: Controller>(
         while let Some(key) = queue.take(Instant::now()) {
             let controller = controller.clone();
             running.push(async move {
-                let mut wanted = Vec::new();
-                let result = controller.look(&key, &mut wanted).await;
-                (key, result, wanted)
+                let mut dirty = Vec::new();
+                let result = controller.reconcile(&key, &mut dirty).await;
+                (key, result, dirty)
             });
         }
         let wake = queue.wake_at();
@@ -170,12 +170,12 @@ pub(super) async fn run<C: Controller>(
                     queue.add(key);
                 }
                 let next = result.unwrap_or_else(|error| {
-                    report(C::NAME, &key, &error);
-                    Next::Retry
+                    log_error(C::NAME, &key, &error);
+                    Requeue::Backoff
                 });
                 queue.done(key, next, Instant::now(), env.random_u64());
             }
-            key = wanted.recv() => {
+            key = dirty.recv() => {
                 let Some(key) = key else { return };
                 queue.add(key);
             }
@@ -184,7 +184,7 @@ pub(super) async fn run<C: Controller>(
     }
 }
 
-fn report(controller: &'static str, key: &dyn Debug, error: &ApiError) {
+fn log_error(controller: &'static str, key: &dyn Debug, error: &ApiError) {
     // A conflict means that somebody else was at work too: the next look sees what they did.
     if matches!(error.code, 404 | 409) {
         tracing::debug!(controller, ?key, %error, "an object changed meanwhile");
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_waits_once_and_never_runs_twice_at_a_time() {
+    async fn deduplicates_and_serializes_keys() {
         let mut queue = Queue::new();
         let now = Instant::now();
         queue.add("a");
@@ -208,22 +208,22 @@ mod tests {
         queue.add("a");
         assert_eq!(queue.take(now), Some("b"));
         assert_eq!(queue.take(now), None);
-        queue.done("a", Next::Done, now, 0);
+        queue.done("a", Requeue::No, now, 0);
         assert_eq!(queue.take(now), Some("a"), "it was wanted again while it ran");
-        queue.done("a", Next::After(Duration::from_secs(5)), now, 0);
+        queue.done("a", Requeue::After(Duration::from_secs(5)), now, 0);
         assert_eq!(queue.take(now), None);
         assert_eq!(queue.take(now + Duration::from_secs(5)), Some("a"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn retries_come_later_and_later() {
+    async fn retries_back_off() {
         let mut queue = Queue::new();
         let mut now = Instant::now();
         queue.add("a");
         let mut last = Duration::ZERO;
         for _ in 0..6 {
             assert_eq!(queue.take(now), Some("a"));
-            queue.done("a", Next::Retry, now, 0);
+            queue.done("a", Requeue::Backoff, now, 0);
             let wake = queue.wake_at().unwrap();
             assert!(wake - now > last);
             last = wake - now;
@@ -232,19 +232,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_last_look_says_when_the_next_is_due() {
+    async fn last_reconcile_sets_the_requeue_time() {
         let mut queue = Queue::new();
         let now = Instant::now();
         for seconds in [5, 7] {
             queue.add("a");
             assert_eq!(queue.take(now), Some("a"));
-            queue.done("a", Next::After(Duration::from_secs(seconds)), now, 0);
+            queue.done("a", Requeue::After(Duration::from_secs(seconds)), now, 0);
         }
         assert_eq!(queue.wake_at(), Some(now + Duration::from_secs(7)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn few_run_at_once() {
+    async fn limits_concurrency() {
         let mut queue = Queue::new();
         for key in 0..100 {
             queue.add(key);
@@ -254,6 +254,6 @@ mod tests {
         while queue.take(now).is_some() {
             count += 1;
         }
-        assert_eq!(count, PARALLEL);
+        assert_eq!(count, CONCURRENCY);
     }
 }

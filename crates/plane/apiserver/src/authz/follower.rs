@@ -1,5 +1,5 @@
-//! Following one resource on demand: nothing runs in between, but whoever asks sees every change that was visible
-//! when it asked. Falls back to a list when the source has forgotten where it was.
+//! Follows one resource on demand, with no background task: a caller sees every change that was visible when it called.
+//! Relists if the source has compacted its history.
 
 use std::sync::Arc;
 
@@ -9,22 +9,22 @@ use source::{Error, EventKind, Key, Object, ObjectSource, Resource, Revision, Wa
 use crate::stored;
 
 /// What a follower learns.
-pub(crate) enum News<'a> {
+pub(crate) enum Update<'a> {
     /// These are all objects that there are: one step, so that no reader sees half of them.
-    All(&'a [Arc<Object>]),
+    Replace(&'a [Arc<Object>]),
     /// An object is there, or has a new version.
     Put(&'a Arc<Object>),
     /// An object is gone.
-    Gone(&'a Key),
+    Delete(&'a Key),
 }
 
 /// A place in one resource's history.
-pub(crate) struct Follow {
+pub(crate) struct Follower {
     resource: Resource,
     watch: Option<Box<dyn Watch>>,
 }
 
-impl std::fmt::Debug for Follow {
+impl std::fmt::Debug for Follower {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Follow")
             .field("resource", &self.resource)
@@ -32,7 +32,7 @@ impl std::fmt::Debug for Follow {
     }
 }
 
-impl Follow {
+impl Follower {
     pub(crate) fn new(resource: Resource) -> Self {
         Self {
             resource,
@@ -44,11 +44,11 @@ impl Follow {
     pub(crate) async fn catch_up(
         &mut self,
         source: &dyn ObjectSource,
-        learn: &mut (dyn FnMut(News<'_>) + Send),
+        on_update: &mut (dyn FnMut(Update<'_>) + Send),
     ) -> Result<(), Error> {
         // One fresh start is enough unless the source forgets faster than we list; then the next call goes on.
         for _ in 0..3 {
-            match self.drain(learn) {
+            match self.drain(on_update) {
                 Ok(true) => return Ok(()),
                 Ok(false) | Err(Error::Expired { .. } | Error::Future { .. }) => {}
                 Err(error) => {
@@ -57,7 +57,7 @@ impl Follow {
                 }
             }
             self.watch = None;
-            let revision = list(&self.resource, source, learn).await?;
+            let revision = list(&self.resource, source, on_update).await?;
             let request = WatchRequest {
                 resource: &self.resource,
                 namespace: None,
@@ -73,7 +73,7 @@ impl Follow {
     }
 
     /// False if there is no watch to drain.
-    fn drain(&mut self, learn: &mut (dyn FnMut(News<'_>) + Send)) -> Result<bool, Error> {
+    fn drain(&mut self, on_update: &mut (dyn FnMut(Update<'_>) + Send)) -> Result<bool, Error> {
         let Some(watch) = &mut self.watch else {
             return Ok(false);
         };
@@ -81,8 +81,8 @@ impl Follow {
         while let Some(events) = tokio::task::unconstrained(watch.next()).now_or_never() {
             for event in events? {
                 match event.kind {
-                    EventKind::Added | EventKind::Modified => learn(News::Put(&event.object)),
-                    EventKind::Deleted => learn(News::Gone(&event.object.key)),
+                    EventKind::Added | EventKind::Modified => on_update(Update::Put(&event.object)),
+                    EventKind::Deleted => on_update(Update::Delete(&event.object.key)),
                 }
             }
         }
@@ -93,9 +93,9 @@ impl Follow {
 async fn list(
     resource: &Resource,
     source: &dyn ObjectSource,
-    learn: &mut (dyn FnMut(News<'_>) + Send),
+    on_update: &mut (dyn FnMut(Update<'_>) + Send),
 ) -> Result<Revision, Error> {
     let page = stored::all(source, resource).await?;
-    learn(News::All(&page.objects));
+    on_update(Update::Replace(&page.objects));
     Ok(page.revision)
 }

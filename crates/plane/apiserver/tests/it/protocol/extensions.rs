@@ -1,8 +1,8 @@
-//! Virtual groups and what stands behind pods.
+//! Tests virtual API groups and the pod backend.
 
 use std::sync::Arc;
 
-use apiserver::{ApiServer, Config, PodBackend, Subject};
+use apiserver::{ApiServer, Config, ConnectTarget, PodBackend};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -35,11 +35,11 @@ impl GroupHandler for Echo {
 }
 
 #[tokio::test]
-async fn a_group_answers_for_itself_and_may_fail() {
+async fn virtual_group_handles_its_requests_and_may_fail() {
     let it = Harness::new().await;
     it.server.add_group(Arc::new(Echo));
-    let answer = it.get("/apis/shadow/v1alpha1/namespaces/a/things/b").await;
-    assert_eq!(answer.bytes.as_ref(), b"system:apiserver get things");
+    let reply = it.get("/apis/shadow/v1alpha1/namespaces/a/things/b").await;
+    assert_eq!(reply.bytes.as_ref(), b"system:apiserver get things");
     let status = it
         .get("/apis/shadow/v1alpha1/namespaces/a/things/panic")
         .await
@@ -67,16 +67,16 @@ impl PodBackend for Logs {
         &self,
         info: RequestInfo,
         _: UserInfo,
-        subject: Subject,
+        target: ConnectTarget,
         _: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
-        let text = format!("{} of {}", info.subresource, subject.object["metadata"]["name"]);
+        let text = format!("{} of {}", info.subresource, target.object["metadata"]["name"]);
         async move { Response::new(Body::from(text)) }.boxed()
     }
 }
 
 #[tokio::test]
-async fn connecting_requests_reach_what_stands_behind() {
+async fn connect_requests_reach_the_pod_backend() {
     let it = Harness::new().await;
     it.post(
         "/api/v1/namespaces/default/pods",
@@ -103,7 +103,7 @@ async fn connecting_requests_reach_what_stands_behind() {
 }
 
 #[tokio::test]
-async fn callers_in_the_process_are_users_like_others() {
+async fn in_process_callers_are_ordinary_users() {
     use tower::ServiceExt;
     let it = Harness::new().await;
     let service = it.server.client_service(UserInfo::new("alice", &[]));

@@ -1,0 +1,50 @@
+//! Reconciles CRDs. A CRD write applies its effects synchronously; this controller finishes what a crash or a
+//! disconnected client left undone.
+
+use std::sync::{Arc, Weak};
+
+use futures::future::BoxFuture;
+use machinery::ApiError;
+use smol_str::SmolStr;
+
+use super::reflector::WatchEvent;
+use super::workqueue::{Controller, Requeue};
+use crate::crds::reconcile;
+use crate::error;
+use crate::server::ApiServer;
+
+/// See the module.
+pub(super) struct CrdController(Weak<ApiServer>);
+
+impl CrdController {
+    pub(super) fn new(server: &Arc<ApiServer>) -> Self {
+        Self(Arc::downgrade(server))
+    }
+
+    async fn sync(&self, name: &SmolStr) -> Result<Requeue, ApiError> {
+        let Some(server) = self.0.upgrade() else {
+            return Ok(Requeue::No);
+        };
+        let is_pending = reconcile(&server, name).await.map_err(error::from_source)?;
+        Ok(if is_pending { Requeue::Backoff } else { Requeue::No })
+    }
+}
+
+impl Controller for CrdController {
+    type Key = SmolStr;
+    const NAME: &'static str = "definitions";
+
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
+        if let WatchEvent::Put(object) | WatchEvent::Deleted(object) = event {
+            dirty.push(object.key.name.clone());
+        }
+    }
+
+    fn reconcile<'a>(
+        &'a self,
+        key: &'a SmolStr,
+        _: &'a mut Vec<SmolStr>,
+    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
+        Box::pin(self.sync(key))
+    }
+}
