@@ -33,7 +33,7 @@ pub(crate) fn normalize(object: &mut Value) -> Result<(), Cause> {
 /// An object as the API server would store it. One that cannot be normalized is returned as it is.
 pub(crate) fn with_defaults(resource: &ApiResource, mut object: Value) -> Value {
     if normalize(&mut object).is_ok()
-        && let Some(default) = strategy::of(&resource.group, &resource.plural).default
+        && let Some(default) = strategy::for_resource(&resource.group, &resource.plural).default
     {
         default(&mut object);
     }
@@ -46,7 +46,7 @@ pub(crate) fn problems(resource: &ApiResource, object: &Value) -> Vec<Cause> {
     problems.check(&with_defaults(resource, object.clone()), None, |object| {
         object.at("metadata.labels").labels();
         object.at("metadata.annotations").annotations();
-        if let Some(validate) = strategy::of(&resource.group, &resource.plural).validate {
+        if let Some(validate) = strategy::for_resource(&resource.group, &resource.plural).validate {
             validate(object);
         }
     });

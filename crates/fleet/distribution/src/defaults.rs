@@ -19,7 +19,7 @@ pub(crate) fn defaulted(object: &Value) -> Value {
     if protobuf::normalize(&mut view, quantities, Stage::Read).is_err() {
         return object.clone();
     }
-    let rules = strategy::of(resource.group, resource.plural);
+    let rules = strategy::for_resource(resource.group, resource.plural);
     for fill in [rules.default, rules.create].into_iter().flatten() {
         fill(&mut view);
     }

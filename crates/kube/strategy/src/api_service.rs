@@ -1,4 +1,4 @@
-//! APIServices: which server serves a version of a group.
+//! APIServices.
 
 use serde_json::json;
 
@@ -29,7 +29,7 @@ pub(crate) static API_SERVICE: Strategy = Strategy {
                 .one_of(&["True", "False", "Unknown"]);
         }
     }),
-    status_keeps: crate::Kept::Fields(&["annotations", "finalizers", "labels", "ownerReferences"]),
+    status_preserves: crate::Preserved::Fields(&["annotations", "finalizers", "labels", "ownerReferences"]),
     status_resets: &["spec", "metadata"],
     unconditional_update: false,
     ..Strategy::PLAIN

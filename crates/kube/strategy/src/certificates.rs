@@ -1,4 +1,4 @@
-//! CertificateSigningRequests: `/approval` gives the verdict, `/status` the certificate, and neither is taken back.
+//! CertificateSigningRequests. `/approval` sets the decision and `/status` the certificate; neither can be undone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::formats::{Format, dns_label, dns_subdomain, path_segment};
 use crate::{Field, Strategy, default_field, field_mut, items_mut, set_field};
 
 /// The conditions that only an approver sets.
-const VERDICTS: [&str; 2] = ["Approved", "Denied"];
+const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
 /// The conditions that are true for good.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 const USAGES: &[&str] = &[
@@ -65,8 +65,8 @@ fn validate(object: Field) {
     }
     let spec = object.at("spec");
     let request = spec.at("request");
-    if let Err(flaw) = verify(pem_blocks(request).first()) {
-        request.invalid(flaw);
+    if let Err(error) = verify(pem_blocks(request).first()) {
+        request.invalid(error);
     }
     spec.at("usages").required().unique().each(|usage| {
         usage.one_of(USAGES);
@@ -107,15 +107,18 @@ pub(crate) fn signer_name(name: Field) {
     for (part, format) in [(domain, dns_label as Format), (path, dns_subdomain)] {
         if let Some(label) = part.split('.').find(|label| !format(label).is_empty()) {
             for problem in format(label) {
-                name.holding(&json!(part))
+                name.with_value(&json!(part))
                     .invalid(format_args!("validating label {}: {problem}", json!(label)));
             }
         }
     }
-    name.max_length(571).holding(&json!(domain)).max_length(253).must(
-        domain.contains('.'),
-        "should be a domain with at least two segments separated by dots",
-    );
+    name.max_length(571)
+        .with_value(&json!(domain))
+        .max_length(253)
+        .must(
+            domain.contains('.'),
+            "should be a domain with at least two segments separated by dots",
+        );
 }
 
 fn conditions(request: &Value) -> impl Iterator<Item = &Value> {
@@ -130,7 +133,7 @@ fn count(request: &Value, kind: &str) -> usize {
 
 /// Of a write to `/approval` only metadata and conditions count.
 pub fn prepare_approval(new: &mut Value, old: &Value, now: Timestamp) {
-    stamp(new, old, now);
+    set_condition_times(new, old, now);
     set_field(new, "spec", old["spec"].clone());
     if let Some(status) = field_mut(new, "status") {
         set_field(status, "certificate", old["status"]["certificate"].clone());
@@ -139,18 +142,18 @@ pub fn prepare_approval(new: &mut Value, old: &Value, now: Timestamp) {
 
 /// A signer's edits of the verdict do not count.
 fn prepare_status(new: &mut Value, old: &Value, now: Timestamp) {
-    for kind in VERDICTS {
+    for kind in APPROVAL_CONDITIONS {
         let given = conditions(old).find(|condition| condition["type"] == kind);
         let sent = items_mut(new, &["status", "conditions"]).find(|condition| condition["type"] == kind);
         if let (Some(given), Some(sent)) = (given, sent) {
             sent.clone_from(given);
         }
     }
-    stamp(new, old, now);
+    set_condition_times(new, old, now);
 }
 
 /// Fills in the times of conditions.
-fn stamp(new: &mut Value, old: &Value, now: Timestamp) {
+fn set_condition_times(new: &mut Value, old: &Value, now: Timestamp) {
     let now = format!("{now:.0}");
     let state = |condition: &Value| (condition["type"].to_string(), condition["status"].to_string());
     let since: BTreeMap<_, _> = conditions(old)
@@ -180,7 +183,7 @@ pub fn validate_approval(request: Field) {
         }
     }
     list.must(
-        !VERDICTS.iter().all(|kind| seen.contains(kind)),
+        !APPROVAL_CONDITIONS.iter().all(|kind| seen.contains(kind)),
         "Approved and Denied conditions are mutually exclusive",
     );
     for kind in FINAL {
@@ -194,7 +197,7 @@ pub fn validate_approval(request: Field) {
 
 fn validate_status(request: Field) {
     validate_approval(request);
-    for kind in VERDICTS {
+    for kind in APPROVAL_CONDITIONS {
         if count(request.value, kind) > count(request.old(), kind) {
             request
                 .at("status.conditions")
@@ -212,7 +215,7 @@ fn validate_status(request: Field) {
 
 fn chain(certificate: Field) {
     let (blocks, shown) = (pem_blocks(certificate), json!("<certificate data>"));
-    let place = certificate.holding(&shown);
+    let place = certificate.with_value(&shown);
     if let Some(other) = blocks.iter().find(|block| block.label != "CERTIFICATE") {
         return place.invalid(format_args!(
             "only CERTIFICATE PEM blocks are allowed, found {}",
@@ -233,7 +236,7 @@ fn chain(certificate: Field) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     fn with(kinds: &[&str]) -> Value {
         let conditions: Value = kinds
@@ -255,25 +258,25 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_is_the_approvers_and_final() {
+    fn only_an_approver_decides_and_only_once() {
         let (pending, approved) = (with(&[]), with(&["Approved"]));
-        assert_eq!(refusals(validate_approval, &approved, Some(&pending)), "");
+        assert_eq!(rejections(validate_approval, &approved, Some(&pending)), "");
         assert_eq!(
-            refusals(validate_status, &approved, Some(&pending)),
+            rejections(validate_status, &approved, Some(&pending)),
             "Forbidden status.conditions"
         );
         assert_eq!(
-            refusals(validate_approval, &pending, Some(&approved)),
+            rejections(validate_approval, &pending, Some(&approved)),
             "Forbidden status.conditions"
         );
         assert_eq!(
-            refusals(validate_approval, &with(&VERDICTS), Some(&approved)),
+            rejections(validate_approval, &with(&APPROVAL_CONDITIONS), Some(&approved)),
             "Invalid status.conditions"
         );
     }
 
     #[test]
-    fn an_approver_issues_nothing() {
+    fn an_approver_cannot_set_the_certificate() {
         let mut new = with(&["Approved"]);
         new["status"]["certificate"] = json!("YQ==");
         prepare_approval(&mut new, &with(&[]), Timestamp::UNIX_EPOCH);

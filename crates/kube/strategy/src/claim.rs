@@ -1,4 +1,4 @@
-//! PersistentVolumeClaims: what storage a pod asks for, and what of that may change.
+//! PersistentVolumeClaims.
 
 use machinery::quantity::Quantity;
 use serde_json::{Value, json};
@@ -18,15 +18,15 @@ pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
     }),
     create: Some(|claim| {
         default_phase(claim);
-        edit(claim, "spec", |spec| pair_sources(spec, &Value::Null));
+        edit(claim, "spec", |spec| sync_data_sources(spec, &Value::Null));
     }),
     defaults_late: Some(|_| true),
-    update: Some(|claim, old| edit(claim, "spec", |spec| pair_sources(spec, &old["spec"]))),
+    update: Some(|claim, old| edit(claim, "spec", |spec| sync_data_sources(spec, &old["spec"]))),
     validate: Some(|claim| validate_spec(claim.at("spec"))),
     validate_update: Some(validate_change),
     validate_status: Some(|claim| validate_status(claim.at("status"))),
     warn: Some(|claim| {
-        warn_of_class_annotation(claim);
+        warn_class_annotation(claim);
         warn_spec(claim.at("spec"));
     }),
     returns_deleted: true,
@@ -47,8 +47,8 @@ pub(crate) fn default_phase(object: &mut Value) {
 
 /// `dataSource` and `dataSourceRef` say the same. The older field alone can only name a claim or a snapshot, and
 /// sources in other namespaces are behind a feature gate.
-fn pair_sources(spec: &mut Value, old: &Value) {
-    if old["dataSourceRef"].is_null() && is_foreign(&spec["dataSourceRef"]) {
+fn sync_data_sources(spec: &mut Value, old: &Value) {
+    if old["dataSourceRef"].is_null() && is_cross_namespace(&spec["dataSourceRef"]) {
         set_field(spec, "dataSourceRef", Value::Null);
     }
     let (source, reference) = (spec["dataSource"].clone(), &spec["dataSourceRef"]);
@@ -66,13 +66,13 @@ fn pair_sources(spec: &mut Value, old: &Value) {
         } else {
             set_field(spec, "dataSource", Value::Null);
         }
-    } else if source.is_null() && !is_foreign(reference) {
+    } else if source.is_null() && !is_cross_namespace(reference) {
         let source = without_namespace(reference);
         set_field(spec, "dataSource", source);
     }
 }
 
-fn is_foreign(reference: &Value) -> bool {
+fn is_cross_namespace(reference: &Value) -> bool {
     reference["namespace"]
         .as_str()
         .is_some_and(|name| !name.is_empty())
@@ -92,15 +92,15 @@ pub(crate) fn validate_spec(spec: Field) {
     );
     spec.at("selector").label_selector();
     spec.at("resources.requests.storage")
-        .called("resources[storage]")
+        .renamed("resources[storage]")
         .required()
         .positive();
     spec.at("storageClassName").optional().is(dns_subdomain);
     spec.at("volumeMode").one_of(&["Block", "Filesystem"]);
     let [source, reference] = ["dataSource", "dataSourceRef"].map(|name| spec.at(name).then(data_source));
     if source.is_set() && reference.is_set() {
-        let place = spec.holding(source.value);
-        if is_foreign(reference.value) {
+        let place = spec.with_value(source.value);
+        if is_cross_namespace(reference.value) {
             place.invalid("may not be specified when dataSourceRef.namespace is specified");
         } else if *source.value != without_namespace(reference.value) {
             place.invalid("must match dataSourceRef");
@@ -118,7 +118,7 @@ pub(crate) fn access_modes(modes: Field) {
         "ReadWriteOncePod",
     ];
     for mode in modes.list() {
-        modes.holding(mode).one_of(&MODES);
+        modes.with_value(mode).one_of(&MODES);
     }
     let [shared @ .., exclusive] = MODES.map(|known| modes.list().iter().any(|mode| mode == known));
     if exclusive && shared.contains(&true) {
@@ -134,7 +134,7 @@ fn data_source(source: Field) {
     if group.old().is_null() {
         group.is(dns_subdomain);
     }
-    source.holding(kind.value).must(
+    source.with_value(kind.value).must(
         group.is_set() || kind.text() == "PersistentVolumeClaim",
         "must be 'PersistentVolumeClaim' when referencing the default apiGroup",
     );
@@ -151,18 +151,18 @@ fn validate_change(claim: Field) {
     if !moved_into_field && annotated.text() != annotated.old().as_str().unwrap_or_default() {
         annotated
             .or_empty()
-            .called(CLASS_ANNOTATION)
+            .renamed(CLASS_ANNOTATION)
             .invalid("field is immutable");
     }
     let amount = |value: &Value| Quantity::from_json(value).unwrap_or_else(|_| Quantity::zero());
     let size = spec.at("resources.requests.storage");
-    let (wanted, before) = (amount(size.value), amount(size.old()));
+    let (desired, before) = (amount(size.value), amount(size.old()));
     let bound = claim.at("status.phase").text() == "Bound";
     let free = [
         ("", "volumeName", spec.at("volumeName").old().is_null()),
         ("", "storageClassName", gets_class),
         ("", "volumeAttributesClassName", bound),
-        ("resources.requests", "storage", bound || wanted == before),
+        ("resources.requests", "storage", bound || desired == before),
     ];
     let fixed = |spec: &Value| {
         let mut spec = spec.clone();
@@ -180,7 +180,7 @@ fn validate_change(claim: Field) {
              volumeAttributesClassName for bound claims",
         );
     }
-    if wanted < before && wanted <= amount(claim.at("status.capacity.storage").value) {
+    if desired < before && desired <= amount(claim.at("status.capacity.storage").value) {
         size.forbidden("field can not be less than status.capacity");
     }
     same_volume_mode(claim);
@@ -200,7 +200,7 @@ fn validate_change(claim: Field) {
 /// Neither a claim nor a volume changes its mode.
 pub(crate) fn same_volume_mode(object: Field) {
     let mode = object.at("spec.volumeMode");
-    mode.called("volumeMode")
+    mode.renamed("volumeMode")
         .must(!mode.changed(), "field is immutable");
 }
 
@@ -219,14 +219,14 @@ fn validate_status(status: Field) {
     let states = status.at("allocatedResourceStatuses");
     for (name, state) in states.entries() {
         let name = json!(name);
-        resource_name(states.holding(&name));
+        resource_name(states.with_value(&name));
         if !STATES.contains(&state.text()) {
-            states.holding(&name).unsupported(&STATES);
+            states.with_value(&name).unsupported(&STATES);
         }
     }
     let allocated = status.at("allocatedResources");
     for (name, amount) in allocated.entries() {
-        if allocated.holding(&json!(name)).passes(resource_name) {
+        if allocated.with_value(&json!(name)).passes(resource_name) {
             capacity(amount);
         }
     }
@@ -249,7 +249,7 @@ fn resource_name(name: Field) {
 }
 
 /// Warns of a claim or a volume that names its class in the old way.
-pub(crate) fn warn_of_class_annotation(object: Field) {
+pub(crate) fn warn_class_annotation(object: Field) {
     object
         .at("metadata.annotations")
         .key(CLASS_ANNOTATION)
@@ -272,11 +272,11 @@ pub(crate) fn warn_spec(spec: Field) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
-    fn only_a_bound_claim_changes_its_size_and_never_to_what_it_has() {
-        for (phase, size, refused) in [
+    fn only_a_bound_claim_resizes_and_only_above_its_capacity() {
+        for (phase, size, rejected) in [
             ("Pending", "3221225472", ""),
             ("Pending", "4Gi", "Forbidden spec"),
             ("Bound", "4Gi", ""),
@@ -287,8 +287,8 @@ mod tests {
             let claim =
                 |size| json!({"spec": {"resources": {"requests": {"storage": size}}}, "status": status});
             assert_eq!(
-                refusals(validate_change, &claim(size), Some(&claim("3Gi"))),
-                refused,
+                rejections(validate_change, &claim(size), Some(&claim("3Gi"))),
+                rejected,
                 "{phase} {size}"
             );
         }
@@ -298,7 +298,7 @@ mod tests {
     fn a_class_moves_from_its_annotation_into_its_field() {
         let old = json!({"metadata": {"annotations": {CLASS_ANNOTATION: "fast"}}, "spec": {}});
         let moved = |class| {
-            refusals(
+            rejections(
                 validate_change,
                 &json!({"spec": {"storageClassName": class}}),
                 Some(&old),

@@ -1,6 +1,6 @@
-//! What programs are given to read: ConfigMaps, Secrets, and the ServiceAccounts that name Secrets.
+//! ConfigMaps, Secrets and ServiceAccounts.
 //!
-//! No message shows what a Secret holds.
+//! No message reveals a Secret's data.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,7 +18,7 @@ const TLS: &str = "kubernetes.io/tls";
 /// The rules of ConfigMaps.
 pub(crate) static CONFIG_MAP: Strategy = Strategy {
     validate: Some(validate_config_map),
-    validate_update: Some(frozen),
+    validate_update: Some(enforce_immutable),
     ..Strategy::PLAIN
 };
 
@@ -28,9 +28,9 @@ pub(crate) static SECRET: Strategy = Strategy {
     validate: Some(validate_secret),
     validate_update: Some(|secret| {
         secret.at("type").immutable();
-        frozen(secret);
+        enforce_immutable(secret);
     }),
-    warn: Some(warn_of_key_pair),
+    warn: Some(warn_key_pair),
     ..Strategy::PLAIN
 };
 
@@ -63,7 +63,7 @@ fn validate_config_map(map: Field) {
     for (key, text) in texts.entries() {
         size += text.with_text(key, config_key).len();
         if binaries.key(key).is_set() {
-            text.holding(&json!(key))
+            text.with_value(&json!(key))
                 .invalid("duplicate of key present in binaryData");
         }
     }
@@ -90,7 +90,7 @@ fn within_limit(data: Field, size: usize) {
     }
 }
 
-fn frozen(object: Field) {
+fn enforce_immutable(object: Field) {
     if object.at("immutable").old() != true {
         return;
     }
@@ -153,11 +153,11 @@ fn json_object(entry: Field) {
     let bytes = STANDARD.decode(entry.text()).unwrap_or_default();
     let is_object = machinery::raw::Fields::from_json(&bytes).is_ok() || bytes.trim_ascii() == b"null";
     entry
-        .holding(&json!("<secret contents redacted>"))
+        .with_value(&json!("<secret contents redacted>"))
         .must(is_object, "must be a JSON object");
 }
 
-fn warn_of_key_pair(secret: Field) {
+fn warn_key_pair(secret: Field) {
     if secret.text_at("type") != TLS {
         return;
     }
@@ -171,11 +171,11 @@ fn warn_of_key_pair(secret: Field) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
-    fn types_of_secrets_ask_for_their_keys() {
-        for (kind, texts, refused) in [
+    fn secret_types_require_their_keys() {
+        for (kind, texts, rejected) in [
             ("dockercfg", json!({".dockercfg": " {}"}), ""),
             (
                 "dockercfg",
@@ -203,17 +203,17 @@ mod tests {
         ] {
             let mut secret = json!({"type": format!("kubernetes.io/{kind}"), "stringData": texts});
             default_secret(&mut secret);
-            assert_eq!(refusals(validate_secret, &secret, None), refused, "{secret}");
+            assert_eq!(rejections(validate_secret, &secret, None), rejected, "{secret}");
         }
     }
 
     #[test]
     fn binary_data_counts_as_its_bytes() {
         let mut map = json!({"binaryData": {"a": STANDARD.encode(vec![0; DATA_LIMIT])}});
-        assert_eq!(refusals(validate_config_map, &map, None), "");
+        assert_eq!(rejections(validate_config_map, &map, None), "");
         map["data"] = json!({"a": "x"});
         assert_eq!(
-            refusals(validate_config_map, &map, None),
+            rejections(validate_config_map, &map, None),
             "Invalid data[a], TooLong []"
         );
     }

@@ -1,4 +1,4 @@
-//! Custom resources: the few rules that are not their schema's.
+//! The rules for custom resources beyond their schema.
 
 use std::collections::BTreeSet;
 
@@ -6,17 +6,17 @@ use crate::{Field, Generation, Strategy};
 
 /// The rules of every custom resource.
 pub static CUSTOM: Strategy = Strategy {
-    warn: Some(warn_of_finalizers),
-    status_keeps: crate::Kept::All,
+    warn: Some(warn_finalizers),
+    status_preserves: crate::Preserved::All,
     generation: Generation::Content,
     unconditional_update: false,
     ..Strategy::PLAIN
 };
 
-fn warn_of_finalizers(object: Field<'_>) {
+fn warn_finalizers(object: Field<'_>) {
     let finalizers = object.at("metadata.finalizers");
     let mut added: BTreeSet<&str> = finalizers.items().map(|name| name.text()).collect();
-    let had = finalizers.holding(finalizers.old());
+    let had = finalizers.with_value(finalizers.old());
     for name in had
         .items()
         .map(|name| name.text())

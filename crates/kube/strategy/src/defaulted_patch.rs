@@ -1,4 +1,4 @@
-//! JSON patches that reach into defaulted fields of an object that is kept without its defaults.
+//! JSON patches that address defaulted fields of an object that is stored without its defaults.
 
 use machinery::json::list;
 use machinery::patch::{PatchError, json_patch};

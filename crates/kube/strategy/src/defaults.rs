@@ -1,4 +1,4 @@
-//! Filling in fields that were left out.
+//! Helpers for defaulting fields.
 
 use serde_json::{Map, Value};
 

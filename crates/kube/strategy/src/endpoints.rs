@@ -1,4 +1,4 @@
-//! Where Services lead: Endpoints and EndpointSlices. Addresses that an update leaves alone are not judged again.
+//! Endpoints and EndpointSlices. Addresses that an update leaves unchanged are not revalidated.
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ pub(crate) static ENDPOINTS: Strategy = Strategy {
     warn: Some(|endpoints| {
         endpoints.at("subsets").each(|subset| {
             for list in ADDRESS_LISTS {
-                subset.at(list).each(|address| ip::warn_of_ip(address.at("ip")));
+                subset.at(list).each(|address| ip::warn_ip(address.at("ip")));
             }
         });
     }),
@@ -54,7 +54,7 @@ pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
     validate_update: Some(|slice| {
         slice.at("addressType").immutable();
     }),
-    warn: Some(warn_of_slice),
+    warn: Some(warn_slice),
     generation: Generation::When(content_differs),
     ..Strategy::PLAIN
 };
@@ -124,7 +124,7 @@ fn validate_slice(slice: Field) {
 /// The items of a list that is too long are not looked at.
 fn bounded(list: Field, limit: usize) -> Field {
     if list.max_items(limit).len() > limit {
-        list.holding(&Value::Null)
+        list.with_value(&Value::Null)
     } else {
         list
     }
@@ -143,7 +143,7 @@ fn endpoint(endpoint: Field) {
         if is_readable {
             let fits = parse_ip(address.is(ip::routable).text()).map(ip::family) == Some(kind);
             addresses
-                .holding(address.value)
+                .with_value(address.value)
                 .must(fits, format_args!("must be an {kind} address"));
         }
     };
@@ -151,7 +151,7 @@ fn endpoint(endpoint: Field) {
         "IPv4" => of_family(address, formats::ip),
         "IPv6" => of_family(address, ip::strict_ip),
         "FQDN" => {
-            address.required().then(full_domain);
+            address.required().then(fqdn);
         }
         _ => {}
     });
@@ -168,7 +168,7 @@ fn endpoint(endpoint: Field) {
     }
 }
 
-fn full_domain(name: Field) {
+fn fqdn(name: Field) {
     let text = name.text().strip_suffix('.').unwrap_or(name.text());
     let mut problems = dns_subdomain(text)
         .into_iter()
@@ -178,27 +178,27 @@ fn full_domain(name: Field) {
         ))
         .chain(text.split('.').flat_map(dns_label));
     if let Some(problem) = problems.next() {
-        name.holding(&json!(text)).invalid(problem);
+        name.with_value(&json!(text)).invalid(problem);
     }
 }
 
-fn warn_of_slice(slice: Field) {
+fn warn_slice(slice: Field) {
     if slice.text_at("addressType") == "FQDN" && !slice.is_update() {
         slice.warn("spec.addressType: FQDN endpoints are deprecated");
     }
     slice.at("endpoints").each(|endpoint| {
-        endpoint.at("addresses").each(ip::warn_of_ip);
+        endpoint.at("addresses").each(ip::warn_ip);
     });
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
     fn new_addresses_are_of_the_slices_type() {
-        for (kind, address, refused) in [
+        for (kind, address, rejected) in [
             ("IPv4", "010.0.0.1", ""),
             ("IPv4", "fd00::1", "Invalid endpoints[0].addresses"),
             ("IPv4", "127.0.0.1", "Invalid endpoints[0].addresses[0]"),
@@ -207,8 +207,8 @@ mod tests {
             ("FQDN", "a", "Invalid endpoints[0].addresses[0]"),
         ] {
             let slice = json!({"addressType": kind, "endpoints": [{"addresses": [address]}]});
-            assert_eq!(refusals(validate_slice, &slice, None), refused, "{slice}");
-            assert_eq!(refusals(validate_slice, &slice, Some(&slice)), "");
+            assert_eq!(rejections(validate_slice, &slice, None), rejected, "{slice}");
+            assert_eq!(rejections(validate_slice, &slice, Some(&slice)), "");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Events, which two groups speak of in different words. `events.k8s.io` is stricter, and names the core group's
-//! fields when it refuses.
+//! Events of the core group and of `events.k8s.io`. The latter is stricter, and its errors use the core group's field
+//! names.
 
 use serde_json::{Value, json};
 
@@ -47,20 +47,20 @@ fn is_core(event: Field) -> bool {
 }
 
 /// What the event's group calls a field of the core group.
-fn spelled(event: Field, core: &'static str) -> &'static str {
+fn field_name(event: Field, core: &'static str) -> &'static str {
     let renamed = RENAMED.iter().find(|(name, _)| *name == core && !is_core(event));
     renamed.map_or(core, |(_, new)| new)
 }
 
 fn field<'a>(event: &'a Field<'a>, core: &'static str) -> Field<'a> {
-    event.at(spelled(*event, core)).called(core)
+    event.at(field_name(*event, core)).renamed(core)
 }
 
 fn validate(event: Field) {
-    placement(event);
+    validate_namespace(event);
     if event.has("eventTime") {
         event
-            .at(spelled(event, "reportingComponent"))
+            .at(field_name(event, "reportingComponent"))
             .required()
             .or_empty()
             .is(qualified_name);
@@ -74,44 +74,44 @@ fn validate(event: Field) {
     }
     if let Some(series) = event.get("series").filter(Field::changed) {
         let count = series.at("count");
-        blank(count).must(count.int() >= Some(2), "should be at least 2");
+        without_value(count).must(count.int() >= Some(2), "should be at least 2");
         series.at("lastObservedTime").required();
     }
     if !event.is_update() {
         event.at("metadata.name").optional().is(dns_subdomain);
         event.at("eventTime").required();
         let kind = event.text_at("type");
-        blank(event.at("type")).must(
+        without_value(event.at("type")).must(
             matches!(kind, "Normal" | "Warning"),
             format_args!("has invalid value: {kind:.128}"),
         );
         for old in DEPRECATED.map(|name| field(&event, name)) {
-            blank(old).must(old.is_empty(), "needs to be unset");
+            without_value(old).must(old.is_empty(), "needs to be unset");
         }
     }
 }
 
 /// An event lies with what it is about, or in `default` if that has no namespace. One with `eventTime` is freer.
-fn placement(event: Field) {
+fn validate_namespace(event: Field) {
     let (own, subject) = (
         event.text_at("metadata.namespace"),
         field(&event, "involvedObject"),
     );
-    let about = subject.at("namespace").or_empty();
-    let fits = match about.text() {
+    let involved = subject.at("namespace").or_empty();
+    let fits = match involved.text() {
         "" => own == "default" || own == "kube-system" && event.has("eventTime"),
-        about => own == about || event.has("eventTime"),
+        involved => own == involved || event.has("eventTime"),
     };
-    about.must(fits, "does not match event.namespace");
+    involved.must(fits, "does not match event.namespace");
 }
 
 /// Refusals of events do not repeat values.
-fn blank(field: Field) -> Field {
-    field.holding(&Value::Null).or_empty()
+fn without_value(field: Field) -> Field {
+    field.with_value(&Value::Null).or_empty()
 }
 
 fn at_most_characters(text: Field, limit: usize) {
-    blank(text).must(
+    without_value(text).must(
         text.len() <= limit,
         format_args!("can have at most {limit} characters"),
     );
@@ -119,8 +119,8 @@ fn at_most_characters(text: Field, limit: usize) {
 
 fn validate_update(event: Field) {
     for name in IDENTITY.into_iter().chain(DEPRECATED).filter(|_| !is_core(event)) {
-        let field = event.at(spelled(event, name));
-        field.called(name).must(!field.changed(), "field is immutable");
+        let field = event.at(field_name(event, name));
+        field.renamed(name).must(!field.changed(), "field is immutable");
     }
 }
 
@@ -150,7 +150,7 @@ fn convert(event: &mut Value, api_version: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     fn counted(count: u32) -> Value {
         json!({"apiVersion": "v1", "metadata": {"name": "e", "namespace": "a"}, "involvedObject": {"namespace": "a"},
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn speaks_both_ways() {
+    fn converts_both_ways() {
         let mut event = in_new_group(counted(2));
         assert_eq!(
             (&event["note"], &event["deprecatedCount"]),
@@ -174,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn lies_with_what_it_is_about() {
+    fn shares_the_namespace_of_its_involved_object() {
         let mut event = counted(1);
-        assert_eq!(refusals(validate, &event, None), "");
-        for about in ["b", ""] {
-            event["involvedObject"]["namespace"] = json!(about);
+        assert_eq!(rejections(validate, &event, None), "");
+        for involved in ["b", ""] {
+            event["involvedObject"]["namespace"] = json!(involved);
             assert_eq!(
-                refusals(validate, &event, None),
+                rejections(validate, &event, None),
                 "Invalid involvedObject.namespace"
             );
         }
@@ -188,11 +188,11 @@ mod tests {
 
     #[test]
     fn only_the_core_group_counts_without_a_series() {
-        assert_eq!(refusals(validate_update, &counted(2), Some(&counted(1))), "");
+        assert_eq!(rejections(validate_update, &counted(2), Some(&counted(1))), "");
         let (old, new) = (in_new_group(counted(1)), in_new_group(counted(2)));
-        assert_eq!(refusals(validate_update, &new, Some(&old)), "Invalid count");
+        assert_eq!(rejections(validate_update, &new, Some(&old)), "Invalid count");
         assert_eq!(
-            refusals(validate, &old, None),
+            rejections(validate, &old, None),
             "Required eventTime, Invalid count"
         );
     }

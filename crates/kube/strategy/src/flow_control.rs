@@ -12,7 +12,7 @@ const SHARED: Strategy = Strategy {
             condition.at("type").required();
         }
     }),
-    status_keeps: crate::Kept::All,
+    status_preserves: crate::Preserved::All,
     status_resets: &["spec", "metadata"],
     generation: Generation::Spec,
     ..Strategy::PLAIN
@@ -321,25 +321,25 @@ fn queues(queuing: Field) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
-    fn a_mandatory_schema_stays_as_it_is() {
+    fn a_mandatory_schema_is_immutable() {
         let mut schema = json!({"metadata": {"name": "exempt"}, "spec": mandatory_schema("exempt")});
-        assert_eq!(refusals(flow_schema, &schema, None), "");
+        assert_eq!(rejections(flow_schema, &schema, None), "");
         schema["spec"]["matchingPrecedence"] = json!(2);
-        assert_eq!(refusals(flow_schema, &schema, None), "Invalid spec");
+        assert_eq!(rejections(flow_schema, &schema, None), "Invalid spec");
     }
 
     #[test]
-    fn a_hand_must_be_possible_to_deal() {
-        for (deck, hand, refused) in [
+    fn hand_size_must_fit_the_queues() {
+        for (deck, hand, rejected) in [
             (64, 10, ""),
             (65, 10, "Invalid handSize"),
             (2, 3, "Invalid handSize"),
         ] {
             let queuing = json!({"queues": deck, "handSize": hand, "queueLengthLimit": 1});
-            assert_eq!(refusals(queues, &queuing, None), refused, "{queuing}");
+            assert_eq!(rejections(queues, &queuing, None), rejected, "{queuing}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! IP addresses and networks: their strict formats, warnings about lax spellings, and [`Network`].
+//! IP addresses and CIDRs: strict formats, warnings about non-canonical forms, and [`Network`].
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -20,10 +20,10 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        parse_cidr(text).map(|(address, prefix)| Self::around(address, prefix))
+        parse_cidr(text).map(|(address, prefix)| Self::containing(address, prefix))
     }
 
-    fn around(address: IpAddr, prefix: u8) -> Self {
+    fn containing(address: IpAddr, prefix: u8) -> Self {
         let first = match address {
             IpAddr::V4(address) => (address & !Ipv4Addr::from(u32::MAX.unbounded_shr(prefix.into()))).into(),
             IpAddr::V6(address) => (address & !Ipv6Addr::from(u128::MAX.unbounded_shr(prefix.into()))).into(),
@@ -33,7 +33,7 @@ impl Network {
 
     /// Whether another network is a smaller part of this one.
     pub(crate) fn encloses(self, other: Self) -> bool {
-        self.prefix < other.prefix && Self::around(other.first, self.prefix) == self
+        self.prefix < other.prefix && Self::containing(other.first, self.prefix) == self
     }
 }
 
@@ -63,8 +63,8 @@ pub(crate) fn strict_cidr(text: &str) -> Vec<String> {
     let Some((address, prefix)) = parse_cidr(text) else {
         return formats::cidr(text);
     };
-    let network = Network::around(address, prefix);
-    let flaw = if has_leading_zeros(text, prefix) {
+    let network = Network::containing(address, prefix);
+    let problem = if has_leading_zeros(text, prefix) {
         "must not have leading 0s in IP or prefix length"
     } else if address != address.to_canonical() {
         "must not have an IPv4-mapped IPv6 address"
@@ -73,7 +73,7 @@ pub(crate) fn strict_cidr(text: &str) -> Vec<String> {
     } else {
         return canonical(text, &network.to_string());
     };
-    vec![flaw.to_owned()]
+    vec![problem.to_owned()]
 }
 
 fn has_leading_zeros(cidr: &str, prefix: u8) -> bool {
@@ -133,17 +133,17 @@ pub(crate) fn load_balancer_ingress(ingress: Field) {
 }
 
 /// Warns of lax addresses in the status of a Service or an Ingress.
-pub(crate) fn warn_of_load_balancer(object: Field) {
+pub(crate) fn warn_load_balancer(object: Field) {
     object
         .at("status.loadBalancer.ingress")
-        .each(|ingress| warn_of_ip(ingress.holding(&ingress.value["ip"])));
+        .each(|ingress| warn_ip(ingress.with_value(&ingress.value["ip"])));
 }
 
 const FUTURE: &str = "will be considered invalid in a future Kubernetes release";
 const RFC: &str = "should be in RFC 5952 canonical format";
 
 /// Warns of an address that is not in its canonical spelling.
-pub(crate) fn warn_of_ip(field: Field) {
+pub(crate) fn warn_ip(field: Field) {
     let Some(address) = parse_ip(field.text()).filter(|address| address.to_string() != field.text()) else {
         return;
     };
@@ -155,11 +155,11 @@ pub(crate) fn warn_of_ip(field: Field) {
 }
 
 /// Warns of a network that is not in its canonical spelling.
-pub(crate) fn warn_of_cidr(field: Field) {
+pub(crate) fn warn_cidr(field: Field) {
     let Some((address, prefix)) = parse_cidr(field.text()) else {
         return;
     };
-    let (network, written) = (Network::around(address, prefix), quote(field.text()));
+    let (network, written) = (Network::containing(address, prefix), quote(field.text()));
     if address != network.first {
         let bits = if address.is_ipv4() { 32 } else { 128 };
         field.warn(format_args!(
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_flaw_of_a_spelling_is_named() {
+    fn reports_each_non_canonical_form() {
         let table: &[(formats::Format, &str, &str)] = &[
             (strict_ip, "fd00::1", ""),
             (strict_ip, "FD00:0::1", "canonical form (\"fd00::1\")"),
@@ -196,10 +196,10 @@ mod tests {
             (routable, "ff02::1", "link-local multicast"),
             (routable, "::", "unspecified"),
         ];
-        for (format, text, flaw) in table {
+        for (format, text, problem) in table {
             let found = format(text).concat();
             assert!(
-                found.contains(flaw) && found.is_empty() == flaw.is_empty(),
+                found.contains(problem) && found.is_empty() == problem.is_empty(),
                 "{text}: {found}"
             );
         }

@@ -1,6 +1,6 @@
-//! The rules of each built-in kind: what is filled in, what may be set by whom, what is refused.
+//! The registry strategy of each built-in kind: defaulting, server-owned fields and validation.
 //!
-//! A [`Strategy`] is a record of small functions over JSON trees; kinds without rules of their own have
+//! A [`Strategy`] is a record of small functions over JSON values; kinds without their own rules use
 //! [`Strategy::PLAIN`]. Schemas (unknown fields, types) are checked elsewhere.
 
 mod admission;
@@ -9,11 +9,13 @@ mod autoscaler;
 pub mod certificates;
 mod claim;
 mod configuration;
+pub mod crd;
 mod custom;
 mod defaulted_patch;
 mod defaults;
-pub mod definition;
 mod devices;
+#[cfg(test)]
+mod docs_page;
 mod endpoints;
 mod events;
 mod field;
@@ -23,8 +25,6 @@ mod lease;
 mod namespace;
 mod networking;
 mod nodes;
-#[cfg(test)]
-mod page;
 mod paths;
 mod pod;
 mod pod_classes;
@@ -68,7 +68,7 @@ pub enum Generation {
 
 impl Generation {
     /// Whether a new object is of generation 1.
-    pub fn begins_at_one(self) -> bool {
+    pub fn starts_at_one(self) -> bool {
         !matches!(self, Self::None | Self::SpecFromZero)
     }
 }
@@ -86,16 +86,16 @@ pub enum Dependents {
 
 /// What of `metadata` a write to a subresource cannot change.
 #[derive(Debug, Clone, Copy)]
-pub enum Kept {
+pub enum Preserved {
     /// These fields.
     Fields(&'static [&'static str]),
     /// Everything but `managedFields`.
     All,
 }
 
-impl Kept {
+impl Preserved {
     /// What most kinds keep that keep anything.
-    pub const USUAL: Self = Self::Fields(&[
+    pub const DEFAULT: Self = Self::Fields(&[
         "annotations",
         "deletionTimestamp",
         "finalizers",
@@ -106,9 +106,9 @@ impl Kept {
 
 /// Fields that are without effect in some objects of a kind: they are kept, but only `status` shows them.
 #[derive(Debug, Clone, Copy)]
-pub struct Hidden {
+pub struct HiddenFields {
     /// A word in the JSON of all such objects: the others need not be parsed.
-    pub sign: &'static str,
+    pub marker: &'static str,
     /// Takes the fields out of such an object, and leaves any other alone.
     pub hide: fn(&mut Value),
 }
@@ -129,7 +129,7 @@ pub struct Strategy {
     /// with: then its first update is a new revision, whatever it changes.
     pub defaults_late: Option<fn(&Value) -> bool>,
     /// What is stored and not shown.
-    pub hidden: Option<Hidden>,
+    pub hidden: Option<HiddenFields>,
     /// Prepares a new version of an object, given the old: takes over what a client may not change.
     pub update: Option<fn(&mut Value, &Value)>,
     /// The same for a write to `status`, given the time as well.
@@ -149,13 +149,13 @@ pub struct Strategy {
     /// What a write to the object itself neither changes nor comes to manage, if there is a `status` subresource.
     pub resets: &'static [&'static str],
     /// What of `metadata` a write to `status` leaves as it was.
-    pub status_keeps: Kept,
+    pub status_preserves: Preserved,
     /// The fields that a write to `status` does not come to manage.
     pub status_resets: &'static [&'static str],
     /// The seconds that an object has to end in, given those that a delete asks for.
     pub grace_period: Option<fn(&Value, Option<i64>) -> i64>,
     /// Why the object of a name cannot be deleted, if it cannot.
-    pub permanent: Option<fn(&str) -> Option<&'static str>>,
+    pub undeletable: Option<fn(&str) -> Option<&'static str>>,
     /// What a delete does to dependents.
     pub dependents: Dependents,
     /// Which changes count as a new generation.
@@ -190,10 +190,10 @@ impl Strategy {
         warn_status: None,
         create_keeps_status: false,
         resets: &["status"],
-        status_keeps: Kept::Fields(&[]),
+        status_preserves: Preserved::Fields(&[]),
         status_resets: &["spec"],
         grace_period: None,
-        permanent: None,
+        undeletable: None,
         dependents: Dependents::Deleted,
         generation: Generation::None,
         convert: None,
@@ -207,7 +207,7 @@ impl Strategy {
 static PLAIN: Strategy = Strategy::PLAIN;
 
 /// The rules of a built-in resource.
-pub fn of(group: &str, plural: &str) -> &'static Strategy {
+pub fn for_resource(group: &str, plural: &str) -> &'static Strategy {
     match (group, plural) {
         ("", "pods") => &pod::POD,
         ("", "services") => &service::SERVICE,
@@ -238,7 +238,7 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
             "authorization.k8s.io",
             "subjectaccessreviews" | "localsubjectaccessreviews" | "selfsubjectaccessreviews",
         ) => &reviews::ACCESS,
-        ("apiextensions.k8s.io", "customresourcedefinitions") => &definition::DEFINITION,
+        ("apiextensions.k8s.io", "customresourcedefinitions") => &crd::CRD,
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::AUTOSCALER,
         ("certificates.k8s.io", "certificatesigningrequests") => &certificates::SIGNING_REQUEST,
         ("networking.k8s.io", "ingresses") => &networking::INGRESS,
@@ -247,7 +247,7 @@ pub fn of(group: &str, plural: &str) -> &'static Strategy {
         ("networking.k8s.io", "ipaddresses") => &networking::IP_ADDRESS,
         ("networking.k8s.io", "servicecidrs") => &networking::SERVICE_CIDR,
         ("", "endpoints") => &endpoints::ENDPOINTS,
-        ("admissionregistration.k8s.io", _) => admission::of(plural),
+        ("admissionregistration.k8s.io", _) => admission::for_resource(plural),
         ("discovery.k8s.io", "endpointslices") => &endpoints::ENDPOINT_SLICE,
         ("apiregistration.k8s.io", "apiservices") => &api_service::API_SERVICE,
         ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flow_control::FLOW_SCHEMA,

@@ -15,7 +15,7 @@ pub(crate) static NAMESPACE: Strategy = Strategy {
     name: dns_label,
     default: Some(default),
     create: Some(create),
-    permanent: Some(|name| {
+    undeletable: Some(|name| {
         matches!(name, "default" | "kube-public" | "kube-system")
             .then_some("this namespace may not be deleted")
     }),
@@ -59,7 +59,7 @@ fn validate(namespace: Field) {
         let place = if namespace.is_update() {
             finalizer
         } else {
-            finalizers.holding(finalizer.value)
+            finalizers.with_value(finalizer.value)
         };
         let name = finalizer.text();
         place.is(qualified_name).must(
@@ -70,13 +70,13 @@ fn validate(namespace: Field) {
 }
 
 fn validate_status(namespace: Field) {
-    let is_going = namespace.has("metadata.deletionTimestamp");
-    let (due, when) = if is_going {
+    let is_terminating = namespace.has("metadata.deletionTimestamp");
+    let (due, when) = if is_terminating {
         ("Terminating", "not empty")
     } else {
         ("Active", "empty")
     };
-    let phase = namespace.at("status.phase").called("status.Phase");
+    let phase = namespace.at("status.phase").renamed("status.Phase");
     phase.must(
         phase.text() == due,
         format_args!("may only be '{due}' if `deletionTimestamp` is {when}"),
@@ -86,19 +86,19 @@ fn validate_status(namespace: Field) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
-    fn a_new_namespace_is_active_held_and_labelled() {
+    fn a_new_namespace_is_active_with_finalizer_and_label() {
         let mut namespace = json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["x"]}});
         create(&mut namespace);
         assert_eq!(namespace["spec"]["finalizers"], json!(["x", "kubernetes"]));
         assert_eq!(namespace["metadata"]["labels"][NAME_LABEL], "n");
-        assert_eq!(refusals(validate, &namespace, None), "Invalid spec.finalizers");
-        assert_eq!(refusals(validate_status, &namespace, None), "");
+        assert_eq!(rejections(validate, &namespace, None), "Invalid spec.finalizers");
+        assert_eq!(rejections(validate_status, &namespace, None), "");
         namespace["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         assert_eq!(
-            refusals(validate_status, &namespace, None),
+            rejections(validate_status, &namespace, None),
             "Invalid status.Phase"
         );
     }

@@ -47,9 +47,9 @@ fn drop_dynamic_config(node: &mut Value) {
 
 fn validate(node: Field) {
     validate_reported(node);
-    taints(node.at("spec.taints").called("metadata.taints"));
+    taints(node.at("spec.taints").renamed("metadata.taints"));
     node.at("status.nodeInfo.swap.capacity")
-        .called("metadata.nodeSwapStatus.capacity")
+        .renamed("metadata.nodeSwapStatus.capacity")
         .positive();
     let networks = node.at("spec.podCIDRs");
     let is_ipv4 = |network: Field| Some(parse_cidr(network.is(cidr).text())?.0.is_ipv4());
@@ -77,7 +77,7 @@ fn validate_reported(node: Field) {
     scheduler_annotations(node.at("metadata.annotations"));
     for list in [node.at("status.capacity"), node.at("status.allocatable")] {
         for (name, amount) in list.entries() {
-            quantity(name, amount.called(name));
+            quantity(name, amount.renamed(name));
         }
     }
     let (addresses, mut seen) = (node.at("status.addresses"), BTreeSet::new());
@@ -127,26 +127,26 @@ fn scheduler_annotations(annotations: Field) {
         let value = text.map_or(Some(Value::Null), |text| serde_json::from_str(text).ok());
         let value = value.filter(|value| value.is_null() || has_shape(value));
         place
-            .holding(&json!(key))
+            .with_value(&json!(key))
             .must(value.is_some(), "does not hold JSON of its type");
         value.unwrap_or_default()
     };
     taints(
         annotations
             .at(TAINTS)
-            .holding(&read(TAINTS, Value::is_array, annotations)),
+            .with_value(&read(TAINTS, Value::is_array, annotations)),
     );
     let avoided = read(AVOID, Value::is_object, annotations.at("AvoidPods"));
     annotations
         .at(AVOID)
-        .holding(&avoided["preferAvoidPods"])
+        .with_value(&avoided["preferAvoidPods"])
         .each(|entry| {
             entry
                 .at("podSignature.podController")
-                .called("PodSignature")
+                .renamed("PodSignature")
                 .required()
                 .then(|owner| {
-                    let flag = owner.at("controller").called("PodController.Controller");
+                    let flag = owner.at("controller").renamed("PodController.Controller");
                     flag.must(flag.is_true(), "must point to a controller");
                 });
         });
@@ -155,25 +155,25 @@ fn scheduler_annotations(annotations: Field) {
 fn warn(node: Field) {
     node.at("spec.externalID")
         .then(|id| id.warn("this field is deprecated, and is unused by Kubernetes"));
-    node.at("spec.podCIDRs").each(ip::warn_of_cidr);
+    node.at("spec.podCIDRs").each(ip::warn_cidr);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
-    fn what_a_node_was_given_is_set_once() {
+    fn assigned_fields_are_set_only_once() {
         let node = |network: &str| {
             let mut node = json!({"spec": {"podCIDR": network, "podCIDRs": ["10.0.0.0/24"]}});
             default(&mut node);
             node
         };
         let old = node("10.0.0.0/24");
-        assert_eq!(refusals(validate_update, &old, Some(&json!({}))), "");
+        assert_eq!(rejections(validate_update, &old, Some(&json!({}))), "");
         assert_eq!(
-            refusals(validate_update, &node("10.0.1.0/24"), Some(&old)),
+            rejections(validate_update, &node("10.0.1.0/24"), Some(&old)),
             "Forbidden spec.podCIDRs"
         );
     }
@@ -183,7 +183,7 @@ mod tests {
         let taints =
             ["NoSchedule", "NoExecute", "NoSchedule"].map(|effect| json!({"key": "a", "effect": effect}));
         assert_eq!(
-            refusals(validate, &json!({"spec": {"taints": taints}}), None),
+            rejections(validate, &json!({"spec": {"taints": taints}}), None),
             "Duplicate metadata.taints[2]"
         );
     }

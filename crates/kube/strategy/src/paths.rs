@@ -1,4 +1,4 @@
-//! Editing objects by tables of dotted paths, in which `*` stands for every item of a list or entry of a map.
+//! Edits objects by dotted paths, in which `*` matches every list item or map entry.
 
 use machinery::quantity::Quantity;
 use serde_json::{Map, Value};
@@ -107,7 +107,7 @@ fn same(one: &Value, other: &Value, place: (&str, &str)) -> bool {
 }
 
 /// Whether two values differ in anything but some fields.
-pub(crate) fn differ_beyond(one: &Value, other: &Value, paths: &[&str]) -> bool {
+pub(crate) fn differ_except(one: &Value, other: &Value, paths: &[&str]) -> bool {
     let rest = |value: &Value| {
         let mut value = value.clone();
         remove(&mut value, paths);
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_quantity_is_the_same_in_other_units() {
+    fn only_quantities_compare_across_units() {
         for (map, other, differs) in [
             ("limits", "1073741824", false),
             ("limits", "1G", true),

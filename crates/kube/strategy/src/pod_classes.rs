@@ -1,4 +1,4 @@
-//! The classes that pods name: RuntimeClasses and PriorityClasses.
+//! RuntimeClasses and PriorityClasses.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ pub(crate) static RUNTIME_CLASS: Strategy = Strategy {
         class.at("handler").or_empty().is(dns_label);
         class
             .at("overhead.podFixed")
-            .called("overhead")
+            .renamed("overhead")
             .then(resources::overhead);
         class.at("scheduling.nodeSelector").labels();
         let tolerations = class.at("scheduling.tolerations");
-        scheduling::tolerations(tolerations.called("scheduling.tolerations.tolerations"));
+        scheduling::tolerations(tolerations.renamed("scheduling.tolerations.tolerations"));
         let mut seen = BTreeSet::new();
         for toleration in tolerations.items() {
             if !seen
@@ -33,7 +33,7 @@ pub(crate) static RUNTIME_CLASS: Strategy = Strategy {
         let selector = class.at("scheduling.nodeSelector");
         selector
             .entries()
-            .for_each(|(key, _)| warnings::of_node_label(selector, key));
+            .for_each(|(key, _)| warnings::warn_node_label(selector, key));
     }),
     create_on_update: true,
     unconditional_update: false,
@@ -54,7 +54,7 @@ pub(crate) static PRIORITY_CLASS: Strategy = Strategy {
         }
         class.at("preemptionPolicy").immutable();
     }),
-    permanent: Some(|name| {
+    undeletable: Some(|name| {
         system_priority(name).map(|_| "this is a system priority class and cannot be deleted")
     }),
     // It has no spec, and so stays in its first generation.
@@ -105,11 +105,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
     fn high_priorities_and_their_names_belong_to_the_system() {
-        for (name, value, refused) in [
+        for (name, value, rejected) in [
             ("mine", 1_000_000_000, ""),
             ("mine", 1_000_000_001, "Forbidden value"),
             ("system-mine", 1, "Forbidden metadata.name"),
@@ -117,7 +117,7 @@ mod tests {
             ("system-node-critical", 2_000_001_000, ""),
         ] {
             let class = json!({"metadata": {"name": name}, "value": value, "preemptionPolicy": "Never"});
-            assert_eq!(refusals(new_priority, &class, None), refused, "{class}");
+            assert_eq!(rejections(new_priority, &class, None), rejected, "{class}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Collecting everything that is wrong with an object, in the words of Kubernetes' field errors.
+//! Collects an object's validation errors and warnings, worded as Kubernetes' field errors.
 
 use std::fmt::Display;
 
@@ -11,7 +11,7 @@ pub struct Problems {
     causes: Vec<Cause>,
     warnings: Vec<String>,
     /// The bytes of the values that causes were about.
-    blamed_bytes: usize,
+    reported_bytes: usize,
 }
 
 /// Rules stop spelling out what they find beyond so many causes, or warnings.
@@ -32,7 +32,7 @@ impl Problems {
 
     /// A field's value breaks a rule.
     pub fn invalid(&mut self, field: impl Into<String>, value: &Value, why: impl Display) {
-        let value = self.shown(value);
+        let value = self.format_value(value);
         self.push(
             "FieldValueInvalid",
             field,
@@ -42,7 +42,7 @@ impl Problems {
 
     /// A field's value is none of those allowed.
     pub fn unsupported(&mut self, field: impl Into<String>, value: &Value, supported: &[&str]) {
-        let value = self.shown(value);
+        let value = self.format_value(value);
         let list: Vec<String> = supported.iter().map(|word| format!("\"{word}\"")).collect();
         self.push(
             "FieldValueNotSupported",
@@ -61,7 +61,7 @@ impl Problems {
 
     /// A value is there already.
     pub fn duplicate(&mut self, field: impl Into<String>, value: &Value) {
-        let value = self.shown(value);
+        let value = self.format_value(value);
         self.push("FieldValueDuplicate", field, format!("Duplicate value: {value}"));
     }
 
@@ -72,7 +72,7 @@ impl Problems {
 
     /// A value refers to something that is not there.
     pub fn not_found(&mut self, field: impl Into<String>, value: &Value) {
-        let value = self.shown(value);
+        let value = self.format_value(value);
         self.push("FieldValueNotFound", field, format!("Not found: {value}"));
     }
 
@@ -98,7 +98,7 @@ impl Problems {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.count() >= LIMIT || self.blamed_bytes >= BYTES_LIMIT
+        self.count() >= LIMIT || self.reported_bytes >= BYTES_LIMIT
     }
 
     /// Everything found.
@@ -107,9 +107,9 @@ impl Problems {
     }
 
     /// A value as messages show it: strings in quotes, `null` for nothing, long ones cut.
-    fn shown(&mut self, value: &Value) -> String {
+    fn format_value(&mut self, value: &Value) -> String {
         let text = value.to_string();
-        self.blamed_bytes += text.len();
+        self.reported_bytes += text.len();
         match text.char_indices().nth(512) {
             Some((index, _)) => format!("{}…", &text[..index]),
             None => text,

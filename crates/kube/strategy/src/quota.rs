@@ -1,4 +1,4 @@
-//! LimitRanges and ResourceQuotas, as objects: nothing here holds a pod to them.
+//! Validates LimitRanges and ResourceQuotas. Enforcing them is not part of this crate.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub(crate) static RESOURCE_QUOTA: Strategy = Strategy {
     validate_update: Some(|quota| {
         let scopes = quota.at("spec.scopes");
         scopes.must(
-            texts(scopes) == texts(scopes.holding(scopes.old())),
+            texts(scopes) == texts(scopes.with_value(scopes.old())),
             "field is immutable",
         );
     }),
@@ -55,7 +55,7 @@ const ORDER: [(&str, &str, &str); 6] = [
     ("default", "max", "default"),
 ];
 
-const OF_PODS: &[&str] = &[
+const POD_RESOURCES: &[&str] = &[
     "pods",
     "cpu",
     "memory",
@@ -64,8 +64,8 @@ const OF_PODS: &[&str] = &[
     "limits.cpu",
     "limits.memory",
 ];
-const OF_CLAIMS: &[&str] = &["persistentvolumeclaims", "requests.storage"];
-const OF_NO_SCOPE: &[&str] = &[
+const CLAIM_RESOURCES: &[&str] = &["persistentvolumeclaims", "requests.storage"];
+const UNSCOPED_RESOURCES: &[&str] = &[
     "ephemeral-storage",
     "requests.ephemeral-storage",
     "limits.ephemeral-storage",
@@ -81,16 +81,16 @@ const OF_NO_SCOPE: &[&str] = &[
 /// Each scope with the standard resources that it can be applied to.
 const SCOPES: [(&str, &[&str]); 7] = [
     ("BestEffort", &["pods"]),
-    ("NotBestEffort", OF_PODS),
-    ("Terminating", OF_PODS),
-    ("NotTerminating", OF_PODS),
-    ("CrossNamespacePodAffinity", OF_PODS),
-    ("PriorityClass", OF_PODS),
-    ("VolumeAttributesClass", OF_CLAIMS),
+    ("NotBestEffort", POD_RESOURCES),
+    ("Terminating", POD_RESOURCES),
+    ("NotTerminating", POD_RESOURCES),
+    ("CrossNamespacePodAffinity", POD_RESOURCES),
+    ("PriorityClass", POD_RESOURCES),
+    ("VolumeAttributesClass", CLAIM_RESOURCES),
 ];
 
 fn is_standard(name: &str) -> bool {
-    [OF_PODS, OF_CLAIMS, OF_NO_SCOPE]
+    [POD_RESOURCES, CLAIM_RESOURCES, UNSCOPED_RESOURCES]
         .iter()
         .any(|names| names.contains(&name))
         || name
@@ -142,9 +142,9 @@ fn limit(limit: Field) {
             limit.at(map).absent("may not be specified when `type` is 'Pod'");
         }
     }
-    for (low, high, blamed) in ORDER {
+    for (low, high, reported) in ORDER {
         if applies(low) && applies(high) {
-            ordered(limit, low, high, blamed);
+            ordered(limit, low, high, reported);
         }
     }
     for (name, ratio) in limit.at("maxLimitRequestRatio").entries() {
@@ -152,14 +152,14 @@ fn limit(limit: Field) {
     }
 }
 
-fn ordered(limit: Field, low: &str, high: &str, blamed: &str) {
+fn ordered(limit: Field, low: &str, high: &str, reported: &str) {
     let is_request_to_limit = (low, high) == ("defaultRequest", "default");
     let words = |map| match map {
         "defaultRequest" => "default request",
         "default" if is_request_to_limit => "default limit",
         other => other,
     };
-    for (name, place) in limit.at(blamed).entries() {
+    for (name, place) in limit.at(reported).entries() {
         let [Some(less), Some(more)] = [low, high].map(|map| limit.at(map).key(name).quantity()) else {
             continue;
         };
@@ -221,7 +221,7 @@ fn validate_quota(quota: Field) {
     applicable(scopes, &texts(scopes), hard);
     let expressions = quota.at("spec.scopeSelector.matchExpressions");
     for expression in expressions.list() {
-        scope_expression(expressions.holding(expression));
+        scope_expression(expressions.with_value(expression));
     }
     let named = expressions
         .items()
@@ -277,11 +277,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
     fn the_bounds_of_a_container_are_in_order() {
-        for (map, cpu, refused) in [
+        for (map, cpu, rejected) in [
             ("default", "2", ""),
             (
                 "default",
@@ -295,13 +295,13 @@ mod tests {
             let mut item =
                 json!({"type": "Container", "min": {"cpu": "100m"}, "max": {"cpu": "3"}, map: {"cpu": cpu}});
             default_limit(&mut item);
-            assert_eq!(refusals(limit, &item, None), refused, "{item}");
+            assert_eq!(rejections(limit, &item, None), rejected, "{item}");
         }
     }
 
     #[test]
     fn scopes_fit_the_resources_and_each_other() {
-        for (resource, scopes, refused) in [
+        for (resource, scopes, rejected) in [
             ("cpu", json!(["NotBestEffort"]), ""),
             ("count/jobs.batch", json!(["BestEffort"]), ""),
             ("cpu", json!(["BestEffort"]), "Invalid spec.scopes"),
@@ -313,7 +313,7 @@ mod tests {
             ("storage", json!([]), "Invalid spec.hard[storage]"),
         ] {
             let quota = json!({"spec": {"hard": {resource: "1"}, "scopes": scopes}});
-            assert_eq!(refusals(validate_quota, &quota, None), refused, "{quota}");
+            assert_eq!(rejections(validate_quota, &quota, None), rejected, "{quota}");
         }
     }
 }

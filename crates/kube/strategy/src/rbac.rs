@@ -1,4 +1,4 @@
-//! Roles and their bindings, in themselves. Who may grant what is the authorizer's matter.
+//! Validates RBAC roles and bindings. Escalation checks belong to the authorizer.
 
 use serde_json::Value;
 
@@ -114,19 +114,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
     fn only_cluster_roles_grant_urls() {
-        for (kind, refused) in [("ClusterRole", ""), ("Role", "Invalid rules[0].nonResourceURLs")] {
+        for (kind, rejected) in [("ClusterRole", ""), ("Role", "Invalid rules[0].nonResourceURLs")] {
             let role = json!({"kind": kind, "rules": [{"nonResourceURLs": ["/x"], "verbs": ["get"]}]});
-            assert_eq!(refusals(validate_role, &role, None), refused);
+            assert_eq!(rejections(validate_role, &role, None), rejected);
         }
     }
 
     #[test]
-    fn a_cluster_binding_has_no_namespace_to_look_in() {
-        for (kind, refused) in [
+    fn a_cluster_binding_has_no_implicit_namespace() {
+        for (kind, rejected) in [
             ("RoleBinding", ""),
             (
                 "ClusterRoleBinding",
@@ -136,7 +136,7 @@ mod tests {
             let mut binding = json!({"kind": kind, "roleRef": {"kind": "Role", "name": "a"},
                 "subjects": [{"kind": "ServiceAccount", "name": "a"}, {"kind": "User", "name": "A"}]});
             default_binding(&mut binding);
-            assert_eq!(refusals(validate_binding, &binding, None), refused);
+            assert_eq!(rejections(validate_binding, &binding, None), rejected);
         }
     }
 }

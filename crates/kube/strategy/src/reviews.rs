@@ -1,4 +1,4 @@
-//! Access reviews and token requests: asked and answered, never stored.
+//! Access reviews and TokenRequests, which are never stored.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Schedules of CronJobs: five fields, or a word such as `@daily`.
+//! CronJob schedules: five fields, or a macro such as `@daily`.
 
 /// A field's name, its least and greatest number, and words for numbers from the least on.
 type Field = (&'static str, u32, u32, &'static str);
@@ -10,7 +10,7 @@ const FIELDS: [Field; 5] = [
     ("month", 1, 12, "jan feb mar apr may jun jul aug sep oct nov dec"),
     ("day of week", 0, 6, "sun mon tue wed thu fri sat"),
 ];
-const WORDS: [&str; 7] = [
+const MACROS: [&str; 7] = [
     "yearly", "annually", "monthly", "weekly", "daily", "midnight", "hourly",
 ];
 
@@ -36,7 +36,7 @@ pub(crate) fn problem(schedule: &str) -> Option<String> {
         return Some("cannot use TZ or CRON_TZ in schedule, use timeZone field instead".to_owned());
     }
     if let Some(word) = schedule.strip_prefix('@') {
-        let known = WORDS.contains(&word) || word.strip_prefix("every ").is_some_and(is_span);
+        let known = MACROS.contains(&word) || word.strip_prefix("every ").is_some_and(is_duration);
         return (!known).then(|| format!("unrecognized descriptor: {schedule}"));
     }
     let fields: Vec<&str> = schedule.split_whitespace().collect();
@@ -61,7 +61,7 @@ pub(crate) fn problem(schedule: &str) -> Option<String> {
 }
 
 /// A duration such as `1h30m`, and in none of the other ways to write one.
-fn is_span(text: &str) -> bool {
+fn is_duration(text: &str) -> bool {
     let is_go = text.chars().all(|c| c.is_ascii_digit() || ".hmsuµn".contains(c));
     is_go
         && text
@@ -85,14 +85,14 @@ fn is_range(part: &str, field: &Field) -> bool {
     is_step && is_in
 }
 
-fn number(text: &str, (_, least, most, words): &Field) -> Option<u32> {
+fn number(text: &str, (_, min, max, words): &Field) -> Option<u32> {
     let word = words
         .split_whitespace()
-        .zip(*least..)
+        .zip(*min..)
         .find(|(word, _)| text.eq_ignore_ascii_case(word));
     word.map(|(_, number)| number)
         .or_else(|| text.parse().ok())
-        .filter(|number| (*least..=*most).contains(number))
+        .filter(|number| (*min..=*max).contains(number))
 }
 
 #[cfg(test)]
@@ -100,7 +100,7 @@ mod tests {
     use super::{problem, zone_problem};
 
     #[test]
-    fn knows_the_time_zones() {
+    fn validates_time_zones() {
         for good in ["UTC", "Europe/Berlin", "Etc/GMT+3", "America/Argentina/Ushuaia"] {
             assert_eq!(zone_problem(good), None, "{good}");
         }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_what_cron_takes() {
+    fn accepts_cron_syntax() {
         for good in [
             "* * * * *",
             "*/5 0-6,12 1 JAN-mar mon",

@@ -1,4 +1,4 @@
-//! The kinds of `storage.k8s.io`: classes, attachments, and what CSI drivers say of themselves.
+//! The `storage.k8s.io` kinds: classes, VolumeAttachments and the CSI kinds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,14 +28,14 @@ pub(crate) static STORAGE_CLASS: Strategy = Strategy {
         topologies(class.at("allowedTopologies"));
     }),
     validate_update: Some(|class| {
-        fixed(class, &["parameters", "provisioner", "reclaimPolicy"]);
+        immutable_fields(class, &["parameters", "provisioner", "reclaimPolicy"]);
         class.at("volumeBindingMode").immutable();
     }),
     warn: Some(|class| {
         for term in class.at("allowedTopologies").items() {
             for expression in term.at("matchLabelExpressions").items() {
                 let key = expression.at("key");
-                warnings::of_node_label(key, key.text());
+                warnings::warn_node_label(key, key.text());
             }
         }
     }),
@@ -53,12 +53,12 @@ pub(crate) static ATTRIBUTES_CLASS: Strategy = Strategy {
                 .required_as("must contain at least one key/value pair"),
         );
     }),
-    validate_update: Some(|class| fixed(class, &["driverName", "parameters"])),
+    validate_update: Some(|class| immutable_fields(class, &["driverName", "parameters"])),
     returns_deleted: true,
     ..Strategy::PLAIN
 };
 
-fn fixed(class: Field, names: &[&str]) {
+fn immutable_fields(class: Field, names: &[&str]) {
     for field in names.iter().map(|name| class.at(name)).filter(Field::changed) {
         field.forbidden(format_args!("updates to {field} are forbidden."));
     }
@@ -67,7 +67,9 @@ fn fixed(class: Field, names: &[&str]) {
 fn parameters(parameters: Field) {
     bounded(parameters.max_length(512));
     if parameters.key("").is_set() {
-        parameters.holding(&json!("")).invalid("field can not be empty.");
+        parameters
+            .with_value(&json!(""))
+            .invalid("field can not be empty.");
     }
 }
 
@@ -77,7 +79,7 @@ fn bounded(map: Field) {
         .entries()
         .flat_map(|(key, value)| [key, value.text()])
         .collect();
-    map.holding(&all.into()).max_length(256 * 1_024);
+    map.with_value(&all.into()).max_length(256 * 1_024);
 }
 
 /// No term says nothing, or what another does.
@@ -98,7 +100,7 @@ fn topologies(terms: Field) {
             )
         });
         if !seen.insert(meaning.collect()) {
-            expressions.holding(&json!("")).duplicate();
+            expressions.with_value(&json!("")).duplicate();
         }
     }
 }
@@ -126,7 +128,7 @@ pub(crate) static ATTACHMENT: Strategy = Strategy {
         attachment.at("status.attachError.message").max_length(1_024);
         attachment.at("status.detachError.message").max_length(1_024);
     }),
-    status_keeps: crate::Kept::USUAL,
+    status_preserves: crate::Preserved::DEFAULT,
     status_resets: &["spec", "metadata"],
     unconditional_update: false,
     returns_deleted: true,
@@ -159,13 +161,13 @@ pub(crate) static CSI_NODE: Strategy = Strategy {
     }),
     validate_update: Some(|node| {
         let drivers = node.at("spec.drivers");
-        let before = drivers.holding(drivers.old()).list().iter();
+        let before = drivers.with_value(drivers.old()).list().iter();
         let before: BTreeMap<_, _> = before.map(|driver| (driver["name"].as_str(), driver)).collect();
         for driver in drivers.list() {
             let same = before
                 .get(&driver["name"].as_str())
                 .is_none_or(|old| *old == driver);
-            drivers.holding(driver).must(same, "field is immutable");
+            drivers.with_value(driver).must(same, "field is immutable");
         }
     }),
     unconditional_update: false,
@@ -183,7 +185,7 @@ fn installed_driver(driver: Field) {
         .at("topologyKeys")
         .list()
         .iter()
-        .map(|key| driver.holding(key))
+        .map(|key| driver.with_value(key))
     {
         key.is(qualified_name).required();
         if !seen.insert(key.text()) {
@@ -210,7 +212,7 @@ pub(crate) static CSI_DRIVER: Strategy = Strategy {
     validate_update: Some(|driver| {
         let attach = driver.at("spec.attachRequired");
         attach
-            .called("spec.attachedRequired")
+            .renamed("spec.attachedRequired")
             .must(!attach.changed(), "field is immutable");
         driver.at("spec.volumeLifecycleModes").immutable();
     }),
@@ -239,7 +241,7 @@ fn driver_spec(spec: Field) {
     }
     let modes = spec.at("volumeLifecycleModes");
     for mode in modes.list() {
-        modes.holding(mode).one_of(&["Persistent", "Ephemeral"]);
+        modes.with_value(mode).one_of(&["Persistent", "Ephemeral"]);
     }
 }
 
@@ -257,7 +259,7 @@ pub(crate) static CAPACITY: Strategy = Strategy {
     warn: Some(|capacity| {
         warnings::node_selector_term(capacity.at("nodeTopology"));
         for (key, label) in capacity.at("nodeTopology.matchLabels").entries() {
-            warnings::of_node_label(label.called(key), key);
+            warnings::warn_node_label(label.renamed(key), key);
         }
     }),
     unconditional_update: false,

@@ -1,11 +1,11 @@
-//! How tables of rules are checked: each object with the fields that it is refused for.
+//! A helper for table tests, which pair objects with their rejected fields.
 
 use serde_json::Value;
 
 use crate::problems::Problems;
 
 /// What a rule refuses in an object, as `Required spec.a, Invalid spec.b`.
-pub(crate) fn refusals(rule: crate::Rule, object: &Value, old: Option<&Value>) -> String {
+pub(crate) fn rejections(rule: crate::Rule, object: &Value, old: Option<&Value>) -> String {
     let mut problems = Problems::default();
     problems.check(object, old, rule);
     let causes = problems.into_causes().into_iter();
@@ -20,16 +20,16 @@ pub(crate) fn refusals(rule: crate::Rule, object: &Value, old: Option<&Value>) -
 }
 
 #[test]
-fn rules_stop_once_enough_is_found() {
+fn rules_stop_at_the_error_limit() {
     let list = Value::from(vec![0; 5_000]);
-    for (blamed, wanted) in [(Value::Null, 1_000), (Value::from("x".repeat(1 << 20)), 16)] {
+    for (blamed, expected) in [(Value::Null, 1_000), (Value::from("x".repeat(1 << 20)), 16)] {
         let mut visited = 0;
         Problems::default().check(&list, None, |list| {
             for item in list.items() {
                 visited += 1;
-                item.holding(&blamed).invalid("is wrong");
+                item.with_value(&blamed).invalid("is wrong");
             }
         });
-        assert_eq!(visited, wanted);
+        assert_eq!(visited, expected);
     }
 }

@@ -1,4 +1,4 @@
-//! PersistentVolumes. Their sources are those of pods' volumes, except that they belong to no namespace.
+//! PersistentVolumes. Their sources are those of pod volumes, but without a namespace.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::pod::{scheduling, volumes, warnings};
 use crate::{Field, Rule, Strategy, claim, set_field};
 
 const POLICY: &str = "persistentVolumeReclaimPolicy";
-const SINCE: &str = "lastPhaseTransitionTime";
+const TRANSITION_TIME: &str = "lastPhaseTransitionTime";
 /// What held mount options before `mountOptions` did.
 const OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
@@ -24,11 +24,13 @@ pub(crate) static PERSISTENT_VOLUME: Strategy = Strategy {
         claim::default_phase(volume);
     }),
     create: Some(|volume| {
-        let status = json!({"phase": "Pending", SINCE: volume["metadata"]["creationTimestamp"]});
+        let status = json!({"phase": "Pending", TRANSITION_TIME: volume["metadata"]["creationTimestamp"]});
         set_field(volume, "status", status);
     }),
     update_status: Some(|volume, old, now| {
-        edit(volume, "status", |status| note_phase(status, &old["status"], now))
+        edit(volume, "status", |status| {
+            set_transition_time(status, &old["status"], now)
+        })
     }),
     validate: Some(validate),
     validate_update: Some(validate_change),
@@ -41,7 +43,7 @@ pub(crate) static PERSISTENT_VOLUME: Strategy = Strategy {
 const SOURCES: [(&str, Rule); 22] = [
     ("hostPath", volumes::host_path),
     ("gcePersistentDisk", |disk| {
-        volumes::gce_persistent_disk(disk.called("persistentDisk"))
+        volumes::gce_persistent_disk(disk.renamed("persistentDisk"))
     }),
     ("awsElasticBlockStore", volumes::aws_elastic_block_store),
     ("glusterfs", |source| {
@@ -95,16 +97,16 @@ const WITH_OPTIONS: [&str; 13] = [
 ];
 
 /// A time that the client sets is believed; else it is that of the last change of phase.
-fn note_phase(status: &mut Value, old: &Value, now: jiff::Timestamp) {
-    if !status[SINCE].is_null() && status[SINCE] != old[SINCE] {
+fn set_transition_time(status: &mut Value, old: &Value, now: jiff::Timestamp) {
+    if !status[TRANSITION_TIME].is_null() && status[TRANSITION_TIME] != old[TRANSITION_TIME] {
         return;
     }
     let since = if status["phase"] == old["phase"] {
-        old[SINCE].clone()
+        old[TRANSITION_TIME].clone()
     } else {
         format!("{now:.0}").into()
     };
-    set_field(status, SINCE, since);
+    set_field(status, TRANSITION_TIME, since);
 }
 
 fn validate(volume: Field) {
@@ -140,7 +142,7 @@ fn validate(volume: Field) {
         volume
             .at("metadata.annotations")
             .key(OPTIONS_ANNOTATION)
-            .called(OPTIONS_ANNOTATION)
+            .renamed(OPTIONS_ANNOTATION)
             .absent("may not specify mount options for this volume type");
     }
 }
@@ -204,7 +206,7 @@ fn secret_has(source: Field, path: &str) {
 fn iscsi(source: Field) {
     volumes::iscsi(source);
     secret_has(source, "secretRef.name");
-    let portal = source.at("targetPortal").called("targetportal");
+    let portal = source.at("targetPortal").renamed("targetportal");
     portal.must(
         !source.has("initiatorName") || source.root().at("metadata.name").len() + portal.len() < 64,
         "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters \
@@ -240,7 +242,7 @@ fn validate_change(volume: Field) {
     }
     claim::same_volume_mode(volume);
     let affinity = volume.at("spec.nodeAffinity");
-    affinity.called("nodeAffinity").must(
+    affinity.renamed("nodeAffinity").must(
         affinity.old().is_null() || selects_the_same(affinity.value, affinity.old()),
         "field is immutable, except for updating from beta label to GA",
     );
@@ -273,7 +275,7 @@ fn selects_the_same(new: &Value, old: &Value) -> bool {
 
 fn warn(volume: Field) {
     let spec = volume.at("spec");
-    claim::warn_of_class_annotation(volume);
+    claim::warn_class_annotation(volume);
     volume
         .at("metadata.annotations")
         .key(OPTIONS_ANNOTATION)
@@ -301,7 +303,7 @@ fn warn(volume: Field) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
     fn an_affinity_changes_only_from_beta_labels_to_stable_ones() {
@@ -309,24 +311,24 @@ mod tests {
             let terms = json!([{"matchExpressions": [{"key": key, "operator": "Exists"}]}]);
             json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}})
         });
-        assert_eq!(refusals(validate_change, &stable, Some(&beta)), "");
+        assert_eq!(rejections(validate_change, &stable, Some(&beta)), "");
         assert_eq!(
-            refusals(validate_change, &beta, Some(&stable)),
+            rejections(validate_change, &beta, Some(&stable)),
             "Invalid nodeAffinity"
         );
     }
 
     #[test]
-    fn the_time_of_a_phase_is_that_of_its_change_unless_it_is_told() {
-        let old = json!({"phase": "Pending", SINCE: "old"});
-        for (phase, told, noted) in [
+    fn the_transition_time_defaults_to_the_phase_change() {
+        let old = json!({"phase": "Pending", TRANSITION_TIME: "old"});
+        for (phase, given, noted) in [
             ("Pending", None, "old"),
             ("Bound", Some("old"), "1970-01-01T00:00:00Z"),
             ("Bound", Some("told"), "told"),
         ] {
-            let mut status = json!({"phase": phase, SINCE: told});
-            note_phase(&mut status, &old, jiff::Timestamp::UNIX_EPOCH);
-            assert_eq!(status[SINCE], noted);
+            let mut status = json!({"phase": phase, TRANSITION_TIME: given});
+            set_transition_time(&mut status, &old, jiff::Timestamp::UNIX_EPOCH);
+            assert_eq!(status[TRANSITION_TIME], noted);
         }
     }
 }

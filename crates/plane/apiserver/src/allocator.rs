@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use machinery::{ApiError, Reason};
 use serde_json::Value;
 use source::{Key, Object, ObjectSource, Resource};
-use strategy::service::{Claim, Pool, Refusal, claims};
+use strategy::service::{AllocationError, Claim, Pool, claims};
 use tokio::sync::Mutex;
 
 use crate::handlers::Call;
@@ -70,12 +70,12 @@ pub(crate) async fn allocate(
             strategy::set_field(object, "spec", spec);
             Ok(Some(allocation))
         }
-        Err(Refusal::Failed(why)) => Err(ApiError::internal(why)),
-        Err(Refusal::Repeated(port)) => Err(ApiError::new(
+        Err(AllocationError::Failed(why)) => Err(ApiError::internal(why)),
+        Err(AllocationError::DuplicatePort(port)) => Err(ApiError::new(
             Reason::Unknown,
             format!("duplicate nodePort: spec.ports has {port} twice for one protocol"),
         )),
-        Err(Refusal::Invalid(causes)) => {
+        Err(AllocationError::Invalid(causes)) => {
             let mut problems = strategy::Problems::default();
             problems.extend(causes);
             handlers::into_result(served, object, problems).map(|()| None)
@@ -87,7 +87,7 @@ async fn assign(
     call: &Call<'_>,
     spec: &Value,
     before: &Value,
-) -> Result<Result<(Value, Allocation), Refusal>, source::Error> {
+) -> Result<Result<(Value, Allocation), AllocationError>, source::Error> {
     let (server, dry_run) = (call.server, call.options.dry_run);
     let source = server.source().as_ref();
     let networks = &networks(source).await?;

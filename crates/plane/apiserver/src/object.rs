@@ -166,7 +166,7 @@ pub(crate) fn parse_visible(served: &Served, json: &[u8]) -> Result<Value, ApiEr
 /// Whether an object may have fields that its kind hides.
 pub(crate) fn may_have_hidden_fields(served: &Served, json: &[u8]) -> bool {
     let hidden = served.strategy.hidden;
-    hidden.is_some_and(|hidden| memchr::memmem::find(json, hidden.sign.as_bytes()).is_some())
+    hidden.is_some_and(|hidden| memchr::memmem::find(json, hidden.marker.as_bytes()).is_some())
 }
 
 /// An object's stored bytes as the version that is asked for shows them: mostly the same bytes.

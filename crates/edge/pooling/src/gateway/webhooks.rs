@@ -106,7 +106,7 @@ fn spec(spec: Field) {
             under_nat.invalid("must be false when spec.exposeType is set");
         } else if under_nat.is_true() != first_is_under_nat {
             under_nat
-                .holding(&json!(under_nat.is_true()))
+                .with_value(&json!(under_nat.is_true()))
                 .invalid("must be the same for all endpoints");
         }
         if !seen.insert((endpoint.text_at("nodeName"), endpoint.text_at("type"))) {

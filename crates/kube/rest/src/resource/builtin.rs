@@ -117,7 +117,7 @@ fn descriptor(resource: &'static machinery::builtin::Resource) -> Descriptor {
             .find(|(owner, name, _)| *owner == storage_group && *name == plural)
             .map(|(_, _, fields)| fields.iter().map(|field| SmolStr::new_static(field)).collect())
             .unwrap_or_default(),
-        strategy: strategy::of(storage_group, plural),
+        strategy: strategy::for_resource(storage_group, plural),
         custom: None,
     }
 }

@@ -8,7 +8,7 @@ use machinery::resource::ALL_VERBS;
 use machinery::schema::Schema;
 use serde_json::Value;
 use smol_str::SmolStr;
-use strategy::{CUSTOM, definition};
+use strategy::{CUSTOM, crd};
 
 use super::{Custom, Descriptor, ScalePaths, SchemaRef, Subresource, api_version, version_rank};
 
@@ -37,7 +37,7 @@ fn strings(value: &Value) -> Vec<SmolStr> {
 
 /// Returns a descriptor for each version of an established CRD, served or not.
 pub fn versions(crd: &Value) -> Vec<Descriptor> {
-    if !definition::is(crd, "Established") {
+    if !crd::is_condition_true(crd, "Established") {
         return Vec::new();
     }
     let versions = list(&crd["spec"]["versions"]).iter();
@@ -69,7 +69,7 @@ fn descriptor(crd: &Value, version: &Value) -> Descriptor {
     let spec = &crd["spec"];
     let group = text(&spec["group"]);
     let names = crd["status"].get("acceptedNames").unwrap_or(&spec["names"]);
-    let stored = definition::storage_version(crd).unwrap_or_default();
+    let stored = crd::storage_version(crd).unwrap_or_default();
     let (name, plural, kind) = (
         text(&version["name"]),
         text(&spec["names"]["plural"]),

@@ -7,7 +7,7 @@ const MAX_SHOWN: usize = 2;
 /// `cpu: 70%/60%, 900/1k + 1 more...`
 pub(super) fn targets(autoscaler: &Value) -> String {
     let mut autoscaler = autoscaler.clone();
-    if let Some(convert) = strategy::of("autoscaling", "horizontalpodautoscalers").convert {
+    if let Some(convert) = strategy::for_resource("autoscaling", "horizontalpodautoscalers").convert {
         convert(&mut autoscaler, "autoscaling/v2");
     }
     let metrics = autoscaler["spec"]["metrics"]

@@ -137,7 +137,7 @@ const STANDARD_FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kuberne
 
 fn finalizers(list: Field<'_>) {
     for finalizer in list.list() {
-        list.holding(finalizer).is(names::qualified_name_problems);
+        list.with_value(finalizer).is(names::qualified_name_problems);
     }
     let has = |name: &str| list.list().iter().any(|finalizer| finalizer == name);
     list.must(
@@ -165,7 +165,7 @@ fn no_new_finalizers(list: Field<'_>) {
 
 fn owners(list: Field<'_>) {
     for owner in list.list() {
-        let owner = list.holding(owner);
+        let owner = list.with_value(owner);
         let version = owner.at("apiVersion");
         let parts: Vec<&str> = version.text().splitn(3, '/').collect();
         version.must(

@@ -70,7 +70,7 @@ pub fn prepare_create(descriptor: &Descriptor, now: String, uid: String, object:
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.insert("uid".to_owned(), Value::from(uid));
         metadata.insert("creationTimestamp".to_owned(), Value::from(now));
-        if descriptor.strategy.generation.begins_at_one() {
+        if descriptor.strategy.generation.starts_at_one() {
             metadata.insert("generation".to_owned(), json!(1));
         }
     }

@@ -1,4 +1,4 @@
-//! What the expressions of webhooks and policies may speak of, and what they must give.
+//! The variables and result types of CEL expressions in webhooks and admission policies.
 
 use std::sync::LazyLock;
 
@@ -66,10 +66,10 @@ fn object<const N: usize>(fields: [(&str, Schema); N]) -> Schema {
 /// The shape of the values of a type; any, for a type that no schema describes.
 fn shape(name: &str) -> Schema {
     /// Types with longer names are not followed: each variable could nest deeper than the one before it.
-    const LONGEST: usize = 256;
+    const MAX_TYPE_NAME: usize = 256;
     let inside = |opening| {
         let inner = name.strip_prefix(opening)?.strip_suffix(')')?;
-        (inner.len() <= LONGEST).then(|| Link::inline(shape(inner)))
+        (inner.len() <= MAX_TYPE_NAME).then(|| Link::inline(shape(inner)))
     };
     let mut schema = Schema::default();
     match (name, inside("list("), inside("map(string, ")) {
@@ -106,7 +106,7 @@ pub(super) struct Scope {
 
 impl Scope {
     /// Of a policy's spec, before its variables.
-    pub(super) fn of_policy(spec: Field<'_>) -> Self {
+    pub(super) fn for_policy(spec: Field<'_>) -> Self {
         Self {
             has_params: spec.has("paramKind"),
             variables: None,
@@ -114,8 +114,8 @@ impl Scope {
     }
 
     /// The `matchConditions` of a webhook or a policy.
-    pub(super) fn match_conditions(&self, of: Field<'_>) {
-        let conditions = of.at("matchConditions").max_items(64);
+    pub(super) fn match_conditions(&self, parent: Field<'_>) {
+        let conditions = parent.at("matchConditions").max_items(64);
         conditions.each(|condition| {
             self.check(condition.at("expression"), Purpose::Condition, "");
             condition.at("name").required().is(qualified_name);
@@ -169,7 +169,7 @@ impl Scope {
         let found = program
             .and_then(|program| program.result_type_in(&names))
             .map_err(|problem| format!("compilation failed: {problem}"))?;
-        let wanted = match (purpose, found.as_str()) {
+        let expected = match (purpose, found.as_str()) {
             (Purpose::Variable, _)
             | (Purpose::Condition, "bool")
             | (Purpose::Message, "string")
@@ -178,6 +178,6 @@ impl Scope {
             (Purpose::Message, _) => "string",
             (Purpose::Annotation, _) => "one of [string null_type]",
         };
-        Err(format!("must evaluate to {wanted} but got {found}"))
+        Err(format!("must evaluate to {expected} but got {found}"))
     }
 }

@@ -1,4 +1,4 @@
-//! The kinds that configure admission control, and the rules about matching that they share.
+//! The admission configuration kinds and their shared matching rules.
 
 mod expressions;
 mod policy;
@@ -19,7 +19,7 @@ pub(crate) use webhooks::client_config;
 const RULES: [&str; 3] = ["rules", "resourceRules", "excludeResourceRules"];
 
 /// The rules of a resource of this group.
-pub(crate) fn of(plural: &str) -> &'static Strategy {
+pub(crate) fn for_resource(plural: &str) -> &'static Strategy {
     match plural {
         "mutatingwebhookconfigurations" => &webhooks::MUTATING,
         "validatingwebhookconfigurations" => &webhooks::VALIDATING,
@@ -40,17 +40,17 @@ fn default_matching(matching: &mut Value) {
     }
 }
 
-fn match_policy(of: Field<'_>) {
-    of.at("matchPolicy").one_of(&["Equivalent", "Exact"]);
+fn match_policy(parent: Field<'_>) {
+    parent.at("matchPolicy").one_of(&["Equivalent", "Exact"]);
 }
 
-fn failure_policy(of: Field<'_>) {
-    of.at("failurePolicy").one_of(&["Fail", "Ignore"]);
+fn failure_policy(parent: Field<'_>) {
+    parent.at("failurePolicy").one_of(&["Fail", "Ignore"]);
 }
 
-fn selectors(of: Field<'_>) {
-    of.at("namespaceSelector").label_selector();
-    of.at("objectSelector").label_selector();
+fn selectors(parent: Field<'_>) {
+    parent.at("namespaceSelector").label_selector();
+    parent.at("objectSelector").label_selector();
 }
 
 /// A `RuleWithOperations`, with or without names.

@@ -26,7 +26,7 @@ pub(crate) static POLICY: Strategy = Strategy {
     validate: Some(|policy| policy_spec(policy.at("spec"))),
     validate_status: Some(|policy| status(policy.at("status"))),
     create_by_status: true,
-    status_keeps: crate::Kept::USUAL,
+    status_preserves: crate::Preserved::DEFAULT,
     status_resets: &["spec", "metadata"],
     generation: Generation::Spec,
     unconditional_update: false,
@@ -58,7 +58,7 @@ fn policy_spec(spec: Field<'_>) {
         match_resources(constraints);
         constraints.at("resourceRules").required();
     });
-    let mut scope = Scope::of_policy(spec);
+    let mut scope = Scope::for_policy(spec);
     scope.match_conditions(spec);
     spec.at("variables").each(|variable| {
         let name = variable.at("name");
@@ -101,7 +101,7 @@ fn param_kind(kind: Field<'_>) {
         }
         for (part, format) in [(group, dns_subdomain as Format), (version, dns1035_label)] {
             let problems = format(part);
-            both.holding(&part.into())
+            both.with_value(&part.into())
                 .must(part.is_empty() || problems.is_empty(), problems.join(","));
         }
         both.must(!version.is_empty(), "version must be specified");
@@ -116,7 +116,7 @@ fn param_kind(kind: Field<'_>) {
 }
 
 fn validation(validation: Field<'_>, scope: &Scope) {
-    let is_said = |text: &Field<'_>| {
+    let is_given = |text: &Field<'_>| {
         let is_blank = text.text().trim().is_empty();
         text.must(text.is_empty() || !is_blank, "must be non-empty if specified");
         !is_blank
@@ -126,10 +126,10 @@ fn validation(validation: Field<'_>, scope: &Scope) {
         Purpose::Condition,
         "expression is not specified",
     );
-    if let Some(expression) = validation.get("messageExpression").filter(is_said) {
+    if let Some(expression) = validation.get("messageExpression").filter(is_given) {
         scope.check(expression, Purpose::Message, "");
     }
-    if let Some(message) = validation.get("message").filter(is_said) {
+    if let Some(message) = validation.get("message").filter(is_given) {
         message.must(
             !message.text().trim().contains(['\n', '\r']),
             "must not contain line breaks",
@@ -141,7 +141,7 @@ fn validation(validation: Field<'_>, scope: &Scope) {
 }
 
 fn audit_annotation(annotation: Field<'_>, scope: &Scope) {
-    const LONGEST: usize = 5 * 1_024;
+    const MAX_LENGTH: usize = 5 * 1_024;
     let key = annotation.at("key").or_empty();
     match annotation.root().at("metadata.name").text() {
         "" => key.invalid("requires metadata.name be non-empty"),
@@ -150,8 +150,8 @@ fn audit_annotation(annotation: Field<'_>, scope: &Scope) {
         }
     }
     let value = annotation.at("valueExpression");
-    if value.text().trim().len() > LONGEST {
-        value.missing(&format!("must not exceed {LONGEST} bytes in length"));
+    if value.text().trim().len() > MAX_LENGTH {
+        value.missing(&format!("must not exceed {MAX_LENGTH} bytes in length"));
     } else {
         scope.check(value, Purpose::Annotation, "valueExpression is not specified");
     }

@@ -1,13 +1,13 @@
-//! What the random requests of the differential suite do not come upon: expressions, URLs and wildcards.
+//! Cases that the differential suite's random requests do not reach: expressions, URLs and wildcards.
 
 use serde_json::{Value, json};
 
 use super::policy::POLICY;
 use super::{client_config, resources};
-use crate::tests::refusals;
+use crate::tests::rejections;
 
 #[test]
-fn an_expression_sees_what_is_declared_and_gives_what_is_wanted() {
+fn type_checks_expressions() {
     let rule = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
     let valid = json!({"metadata": {"name": "p"}, "spec": {
         "matchConstraints": {"resourceRules": [rule]},
@@ -39,10 +39,10 @@ fn an_expression_sees_what_is_declared_and_gives_what_is_wanted() {
     ] {
         let mut policy = valid.clone();
         policy["spec"][list][0][field] = expression.into();
-        let wanted = (!is_valid).then(|| format!("Invalid spec.{list}[0].{field}"));
+        let expected = (!is_valid).then(|| format!("Invalid spec.{list}[0].{field}"));
         assert_eq!(
-            refusals(POLICY.validate.unwrap(), &policy, None),
-            wanted.unwrap_or_default(),
+            rejections(POLICY.validate.unwrap(), &policy, None),
+            expected.unwrap_or_default(),
             "{expression}"
         );
     }
@@ -50,7 +50,7 @@ fn an_expression_sees_what_is_declared_and_gives_what_is_wanted() {
 
 #[test]
 fn a_url_is_https_a_host_and_a_path() {
-    for (url, wanted) in [
+    for (url, expected) in [
         ("https://[::1]/a%20b", ""),
         ("http://a:80", "Invalid url"),
         ("https:///a", "Invalid url"),
@@ -59,8 +59,8 @@ fn a_url_is_https_a_host_and_a_path() {
         ("https://a/%", "Required url"),
     ] {
         assert_eq!(
-            refusals(client_config, &json!({"url": url}), None),
-            wanted,
+            rejections(client_config, &json!({"url": url}), None),
+            expected,
             "{url}"
         );
     }
@@ -69,7 +69,7 @@ fn a_url_is_https_a_host_and_a_path() {
 #[test]
 fn a_missing_namespace_is_reported_as_kubernetes_does() {
     let config = json!({"service": {"name": "a", "port": 443}});
-    assert_eq!(refusals(client_config, &config, None), "Required service.name");
+    assert_eq!(rejections(client_config, &config, None), "Required service.name");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn no_resource_follows_a_wildcard_that_covers_it() {
         ("*/log pods/log", false),
         ("pods */*", false),
     ] {
-        let found = refusals(resources, &Value::from_iter(list.split(' ')), None);
+        let found = rejections(resources, &Value::from_iter(list.split(' ')), None);
         assert_eq!(found.is_empty(), is_valid, "{list}");
     }
 }

@@ -94,8 +94,8 @@ pub(crate) fn client_config(config: Field<'_>) {
         (Some(given), None) => url(given),
         (None, Some(service)) => {
             // Kubernetes reports each of the two under the name of the other.
-            service.at("namespace").called("name").required();
-            service.at("name").called("namespace").required();
+            service.at("namespace").renamed("name").required();
+            service.at("name").renamed("namespace").required();
             let port = service.at("port");
             port.must(
                 matches!(port.int(), Some(1..=65_535)),
@@ -130,7 +130,7 @@ fn url(url: Field<'_>) {
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
     let is_escape = |after: &str| after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    let faults = [
+    let errors = [
         (
             url.text().contains(|c: char| c.is_ascii_control()),
             "invalid control character in URL",
@@ -146,9 +146,9 @@ fn url(url: Field<'_>) {
         ),
         (!address.split('%').skip(1).all(is_escape), "invalid URL escape"),
     ];
-    if let Some((_, fault)) = faults.iter().find(|(found, _)| *found) {
+    if let Some((_, error)) = errors.iter().find(|(found, _)| *found) {
         return url.missing(&format!(
-            "url must be a valid URL: parse {}: {fault}{FORM}",
+            "url must be a valid URL: parse {}: {error}{FORM}",
             url.value
         ));
     }
@@ -179,7 +179,8 @@ fn url(url: Field<'_>) {
             "",
         ),
     ] {
-        url.holding(&part.into()).must(holds, format_args!("{why}{form}"));
+        url.with_value(&part.into())
+            .must(holds, format_args!("{why}{form}"));
     }
 }
 

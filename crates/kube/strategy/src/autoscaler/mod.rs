@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscalers. They are stored and judged as `autoscaling/v2`; [`v1`] translates.
+//! HorizontalPodAutoscalers. They are stored and validated as `autoscaling/v2`; [`v1`] converts.
 
 mod v1;
 
@@ -30,7 +30,7 @@ pub(crate) static AUTOSCALER: Strategy = Strategy {
     validate: Some(|autoscaler| {
         let mut newest = autoscaler.value.clone();
         v1::convert(&mut newest, v1::V2);
-        validate(autoscaler.at("spec").holding(&newest["spec"]));
+        validate(autoscaler.at("spec").with_value(&newest["spec"]));
     }),
     validate_status: Some(|autoscaler| {
         autoscaler.at("status.currentReplicas").not_negative();

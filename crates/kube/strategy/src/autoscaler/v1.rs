@@ -1,5 +1,5 @@
-//! `autoscaling/v1`, which knows only the utilization of CPUs. The rest travels in annotations, as JSON of an older
-//! layout; one table of that layout serves both directions.
+//! Conversion to and from `autoscaling/v1`, which only has CPU utilization. Other fields round-trip through
+//! annotations, as JSON in an older layout; one table serves both directions.
 
 use machinery::json::items;
 use machinery::quantity::Quantity;
@@ -7,13 +7,13 @@ use serde_json::{Map, Value, json};
 
 use crate::paths::{drop_at, edit};
 use crate::{field_mut, list_mut, lookup, set_field};
-use Shape::{Amount, Fields, Labels, List, Number, Text, Time};
+use Shape::{Fields, Labels, List, Number, Quantity, Text, Time};
 
 const V1: &str = "autoscaling/v1";
 pub(super) const V2: &str = "autoscaling/v2";
 const TARGET: &str = "targetCPUUtilizationPercentage";
 const CURRENT: &str = "currentCPUUtilizationPercentage";
-const READINGS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
+const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 /// The utilization of CPUs that an autoscaler without metrics aims at.
 pub(super) const DEFAULT_PERCENT: i64 = 80;
 
@@ -21,7 +21,7 @@ pub(super) const DEFAULT_PERCENT: i64 = 80;
 enum Shape {
     Text,
     Number,
-    Amount,
+    Quantity,
     Time,
     Labels,
     List(&'static Shape),
@@ -54,28 +54,28 @@ const SELECTED: Slot = ("selector", "metric.selector", SELECTOR, None);
 const EXTERNALLY_SELECTED: Slot = ("metricSelector", "metric.selector", SELECTOR, None);
 
 const METRIC: Shape = {
-    const SHARE: Slot = (
+    const UTILIZATION: Slot = (
         "targetAverageUtilization",
         "target.averageUtilization",
         Number,
         None,
     );
-    const AVERAGE: Slot = ("targetAverageValue", "target.averageValue", Amount, None);
+    const AVERAGE: Slot = ("targetAverageValue", "target.averageValue", Quantity, None);
     const OBJECT: Shape = Fields(&[
         DESCRIBED,
         NAME,
-        ("targetValue", "target.value", Amount, ZERO),
+        ("targetValue", "target.value", Quantity, ZERO),
         SELECTED,
-        ("averageValue", "target.averageValue", Amount, None),
+        ("averageValue", "target.averageValue", Quantity, None),
     ]);
     const EXTERNAL: Shape = Fields(&[
         NAME,
         EXTERNALLY_SELECTED,
-        ("targetValue", "target.value", Amount, None),
+        ("targetValue", "target.value", Quantity, None),
         AVERAGE,
     ]);
-    const RESOURCE: Shape = Fields(&[same("name", Text), SHARE, AVERAGE]);
-    const CONTAINER: Shape = Fields(&[same("name", Text), SHARE, AVERAGE, same("container", Text)]);
+    const RESOURCE: Shape = Fields(&[same("name", Text), UTILIZATION, AVERAGE]);
+    const CONTAINER: Shape = Fields(&[same("name", Text), UTILIZATION, AVERAGE, same("container", Text)]);
     Fields(&[
         same("type", Text),
         same("object", OBJECT),
@@ -86,30 +86,30 @@ const METRIC: Shape = {
     ])
 };
 
-const READING: Shape = {
-    const SHARE: Slot = (
+const METRIC_STATUS: Shape = {
+    const UTILIZATION: Slot = (
         "currentAverageUtilization",
         "current.averageUtilization",
         Number,
         None,
     );
-    const AVERAGE: Slot = ("currentAverageValue", "current.averageValue", Amount, ZERO);
-    const VALUE: Slot = ("currentValue", "current.value", Amount, ZERO);
+    const AVERAGE: Slot = ("currentAverageValue", "current.averageValue", Quantity, ZERO);
+    const VALUE: Slot = ("currentValue", "current.value", Quantity, ZERO);
     const OBJECT: Shape = Fields(&[
         DESCRIBED,
         NAME,
         VALUE,
         SELECTED,
-        ("averageValue", "current.averageValue", Amount, None),
+        ("averageValue", "current.averageValue", Quantity, None),
     ]);
     const EXTERNAL: Shape = Fields(&[
         NAME,
         EXTERNALLY_SELECTED,
         VALUE,
-        ("currentAverageValue", "current.averageValue", Amount, None),
+        ("currentAverageValue", "current.averageValue", Quantity, None),
     ]);
-    const RESOURCE: Shape = Fields(&[same("name", Text), SHARE, AVERAGE]);
-    const CONTAINER: Shape = Fields(&[same("name", Text), SHARE, AVERAGE, same("container", Text)]);
+    const RESOURCE: Shape = Fields(&[same("name", Text), UTILIZATION, AVERAGE]);
+    const CONTAINER: Shape = Fields(&[same("name", Text), UTILIZATION, AVERAGE, same("container", Text)]);
     Fields(&[
         same("type", Text),
         same("object", OBJECT),
@@ -135,7 +135,7 @@ const BEHAVIOR: Shape = {
         ),
         ("SelectPolicy", "selectPolicy", Text, NULL),
         ("Policies", "policies", List(&POLICY), NULL),
-        ("Tolerance", "tolerance", Amount, NULL),
+        ("Tolerance", "tolerance", Quantity, NULL),
     ]);
     Fields(&[
         ("ScaleUp", "scaleUp", RULES, NULL),
@@ -152,7 +152,7 @@ const CONDITION: Shape = Fields(&[
 ]);
 
 /// Each annotation, with the path in v2 of what it carries.
-const CARRIED: [(&str, &str, Shape); 4] = [
+const ANNOTATIONS: [(&str, &str, Shape); 4] = [
     (
         "autoscaling.alpha.kubernetes.io/metrics",
         "spec.metrics",
@@ -163,7 +163,7 @@ const CARRIED: [(&str, &str, Shape); 4] = [
         "spec.behavior",
         BEHAVIOR,
     ),
-    (READINGS, "status.currentMetrics", List(&READING)),
+    (CURRENT_METRICS, "status.currentMetrics", List(&METRIC_STATUS)),
     (
         "autoscaling.alpha.kubernetes.io/conditions",
         "status.conditions",
@@ -175,7 +175,7 @@ impl Shape {
     /// A value of v2 as an annotation has it, with its fields in the order of the table.
     fn write(self, value: &Value) -> String {
         match self {
-            Text | Number | Amount | Time | Labels => value.to_string(),
+            Text | Number | Quantity | Time | Labels => value.to_string(),
             List(shape) => {
                 let items: Vec<String> = items(value).map(|item| shape.write(item)).collect();
                 format!("[{}]", items.join(","))
@@ -203,7 +203,7 @@ impl Shape {
         match self {
             Text => value.as_str().map(Value::from),
             Number => i32::try_from(value.as_i64()?).ok().map(Value::from),
-            Amount => Some(Quantity::from_json(value).ok()?.to_string().into()),
+            Quantity => Some(Quantity::from_json(value).ok()?.to_string().into()),
             Time => Some(format!("{:.0}", value.as_str()?.parse::<jiff::Timestamp>().ok()?).into()),
             Labels => value
                 .as_object()?
@@ -217,7 +217,7 @@ impl Shape {
                     if let Some((_, path, shape, _)) =
                         slots.iter().find(|slot| slot.0.eq_ignore_ascii_case(key))
                     {
-                        *place(&mut read, path)? = shape.read(value)?;
+                        *entry_at(&mut read, path)? = shape.read(value)?;
                     }
                 }
                 Some(read)
@@ -227,7 +227,7 @@ impl Shape {
 }
 
 /// What is at a dotted path, made where there is nothing.
-fn place<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Value> {
+fn entry_at<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     path.split('.').try_fold(value, field_mut)
 }
 
@@ -258,14 +258,14 @@ fn cpu_percent(metric: &Value, side: &str) -> Option<i64> {
 /// Changes an autoscaler of either version by a function that knows v2.
 pub(super) fn as_v2(autoscaler: &mut Value, change: fn(&mut Value)) {
     let version = if autoscaler["apiVersion"] == V1 { V1 } else { V2 };
-    let has_readings = autoscaler["metadata"]["annotations"][READINGS].is_string();
+    let has_current_metrics = autoscaler["metadata"]["annotations"][CURRENT_METRICS].is_string();
     convert(autoscaler, V2);
     drop_annotations(autoscaler);
     change(autoscaler);
     convert(autoscaler, version);
     // It would add an average value of 0 that nobody has sent.
-    if !has_readings {
-        drop_at(autoscaler, "metadata.annotations", &[READINGS]);
+    if !has_current_metrics {
+        drop_at(autoscaler, "metadata.annotations", &[CURRENT_METRICS]);
     }
 }
 
@@ -294,10 +294,10 @@ fn to_v1(autoscaler: &mut Value) {
         set_field(status, CURRENT, percent);
         crate::default_field(status, "currentReplicas", 0);
     });
-    for (annotation, path, shape) in CARRIED {
+    for (annotation, path, shape) in ANNOTATIONS {
         let (part, name) = path.split_once('.').unwrap_or_default();
         if let Some(value) = take(autoscaler, part, name).filter(|value| *value != json!([]))
-            && let Some(annotations) = place(autoscaler, "metadata.annotations")
+            && let Some(annotations) = entry_at(autoscaler, "metadata.annotations")
         {
             set_field(annotations, annotation, shape.write(&value));
         }
@@ -313,7 +313,7 @@ fn to_v2(autoscaler: &mut Value) {
         status.insert("currentMetrics".to_owned(), current.into());
         status.retain(|name, count| name != "currentReplicas" || *count != 0);
     }
-    for (annotation, path, shape) in CARRIED {
+    for (annotation, path, shape) in ANNOTATIONS {
         let text = autoscaler["metadata"]["annotations"][annotation]
             .as_str()
             .unwrap_or_default();
@@ -322,7 +322,7 @@ fn to_v2(autoscaler: &mut Value) {
             .and_then(|value| shape.read(&value))
             && value != json!([])
             && value != json!({})
-            && let Some(place) = place(autoscaler, path)
+            && let Some(place) = entry_at(autoscaler, path)
         {
             *place = value;
         }
@@ -352,7 +352,7 @@ fn drop_annotations(autoscaler: &mut Value) {
     drop_at(
         autoscaler,
         "metadata.annotations",
-        &CARRIED.map(|(annotation, ..)| annotation),
+        &ANNOTATIONS.map(|(annotation, ..)| annotation),
     );
     if autoscaler["metadata"]["annotations"]
         .as_object()
@@ -367,7 +367,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_v1_has_no_fields_for_survives_it() {
+    fn v2_fields_round_trip_through_v1() {
         let rules =
             json!({"selectPolicy": "Min", "policies": [{"type": "Pods", "value": 1, "periodSeconds": 5}]});
         let queue = json!({"metric": {"name": "queue"}, "target": {"type": "Value", "value": "3"}});
@@ -383,7 +383,7 @@ mod tests {
         convert(&mut autoscaler, V1);
         assert_eq!(autoscaler["spec"], json!({TARGET: 50}));
         assert_eq!(
-            autoscaler["metadata"]["annotations"][CARRIED[0].0],
+            autoscaler["metadata"]["annotations"][ANNOTATIONS[0].0],
             r#"[{"type":"External","external":{"metricName":"queue","targetValue":"3"}}]"#
         );
         convert(&mut autoscaler, V2);
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn an_annotation_of_another_shape_is_dropped() {
+    fn drops_a_malformed_annotation() {
         for text in [
             "",
             "{}",
@@ -399,7 +399,8 @@ mod tests {
             r#"[{"type":1}]"#,
             r#"[{"pods":{"targetAverageValue":"much"}}]"#,
         ] {
-            let mut autoscaler = json!({"apiVersion": V1, "metadata": {"annotations": {CARRIED[0].0: text}}});
+            let mut autoscaler =
+                json!({"apiVersion": V1, "metadata": {"annotations": {ANNOTATIONS[0].0: text}}});
             convert(&mut autoscaler, V2);
             let spec = json!({"metrics": [cpu_target(&json!(DEFAULT_PERCENT))]});
             assert_eq!(

@@ -1,11 +1,11 @@
-//! The status of a ResourceClaim: which devices it got, for whom, and what their drivers say of them.
+//! The status of a ResourceClaim: allocated devices, consumers and device status.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use super::claim::Requests;
-use super::{ITEMS, configuration, driver_data, driver_name, pool_name};
+use super::{MAX_ITEMS, configuration, driver_data, driver_name, pool_name};
 use crate::formats::{dns_label, parse_cidr, unless};
 use crate::paths::drop_at;
 use crate::pod::scheduling;
@@ -55,12 +55,12 @@ pub(super) fn validate(claim: Field) {
     {
         let identity = identity(status.value);
         let shown = identity.join("/").into();
-        status.holding(&shown).must(
+        status.with_value(&shown).must(
             allocated.contains(&identity),
             "must be an allocated device in the claim",
         );
         if !seen.insert(identity) {
-            status.at("deviceID").holding(&shown).duplicate();
+            status.at("deviceID").with_value(&shown).duplicate();
         }
     }
     let Some(allocation) = claim.get("status.allocation") else {
@@ -70,15 +70,15 @@ pub(super) fn validate(claim: Field) {
         allocation.immutable();
         return;
     }
-    let requests = Requests::of(claim);
+    let requests = Requests::from_claim(claim);
     allocation
         .at("devices.results")
-        .max_items(ITEMS)
-        .each(|result| requests.has(result.at("request").or_empty()))
+        .max_items(MAX_ITEMS)
+        .each(|result| requests.check_reference(result.at("request").or_empty()))
         .each(device);
     for applied in allocation
         .at("devices.config")
-        .max_items(2 * ITEMS)
+        .max_items(2 * MAX_ITEMS)
         .each(configuration)
         .items()
     {
@@ -86,7 +86,7 @@ pub(super) fn validate(claim: Field) {
             .at("source")
             .required()
             .one_of(&["FromClaim", "FromClass"]);
-        requests.cover(applied);
+        requests.check_references(applied);
     }
     allocation.at("nodeSelector").then(scheduling::node_selector);
 }
@@ -98,7 +98,7 @@ fn consumers(claim: Field) {
             consumer.at(name).required();
         }
     }
-    let before = consumers.holding(consumers.old()).list();
+    let before = consumers.with_value(consumers.old()).list();
     if !claim.has("status.allocation") {
         consumers.absent("may not be specified when `allocated` is not set");
     } else if claim.has("metadata.deletionTimestamp")

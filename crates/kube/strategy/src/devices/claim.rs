@@ -1,10 +1,10 @@
-//! ResourceClaims and their templates: which devices are asked for.
+//! ResourceClaims and ResourceClaimTemplates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::{ITEMS, allocation, attribute_name, configuration, exactly_one, selectors};
+use super::{MAX_ITEMS, allocation, attribute_name, configuration, exactly_one, selectors};
 use crate::formats::{dns_label, dns_subdomain, label_value, qualified_name};
 use crate::paths::{default_at, drop_at, edit};
 use crate::{Field, Strategy, default_field};
@@ -25,7 +25,7 @@ pub(crate) static CLAIM: Strategy = Strategy {
     update_status: Some(|claim, old, _| allocation::prepare(claim, old)),
     validate: Some(validate),
     validate_status: Some(allocation::validate),
-    status_keeps: crate::Kept::USUAL,
+    status_preserves: crate::Preserved::DEFAULT,
     ..SHARED
 };
 
@@ -42,27 +42,27 @@ pub(crate) static TEMPLATE: Strategy = Strategy {
 };
 
 /// Where a claim asks for devices of a class.
-const DEMANDS: [&str; 2] = [
+const DEVICE_REQUESTS: [&str; 2] = [
     "spec.devices.requests.*.exactly",
     "spec.devices.requests.*.firstAvailable.*",
 ];
 
 fn default(claim: &mut Value) {
     let equal = json!({"operator": "Equal"});
-    for pattern in DEMANDS {
-        edit(claim, pattern, |demand| {
-            default_field(demand, "allocationMode", "ExactCount");
-            if demand["allocationMode"] == "ExactCount" {
-                default_field(demand, "count", 1);
+    for pattern in DEVICE_REQUESTS {
+        edit(claim, pattern, |device_request| {
+            default_field(device_request, "allocationMode", "ExactCount");
+            if device_request["allocationMode"] == "ExactCount" {
+                default_field(device_request, "count", 1);
             }
-            default_at(demand, "tolerations.*", &equal);
+            default_at(device_request, "tolerations.*", &equal);
         });
     }
     default_at(claim, "status.allocation.devices.results.*.tolerations.*", &equal);
 }
 
 fn drop_gated(claim: &mut Value) {
-    for pattern in DEMANDS {
+    for pattern in DEVICE_REQUESTS {
         drop_at(claim, pattern, &["capacity"]);
     }
 }
@@ -79,7 +79,7 @@ fn drop_newly_gated(claim: &mut Value, old: &Value) {
 pub(super) struct Requests(BTreeMap<String, BTreeSet<String>>);
 
 impl Requests {
-    pub(super) fn of(claim: Field) -> Self {
+    pub(super) fn from_claim(claim: Field) -> Self {
         let name = |request: Field| request.at("name").text().to_owned();
         let entry = |request: Field| {
             (
@@ -91,7 +91,7 @@ impl Requests {
     }
 
     /// A text is `REQUEST` or `REQUEST/ALTERNATIVE`.
-    pub(super) fn has(&self, reference: Field) {
+    pub(super) fn check_reference(&self, reference: Field) {
         let known = match reference.text().split_once('/') {
             Some((request, alternative)) => self.0.get(request).is_some_and(|all| all.contains(alternative)),
             None => self.0.contains_key(reference.text()),
@@ -107,20 +107,20 @@ impl Requests {
     }
 
     /// The `requests` that something applies to are among them.
-    pub(super) fn cover(&self, applied: Field) {
+    pub(super) fn check_references(&self, applied: Field) {
         applied
             .at("requests")
-            .max_items(ITEMS)
-            .each(|one| self.has(one))
+            .max_items(MAX_ITEMS)
+            .each(|one| self.check_reference(one))
             .unique();
     }
 }
 
 fn validate(claim: Field) {
-    let (devices, requests) = (claim.at("spec.devices"), Requests::of(claim));
+    let (devices, requests) = (claim.at("spec.devices"), Requests::from_claim(claim));
     for request in devices
         .at("requests")
-        .max_items(ITEMS)
+        .max_items(MAX_ITEMS)
         .distinct_by("name")
         .items()
     {
@@ -132,17 +132,17 @@ fn validate(claim: Field) {
             .items()
         {
             alternative.at("name").or_empty().is(dns_label);
-            demand(alternative);
+            device_request(alternative);
         }
-        request.at("exactly").then(demand);
+        request.at("exactly").then(device_request);
         exactly_one(
             request,
             request.count_of(&["exactly", "firstAvailable"]),
             "`exactly` or `firstAvailable`",
         );
     }
-    for constraint in devices.at("constraints").max_items(ITEMS).items() {
-        requests.cover(constraint);
+    for constraint in devices.at("constraints").max_items(MAX_ITEMS).items() {
+        requests.check_references(constraint);
         let matched = constraint.at("matchAttribute");
         let name = constraint
             .get("distinctAttribute")
@@ -157,16 +157,19 @@ fn validate(claim: Field) {
     }
     devices
         .at("config")
-        .max_items(ITEMS)
-        .each(|one| requests.cover(one))
+        .max_items(MAX_ITEMS)
+        .each(|one| requests.check_references(one))
         .each(configuration);
 }
 
-fn demand(demand: Field) {
-    demand.at("deviceClassName").required().is(dns_subdomain);
-    selectors(demand.at("selectors"));
-    let count = demand.at("count");
-    let mode = demand.at("allocationMode").one_of(&["All", "ExactCount"]).text();
+fn device_request(device_request: Field) {
+    device_request.at("deviceClassName").required().is(dns_subdomain);
+    selectors(device_request.at("selectors"));
+    let count = device_request.at("count");
+    let mode = device_request
+        .at("allocationMode")
+        .one_of(&["All", "ExactCount"])
+        .text();
     count.must(
         mode != "All" || !count.is_set(),
         "must not be specified when allocationMode is 'All'",
@@ -174,7 +177,7 @@ fn demand(demand: Field) {
     if mode == "ExactCount" {
         count.positive();
     }
-    for toleration in demand.at("tolerations").items() {
+    for toleration in device_request.at("tolerations").items() {
         toleration.at("key").is(qualified_name);
         let value = toleration.at("value");
         let operator = toleration.at("operator").one_of(&["Equal", "Exists"]).text();

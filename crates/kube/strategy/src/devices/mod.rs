@@ -1,5 +1,5 @@
-//! The kinds of `resource.k8s.io`: classes of devices here with what all share, the devices themselves in [`mod@slice`],
-//! and who gets them in [`claim`] and [`allocation`].
+//! The `resource.k8s.io` kinds. DeviceClasses and shared rules are here, ResourceSlices in [`mod@slice`], and
+//! ResourceClaims in [`claim`] and [`allocation`].
 
 mod allocation;
 pub(crate) mod claim;
@@ -17,9 +17,9 @@ use crate::pod::volumes::csi_driver_name as driver_name;
 use crate::{Field, Generation, Strategy};
 
 /// The items of most lists.
-const ITEMS: usize = 32;
+const MAX_ITEMS: usize = 32;
 /// The bytes of an expression, and of a driver's own data.
-const BYTES: usize = 10 * 1_024;
+const MAX_BYTES: usize = 10 * 1_024;
 
 /// The rules of DeviceClasses.
 pub(crate) static CLASS: Strategy = Strategy {
@@ -27,7 +27,7 @@ pub(crate) static CLASS: Strategy = Strategy {
     update: Some(|class, _| drop_at(class, "spec", &["extendedResourceName"])),
     validate: Some(|class| {
         selectors(class.at("spec.selectors"));
-        class.at("spec.config").max_items(ITEMS).each(configuration);
+        class.at("spec.config").max_items(MAX_ITEMS).each(configuration);
     }),
     generation: Generation::Spec,
     returns_deleted: true,
@@ -35,9 +35,9 @@ pub(crate) static CLASS: Strategy = Strategy {
 };
 
 fn selectors(selectors: Field) {
-    for selector in selectors.max_items(ITEMS).items().take(ITEMS) {
-        let expression = selector.at("cel.expression").or_empty().max_length(BYTES);
-        if selector.at("cel").required().is_set() && expression.len() <= BYTES {
+    for selector in selectors.max_items(MAX_ITEMS).items().take(MAX_ITEMS) {
+        let expression = selector.at("cel.expression").or_empty().max_length(MAX_BYTES);
+        if selector.at("cel").required().is_set() && expression.len() <= MAX_BYTES {
             match type_of(expression.text()).as_deref() {
                 Ok("bool" | "dyn") => {}
                 Ok(other) => expression.invalid(format_args!(
@@ -73,8 +73,9 @@ fn configuration(configuration: Field) {
 }
 
 fn driver_data(data: Field) {
-    data.holding(&data.value.to_string().into()).max_length(BYTES);
-    data.holding(&json!("<value omitted>"))
+    data.with_value(&data.value.to_string().into())
+        .max_length(MAX_BYTES);
+    data.with_value(&json!("<value omitted>"))
         .must(data.value.is_object(), "must be a valid JSON object");
 }
 
@@ -93,7 +94,7 @@ fn attribute_name(place: Field, name: &str) {
         Some((_, rest)) if rest.contains('/') => return,
         Some((domain, identifier)) => {
             place
-                .holding(&json!(domain))
+                .with_value(&json!(domain))
                 .required_as("the domain must not be empty")
                 .then(driver_name);
             (identifier, "the name must not be empty")
@@ -101,7 +102,7 @@ fn attribute_name(place: Field, name: &str) {
         None => (name, "name required"),
     };
     place
-        .holding(&json!(identifier))
+        .with_value(&json!(identifier))
         .required_as(why)
         .max_length(32)
         .is(c_identifier);

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{ITEMS, attribute_name, driver_name, exactly_one, pool_name};
+use super::{MAX_ITEMS, attribute_name, driver_name, exactly_one, pool_name};
 use crate::formats::{dns_label, dns_subdomain, unless};
 use crate::paths::{drop_at, edit};
 use crate::pod::scheduling;
@@ -33,7 +33,7 @@ pub(crate) static SLICE: Strategy = Strategy {
 };
 
 fn drop_gated(slice: &mut Value) {
-    const OF_DEVICES: [&str; 9] = [
+    const GATED_DEVICE_FIELDS: [&str; 9] = [
         "allNodes",
         "allowMultipleAllocations",
         "bindingConditions",
@@ -45,7 +45,7 @@ fn drop_gated(slice: &mut Value) {
         "taints",
     ];
     drop_at(slice, "spec", &["sharedCounters", "perDeviceNodeSelection"]);
-    drop_at(slice, "spec.devices.*", &OF_DEVICES);
+    drop_at(slice, "spec.devices.*", &GATED_DEVICE_FIELDS);
     drop_at(slice, "spec.devices.*.capacity.*", &["requestPolicy"]);
 }
 
@@ -84,9 +84,9 @@ fn device(device: Field) {
     device.at("name").or_empty().is(dns_label);
     let (attributes, capacity) = (device.at("attributes"), device.at("capacity"));
     let count = attributes.len() + capacity.len();
-    device.holding(&count.into()).must(
-        count <= ITEMS,
-        format_args!("the total number of attributes and capacities must not exceed {ITEMS}"),
+    device.with_value(&count.into()).must(
+        count <= MAX_ITEMS,
+        format_args!("the total number of attributes and capacities must not exceed {MAX_ITEMS}"),
     );
     for (name, entry) in attributes.entries().chain(capacity.entries()) {
         attribute_name(entry, name);

@@ -1,4 +1,4 @@
-//! The checks of single fields. Each gives its field back, so that they chain.
+//! Checks of single fields. Each returns its field, so that they chain.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -14,19 +14,27 @@ impl Field<'_> {
     /// Takes an absent text for `""`.
     pub fn or_empty(self) -> Self {
         static EMPTY: Value = Value::String(String::new());
-        if self.is_set() { self } else { self.holding(&EMPTY) }
+        if self.is_set() {
+            self
+        } else {
+            self.with_value(&EMPTY)
+        }
     }
 
     /// Takes an absent number for 0.
     pub fn or_zero(self) -> Self {
         static ZERO: LazyLock<Value> = LazyLock::new(|| Value::from(0));
-        if self.is_set() { self } else { self.holding(&ZERO) }
+        if self.is_set() {
+            self
+        } else {
+            self.with_value(&ZERO)
+        }
     }
 
     /// Takes what is empty for absent.
     pub fn optional(self) -> Self {
         if self.is_empty() {
-            self.holding(&NULL)
+            self.with_value(&NULL)
         } else {
             self
         }
@@ -35,7 +43,7 @@ impl Field<'_> {
     /// Takes 0 for absent.
     pub fn nonzero(self) -> Self {
         if self.int() == Some(0) {
-            self.holding(&NULL)
+            self.with_value(&NULL)
         } else {
             self
         }
@@ -74,7 +82,7 @@ impl Field<'_> {
     pub fn required_as(self, why: &str) -> Self {
         if self.is_empty() && !self.value.is_object() {
             self.missing(why);
-            return self.holding(&NULL);
+            return self.with_value(&NULL);
         }
         self
     }
@@ -103,7 +111,7 @@ impl Field<'_> {
     /// Another text, such as a map's key, has a format; it is reported here.
     pub fn with_text(self, text: &str, format: Format) -> Self {
         for problem in format(text) {
-            self.holding(&Value::from(text)).invalid(problem);
+            self.with_value(&Value::from(text)).invalid(problem);
         }
         self
     }
@@ -117,24 +125,21 @@ impl Field<'_> {
     }
 
     /// A number is within bounds, both included.
-    pub fn between(self, least: i64, most: i64) -> Self {
-        let holds = self.int().is_none_or(|number| (least..=most).contains(&number));
-        self.must(
-            holds,
-            format_args!("must be between {least} and {most}, inclusive"),
-        )
+    pub fn between(self, min: i64, max: i64) -> Self {
+        let holds = self.int().is_none_or(|number| (min..=max).contains(&number));
+        self.must(holds, format_args!("must be between {min} and {max}, inclusive"))
     }
 
     /// A number is not below another.
-    pub fn at_least(self, least: i64) -> Self {
-        let holds = self.int().is_none_or(|number| number >= least);
-        self.must(holds, format_args!("must be greater than or equal to {least}"))
+    pub fn at_least(self, min: i64) -> Self {
+        let holds = self.int().is_none_or(|number| number >= min);
+        self.must(holds, format_args!("must be greater than or equal to {min}"))
     }
 
     /// A number is not above another.
-    pub fn at_most(self, most: i64) -> Self {
-        let holds = self.int().is_none_or(|number| number <= most);
-        self.must(holds, format_args!("must be less than or equal to {most}"))
+    pub fn at_most(self, max: i64) -> Self {
+        let holds = self.int().is_none_or(|number| number <= max);
+        self.must(holds, format_args!("must be less than or equal to {max}"))
     }
 
     /// A number or a quantity is not below zero.

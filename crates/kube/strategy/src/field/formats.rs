@@ -1,4 +1,4 @@
-//! Formats of texts, for [`Field::is`](super::Field::is).
+//! String formats for [`Field::is`](super::Field::is).
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,4 +1,4 @@
-//! The checks of the types of `meta/v1` that many kinds embed.
+//! Checks of the `meta/v1` types that many kinds embed.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ impl Field<'_> {
             .filter(|(name, _)| !matches!(*name, "annotations" | "labels"))
         {
             self.at(name)
-                .called(if name == "uid" { "uID" } else { name })
+                .renamed(if name == "uid" { "uID" } else { name })
                 .absent("cannot be set");
         }
         self

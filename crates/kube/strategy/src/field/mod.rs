@@ -1,4 +1,4 @@
-//! [`Field`]: a place in an object under examination, of which rules are stated.
+//! [`Field`]: a position in an object that is being validated.
 //!
 //! ```text
 //! spec.at("replicas").not_negative();
@@ -9,8 +9,8 @@
 //! spec.at("selector").immutable();
 //! ```
 //!
-//! A field knows its parent, so its path is spelled only when something is wrong. Checks pass over what is absent;
-//! [`Field::or_empty`] and [`Field::or_zero`] make them look at it as Go would.
+//! A field knows its parent, so its path is built only for errors. Checks skip absent values; [`Field::or_empty`] and
+//! [`Field::or_zero`] substitute Go's zero value.
 
 mod checks;
 pub mod formats;
@@ -36,7 +36,7 @@ pub struct Field<'a> {
     pub value: &'a Value,
     parent: Option<&'a Field<'a>>,
     step: Step<'a>,
-    review: &'a Review<'a>,
+    context: &'a Context<'a>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -48,7 +48,7 @@ enum Step<'a> {
 }
 
 #[derive(Debug)]
-struct Review<'a> {
+struct Context<'a> {
     object: &'a Value,
     old: Option<&'a Value>,
     problems: RefCell<Problems>,
@@ -58,7 +58,7 @@ impl Problems {
     /// Adds what a rule finds in an object, which replaces `old` if there is one.
     pub fn check(&mut self, object: &Value, old: Option<&Value>, rule: impl FnOnce(Field<'_>)) {
         let problems = RefCell::new(std::mem::take(self));
-        let review = Review {
+        let context = Context {
             object,
             old,
             problems,
@@ -67,9 +67,9 @@ impl Problems {
             value: object,
             parent: None,
             step: Step::Fields(""),
-            review: &review,
+            context: &context,
         });
-        *self = review.problems.into_inner();
+        *self = context.problems.into_inner();
     }
 }
 
@@ -103,7 +103,7 @@ impl<'a> Field<'a> {
     /// The items of a list. They end early once more has been found than any answer tells.
     pub fn items(&self) -> impl Iterator<Item = Field<'_>> + Clone {
         (0..self.list().len())
-            .take_while(move |_| !self.review.problems.borrow().is_full())
+            .take_while(move |_| !self.context.problems.borrow().is_full())
             .map(move |index| self.item(index))
     }
 
@@ -130,12 +130,12 @@ impl<'a> Field<'a> {
     }
 
     /// This place with another value, for what Kubernetes reports elsewhere than where it is.
-    pub fn holding(self, value: &'a Value) -> Self {
+    pub fn with_value(self, value: &'a Value) -> Self {
         Self { value, ..self }
     }
 
     /// This value under another name beside its own, for what Kubernetes reports under one.
-    pub fn called(self, name: &'a str) -> Self {
+    pub fn renamed(self, name: &'a str) -> Self {
         Self {
             step: Step::Fields(name),
             ..self
@@ -145,7 +145,7 @@ impl<'a> Field<'a> {
     /// The whole object.
     pub fn root(self) -> Self {
         Self {
-            value: self.review.object,
+            value: self.context.object,
             parent: None,
             step: Step::Fields(""),
             ..self
@@ -157,7 +157,7 @@ impl<'a> Field<'a> {
             value,
             parent: Some(self),
             step,
-            review: self.review,
+            context: self.context,
         }
     }
 }
@@ -226,12 +226,12 @@ impl<'a> Field<'a> {
 
     /// Whether the object replaces a stored one.
     pub fn is_update(&self) -> bool {
-        self.review.old.is_some()
+        self.context.old.is_some()
     }
 
     /// What the stored object has at this path; null where it has nothing, and for a new object.
     pub fn old(&self) -> &'a Value {
-        let above = self.parent.map_or(self.review.old.unwrap_or(&NULL), Field::old);
+        let above = self.parent.map_or(self.context.old.unwrap_or(&NULL), Field::old);
         match self.step {
             Step::Fields(path) => lookup(above, path),
             Step::Index(index) => &above[index],
@@ -284,16 +284,16 @@ impl Field<'_> {
     }
 
     /// Anything else. Nothing is spelled out once more has been found than any answer tells.
-    pub fn report(&self, say: impl FnOnce(&mut Problems)) {
-        let mut problems = self.review.problems.borrow_mut();
+    pub fn report(&self, add: impl FnOnce(&mut Problems)) {
+        let mut problems = self.context.problems.borrow_mut();
         if !problems.is_full() {
-            say(&mut problems);
+            add(&mut problems);
         }
     }
 
     /// Applies a rule, and tells whether it found nothing.
     pub fn passes(self, rule: impl FnOnce(Self)) -> bool {
-        let found = || self.review.problems.borrow().count();
+        let found = || self.context.problems.borrow().count();
         let before = found();
         rule(self);
         found() == before

@@ -1,4 +1,4 @@
-//! ServiceCIDRs, which cluster IPs come from, and IPAddresses, which say who has one.
+//! ServiceCIDRs and IPAddresses.
 
 use crate::formats::{dns_subdomain, parse_cidr, path_segment};
 use crate::{Field, Strategy, ip};
@@ -20,7 +20,7 @@ pub(crate) static SERVICE_CIDR: Strategy = Strategy {
     // Kubernetes does not keep this status apart from the rest.
     resets: &[],
     status_resets: &[],
-    status_keeps: crate::Kept::USUAL,
+    status_preserves: crate::Preserved::DEFAULT,
     validate: Some(validate_cidrs),
     validate_update: Some(keep_cidrs),
     create_keeps_status: true,
@@ -62,7 +62,7 @@ fn validate_cidrs(object: Field) {
 
 fn keep_cidrs(object: Field) {
     let cidrs = object.at("spec.cidrs");
-    let before = cidrs.holding(cidrs.old()).len();
+    let before = cidrs.with_value(cidrs.old()).len();
     if cidrs.len() == before || gains_family(cidrs) {
         for cidr in cidrs.items().take(before) {
             cidr.immutable();
@@ -77,15 +77,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
-    fn a_range_gains_a_family_and_loses_nothing() {
+    fn an_update_may_only_add_a_family() {
         let of = |cidrs: &[&str]| json!({"spec": {"cidrs": cidrs}});
         let (one, two) = (of(&["10.0.0.0/24"]), of(&["10.0.0.0/24", "fd00::/112"]));
-        assert_eq!(refusals(keep_cidrs, &two, Some(&one)), "");
-        assert_eq!(refusals(keep_cidrs, &one, Some(&two)), "Invalid spec.cidrs");
+        assert_eq!(rejections(keep_cidrs, &two, Some(&one)), "");
+        assert_eq!(rejections(keep_cidrs, &one, Some(&two)), "Invalid spec.cidrs");
         let same = of(&["10.0.0.0/24", "10.0.1.0/24"]);
-        assert_eq!(refusals(validate_cidrs, &same, Some(&one)), "Invalid spec.cidrs");
+        assert_eq!(
+            rejections(validate_cidrs, &same, Some(&one)),
+            "Invalid spec.cidrs"
+        );
     }
 }

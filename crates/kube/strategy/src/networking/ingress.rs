@@ -1,4 +1,4 @@
-//! Ingresses, which say who is reached by which host and path, and their classes.
+//! Ingresses and IngressClasses.
 
 use serde_json::json;
 
@@ -27,7 +27,7 @@ pub(crate) static INGRESS: Strategy = Strategy {
             ));
         }
     }),
-    warn_status: Some(ip::warn_of_load_balancer),
+    warn_status: Some(ip::warn_load_balancer),
     generation: Generation::Spec,
     ..Strategy::PLAIN
 };
@@ -52,7 +52,7 @@ pub(crate) static INGRESS_CLASS: Strategy = Strategy {
 
 fn validate(ingress: Field) {
     let spec = ingress.at("spec");
-    spec.holding(&spec.value["rules"]).must(
+    spec.with_value(&spec.value["rules"]).must(
         spec.count_of(&["defaultBackend", "rules"]) > 0,
         "either `defaultBackend` or `rules` must be specified",
     );
@@ -68,8 +68,8 @@ fn validate(ingress: Field) {
         tls.at("secretName").is(dns_subdomain);
     });
     let class = spec.at("ingressClassName").is(dns_subdomain);
-    let annotations = ingress.at("metadata.annotations").called("annotations");
-    let annotated = annotations.key(CLASS).called(CLASS);
+    let annotations = ingress.at("metadata.annotations").renamed("annotations");
+    let annotated = annotations.key(CLASS).renamed(CLASS);
     if !ingress.is_update() && class.is_set() && annotated.is_set() {
         annotated.must(
             annotated.value == class.value,
@@ -117,16 +117,16 @@ fn normalized(path: &str) -> Vec<String> {
 }
 
 fn backend(backend: Field) {
-    let refuse = |why| backend.holding(&json!("")).invalid(why);
+    let reject = |why| backend.with_value(&json!("")).invalid(why);
     match (backend.get("service"), backend.get("resource")) {
-        (None, None) => refuse("resource or service backend is required"),
-        (Some(_), Some(_)) => refuse("cannot set both resource and service backends"),
+        (None, None) => reject("resource or service backend is required"),
+        (Some(_), Some(_)) => reject("cannot set both resource and service backends"),
         (None, Some(resource)) => reference(resource),
         (Some(service), None) => {
             service.at("name").required().is(dns1035_label);
             match (service.get("port.name"), service.get("port.number")) {
                 (None, None) => backend.missing("port name or number is required"),
-                (Some(_), Some(_)) => refuse("cannot set both port name & port number"),
+                (Some(_), Some(_)) => reject("cannot set both port name & port number"),
                 (Some(port), None) | (None, Some(port)) => {
                     port.port();
                 }
@@ -156,11 +156,11 @@ fn scope(parameters: Field) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
     fn paths_are_absolute_and_as_strict_as_their_type() {
-        for (kind, path, refused) in [
+        for (kind, path, rejected) in [
             ("Prefix", "/a/.b/c..", ""),
             ("Prefix", "a", "Invalid path"),
             ("Exact", "/a%2Fb", "Invalid path"),
@@ -171,13 +171,13 @@ mod tests {
         ] {
             let item =
                 json!({"pathType": kind, "path": path, "backend": {"resource": {"kind": "K", "name": "n"}}});
-            assert_eq!(refusals(route, &item, None), refused, "{item}");
+            assert_eq!(rejections(route, &item, None), rejected, "{item}");
         }
     }
 
     #[test]
-    fn a_backend_leads_to_one_port() {
-        for (port, refused) in [
+    fn a_backend_has_exactly_one_port() {
+        for (port, rejected) in [
             (json!({"number": 80}), ""),
             (json!({}), "Required spec.defaultBackend"),
             (json!({"name": "a", "number": 80}), "Invalid spec.defaultBackend"),
@@ -187,7 +187,7 @@ mod tests {
             ),
         ] {
             let ingress = json!({"spec": {"defaultBackend": {"service": {"name": "s", "port": port}}}});
-            assert_eq!(refusals(validate, &ingress, None), refused, "{ingress}");
+            assert_eq!(rejections(validate, &ingress, None), rejected, "{ingress}");
         }
     }
 }

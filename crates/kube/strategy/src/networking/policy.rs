@@ -18,8 +18,8 @@ pub(crate) static NETWORK_POLICY: Strategy = Strategy {
     warn: Some(|policy| {
         each_rule(policy, |_, peers| {
             peers.each(|peer| {
-                ip::warn_of_cidr(peer.at("ipBlock.cidr"));
-                peer.at("ipBlock.except").each(ip::warn_of_cidr);
+                ip::warn_cidr(peer.at("ipBlock.cidr"));
+                peer.at("ipBlock.except").each(ip::warn_cidr);
             });
         });
     }),
@@ -121,18 +121,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
-    fn a_range_of_ports_goes_up_from_a_number() {
-        for (port, refused) in [
+    fn a_port_range_ascends_from_a_numeric_port() {
+        for (port, rejected) in [
             (json!(80), ""),
             (json!(81), "Invalid endPort"),
             (json!("web"), "Invalid endPort"),
         ] {
             assert_eq!(
-                refusals(port_range, &json!({"port": port, "endPort": 80}), None),
-                refused
+                rejections(port_range, &json!({"port": port, "endPort": 80}), None),
+                rejected
             );
         }
     }

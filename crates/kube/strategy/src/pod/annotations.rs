@@ -1,4 +1,4 @@
-//! The annotations that mean something on a pod, most of them forerunners of fields.
+//! Well-known pod annotations, most of them predecessors of fields.
 
 use std::collections::BTreeSet;
 
@@ -38,12 +38,12 @@ pub(super) fn validate(annotations: Field, spec: Field) {
             entry.must(is_plain && text.parse::<i32>().is_ok(), "must be a 32bit integer");
         } else if key == TOLERATIONS && (1..=TOLERATIONS_LIMIT).contains(&text.len()) {
             match serde_json::from_str::<Vec<Value>>(text) {
-                Ok(list) => scheduling::tolerations(entry.called(key).holding(&list.into())),
-                Err(error) => annotations.holding(&key.into()).invalid(error),
+                Ok(list) => scheduling::tolerations(entry.renamed(key).with_value(&list.into())),
+                Err(error) => annotations.with_value(&key.into()).invalid(error),
             }
         } else if key == POD_SECCOMP || key.starts_with(SECCOMP) {
             entry
-                .called(key)
+                .renamed(key)
                 .must(seccomp_profile(text).is_some(), "must be a valid seccomp profile")
                 .with_text(
                     text.strip_prefix("localhost/").unwrap_or_default(),
@@ -51,7 +51,7 @@ pub(super) fn validate(annotations: Field, spec: Field) {
                 );
         } else if let Some(container) = key.strip_prefix(APP_ARMOR) {
             entry
-                .holding(&container.into())
+                .with_value(&container.into())
                 .must(containers.contains(container), "container not found");
             entry.must(
                 text.is_empty() || profile(text).is_some(),
@@ -63,7 +63,7 @@ pub(super) fn validate(annotations: Field, spec: Field) {
 
 /// What a kubelet has acted on stays as it is.
 pub(super) fn validate_update(annotations: Field) {
-    let old = annotations.holding(annotations.old());
+    let old = annotations.with_value(annotations.old());
     let removed = old
         .entries()
         .filter(|(key, _)| annotations.value.get(key).is_none());
@@ -152,7 +152,7 @@ pub(super) fn agree_with_fields(pod: Field) {
             let field = if own.is_set() {
                 own
             } else {
-                own.holding(inherited.value)
+                own.with_value(inherited.value)
             };
             agree(field, &format!("{APP_ARMOR}{name}"), "apparmor", profile);
         }

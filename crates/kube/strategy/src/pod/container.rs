@@ -1,4 +1,4 @@
-//! One container: its ports, variables and mounts, and what its place in the pod allows it.
+//! Validates a regular, init or ephemeral container: ports, environment and mounts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +100,7 @@ impl Scope<'_> {
                     "subPathExpr and subPath are mutually exclusive",
                 );
             }
-            mount_options(mounts.holding(mount.value), container);
+            mount_options(mounts.with_value(mount.value), container);
         }
     }
 
@@ -144,9 +144,9 @@ impl Scope<'_> {
         let mut seen = BTreeSet::new();
         for policy in policies.items() {
             let [resource, restart] =
-                ["resourceName", "restartPolicy"].map(|name| policies.holding(&policy.value[name]));
+                ["resourceName", "restartPolicy"].map(|name| policies.with_value(&policy.value[name]));
             if !seen.insert(resource.text()) {
-                policy.holding(resource.value).duplicate();
+                policy.with_value(resource.value).duplicate();
             }
             resource.required().one_of(&["cpu", "memory"]);
             restart.required().one_of(&["NotRequired", "RestartContainer"]);
@@ -161,7 +161,7 @@ impl Scope<'_> {
 
 /// The names of mounts or devices, and the last path of each name.
 fn taken<'a>(list: Field<'a>, path: &str) -> (BTreeSet<&'a str>, BTreeSet<&'a str>) {
-    let items = list.list().iter().map(|item| list.holding(item));
+    let items = list.list().iter().map(|item| list.with_value(item));
     let by_name: BTreeMap<_, _> = items
         .map(|item| (item.text_at("name"), item.text_at(path)))
         .collect();
@@ -220,7 +220,7 @@ fn variable(variable: Field) {
         1 => return,
         _ => "may not have more than one field specified at a time",
     };
-    source.holding(&Value::from("")).invalid(why);
+    source.with_value(&Value::from("")).invalid(why);
 }
 
 fn variable_sources(sources: Field) {
@@ -238,6 +238,6 @@ fn variable_sources(sources: Field) {
             1 => continue,
             _ => "may not have more than one field specified at a time",
         };
-        sources.holding(&Value::from("")).invalid(why);
+        sources.with_value(&Value::from("")).invalid(why);
     }
 }

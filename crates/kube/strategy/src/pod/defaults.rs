@@ -1,4 +1,4 @@
-//! What is filled into pods and their templates, and what is dropped from them because its feature gate is off.
+//! Defaults of pods and pod templates, and removal of fields whose feature gate is off.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The downward API: what variables and files may be told about their own pod.
+//! Validates downward API references in environment variables and volumes.
 
 use crate::Field;
 use crate::formats::{annotation_key, qualified_name};
@@ -41,18 +41,18 @@ pub(super) fn field_ref(reference: Field, supported: &[&str]) {
         "spec.host" => "spec.nodeName",
         path => path,
     };
-    let refuse =
+    let reject =
         |why: &str, what: &str| field.invalid(format_args!("error converting fieldPath: {why}: {what}"));
     let version = reference.text_at("apiVersion");
     match path.strip_suffix("']").and_then(|path| path.split_once("['")) {
-        _ if version != "v1" => refuse("unsupported pod version", version),
+        _ if version != "v1" => reject("unsupported pod version", version),
         Some(("metadata.annotations", key)) => {
             reference.with_text(key, annotation_key);
         }
         Some(("metadata.labels", key)) => {
             reference.with_text(key, qualified_name);
         }
-        Some(_) => refuse("field label does not support subscript", path),
+        Some(_) => reject("field label does not support subscript", path),
         None if supported.contains(&path) => {}
         None if [IN_VARIABLES, IN_FILES, IN_NEITHER]
             .iter()
@@ -60,7 +60,7 @@ pub(super) fn field_ref(reference: Field, supported: &[&str]) {
         {
             field.unsupported(supported)
         }
-        None => refuse("field label not supported", path),
+        None => reject("field label not supported", path),
     }
 }
 
@@ -81,7 +81,7 @@ fn divisor(reference: Field) {
             .chain(["", "0"])
             .any(|one| one == divisor)
     {
-        resource.called("divisor").invalid(format_args!(
+        resource.renamed("divisor").invalid(format_args!(
             "only divisor's values {allowed} are supported with the {what} resource"
         ));
     }
@@ -102,7 +102,7 @@ fn divisors(resource: &str) -> Option<(&'static str, &'static str)> {
 
 /// The files of a volume or a projection, which Kubernetes reports without their index.
 pub(super) fn files(source: Field) {
-    for file in super::items(&source.value["items"]).map(|file| source.holding(file)) {
+    for file in super::items(&source.value["items"]).map(|file| source.with_value(file)) {
         super::volumes::file(file);
         match (file.get("fieldRef"), file.get("resourceFieldRef")) {
             (Some(reference), other) => {

@@ -1,4 +1,4 @@
-//! Pods, and the pod templates of everything that makes pods. What admission adds to a pod is not here.
+//! Pods and the pod templates of workloads. Admission's additions to a pod are elsewhere.
 
 mod annotations;
 mod container;
@@ -38,7 +38,7 @@ pub(crate) static POD: Strategy = Strategy {
     validate_status: Some(status::validate),
     warn: Some(warnings::pod),
     warn_status: Some(warnings::status),
-    status_keeps: crate::Kept::Fields(&["deletionTimestamp", "ownerReferences"]),
+    status_preserves: crate::Preserved::Fields(&["deletionTimestamp", "ownerReferences"]),
     status_resets: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
     grace_period: Some(grace_period),
     generation: Generation::Spec,
@@ -74,12 +74,12 @@ fn create(pod: &mut Value) {
 }
 
 /// Only a pod that may be running somewhere needs time to end.
-fn grace_period(pod: &Value, asked: Option<i64>) -> i64 {
+fn grace_period(pod: &Value, requested: Option<i64>) -> i64 {
     let has_ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
     if has_ended || pod["spec"]["nodeName"].is_null() {
         return 0;
     }
-    asked
+    requested
         .or(pod["spec"]["terminationGracePeriodSeconds"].as_i64())
         .unwrap_or(0)
 }
@@ -157,11 +157,11 @@ pub(crate) fn template(template: Field) {
 /// A `PodTemplateSpec`, whatever was stored.
 pub(crate) fn new_template(template: Field) {
     let spec = template.at("spec");
-    template.at("metadata.labels").called("labels").labels();
+    template.at("metadata.labels").renamed("labels").labels();
     annotations::validate(
         template
             .at("metadata.annotations")
-            .called("annotations")
+            .renamed("annotations")
             .annotations(),
         spec,
     );

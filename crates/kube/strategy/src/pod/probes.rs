@@ -26,7 +26,7 @@ pub(super) fn validate(container: Field, spec: Field) {
     {
         hook.exactly_one_of("handler type", &HANDLERS);
         let (seconds, grace) = (
-            hook.at("sleep.seconds").called("sleep"),
+            hook.at("sleep.seconds").renamed("sleep"),
             spec.int_at("terminationGracePeriodSeconds"),
         );
         if hook.has("sleep") && hook.len() == 1 && !(0..=grace).contains(&seconds.int().unwrap_or(0)) {

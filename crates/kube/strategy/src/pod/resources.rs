@@ -87,28 +87,31 @@ pub(crate) fn container_resource(name: &str) -> Vec<String> {
     [resource_name(name), narrower].concat()
 }
 
-fn of_container(name: &str, amount: Field) {
+fn container_amount(name: &str, amount: Field) {
     amount.with_text(name, container_resource);
 }
 
-fn of_pod(name: &str, amount: Field) {
+fn pod_amount(name: &str, amount: Field) {
     amount.with_text(name, resource_name);
     if !is_pod_level(name) && resource_name(name).is_empty() {
         amount
-            .holding(&Value::from(name))
+            .with_value(&Value::from(name))
             .unsupported(&["cpu", HUGE_PAGES, "memory"]);
     }
 }
 
 /// A container's `ResourceRequirements`, given the names of its pod's claims.
 pub(super) fn container(resources: Field, known: &BTreeSet<&str>) {
-    requirements(resources, of_container);
+    requirements(resources, container_amount);
     claims(resources.at("claims"), known);
 }
 
 /// What running a pod costs besides its containers, which Kubernetes reports as limits.
 pub(crate) fn overhead(overhead: Field) {
-    requirements(overhead.holding(&json!({"limits": overhead.value})), of_container);
+    requirements(
+        overhead.with_value(&json!({"limits": overhead.value})),
+        container_amount,
+    );
 }
 
 fn requirements(resources: Field, allowed: fn(&str, Field)) {
@@ -132,13 +135,13 @@ fn requirements(resources: Field, allowed: fn(&str, Field)) {
     }
     for (name, request) in requests.entries() {
         let is_exact = !is_native(name) || name.starts_with(HUGE_PAGES);
-        let request = requests.holding(request.value);
+        let request = requests.with_value(request.value);
         match (request.quantity(), limits.key(name).quantity()) {
             (_, None) if is_exact => limits.missing("Limit must be set for non overcommitable resources"),
-            (Some(asked), Some(limit)) if is_exact && asked != limit => {
+            (Some(requested), Some(limit)) if is_exact && requested != limit => {
                 request.invalid(format_args!("must be equal to {name} limit of {limit}"))
             }
-            (Some(asked), Some(limit)) if asked > limit => request.invalid(format_args!(
+            (Some(requested), Some(limit)) if requested > limit => request.invalid(format_args!(
                 "must be less than or equal to {name} limit of {limit}"
             )),
             _ => {}
@@ -155,7 +158,7 @@ fn claims(claims: Field, known: &BTreeSet<&str>) {
     let mut used: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for claim in claims.items() {
         let (name, request) = (
-            claim.holding(&claim.value["name"]).required(),
+            claim.with_value(&claim.value["name"]).required(),
             claim.text_at("request"),
         );
         if !name.is_set() {
@@ -186,7 +189,7 @@ pub(super) fn pod_level(spec: Field, known: &BTreeSet<&str>) {
             .absent("claims may not be set for Resources at pod-level"),
         known,
     );
-    requirements(resources, of_pod);
+    requirements(resources, pod_amount);
     for (list, prefix) in [("requests", ""), ("limits", HUGE_PAGES)] {
         let peak = peak(spec.value, list);
         for (name, amount) in resources
@@ -205,7 +208,7 @@ pub(super) fn pod_level(spec: Field, known: &BTreeSet<&str>) {
     }
     for container in resources
         .at("containers")
-        .holding(&spec.value["containers"])
+        .with_value(&spec.value["containers"])
         .items()
     {
         for (name, limit) in container.at("resources.limits").entries() {
@@ -215,7 +218,7 @@ pub(super) fn pod_level(spec: Field, known: &BTreeSet<&str>) {
                 container
                     .key(name)
                     .at("limits")
-                    .holding(limit.value)
+                    .with_value(limit.value)
                     .invalid(format_args!("must be less than or equal to pod limits of {most}"));
             }
         }

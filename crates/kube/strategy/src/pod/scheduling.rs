@@ -1,4 +1,4 @@
-//! Where a pod may go: node selectors, affinities, spread, tolerations and scheduling gates.
+//! Pod scheduling constraints: node selectors, affinities, topology spread, tolerations and scheduling gates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,7 +110,7 @@ fn affinity_term(term: Field) {
     selector_with_keys(term);
     term.at("namespaceSelector").label_selector();
     for namespace in term.at("namespaces").list() {
-        term.at("namespace").holding(namespace).is(dns_label);
+        term.at("namespace").with_value(namespace).is(dns_label);
     }
     term.at("topologyKey")
         .required_as("can not be empty")
@@ -141,7 +141,7 @@ fn selector_with_keys(term: Field) {
     let opposed: BTreeSet<&str> = mismatching.items().map(|key| key.text()).collect();
     for index in (0..matching.list().len()).rev() {
         let key = matching.item(index);
-        term.item(index).holding(key.value).must(
+        term.item(index).with_value(key.value).must(
             mentions.remove(key.text()) < Some(2),
             "exists in both matchLabelKeys and labelSelector",
         );
@@ -155,7 +155,7 @@ fn selector_with_keys(term: Field) {
 /// Writes what a new pod's label keys stand for into the selectors beside them.
 pub(super) fn merge_label_keys(pod: &mut Value) {
     let labels = pod["metadata"]["labels"].clone();
-    let mut room = MERGE_LIMIT;
+    let mut remaining = MERGE_LIMIT;
     let mut merge = |term: &mut Value| {
         for (list, operator) in LABEL_KEYS {
             // A longer value is refused as a label.
@@ -163,9 +163,9 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
             let mut added: Vec<Value> = items(&term[list])
                 .filter_map(Value::as_str)
                 .filter_map(|key| Some(json!({"key": key, "operator": operator, "values": [value(key)?]})))
-                .take(room)
+                .take(remaining)
                 .collect();
-            room -= added.len();
+            remaining -= added.len();
             let selector = term.get_mut("labelSelector").filter(|_| !added.is_empty());
             if let Some(expressions) = selector.and_then(|selector| list_mut(selector, "matchExpressions")) {
                 expressions.append(&mut added);
@@ -187,7 +187,7 @@ fn gates(gates: Field) {
     let mut seen = BTreeSet::new();
     for name in gates
         .items()
-        .map(|gate| gate.holding(&gate.value["name"]).or_empty())
+        .map(|gate| gate.with_value(&gate.value["name"]).or_empty())
     {
         if !seen.insert(name.is(qualified_name).text()) {
             name.duplicate();
@@ -211,7 +211,7 @@ fn spread(constraints: Field) {
         if let Some(earlier) = seen.insert((key, action), constraint) {
             earlier
                 .at("{topologyKey, whenUnsatisfiable}")
-                .holding(&Value::from(format!("{{{key}, {action}}}")))
+                .with_value(&Value::from(format!("{{{key}, {action}}}")))
                 .duplicate();
         }
         if let Some(domains) = constraint.get("minDomains") {
@@ -240,7 +240,7 @@ pub(crate) fn tolerations(tolerations: Field) {
             effect.text() == "NoExecute" || !toleration.has("tolerationSeconds"),
             "effect must be 'NoExecute' when `tolerationSeconds` is set",
         );
-        let value = value.called("operator");
+        let value = value.renamed("operator");
         match operator.text() {
             "" | "Equal" => value.is(label_value),
             "Exists" => value.must(!value.is_set(), "value must be empty when `operator` is 'Exists'"),

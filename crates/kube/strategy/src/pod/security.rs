@@ -1,4 +1,4 @@
-//! Security contexts, host namespaces, and what each operating system does not have.
+//! Security contexts, host namespaces and OS-specific restrictions.
 
 use super::each_container;
 use super::volumes::relative_path;
@@ -60,7 +60,7 @@ pub(super) fn pod(spec: Field) {
     let shared = spec.at("shareProcessNamespace");
     if shared.is_true() && spec.has("hostPID") {
         shared
-            .called("securityContext.shareProcessNamespace")
+            .renamed("securityContext.shareProcessNamespace")
             .invalid("ShareProcessNamespace and HostPID cannot both be enabled");
     }
     if spec.value["hostUsers"] == false {
@@ -70,7 +70,7 @@ pub(super) fn pod(spec: Field) {
             ("hostPID", "HostPID"),
             ("hostIPC", "HostIPC"),
         ] {
-            spec.at(name).called(shown).absent(WHY);
+            spec.at(name).renamed(shown).absent(WHY);
         }
         each_container(spec, |container| {
             container.at("volumeDevices").absent(WHY);
@@ -198,7 +198,7 @@ fn windows_user(name: &str) -> Vec<String> {
         .to_ascii_lowercase()
         .split('.')
         .all(|label| crate::formats::dns_label(label).is_empty());
-    let faults = [
+    let errors = [
         (name.is_empty(), " cannot be an empty string"),
         (
             name.contains(|letter: char| letter.is_ascii_control()),
@@ -227,7 +227,7 @@ fn windows_user(name: &str) -> Vec<String> {
             "'s User cannot contain the following characters: \"/\\:;|=,+*?<>@[]",
         ),
     ];
-    let first = faults.into_iter().find(|(found, _)| *found);
+    let first = errors.into_iter().find(|(found, _)| *found);
     first
         .map(|(_, what)| format!("runAsUserName{what}"))
         .into_iter()
@@ -278,7 +278,7 @@ fn operating_system(spec: Field) {
             &NOT_IN_WINDOWS_CONTEXT,
             "cannot be set for a windows pod",
         ),
-        _ => return system.holding(name.value).unsupported(&["linux", "windows"]),
+        _ => return system.with_value(name.value).unsupported(&["linux", "windows"]),
     };
     spec.without(in_spec, why)
         .at("securityContext")

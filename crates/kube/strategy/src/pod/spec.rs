@@ -1,4 +1,4 @@
-//! A `PodSpec` as a whole: its own fields, and what holds between its containers.
+//! Validates a `PodSpec`: its own fields and the constraints across its containers.
 
 use std::collections::BTreeSet;
 
@@ -71,7 +71,7 @@ fn containers(spec: Field, scope: &Scope) {
     for container in init.items() {
         scope.init(container);
         // They run one after the other, and Kubernetes reports each as if it were the first.
-        host_ports(init.item(0).holding(container.value), &mut BTreeSet::new());
+        host_ports(init.item(0).with_value(container.value), &mut BTreeSet::new());
     }
     let mut seen = BTreeSet::new();
     for container in regular.items().chain(init.items()).chain(ephemeral.items()) {
@@ -102,7 +102,7 @@ fn host_ports(container: Field, taken: &mut BTreeSet<String>) {
             number.value
         );
         if let Some(key) = taken.replace(key) {
-            number.holding(&Value::from(key)).duplicate();
+            number.with_value(&Value::from(key)).duplicate();
         }
     }
 }

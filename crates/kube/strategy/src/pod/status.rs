@@ -51,7 +51,7 @@ pub(super) fn validate(pod: Field) {
     annotations::validate_update(pod.at("metadata.annotations"));
     annotations::validate(pod.at("metadata.annotations"), spec);
     for condition in status.at("conditions").each(observed_generation).items() {
-        condition.at("type").called("Type").or_empty().is(qualified_name);
+        condition.at("type").renamed("Type").or_empty().is(qualified_name);
     }
     status.at("nominatedNodeName").is(dns_subdomain);
     observed_generation(status);
@@ -74,7 +74,7 @@ pub(super) fn validate(pod: Field) {
             claims.contains(name.text()),
             "must match the name of an entry in `spec.resourceClaims`",
         );
-        claim.at("resourceClaimName").called("name").is(dns_subdomain);
+        claim.at("resourceClaimName").renamed("name").is(dns_subdomain);
     }
     addresses(status.at("podIPs"));
     addresses(status.at("hostIPs"));
@@ -107,7 +107,7 @@ fn stay_terminated(statuses: Field, policy: &str, spec: Field) {
         alive.remove(sidecar["name"].as_str().unwrap_or_default());
     }
     for old in statuses
-        .holding(statuses.old())
+        .with_value(statuses.old())
         .items()
         .filter(|old| old.has("state.terminated"))
     {

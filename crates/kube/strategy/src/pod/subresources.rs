@@ -1,5 +1,5 @@
-//! What the subresources of pods may change: `ephemeralcontainers` adds those, `resize` gives containers other
-//! requests and limits, `binding` names the node. All else stays as it is stored.
+//! What pod subresources may change: `ephemeralcontainers` adds containers, `resize` changes requests and limits, and
+//! `binding` sets the node. Everything else keeps its stored value.
 
 use std::collections::BTreeMap;
 
@@ -61,13 +61,13 @@ pub fn with_resources(new: &Value, old: &Value) -> Value {
         .any(|list| items(&new["spec"][list]).len() != items(&old["spec"][list]).len());
     let mut pod = if is_recounted { new.clone() } else { old.clone() };
     for list in RESIZABLE {
-        let wanted = &new["spec"][list];
-        if names(wanted).ne(names(&old["spec"][list])) {
-            edit(&mut pod, "spec", |spec| set_field(spec, list, wanted.clone()));
+        let desired = &new["spec"][list];
+        if names(desired).ne(names(&old["spec"][list])) {
+            edit(&mut pod, "spec", |spec| set_field(spec, list, desired.clone()));
         }
-        for (container, wanted) in items_mut(&mut pod, &["spec", list]).zip(items(wanted)) {
+        for (container, desired) in items_mut(&mut pod, &["spec", list]).zip(items(desired)) {
             for field in ["resources", "resizePolicy"] {
-                set_field(container, field, wanted[field].clone());
+                set_field(container, field, desired[field].clone());
             }
         }
     }
@@ -77,7 +77,7 @@ pub fn with_resources(new: &Value, old: &Value) -> Value {
 
 /// Refuses to change more than processors and memory, to take requests and limits away, and to change the pod's class.
 pub fn validate_resize(pod: Field) {
-    let (spec, old) = (pod.at("spec"), pod.holding(pod.old()));
+    let (spec, old) = (pod.at("spec"), pod.with_value(pod.old()));
     let fixed = [
         (
             [pod, old]
@@ -92,7 +92,7 @@ pub fn validate_resize(pod: Field) {
         return pod.key("").forbidden(format_args!("{which} cannot be resized"));
     }
     super::validate(pod);
-    let class = old.at("status.qosClass").called("spec");
+    let class = old.at("status.qosClass").renamed("spec");
     class.must(
         class.text() == resources::qos_class(spec.value),
         "Pod QOS Class may not change as a result of resizing",
@@ -140,7 +140,7 @@ fn resized(container: Field, spec: Field, whose: &str) {
     let mut changes_more = container.at("resizePolicy").changed() || !resources.at("claims").old().is_null();
     for name in ["requests", "limits"] {
         let list = resources.at(name);
-        let old = list.holding(list.old());
+        let old = list.with_value(list.old());
         if old.entries().any(|(resource, _)| !list.key(resource).is_set()) {
             list.forbidden(format_args!("resource {name} cannot be removed"));
         }
@@ -174,7 +174,7 @@ pub fn validate_binding(binding: Field) {
 /// # Errors
 /// 409 if it is not the pod that is meant, or cannot be scheduled now.
 pub fn bind(pod: &mut Value, binding: &Value, now: &str) -> Result<(), ApiError> {
-    may_bind(pod, binding)?;
+    check_bindable(pod, binding)?;
     set_field(&mut pod["spec"], "nodeName", binding["target"]["name"].clone());
     for (key, value) in binding["metadata"]["annotations"]
         .as_object()
@@ -215,14 +215,14 @@ fn set_condition(pod: &mut Value, mut condition: Value, now: &str) {
     }
 }
 
-fn may_bind(pod: &Value, binding: &Value) -> Result<(), ApiError> {
+fn check_bindable(pod: &Value, binding: &Value) -> Result<(), ApiError> {
     let name = meta::name(pod);
     for (field, word) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
-        let [wanted, found] =
+        let [desired, found] =
             [binding, pod].map(|object| object["metadata"][field].as_str().unwrap_or_default());
-        if !wanted.is_empty() && wanted != found {
+        if !desired.is_empty() && desired != found {
             let why = format!(
-                "Precondition failed: {word} in precondition: {wanted}, {word} in object meta: {found}"
+                "Precondition failed: {word} in precondition: {desired}, {word} in object meta: {found}"
             );
             return Err(ApiError::conflict("", "pods", name, &why));
         }

@@ -1,4 +1,4 @@
-//! What the server decides about pods. What it refuses is in `workload/refusals.txt`.
+//! Defaulting and server-set fields of pods. Rejections are in `workload/refusals.txt`.
 
 use super::*;
 use crate::Problems;
@@ -27,7 +27,7 @@ fn only_the_latest_image_is_always_pulled() {
 }
 
 #[test]
-fn the_class_follows_from_requests_and_limits() {
+fn qos_class_follows_requests_and_limits() {
     for (limits, class) in [
         (json!({"cpu": "0", "ephemeral-storage": "1"}), "BestEffort"),
         (json!({"cpu": "1"}), "Burstable"),
@@ -39,15 +39,15 @@ fn the_class_follows_from_requests_and_limits() {
 }
 
 #[test]
-fn a_pod_requests_what_its_containers_need_at_once() {
-    let asking = |cpu, policy| json!({"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}});
-    for (init, wanted) in [("1", "3"), ("5", "6")] {
+fn pod_requests_default_to_the_container_peak() {
+    let requesting = |cpu, policy| json!({"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}});
+    for (init, expected) in [("1", "3"), ("5", "6")] {
         let pod = created(json!({
             "resources": {"limits": {"cpu": "9"}},
-            "initContainers": [asking("1", Some("Always")), asking(init, None)],
-            "containers": [asking("2", None)],
+            "initContainers": [requesting("1", Some("Always")), requesting(init, None)],
+            "containers": [requesting("2", None)],
         }));
-        assert_eq!(pod["spec"]["resources"]["requests"]["cpu"], wanted);
+        assert_eq!(pod["spec"]["resources"]["requests"]["cpu"], expected);
     }
 }
 
@@ -65,7 +65,10 @@ fn label_keys_become_requirements() {
 fn only_a_pod_that_may_run_has_a_grace_period() {
     assert_eq!(grace_period(&created(json!({})), Some(5)), 0);
     let mut bound = created(json!({"nodeName": "n"}));
-    assert_eq!([None, Some(5)].map(|asked| grace_period(&bound, asked)), [30, 5]);
+    assert_eq!(
+        [None, Some(5)].map(|requested| grace_period(&bound, requested)),
+        [30, 5]
+    );
     bound["status"]["phase"] = json!("Failed");
     assert_eq!(grace_period(&bound, None), 0);
 }
@@ -87,7 +90,7 @@ fn a_pod_is_bound_once_and_not_while_it_is_gated() {
 }
 
 #[test]
-fn warns_of_likely_mistakes() {
+fn warns_about_likely_mistakes() {
     let pod = created(
         json!({"nodeSelector": {"beta.kubernetes.io/os": "linux"}, "containers": [{
             "env": [{"name": "A"}, {"name": "A", "value": "$(A):b"}, {"name": "A"}],

@@ -1,4 +1,4 @@
-//! The little that an update may change of a pod's spec.
+//! The few changes that an update may make to a pod's spec.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{annotations, items, names};
 use crate::Field;
-use crate::paths::{differ_beyond, remove};
+use crate::paths::{differ_except, remove};
 
 const MUTABLE: [&str; 5] = [
     "containers.*.image",
@@ -42,10 +42,10 @@ pub(super) fn validate(pod: Field) {
     let gates = spec.at("schedulingGates");
     gates_only_shrink(gates);
     let differs = if gates.old().is_null() {
-        differ_beyond(spec.value, spec.old(), &MUTABLE)
+        differ_except(spec.value, spec.old(), &MUTABLE)
     } else {
         nodes_only_narrow(spec);
-        differ_beyond(
+        differ_except(
             &without_node_choice(spec.value),
             &without_node_choice(spec.old()),
             &MUTABLE,
@@ -122,7 +122,7 @@ fn nodes_only_narrow(spec: Field) {
             .iter()
             .all(|list| list.list().starts_with(items(list.old()).as_slice()));
         // An empty term matches no node, so that anything in it would match more.
-        let widens = term.changed() && term.holding(term.old()).is_empty();
+        let widens = term.changed() && term.with_value(term.old()).is_empty();
         term.must(
             is_extended && !widens,
             "only additions are allowed (no mutations or deletions)",

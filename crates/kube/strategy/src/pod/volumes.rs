@@ -22,7 +22,9 @@ const SOURCES: [(&str, Rule); 29] = [
     ("iscsi", iscsi),
     ("glusterfs", glusterfs),
     ("flocker", flocker),
-    ("persistentVolumeClaim", |source| needs(source, &["claimName"])),
+    ("persistentVolumeClaim", |source| {
+        require_fields(source, &["claimName"])
+    }),
     ("rbd", rbd),
     ("cinder", cinder),
     ("cephfs", cephfs),
@@ -112,7 +114,7 @@ pub(super) fn validate(volumes: Field<'_>) -> BTreeMap<&str, &Value> {
 fn source(volume: Field) {
     let mut present = SOURCES.iter().filter(|(name, _)| volume.has(name));
     match present.next() {
-        Some(("gcePersistentDisk", rule)) => rule(volume.at("gcePersistentDisk").called("persistentDisk")),
+        Some(("gcePersistentDisk", rule)) => rule(volume.at("gcePersistentDisk").renamed("persistentDisk")),
         Some((name, rule)) => rule(volume.at(name)),
         None => volume.missing("must specify a volume type"),
     }
@@ -151,14 +153,14 @@ pub(super) fn relative_path(path: &str) -> Vec<String> {
     .concat()
 }
 
-fn needs(source: Field, fields: &[&str]) {
+fn require_fields(source: Field, fields: &[&str]) {
     for field in fields {
         source.at(field).required();
     }
 }
 
 fn secret_ref(reference: Field) {
-    reference.then(|reference| needs(reference, &["name"]));
+    reference.then(|reference| require_fields(reference, &["name"]));
 }
 
 fn mode(mode: Field) {
@@ -202,7 +204,7 @@ fn projected(volume: Field) {
         source.at("configMap").then(|map| keyed(map, "name"));
         source.at("downwardAPI").then(downward::files);
         for (_, projection) in source.value.as_object().into_iter().flatten() {
-            for path in super::items(&projection["items"]).map(|item| volume.holding(&item["path"])) {
+            for path in super::items(&projection["items"]).map(|item| volume.with_value(&item["path"])) {
                 path.must(
                     path.is_empty() || paths.insert(path.text()),
                     "conflicting duplicate paths",
@@ -218,7 +220,7 @@ fn projected(volume: Field) {
                     seconds <= 1 << 32,
                     "may not specify a duration larger than 2^32 seconds",
                 );
-            file(volume.holding(token.value));
+            file(volume.with_value(token.value));
         }
         if source.len() > 1 {
             source.forbidden("may not specify more than 1 volume type per source");
@@ -249,7 +251,10 @@ fn csi(source: Field) {
     csi_driver_name(source.at("driver"));
     if let Some(secret) = source.get("nodePublishSecretRef") {
         secret.at("name").required();
-        source.at("name").holding(&secret.value["name"]).is(dns_subdomain);
+        source
+            .at("name")
+            .with_value(&secret.value["name"])
+            .is(dns_subdomain);
     }
 }
 
@@ -276,7 +281,7 @@ pub(crate) fn host_path(source: Field) {
 }
 
 pub(crate) fn nfs(source: Field) {
-    needs(source, &["server", "path"]);
+    require_fields(source, &["server", "path"]);
     source.at("path").or_empty().must(
         source.text_at("path").starts_with('/'),
         "must be an absolute path",
@@ -290,7 +295,7 @@ pub(crate) fn iscsi(source: Field) {
     if source.count_of(&["chapAuthDiscovery", "chapAuthSession"]) > 0 {
         source.at("secretRef").required();
     }
-    source.at("initiatorName").called("initiatorname").is(iscsi_name);
+    source.at("initiatorName").renamed("initiatorname").is(iscsi_name);
 }
 
 /// RFC 3720, 3.2.6.3, and RFC 3980.
@@ -386,14 +391,14 @@ pub(crate) fn flex_volume(source: Field) {
         let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
         if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
             option
-                .holding(&Value::from(key))
+                .with_value(&Value::from(key))
                 .invalid("kubernetes.io and k8s.io namespaces are reserved");
         }
     }
 }
 
 pub(crate) fn azure_disk(source: Field) {
-    needs(source, &["diskName", "diskURI"]);
+    require_fields(source, &["diskName", "diskURI"]);
     source
         .at("cachingMode")
         .one_of(&["None", "ReadOnly", "ReadWrite"]);
@@ -425,33 +430,33 @@ pub(crate) fn storageos(source: Field) {
 }
 
 pub(crate) fn azure_file(source: Field) {
-    needs(source, &["secretName", "shareName"]);
+    require_fields(source, &["secretName", "shareName"]);
 }
 
 pub(crate) fn cephfs(source: Field) {
-    needs(source, &["monitors"]);
+    require_fields(source, &["monitors"]);
 }
 
 pub(crate) fn glusterfs(source: Field) {
-    needs(source, &["endpoints", "path"]);
+    require_fields(source, &["endpoints", "path"]);
 }
 
 pub(crate) fn photon_persistent_disk(source: Field) {
-    needs(source, &["pdID"]);
+    require_fields(source, &["pdID"]);
 }
 
 pub(crate) fn portworx_volume(source: Field) {
-    needs(source, &["volumeID"]);
+    require_fields(source, &["volumeID"]);
 }
 
 pub(crate) fn rbd(source: Field) {
-    needs(source, &["monitors", "image"]);
+    require_fields(source, &["monitors", "image"]);
 }
 
 pub(crate) fn scale_io(source: Field) {
-    needs(source, &["gateway", "system", "volumeName"]);
+    require_fields(source, &["gateway", "system", "volumeName"]);
 }
 
 pub(crate) fn vsphere_volume(source: Field) {
-    needs(source, &["volumePath"]);
+    require_fields(source, &["volumePath"]);
 }

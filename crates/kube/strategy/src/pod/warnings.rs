@@ -1,4 +1,4 @@
-//! What is allowed in a pod or a template, but is deprecated or most likely a mistake.
+//! Warnings about deprecated or probably mistaken settings in pods and pod templates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use super::scheduling::{PREFERRED, REQUIRED, each_affinity_term};
 use super::{each_container, resources};
 use crate::Field;
 use crate::formats::{dns_label, label_value};
-use crate::ip::warn_of_ip;
+use crate::ip::warn_ip;
 
 /// Labels of nodes, since when they are deprecated, and what follows them.
 pub(crate) const NODE_LABELS: [(&str, &str, &str); 5] = [
@@ -66,7 +66,7 @@ pub(super) fn status(pod: Field) {
 }
 
 fn addresses(list: Field) {
-    list.each(|entry| warn_of_ip(entry.at("ip")));
+    list.each(|entry| warn_ip(entry.at("ip")));
 }
 
 /// The name of a new object from which host names are made.
@@ -119,7 +119,7 @@ pub(crate) fn template(template: Field) {
     each_container(spec, container);
     ports(spec);
     addresses(spec.at("hostAliases"));
-    spec.at("dnsConfig.nameservers").each(warn_of_ip);
+    spec.at("dnsConfig.nameservers").each(warn_ip);
     if spec.int_at("terminationGracePeriodSeconds") < 0 {
         spec.at("terminationGracePeriodSeconds")
             .warn("must be >= 0; negative values are invalid and will be treated as 1");
@@ -142,7 +142,7 @@ pub(crate) fn node_label(key: &str) -> Option<String> {
 }
 
 /// Says it of a place that names the label.
-pub(crate) fn of_node_label(place: Field, key: &str) {
+pub(crate) fn warn_node_label(place: Field, key: &str) {
     if let Some(advice) = node_label(key) {
         place.warn(advice);
     }
@@ -162,7 +162,7 @@ pub(crate) fn node_selector_term(term: Field) {
 
 fn placement(spec: Field) {
     for (key, entry) in spec.at("nodeSelector").entries() {
-        of_node_label(entry, key);
+        warn_node_label(entry, key);
     }
     let node = spec.at("affinity.nodeAffinity");
     node.at(REQUIRED).at("nodeSelectorTerms").each(node_selector_term);

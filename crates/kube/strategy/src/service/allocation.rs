@@ -1,4 +1,4 @@
-//! Which cluster IP and node ports a Service gets, given what is taken. Entry: [`Pool::assign`].
+//! Allocates a Service's cluster IP and node ports. Entry: [`Pool::assign`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,8 +8,8 @@ use machinery::Cause;
 use serde_json::{Value, json};
 
 use super::{
-    align, families, has_cluster_ip, has_health_check, is_given_node_ports, may_have_node_ports, node_ports,
-    ports,
+    allocates_node_ports, families, has_cluster_ip, has_health_check, may_have_node_ports, node_ports, ports,
+    sync_cluster_ips,
 };
 use crate::formats::parse_ip;
 use crate::ip::Network;
@@ -64,13 +64,13 @@ fn held_ports(spec: &Value) -> BTreeSet<i64> {
 
 /// Why a Service does not get what it needs.
 #[derive(Debug, Clone)]
-pub enum Refusal {
+pub enum AllocationError {
     /// Some of its fields ask for what it cannot have.
     Invalid(Vec<Cause>),
     /// Kubernetes blames no field for this, and answers with an internal error.
     Failed(String),
     /// An update names this node port twice for one protocol, which Kubernetes refuses without a reason.
-    Repeated(i64),
+    DuplicatePort(i64),
 }
 
 /// What there is to give.
@@ -91,46 +91,46 @@ impl Pool<'_> {
     ///
     /// # Errors
     /// The first thing that it cannot have. The spec is then half done.
-    pub fn assign(self, spec: &mut Value, before: &Value) -> Result<BTreeSet<Claim>, Refusal> {
-        let mut draw = Draw {
+    pub fn assign(self, spec: &mut Value, before: &Value) -> Result<BTreeSet<Claim>, AllocationError> {
+        let mut allocation = Allocation {
             pool: self,
-            drawn: BTreeSet::new(),
+            allocated: BTreeSet::new(),
         };
         if before.is_null() {
-            align(spec, before);
+            sync_cluster_ips(spec, before);
         }
         if has_cluster_ip(spec) {
-            families::settle(spec, before)?;
+            families::resolve(spec, before)?;
             // One that was created through `status` stays without an address until it names one.
             let is_due = before.is_null() || !has_cluster_ip(before) || !spec["clusterIP"].is_null();
             if is_due && before["clusterIP"].is_null() && spec["clusterIP"] != "None" {
-                draw.cluster_ip(spec)?;
+                allocation.cluster_ip(spec)?;
             }
         }
         if may_have_node_ports(spec) {
-            draw.node_ports(spec, before)?;
+            allocation.node_ports(spec, before)?;
         }
         if has_health_check(spec) && before["healthCheckNodePort"].is_null() {
-            draw.health_check(spec)?;
+            allocation.health_check(spec)?;
         }
-        Ok(draw.drawn)
+        Ok(allocation.allocated)
     }
 }
 
 /// What one Service has taken out of a pool so far.
-struct Draw<'a> {
+struct Allocation<'a> {
     pool: Pool<'a>,
-    drawn: BTreeSet<Claim>,
+    allocated: BTreeSet<Claim>,
 }
 
-impl Draw<'_> {
+impl Allocation<'_> {
     fn take(&mut self, claim: Claim) -> bool {
-        !self.pool.taken.contains(&claim) && self.drawn.insert(claim)
+        !self.pool.taken.contains(&claim) && self.allocated.insert(claim)
     }
 
     /// Takes any number of a range, one of the lowest `spared` only if no other is free.
-    fn any(&mut self, range: Range<u32>, spared: u32, claim: fn(u32) -> Claim) -> Option<u32> {
-        let low = range.start.saturating_add(spared).min(range.end);
+    fn any(&mut self, range: Range<u32>, reserved: u32, claim: fn(u32) -> Claim) -> Option<u32> {
+        let low = range.start.saturating_add(reserved).min(range.end);
         let start = low + self.pool.random.checked_rem(range.end - low).unwrap_or(0);
         (start..range.end)
             .chain(low..start)
@@ -138,18 +138,18 @@ impl Draw<'_> {
             .find(|number| self.take(claim(*number)))
     }
 
-    fn cluster_ip(&mut self, spec: &mut Value) -> Result<(), Refusal> {
+    fn cluster_ip(&mut self, spec: &mut Value) -> Result<(), AllocationError> {
         let mut ranges = self.pool.networks.iter().filter_map(|network| hosts(network));
-        if let Some(wanted) = spec["clusterIP"].as_str().and_then(parse_ip).and_then(ipv4) {
-            let why = if !ranges.any(|range| range.contains(&wanted.to_bits())) {
+        if let Some(requested) = spec["clusterIP"].as_str().and_then(parse_ip).and_then(ipv4) {
+            let why = if !ranges.any(|range| range.contains(&requested.to_bits())) {
                 "the provided network does not match the current range"
-            } else if self.pool.dry_run || self.take(Claim::Address(wanted)) {
+            } else if self.pool.dry_run || self.take(Claim::Address(requested)) {
                 return Ok(());
             } else {
                 "provided IP is already allocated"
             };
-            let why = format!("failed to allocate IP {wanted}: {why}");
-            return Err(Refusal::Invalid(vec![Cause::invalid(
+            let why = format!("failed to allocate IP {requested}: {why}");
+            return Err(AllocationError::Invalid(vec![Cause::invalid(
                 "spec.clusterIPs",
                 &spec["clusterIPs"],
                 &why,
@@ -160,8 +160,8 @@ impl Draw<'_> {
                 return Some(range.start - 1);
             }
             // The band that KEP-3070 leaves to well-known addresses.
-            let spared = (range.end - range.start).div_ceil(16).clamp(16, 256);
-            self.any(range, spared, |bits| Claim::Address(bits.into()))
+            let reserved = (range.end - range.start).div_ceil(16).clamp(16, 256);
+            self.any(range, reserved, |bits| Claim::Address(bits.into()))
         });
         let address = Ipv4Addr::from(free.ok_or_else(|| full("serviceIP"))?).to_string();
         set_field(spec, "clusterIPs", json!([address]));
@@ -169,8 +169,8 @@ impl Draw<'_> {
         Ok(())
     }
 
-    fn node_ports(&mut self, spec: &mut Value, before: &Value) -> Result<(), Refusal> {
-        let (is_given, is_new) = (is_given_node_ports(spec), before.is_null());
+    fn node_ports(&mut self, spec: &mut Value, before: &Value) -> Result<(), AllocationError> {
+        let (is_given, is_new) = (allocates_node_ports(spec), before.is_null());
         // In a new Service the protocols of one port share a node port, and no others do.
         let group = |port: &Value| port["port"].as_i64().filter(|_| is_new);
         let mut shared: BTreeMap<i64, i64> = ports(spec)
@@ -189,18 +189,18 @@ impl Draw<'_> {
             }
             let number = match named.or_else(|| shared.get(&group?).copied()) {
                 Some(number) if own.contains(&(group, number)) => number,
-                Some(number) => self.this_port(number).map_err(|why| {
+                Some(number) => self.take_port(number).map_err(|why| {
                     let path = format!("spec.ports[{index}].nodePort");
-                    Refusal::Invalid(vec![Cause::invalid(&path, &json!(number), why)])
+                    AllocationError::Invalid(vec![Cause::invalid(&path, &json!(number), why)])
                 })?,
                 None => {
-                    let number = self.any_port()?;
+                    let number = self.take_any_port()?;
                     shared.extend(group.zip(Some(number)));
                     number
                 }
             };
             if !is_new && !seen.insert((number, port["protocol"].to_string())) {
-                return Err(Refusal::Repeated(number));
+                return Err(AllocationError::DuplicatePort(number));
             }
             own.insert((group, number));
             set_field(port, "nodePort", number);
@@ -208,20 +208,20 @@ impl Draw<'_> {
         Ok(())
     }
 
-    fn health_check(&mut self, spec: &mut Value) -> Result<(), Refusal> {
+    fn health_check(&mut self, spec: &mut Value) -> Result<(), AllocationError> {
         let number = match spec["healthCheckNodePort"].as_i64() {
-            Some(number) => self.this_port(number).map_err(|why| {
-                Refusal::Failed(format!(
+            Some(number) => self.take_port(number).map_err(|why| {
+                AllocationError::Failed(format!(
                     "failed to allocate requested HealthCheck NodePort {number}: {why}"
                 ))
             })?,
-            None => self.any_port()?,
+            None => self.take_any_port()?,
         };
         set_field(spec, "healthCheckNodePort", number);
         Ok(())
     }
 
-    fn this_port(&mut self, number: i64) -> Result<i64, &'static str> {
+    fn take_port(&mut self, number: i64) -> Result<i64, &'static str> {
         let port = u32::try_from(number)
             .ok()
             .filter(|port| NODE_PORTS.contains(port));
@@ -232,13 +232,13 @@ impl Draw<'_> {
             .ok_or("provided port is already allocated")
     }
 
-    fn any_port(&mut self) -> Result<i64, Refusal> {
+    fn take_any_port(&mut self) -> Result<i64, AllocationError> {
         if self.pool.dry_run {
-            let port = match self.drawn.last() {
+            let port = match self.allocated.last() {
                 Some(Claim::NodePort(highest)) => highest + 1,
                 Some(Claim::Address(_)) | None => NODE_PORTS.end + 1,
             };
-            self.drawn.insert(Claim::NodePort(port));
+            self.allocated.insert(Claim::NodePort(port));
             return Ok(port.into());
         }
         self.any(NODE_PORTS, STATIC_PORTS, Claim::NodePort)
@@ -247,8 +247,8 @@ impl Draw<'_> {
     }
 }
 
-fn full(what: &str) -> Refusal {
-    Refusal::Failed(format!("failed to allocate a {what}: range is full"))
+fn full(what: &str) -> AllocationError {
+    AllocationError::Failed(format!("failed to allocate a {what}: range is full"))
 }
 
 /// The addresses of an IPv4 network but its first and its last.

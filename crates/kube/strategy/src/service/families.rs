@@ -1,10 +1,10 @@
-//! The IP families of a Service, in a cluster that has IPv4 alone.
+//! The IP families of a Service in an IPv4-only cluster.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::Refusal;
+use super::AllocationError;
 use crate::formats::{self, parse_ip};
 use crate::{Field, Problems, Rule, default_field, ip, set_field};
 
@@ -17,7 +17,7 @@ fn is_manual(spec: &Value) -> bool {
 }
 
 /// Fills in `ipFamilyPolicy` and `ipFamilies`, or refuses at the first of three stages that finds a fault.
-pub(super) fn settle(spec: &mut Value, before: &Value) -> Result<(), Refusal> {
+pub(super) fn resolve(spec: &mut Value, before: &Value) -> Result<(), AllocationError> {
     let is_manual = is_manual(spec);
     default_field(
         spec,
@@ -36,7 +36,7 @@ pub(super) fn settle(spec: &mut Value, before: &Value) -> Result<(), Refusal> {
         let mut problems = Problems::default();
         problems.check(&new, Some(&old), |service| stage(service.at("spec")));
         if problems.count() > 0 {
-            return Err(Refusal::Invalid(problems.into_causes()));
+            return Err(AllocationError::Invalid(problems.into_causes()));
         }
     }
     let families = if spec["ipFamilies"][0] == "IPv6" {
@@ -88,10 +88,10 @@ pub(super) fn well_formed(spec: Field) {
         "may specify no more than one IP for each IP family",
     );
     for (index, address) in addresses.items().enumerate() {
-        if let wanted @ ("IPv4" | "IPv6") = families.item(index).text() {
+        if let requested @ ("IPv4" | "IPv6") = families.item(index).text() {
             address.must(
-                family_of(address) == Some(wanted),
-                format_args!("expected an {wanted} value as indicated by `ipFamilies[{index}]`"),
+                family_of(address) == Some(requested),
+                format_args!("expected an {requested} value as indicated by `ipFamilies[{index}]`"),
             );
         }
     }
@@ -116,7 +116,7 @@ fn consistent(spec: Field) {
         policy.invalid("must be 'SingleStack' to release the secondary IP family");
     }
     for address in addresses.items().skip(families.len()) {
-        address.holding(addresses.value).must(
+        address.with_value(addresses.value).must(
             family_of(address) != Some("IPv6"),
             "IPv6 is not configured on this cluster",
         );

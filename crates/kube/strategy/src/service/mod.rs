@@ -1,5 +1,5 @@
-//! Services: their defaults, and what an update takes over or drops. Between preparation and validation the server
-//! gives them addresses and ports out of a [`Pool`].
+//! Services: defaults, and what an update keeps or drops. Between preparation and validation the server allocates
+//! addresses and ports from a [`Pool`].
 
 mod allocation;
 mod families;
@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-pub use allocation::{Claim, Pool, Refusal, claims};
+pub use allocation::{AllocationError, Claim, Pool, claims};
 
 use crate::formats::dns1035_label;
-use crate::{Hidden, Problems, Strategy, default_field, field_mut, ip, items_mut, set_field};
+use crate::{HiddenFields, Problems, Strategy, default_field, field_mut, ip, items_mut, set_field};
 
 /// The rules of Services.
 pub(crate) static SERVICE: Strategy = Strategy {
@@ -25,12 +25,12 @@ pub(crate) static SERVICE: Strategy = Strategy {
     validate_update: Some(validation::validate_update),
     validate_status: Some(validation::validate_status),
     warn: Some(validation::warn),
-    warn_status: Some(ip::warn_of_load_balancer),
+    warn_status: Some(ip::warn_load_balancer),
     returns_deleted: true,
     create_on_update: true,
     create_by_status: true,
-    hidden: Some(Hidden {
-        sign: "ExternalName",
+    hidden: Some(HiddenFields {
+        marker: "ExternalName",
         hide: |service| {
             if let Some(spec) = service.get_mut("spec").filter(|spec| !has_cluster_ip(spec)) {
                 set_field(spec, "internalTrafficPolicy", Value::Null);
@@ -71,13 +71,13 @@ const DEPENDENT: [(Property, &[&str]); 7] = [
     (has_cluster_ip, &["ipFamilies"]),
     (has_cluster_ip, &["ipFamilyPolicy"]),
     (has_health_check, &["healthCheckNodePort"]),
-    (is_balanced, &["allocateLoadBalancerNodePorts"]),
-    (is_balanced, &["loadBalancerClass"]),
+    (is_load_balancer, &["allocateLoadBalancerNodePorts"]),
+    (is_load_balancer, &["loadBalancerClass"]),
     (is_external, &["externalTrafficPolicy"]),
 ];
 
 /// Fields that the server decides. An update that leaves one out keeps it, while the property lasts.
-const DECIDED: [(Property, &str); 4] = [
+const ALLOCATED: [(Property, &str); 4] = [
     (has_cluster_ip, "clusterIP"),
     (has_cluster_ip, "clusterIPs"),
     (has_cluster_ip, "ipFamilyPolicy"),
@@ -92,20 +92,20 @@ fn is_headless(spec: &Value) -> bool {
     spec["clusterIPs"][0] == "None" && spec["clusterIPs"][1].is_null()
 }
 
-fn is_balanced(spec: &Value) -> bool {
+fn is_load_balancer(spec: &Value) -> bool {
     spec["type"] == "LoadBalancer"
 }
 
 fn may_have_node_ports(spec: &Value) -> bool {
-    spec["type"] == "NodePort" || is_balanced(spec)
+    spec["type"] == "NodePort" || is_load_balancer(spec)
 }
 
-fn is_given_node_ports(spec: &Value) -> bool {
-    spec["type"] == "NodePort" || is_balanced(spec) && spec["allocateLoadBalancerNodePorts"] != false
+fn allocates_node_ports(spec: &Value) -> bool {
+    spec["type"] == "NodePort" || is_load_balancer(spec) && spec["allocateLoadBalancerNodePorts"] != false
 }
 
 fn has_health_check(spec: &Value) -> bool {
-    is_balanced(spec) && spec["externalTrafficPolicy"] == "Local"
+    is_load_balancer(spec) && spec["externalTrafficPolicy"] == "Local"
 }
 
 /// Whether it is reached from outside the cluster.
@@ -148,7 +148,7 @@ fn default(service: &mut Value) {
     if has_cluster_ip(spec) {
         default_field(spec, "internalTrafficPolicy", "Cluster");
     }
-    if is_balanced(spec) {
+    if is_load_balancer(spec) {
         default_field(spec, "allocateLoadBalancerNodePorts", true);
         for ingress in items_mut(service, &["status", "loadBalancer", "ingress"])
             .filter(|ingress| ingress["ip"].is_string())
@@ -162,12 +162,12 @@ fn update(new: &mut Value, old: &Value) {
     let (Some(spec), before) = (new.get_mut("spec"), &old["spec"]) else {
         return;
     };
-    for (has, field) in DECIDED {
+    for (has, field) in ALLOCATED {
         if has(before) && has(spec) && spec[field].is_null() {
             set_field(spec, field, before[field].clone());
         }
     }
-    align(spec, before);
+    sync_cluster_ips(spec, before);
     for (has, fields) in DEPENDENT {
         if has(before) && !has(spec) && fields.iter().all(|field| spec[field] == before[field]) {
             for field in fields {
@@ -176,7 +176,7 @@ fn update(new: &mut Value, old: &Value) {
         }
     }
     carry_node_ports(spec, before);
-    if !is_balanced(spec)
+    if !is_load_balancer(spec)
         && let Some(status) = field_mut(new, "status")
     {
         set_field(status, "loadBalancer", json!({}));
@@ -184,7 +184,7 @@ fn update(new: &mut Value, old: &Value) {
 }
 
 /// Lets `clusterIPs` follow `clusterIP` for clients that know only the latter.
-fn align(spec: &mut Value, before: &Value) {
+fn sync_cluster_ips(spec: &mut Value, before: &Value) {
     if spec["clusterIPs"] == before["clusterIPs"] || spec["clusterIPs"].is_null() {
         let list = spec.get("clusterIP").map(|address| json!([address]));
         set_field(spec, "clusterIPs", list);
@@ -194,7 +194,7 @@ fn align(spec: &mut Value, before: &Value) {
 /// Node ports stay with the names of their ports, or go with the type.
 fn carry_node_ports(spec: &mut Value, before: &Value) {
     let named = node_ports(spec);
-    if is_given_node_ports(before) && is_given_node_ports(spec) {
+    if allocates_node_ports(before) && allocates_node_ports(spec) {
         let spare: BTreeMap<&str, i64> = ports(before)
             .filter_map(|port| {
                 Some((

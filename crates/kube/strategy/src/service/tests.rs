@@ -1,4 +1,4 @@
-//! Services on their way through preparation, allocation and validation.
+//! Services through preparation, allocation and validation.
 
 use super::*;
 use crate::Problems;
@@ -27,10 +27,10 @@ fn write(spec: &Value, before: Option<&Value>, taken: &mut BTreeSet<Claim>) -> R
     };
     let drawn = pool
         .assign(&mut new["spec"], &old["spec"])
-        .map_err(|refusal| match refusal {
-            Refusal::Invalid(causes) => fields(causes),
-            Refusal::Failed(why) => why,
-            Refusal::Repeated(port) => format!("{port} twice"),
+        .map_err(|error| match error {
+            AllocationError::Invalid(causes) => fields(causes),
+            AllocationError::Failed(why) => why,
+            AllocationError::DuplicatePort(port) => format!("{port} twice"),
         })?;
     let mut problems = Problems::default();
     problems.check(&new, Some(&old), validation::validate);
@@ -60,10 +60,10 @@ fn networks_are_used_up_in_order_and_their_lowest_addresses_last() {
 }
 
 #[test]
-fn what_is_asked_for_is_free_and_of_this_cluster() {
+fn requested_values_must_be_free_and_in_range() {
     let mut taken = BTreeSet::new();
     let on_node = |port: i64| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
-    for (spec, refused) in [
+    for (spec, rejected) in [
         (json!({"clusterIP": "10.1.0.5"}), ""),
         (json!({"clusterIP": "10.1.0.05"}), "spec.clusterIPs"),
         (json!({"clusterIP": "10.1.0.31"}), "spec.clusterIPs"),
@@ -84,14 +84,14 @@ fn what_is_asked_for_is_free_and_of_this_cluster() {
     ] {
         assert_eq!(
             write(&spec, None, &mut taken).err().unwrap_or_default(),
-            refused,
+            rejected,
             "{spec}"
         );
     }
 }
 
 #[test]
-fn the_same_manifest_again_keeps_what_was_given() {
+fn reapplying_keeps_allocated_values() {
     let mut taken = BTreeSet::new();
     let manifest = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
         "ports": [{"name": "a", "port": 53}, {"name": "b", "port": 53, "protocol": "UDP"}]});
@@ -125,7 +125,7 @@ fn every_type_turns_into_every_other() {
 }
 
 #[test]
-fn an_external_name_is_no_way_to_anothers_node_port() {
+fn an_external_name_cannot_take_over_a_node_port() {
     let mut taken = BTreeSet::from([Claim::NodePort(30_000)]);
     let mut spec =
         json!({"type": "ExternalName", "externalName": "a.b", "ports": [{"port": 1, "nodePort": 30_000}]});

@@ -1,10 +1,12 @@
-//! What is refused in a Service that has its addresses and ports, and what it is warned of.
+//! Validation and warnings for a Service after allocation.
 
 use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::{has_cluster_ip, has_health_check, is_balanced, is_external, is_headless, may_have_node_ports};
+use super::{
+    has_cluster_ip, has_health_check, is_external, is_headless, is_load_balancer, may_have_node_ports,
+};
 use crate::formats::{cidr, dns_subdomain, qualified_name};
 use crate::{Field, endpoints, ip};
 
@@ -47,7 +49,7 @@ fn by_type(spec: Field) {
         }
         let name = spec.at("externalName");
         let relative = json!(name.text().strip_suffix('.').unwrap_or(name.text()));
-        name.holding(&relative).required().is(dns_subdomain);
+        name.with_value(&relative).required().is(dns_subdomain);
     } else if !is_headless(spec.value) {
         spec.at("ports").required();
     } else if may_have_node_ports(spec.value) {
@@ -105,7 +107,7 @@ fn traffic(spec: Field) {
 fn load_balancer(spec: Field, annotations: Field) {
     let mut sources = spec
         .at("loadBalancerSourceRanges")
-        .called("LoadBalancerSourceRanges")
+        .renamed("LoadBalancerSourceRanges")
         .each(|range| {
             range.with_text(range.text().trim(), cidr);
         });
@@ -117,7 +119,7 @@ fn load_balancer(spec: Field, annotations: Field) {
         }
     }
     let class = spec.at("loadBalancerClass");
-    if is_balanced(spec.value) {
+    if is_load_balancer(spec.value) {
         class.is(qualified_name);
     } else {
         for field in [sources, spec.at("allocateLoadBalancerNodePorts"), class] {
@@ -132,9 +134,9 @@ pub(super) fn validate_update(service: Field) {
     let stays = |has: super::Property| has(spec.old()) && has(spec.value);
     let (addresses, class) = (spec.at("clusterIPs"), spec.at("loadBalancerClass"));
     if stays(has_cluster_ip) && addresses.changed() && !addresses.old().is_null() {
-        addresses.item(0).holding(addresses.value).invalid(ONCE);
+        addresses.item(0).with_value(addresses.value).invalid(ONCE);
     }
-    class.must(!stays(is_balanced) || !class.changed(), ONCE);
+    class.must(!stays(is_load_balancer) || !class.changed(), ONCE);
     let port = spec.at("healthCheckNodePort");
     if stays(has_health_check) && port.changed() && !port.old().is_null() {
         port.forbidden("field is immutable");
@@ -143,7 +145,7 @@ pub(super) fn validate_update(service: Field) {
 
 pub(super) fn validate_status(service: Field) {
     let points = service.at("status.loadBalancer.ingress");
-    if !is_balanced(&service.value["spec"]) {
+    if !is_load_balancer(&service.value["spec"]) {
         points.absent("may only be used when `spec.type` is 'LoadBalancer'");
         return;
     }
@@ -167,16 +169,16 @@ pub(super) fn warn(service: Field) {
     let ignored = |field: Field, when: &str| {
         field.then(|field| service.warn(format_args!("{field} is ignored {when}")));
     };
-    spec.at("clusterIPs").each(ip::warn_of_ip);
+    spec.at("clusterIPs").each(ip::warn_ip);
     if is_headless(spec.value) {
-        let affinity = spec.at("sessionAffinity").called("SessionAffinity");
+        let affinity = spec.at("sessionAffinity").renamed("SessionAffinity");
         for field in [spec.at("loadBalancerIP"), spec.at("externalIPs"), affinity] {
             ignored(field, "for headless services");
         }
     }
-    spec.at("externalIPs").each(ip::warn_of_ip);
-    ip::warn_of_ip(spec.at("loadBalancerIP"));
-    spec.at("loadBalancerSourceRanges").each(ip::warn_of_cidr);
+    spec.at("externalIPs").each(ip::warn_ip);
+    ip::warn_ip(spec.at("loadBalancerIP"));
+    spec.at("loadBalancerSourceRanges").each(ip::warn_cidr);
     if has_cluster_ip(spec.value) {
         ignored(spec.at("externalName"), "when spec.type is not \"ExternalName\"");
     } else {

@@ -26,7 +26,7 @@ pub(crate) static DEPLOYMENT: Strategy = Strategy {
     validate: Some(validate),
     validate_update: Some(keeps_selector),
     validate_status: Some(|deployment| replica_counts(deployment.at("status"), &["updatedReplicas"])),
-    status_keeps: crate::Kept::Fields(&["labels"]),
+    status_preserves: crate::Preserved::Fields(&["labels"]),
     status_resets: &["spec", "metadata.labels"],
     // Its ReplicaSets get its annotations.
     generation: Generation::When(|new, old| {

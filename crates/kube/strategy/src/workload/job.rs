@@ -1,4 +1,4 @@
-//! Jobs: their generated selectors, indexes, and policies of failure and success.
+//! Jobs: generated selectors, completion indexes, and failure and success policies.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{WORKLOAD, default_spec, drop_disabled, inherit_labels, job_status, selects, selects_template};
 use crate::formats::{dns_label, domain_prefixed_path, qualified_name};
 use crate::paths::Literal::{Bool, Int, Object, Text};
-use crate::paths::{Defaults, differ_beyond, edit, fill};
+use crate::paths::{Defaults, differ_except, edit, fill};
 use crate::{Dependents, Field, Strategy, default_field, default_object, pod, set_field};
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
@@ -138,12 +138,12 @@ fn validate(job: Field) {
         {
             own.retain(|label, _| !label.contains('/'));
         }
-        for (key, wanted) in labels.holding(&own).entries() {
+        for (key, expected) in labels.with_value(&own).entries() {
             let label = labels.key(key);
             if !label.is_set() {
-                label.missing(&format!("must be '{}'", wanted.text()));
-            } else if label.value != wanted.value {
-                label.invalid(format_args!("must be '{}'", wanted.text()));
+                label.missing(&format!("must be '{}'", expected.text()));
+            } else if label.value != expected.value {
+                label.invalid(format_args!("must be '{}'", expected.text()));
             }
         }
         selector.must(
@@ -328,8 +328,8 @@ fn validate_update(job: Field) {
         let (new, old) = (template.value, template.old());
         let [new_spec, old_spec] =
             [new, old].map(|template| pod::update::without_node_choice(&template["spec"]));
-        let differs = differ_beyond(&new_spec, &old_spec, &["tolerations", "schedulingGates"])
-            || differ_beyond(&new["metadata"], &old["metadata"], &["labels", "annotations"]);
+        let differs = differ_except(&new_spec, &old_spec, &["tolerations", "schedulingGates"])
+            || differ_except(&new["metadata"], &old["metadata"], &["labels", "annotations"]);
         template.must(!differs, "field is immutable");
     } else {
         template.immutable();

@@ -1,4 +1,4 @@
-//! A Job's status, which any controller may write (`spec.managedBy`) and which only ever moves towards its end.
+//! A Job's status. Any controller may write it (`spec.managedBy`), and it only moves towards a terminal state.
 
 use std::collections::BTreeSet;
 
@@ -22,19 +22,19 @@ pub(super) fn validate(job: Field) {
     finished_indexes(status, spec);
     if [COMPLETE, FAILED]
         .iter()
-        .any(|end| holds(&status.value["conditions"], end))
+        .any(|end| is_condition_true(&status.value["conditions"], end))
     {
         finished(status, spec);
     }
 }
 
-fn holds(conditions: &Value, kind: &str) -> bool {
+fn is_condition_true(conditions: &Value, kind: &str) -> bool {
     items(conditions).any(|condition| condition["type"] == kind && condition["status"] == "True")
 }
 
 /// A job heads for success or for failure, then arrives, and never turns back.
 fn conditions(conditions: Field) {
-    let is = |kind| holds(conditions.value, kind);
+    let is = |kind| is_condition_true(conditions.value, kind);
     for good in [COMPLETE, SUCCEEDING] {
         for bad in [FAILED, FAILING] {
             conditions.must(
@@ -43,14 +43,14 @@ fn conditions(conditions: Field) {
             );
         }
     }
-    for (end, herald) in [(FAILED, FAILING), (COMPLETE, SUCCEEDING)] {
+    for (end, interim) in [(FAILED, FAILING), (COMPLETE, SUCCEEDING)] {
         conditions.must(
-            !is(end) || is(herald),
-            format_args!("cannot set {end}=True condition without the {herald}=true condition"),
+            !is(end) || is(interim),
+            format_args!("cannot set {end}=True condition without the {interim}=true condition"),
         );
-        for kind in [end, herald] {
+        for kind in [end, interim] {
             conditions.must(
-                is(kind) || !holds(conditions.old(), kind),
+                is(kind) || !is_condition_true(conditions.old(), kind),
                 format_args!("cannot disable the terminal {kind}=True condition"),
             );
         }
@@ -92,7 +92,7 @@ fn times(status: Field, spec: Field) {
     let time = |value: &Value| value.as_str()?.parse::<Timestamp>().ok();
     let moved = |field: Field| time(field.old()).is_some_and(|old| time(field.value) != Some(old));
     let (start, end) = (status.at("startTime"), status.at("completionTime"));
-    let is_complete = holds(&status.value["conditions"], COMPLETE);
+    let is_complete = is_condition_true(&status.value["conditions"], COMPLETE);
     if end.is_set() {
         end.must(
             is_complete,

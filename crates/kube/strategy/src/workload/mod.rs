@@ -1,4 +1,4 @@
-//! The kinds that make pods from a template, and what their rules share.
+//! The kinds that create pods from a template, and their shared rules.
 
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;

@@ -1,4 +1,4 @@
-//! ReplicaSets, and the ReplicationControllers that came before them.
+//! ReplicaSets and ReplicationControllers.
 
 use serde_json::Value;
 
@@ -60,7 +60,7 @@ fn validate_controller(controller: Field) {
         let labels = template.at("metadata.labels");
         let matches = selector
             .entries()
-            .all(|(key, wanted)| labels.value[key] == *wanted.value);
+            .all(|(key, expected)| labels.value[key] == *expected.value);
         labels.must(matches, "`selector` does not match template `labels`");
         pod::template(template);
         runs_forever(spec, "ReplicationController");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{WORKLOAD, default_spec, replica_counts, runs_forever, selected_pods};
 use crate::formats::dns_label;
 use crate::paths::Literal::{Int, Object, Text};
-use crate::paths::{Defaults, differ_beyond, edit, fill, remove};
+use crate::paths::{Defaults, differ_except, edit, fill, remove};
 use crate::{Field, Strategy, claim, list_mut, pod, set_field};
 
 const SPEC: &Defaults = &[
@@ -127,12 +127,12 @@ fn template(spec: Field) {
                 .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})),
         );
     }
-    pod::new_template(template.holding(&used));
+    pod::new_template(template.with_value(&used));
 }
 
 fn validate_update(set: Field) {
     let spec = set.at("spec");
-    if differ_beyond(spec.value, spec.old(), &MUTABLE) {
+    if differ_except(spec.value, spec.old(), &MUTABLE) {
         let [most @ .., last] = MUTABLE;
         spec.forbidden(format_args!(
             "updates to statefulset spec for fields other than '{}' and '{last}' are forbidden",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
-use crate::tests::refusals;
+use crate::tests::rejections;
 use crate::{Strategy, pod_parts};
 
 fn created(strategy: &Strategy, mut object: Value) -> Value {
@@ -42,7 +42,7 @@ fn causes(strategy: &Strategy, sent: &Value, write: &str) -> BTreeSet<String> {
     let found: Vec<String> = rules
         .into_iter()
         .flatten()
-        .map(|rule| refusals(rule, &new, old))
+        .map(|rule| rejections(rule, &new, old))
         .collect();
     found
         .iter()
@@ -52,7 +52,7 @@ fn causes(strategy: &Strategy, sent: &Value, write: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn refuses_what_kubernetes_refuses() {
+fn rejects_what_kubernetes_rejects() {
     for block in include_str!("refusals.txt").split("\n\n").skip(1) {
         let mut lines = block.lines().peekable();
         let (resource, object) = lines.next().unwrap().split_once(' ').unwrap();
@@ -60,11 +60,11 @@ fn refuses_what_kubernetes_refuses() {
         let mut sent: Value = serde_json::from_str(object).unwrap();
         sent["metadata"] = json!({"name": "x", "uid": "u"});
         while let Some(write) = lines.next() {
-            let wanted = std::iter::from_fn(|| lines.next_if(|line| line.starts_with("    ")));
-            let wanted: BTreeSet<String> = wanted.map(|cause| cause.trim().to_owned()).collect();
+            let expected = std::iter::from_fn(|| lines.next_if(|line| line.starts_with("    ")));
+            let expected: BTreeSet<String> = expected.map(|cause| cause.trim().to_owned()).collect();
             assert_eq!(
-                causes(crate::of(group, plural), &sent, write.trim()),
-                wanted,
+                causes(crate::for_resource(group, plural), &sent, write.trim()),
+                expected,
                 "{plural}{write}"
             );
         }

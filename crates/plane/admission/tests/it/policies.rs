@@ -212,7 +212,7 @@ fn the_policy_for_children_is_valid_and_says_the_same_as_its_function() {
         .into_iter()
         .find(|object| object["kind"] == "ValidatingAdmissionPolicy")
         .unwrap();
-    let rules = strategy::of(admission::GROUP, "validatingadmissionpolicies");
+    let rules = strategy::for_resource(admission::GROUP, "validatingadmissionpolicies");
     let mut problems = strategy::Problems::default();
     rules.default.unwrap()(&mut policy);
     problems.check(&policy, None, rules.validate.unwrap());

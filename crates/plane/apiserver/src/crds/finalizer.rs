@@ -4,7 +4,7 @@
 use machinery::meta;
 use serde_json::Value;
 use source::{Change, Error, Object, Resource};
-use strategy::definition::{self, CLEANUP};
+use strategy::crd::{self, CLEANUP};
 
 use super::{key, replace, write_status};
 use crate::server::ApiServer;
@@ -29,7 +29,7 @@ pub(super) async fn finalize(server: &ApiServer, name: &str) -> Result<bool, Err
     if has_objects && !delete_objects(server, &Resource::new(group, plural), &now).await? {
         return Ok(true);
     }
-    definition::end_deletion(&mut crd, &now);
+    crd::end_deletion(&mut crd, &now);
     let is_held = meta::finalizers(&crd).next().is_some();
     let written = if is_held {
         write_status(server, &stored, crd).await

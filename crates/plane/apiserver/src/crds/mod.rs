@@ -17,7 +17,7 @@ use rest::resource::SchemaRef;
 use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Change, Error, Expect, Key, Object, Resource, Revision, Write};
-use strategy::definition::{self, Taken};
+use strategy::crd::{self, TakenNames};
 use tokio::sync::Mutex;
 
 use crate::registry::Snapshot;
@@ -99,7 +99,7 @@ async fn refresh(
         let status = crd["status"].clone();
         let snapshot = server.registry.snapshot();
         let now = handlers::timestamp(server.env().now());
-        definition::settle(&mut crd, &taken_names(&snapshot, name), &now);
+        crd::update_status(&mut crd, &taken_names(&snapshot, name), &now);
         let is_settled = crd["status"] == status;
         if is_settled && before.is_some_and(|known| known.revision == stored.revision) {
             return Ok(());
@@ -127,9 +127,9 @@ async fn refresh(
 }
 
 /// The names that the other resources in a definition's group have.
-fn taken_names<'a>(snapshot: &'a Snapshot, crd: &str) -> Taken<'a> {
+fn taken_names<'a>(snapshot: &'a Snapshot, crd: &str) -> TakenNames<'a> {
     let (plural, group) = crd.split_once('.').unwrap_or_default();
-    let mut taken_names = Taken::default();
+    let mut taken_names = TakenNames::default();
     for other in snapshot.all().iter().filter(|other| other.group == group) {
         if other.plural != plural || other.custom.is_none() {
             let names = [&other.plural, &other.singular]
@@ -158,7 +158,7 @@ fn serve(server: &ApiServer, crd: &Value, revision: Revision, before: Option<&Cr
         revision,
         spec,
         has_name_conflict: crd["spec"]["names"] != crd["status"]["acceptedNames"]
-            || !definition::is(crd, "Established"),
+            || !crd::is_condition_true(crd, "Established"),
         deleting: meta::is_deleting(crd),
         superseded,
     }

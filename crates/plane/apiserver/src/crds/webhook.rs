@@ -8,7 +8,7 @@ use machinery::{meta, names};
 use rest::read::BODY_LIMIT;
 use serde_json::{Value, json};
 use source::ObjectSource;
-use strategy::definition::REVIEW_VERSIONS;
+use strategy::crd::REVIEW_VERSIONS;
 use tokio::sync::Mutex;
 
 use crate::outbound::{self, Remote};

@@ -87,7 +87,7 @@ pub(super) async fn remove(
     options: &DeleteOptions,
 ) -> Result<Deleted, ApiError> {
     let served = &call.served.clone();
-    if let Some(why) = served.strategy.permanent.and_then(|permanent| permanent(name)) {
+    if let Some(why) = served.strategy.undeletable.and_then(|permanent| permanent(name)) {
         return Err(crate::authz::forbidden(&served.group, &served.plural, name, why));
     }
     let key = call.key_of(name);
@@ -106,7 +106,7 @@ pub(super) async fn remove(
         let terminates = served.storage.as_str() == "namespaces" && !stored.head.deleting;
         if served.storage.as_str() == crate::crds::CRDS && !stored.head.deleting {
             let crd = marked.insert(object::parse(served, &stored.json)?);
-            strategy::definition::begin_deletion(crd, &call.now());
+            strategy::crd::begin_deletion(crd, &call.now());
             holds = true;
         } else if is_graceful || terminates || may_be_held(served.strategy, &stored, options) {
             let object = object::parse(served, &stored.json)?;

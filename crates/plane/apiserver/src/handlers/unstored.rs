@@ -56,7 +56,7 @@ fn validate(strategy: &Strategy, group: &str, kind: &str, object: &Value) -> Res
 
 /// Issues a service account's token.
 pub(super) async fn token(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
-    let strategy = strategy::of(GROUP, "tokenrequests");
+    let strategy = strategy::for_resource(GROUP, "tokenrequests");
     let mut request = token_request(call, strategy, &body)?;
     admit::unstored_body(call, &mut request).await?;
     let name = call.info.name.as_str();

@@ -12,7 +12,7 @@ use rest::validation::{decode_error_prefix, into_result, prune_and_default};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Object, Write};
 use strategy::{Generation, pod_parts};
-use strategy::{Kept, Problems};
+use strategy::{Preserved, Problems};
 
 use super::create::{self, Outcome};
 use super::{Call, Part, STRICT_ERROR_PREFIX, admit, managers, metadata, unknown_field_messages};
@@ -302,7 +302,7 @@ pub(super) fn prepare(
         }
         Part::Status => {
             let status = new.get_mut("status").map(Value::take);
-            let metadata = take_metadata(new, old, served.strategy.status_keeps);
+            let metadata = take_metadata(new, old, served.strategy.status_preserves);
             *new = without_fields(old, &["status", "metadata"]);
             set_or_remove(new, "metadata", Some(metadata));
             // The null that an apply leaves of it is for the schema to judge.
@@ -320,7 +320,7 @@ pub(super) fn prepare(
         }
         Part::Approval => strategy::certificates::prepare_approval(new, old, now),
         Part::EphemeralContainers | Part::Resize => {
-            let metadata = take_metadata(new, old, Kept::USUAL);
+            let metadata = take_metadata(new, old, Preserved::DEFAULT);
             *new = if part == Part::Resize {
                 pod_parts::with_resources(new, old)
             } else {
@@ -360,16 +360,16 @@ pub(super) fn prepare(
 }
 
 /// Takes out the metadata that was sent to a subresource, with what that cannot change as it was.
-fn take_metadata(new: &mut Value, old: &Value, kept: Kept) -> Value {
+fn take_metadata(new: &mut Value, old: &Value, kept: Preserved) -> Value {
     let mut sent = new.get_mut("metadata").map(Value::take).unwrap_or_default();
     match kept {
-        Kept::Fields(fields) => {
+        Preserved::Fields(fields) => {
             for field in fields {
                 copy(&mut sent, &old["metadata"], field);
             }
             sent
         }
-        Kept::All => {
+        Preserved::All => {
             let mut metadata = without_fields(&old["metadata"], &["managedFields"]);
             set_or_remove(
                 &mut metadata,

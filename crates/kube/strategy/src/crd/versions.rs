@@ -1,4 +1,4 @@
-//! The versions of a definition: schemas, subresources, printer columns and selectable fields.
+//! The versions of a CRD: schemas, subresources, printer columns and selectable fields.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ const MAX_SELECTABLE_FIELDS: usize = 8;
 /// Versions are compared each with each, and every one is served with a schema of its own.
 const MAX_VERSIONS: usize = 100;
 
-fn agree(versions: &[Value], part: &str) -> bool {
+fn all_equal(versions: &[Value], part: &str) -> bool {
     versions.windows(2).all(|pair| pair[0][part] == pair[1][part])
 }
 
@@ -43,7 +43,7 @@ pub(super) fn validate(spec: Field<'_>) {
             "must have exactly one version marked as storage version",
         );
     let first = &versions.value[0];
-    spec.at("version").holding(&first["name"]).optional().is(label);
+    spec.at("version").with_value(&first["name"]).optional().is(label);
     let mut budget = Budget::default();
     each_part(spec, "schema", |part, versions| {
         schema(part, versions, &mut budget)
@@ -58,10 +58,10 @@ pub(super) fn validate(spec: Field<'_>) {
 fn each_part(spec: Field<'_>, part: &str, mut rule: impl FnMut(Field<'_>, &[Value])) {
     let versions = spec.at("versions");
     let all = versions.list();
-    if agree(all, part) {
+    if all_equal(all, part) {
         let shared = if part == "schema" { "validation" } else { part };
         spec.at(shared)
-            .holding(&versions.value[0][part])
+            .with_value(&versions.value[0][part])
             .then(|part| rule(part, all));
     } else {
         for version in versions.items() {
@@ -171,7 +171,7 @@ fn columns(columns: Field<'_>, _: &[Value]) {
             let holds = field.is_empty() || known.split(',').any(|word| word == field.text());
             field.must(holds, format_args!("must be one of {known}"));
         }
-        json_path(column.at("jsonPath").called("JSONPath").required(), &[]);
+        json_path(column.at("jsonPath").renamed("JSONPath").required(), &[]);
     });
 }
 
@@ -180,8 +180,8 @@ fn selectable_fields(fields: Field<'_>, versions: &[Value]) {
     let all = list(&fields.root().value["spec"]["versions"]);
     let is_shared = versions.len() == all.len();
     let schema = &versions[0]["schema"]["openAPIV3Schema"];
-    if schema.is_null() || is_shared != agree(all, "schema") {
-        return fields.holding(&Value::from("")).invalid(if is_shared {
+    if schema.is_null() || is_shared != all_equal(all, "schema") {
+        return fields.with_value(&Value::from("")).invalid(if is_shared {
             "may only be set when validations.schema is included"
         } else {
             "may only be set when `version.schema.openAPIV3Schema` is not included"
@@ -293,14 +293,14 @@ fn nodes(versions: &[Value]) -> impl Iterator<Item = &Value> {
 }
 
 /// Warns of formats of strings that are new in the definition, and that nothing checks.
-pub(super) fn warn_of_formats(definition: Field<'_>) {
-    fn formats(definition: &Value) -> BTreeSet<&str> {
-        let strings = nodes(list(&definition["spec"]["versions"])).filter(|node| node["type"] == "string");
+pub(super) fn warn_formats(crd: Field<'_>) {
+    fn formats(crd: &Value) -> BTreeSet<&str> {
+        let strings = nodes(list(&crd["spec"]["versions"])).filter(|node| node["type"] == "string");
         strings.filter_map(|node| node["format"].as_str()).collect()
     }
-    for format in formats(definition.value).difference(&formats(definition.old())) {
+    for format in formats(crd.value).difference(&formats(crd.old())) {
         if !machinery::schema::is_known_format(format) {
-            definition.warn(format_args!("unrecognized format {format:?}"));
+            crd.warn(format_args!("unrecognized format {format:?}"));
         }
     }
 }
@@ -310,7 +310,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::tests::refusals;
+    use crate::tests::rejections;
 
     #[test]
     fn many_versions_do_not_multiply_the_work() {
@@ -329,7 +329,7 @@ mod tests {
             (MAX_VERSIONS + 1, "TooMany versions"),
         ] {
             let versions: Value = (0..count).map(version).collect();
-            assert_eq!(refusals(validate, &json!({"versions": versions}), None), want);
+            assert_eq!(rejections(validate, &json!({"versions": versions}), None), want);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps `docs/kinds.md` current: the records of this crate, set against which rules Kubernetes has.
+//! Keeps `docs/kinds.md` current: compares this crate's strategies with the rules that Kubernetes has.
 
 use machinery::builtin::{Resource, resources};
 
@@ -8,14 +8,14 @@ use crate::{Generation, Strategy};
 struct Column {
     title: &'static str,
     meaning: &'static str,
-    is_done: fn(&Strategy) -> bool,
+    is_implemented: fn(&Strategy) -> bool,
     /// The resources for which Kubernetes 1.34 has such rules.
-    original: Among,
-    /// Those whose rules of this sort are not where `is_done` looks: in another hook, or in the server.
+    in_kubernetes: ResourceSet,
+    /// Those whose rules of this sort are not where `is_implemented` looks: in another hook, or in the server.
     elsewhere: &'static str,
 }
 
-enum Among {
+enum ResourceSet {
     Only(&'static str),
     AllBut(&'static str),
 }
@@ -24,8 +24,8 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "defaults",
         meaning: "unset fields get default values",
-        is_done: |rules| rules.default.is_some(),
-        original: Among::Only(
+        is_implemented: |rules| rules.default.is_some(),
+        in_kubernetes: ResourceSet::Only(
             "apiservices clusterrolebindings cronjobs csidrivers customresourcedefinitions daemonsets \
              deployments endpoints endpointslices flowschemas horizontalpodautoscalers ingressclasses jobs \
              limitranges mutatingwebhookconfigurations namespaces networkpolicies nodes \
@@ -40,8 +40,10 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "preparation",
         meaning: "the server sets fields, or drops those of disabled features",
-        is_done: |rules| rules.create.is_some() || rules.update.is_some() || rules.update_status.is_some(),
-        original: Among::Only(
+        is_implemented: |rules| {
+            rules.create.is_some() || rules.update.is_some() || rules.update_status.is_some()
+        },
+        in_kubernetes: ResourceSet::Only(
             "apiservices certificatesigningrequests cronjobs csidrivers customresourcedefinitions \
              daemonsets deployments deviceclasses endpointslices horizontalpodautoscalers jobs leases \
              limitranges namespaces nodes persistentvolumeclaims persistentvolumes pods podtemplates \
@@ -53,15 +55,15 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "validation",
         meaning: "invalid values are rejected",
-        is_done: |rules| rules.validate.is_some(),
-        original: Among::AllBut("componentstatuses selfsubjectreviews serviceaccounts"),
+        is_implemented: |rules| rules.validate.is_some(),
+        in_kubernetes: ResourceSet::AllBut("componentstatuses selfsubjectreviews serviceaccounts"),
         elsewhere: "bindings selfsubjectrulesreviews tokenreviews",
     },
     Column {
         title: "immutability",
         meaning: "updates of immutable fields are rejected",
-        is_done: |rules| rules.validate_update.is_some(),
-        original: Among::Only(
+        is_implemented: |rules| rules.validate_update.is_some(),
+        in_kubernetes: ResourceSet::Only(
             "clusterrolebindings configmaps controllerrevisions csidrivers csinodes csistoragecapacities \
              customresourcedefinitions daemonsets deployments endpointslices events ingressclasses \
              ipaddresses jobs nodes persistentvolumeclaims persistentvolumes pods priorityclasses \
@@ -74,8 +76,8 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "status",
         meaning: "an invalid status is rejected",
-        is_done: |rules| rules.validate_status.is_some(),
-        original: Among::Only(
+        is_implemented: |rules| rules.validate_status.is_some(),
+        in_kubernetes: ResourceSet::Only(
             "apiservices certificatesigningrequests customresourcedefinitions daemonsets deployments \
              flowschemas horizontalpodautoscalers ingresses jobs namespaces nodes persistentvolumeclaims \
              poddisruptionbudgets pods prioritylevelconfigurations replicasets replicationcontrollers \
@@ -87,8 +89,8 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "warnings",
         meaning: "deprecated or risky values return a warning",
-        is_done: |rules| rules.warn.is_some() || rules.warn_status.is_some(),
-        original: Among::Only(
+        is_implemented: |rules| rules.warn.is_some() || rules.warn_status.is_some(),
+        in_kubernetes: ResourceSet::Only(
             "cronjobs csistoragecapacities customresourcedefinitions daemonsets deployments endpoints \
              endpointslices ingresses jobs networkpolicies nodes persistentvolumeclaims persistentvolumes \
              pods podtemplates replicasets replicationcontrollers runtimeclasses secrets serviceaccounts \
@@ -99,8 +101,8 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "generation",
         meaning: "`metadata.generation` counts changes",
-        is_done: |rules| !matches!(rules.generation, Generation::None),
-        original: Among::Only(
+        is_implemented: |rules| !matches!(rules.generation, Generation::None),
+        in_kubernetes: ResourceSet::Only(
             "cronjobs csidrivers customresourcedefinitions daemonsets deployments deviceclasses \
              endpointslices flowschemas ingressclasses ingresses jobs mutatingwebhookconfigurations \
              networkpolicies poddisruptionbudgets pods podtemplates priorityclasses \
@@ -112,8 +114,8 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "conversion",
         meaning: "the same objects are served in two versions",
-        is_done: |rules| rules.convert.is_some(),
-        original: Among::Only("events horizontalpodautoscalers"),
+        is_implemented: |rules| rules.convert.is_some(),
+        in_kubernetes: ResourceSet::Only("events horizontalpodautoscalers"),
         elsewhere: "",
     },
 ];
@@ -132,9 +134,9 @@ fields checked, and a `status` subresource keeps spec and status apart.
 impl Column {
     fn cell(&self, resource: &Resource) -> &'static str {
         let is_in = |list: &str| list.split(' ').any(|plural| plural == resource.plural);
-        let exists = match self.original {
-            Among::Only(list) => is_in(list),
-            Among::AllBut(list) => !is_in(list),
+        let exists = match self.in_kubernetes {
+            ResourceSet::Only(list) => is_in(list),
+            ResourceSet::AllBut(list) => !is_in(list),
         };
         // Events of both groups are the same objects.
         let group = if resource.plural == "events" {
@@ -144,7 +146,7 @@ impl Column {
         };
         match (
             exists,
-            (self.is_done)(crate::of(group, resource.plural)) || is_in(self.elsewhere),
+            (self.is_implemented)(crate::for_resource(group, resource.plural)) || is_in(self.elsewhere),
         ) {
             (false, _) => "-",
             (true, true) => "done",
@@ -177,7 +179,7 @@ fn the_page_of_kinds_is_current() {
 #[test]
 fn the_page_names_only_resources_that_are_served() {
     for Column {
-        original: Among::Only(list) | Among::AllBut(list),
+        in_kubernetes: ResourceSet::Only(list) | ResourceSet::AllBut(list),
         elsewhere,
         ..
     } in COLUMNS

@@ -1,4 +1,4 @@
-//! What the server says of a definition: which of its names are accepted, whether it is served, how far its deletion is.
+//! The status of a CRD: accepted names, establishment and deletion progress.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ type State<'a> = (&'a str, &'a str, &'a str);
 
 /// The names that other resources of a group have.
 #[derive(Debug, Default)]
-pub struct Taken<'a> {
+pub struct TakenNames<'a> {
     /// Plurals, singulars and short names.
     pub resources: BTreeSet<&'a str>,
     /// Kinds of objects and of lists.
@@ -26,51 +26,53 @@ pub struct Taken<'a> {
 }
 
 /// Whether a condition of a definition is true.
-pub fn is(definition: &Value, condition: &str) -> bool {
-    let mut conditions = list(&definition["status"]["conditions"]).iter();
+pub fn is_condition_true(crd: &Value, condition: &str) -> bool {
+    let mut conditions = list(&crd["status"]["conditions"]).iter();
     conditions.any(|found| found["type"] == condition && found["status"] == "True")
 }
 
-fn has_conflict(definition: &Value) -> bool {
-    let mut conditions = list(&definition["status"]["conditions"]).iter();
+fn has_conflict(crd: &Value) -> bool {
+    let mut conditions = list(&crd["status"]["conditions"]).iter();
     conditions.any(|found| found["type"] == "NamesAccepted" && found["status"] == "False")
 }
 
-fn set(definition: &mut Value, condition: &str, (status, reason, message): State<'_>, now: &str) {
+fn set_condition(crd: &mut Value, condition: &str, (status, reason, message): State<'_>, now: &str) {
     let condition = json!({
         "type": condition, "status": status, "reason": reason, "message": message, "lastTransitionTime": now,
     });
-    let merged = conditions::merge(list(&definition["status"]["conditions"]), condition);
-    meta::ensure_map(definition, "status").insert("conditions".to_owned(), merged.into());
+    let merged = conditions::merge(list(&crd["status"]["conditions"]), condition);
+    meta::ensure_map(crd, "status").insert("conditions".to_owned(), merged.into());
 }
 
 /// Brings the status up to date. `now` is the time of conditions that change.
-pub fn settle(definition: &mut Value, taken: &Taken<'_>, now: &str) {
-    if let Some(approval) = Approval::of(definition) {
-        let message = approval.message(meta::annotation(definition, APPROVAL).unwrap_or_default());
+pub fn update_status(crd: &mut Value, taken: &TakenNames<'_>, now: &str) {
+    if let Some(approval) = Approval::from_crd(crd) {
+        let message = approval.message(meta::annotation(crd, APPROVAL).unwrap_or_default());
         let status = if approval == Approval::Approved {
             "True"
         } else {
             "False"
         };
         let state = (status, &*format!("{approval:?}Annotation"), &*message);
-        set(definition, "KubernetesAPIApprovalPolicyConformant", state, now);
+        set_condition(crd, "KubernetesAPIApprovalPolicyConformant", state, now);
     }
-    if definition["spec"]["names"] != definition["status"]["acceptedNames"] || has_conflict(definition) {
-        match accept_names(definition, taken) {
-            Some((reason, message)) => set(definition, "NamesAccepted", ("False", reason, &message), now),
-            None => set(
-                definition,
+    if crd["spec"]["names"] != crd["status"]["acceptedNames"] || has_conflict(crd) {
+        match accept_names(crd, taken) {
+            Some((reason, message)) => set_condition(crd, "NamesAccepted", ("False", reason, &message), now),
+            None => set_condition(
+                crd,
                 "NamesAccepted",
                 ("True", "NoConflicts", "no conflicts found"),
                 now,
             ),
         }
     }
-    if !is(definition, "Established") && (is(definition, "NamesAccepted") || has_conflict(definition)) {
-        let state = if has_conflict(definition) {
+    if !is_condition_true(crd, "Established")
+        && (is_condition_true(crd, "NamesAccepted") || has_conflict(crd))
+    {
+        let state = if has_conflict(crd) {
             ("False", "NotAccepted", "not all names are accepted")
-        } else if has_usable_bundle(definition) {
+        } else if has_usable_bundle(crd) {
             (
                 "True",
                 "InitialNamesAccepted",
@@ -83,27 +85,24 @@ pub fn settle(definition: &mut Value, taken: &Taken<'_>, now: &str) {
                 "The conversion webhook CABundle is invalid",
             )
         };
-        set(definition, "Established", state, now);
+        set_condition(crd, "Established", state, now);
     }
-    if meta::is_deleting(definition) && meta::has_finalizer(definition, CLEANUP) {
+    if meta::is_deleting(crd) && meta::has_finalizer(crd, CLEANUP) {
         let state = (
             "True",
             "InstanceDeletionInProgress",
             "CustomResource deletion is in progress",
         );
-        set(definition, "Terminating", state, now);
+        set_condition(crd, "Terminating", state, now);
     }
 }
 
 /// Accepts each name that is free or the definition's already. Tells of the last that is neither.
-fn accept_names(definition: &mut Value, taken: &Taken<'_>) -> Option<(&'static str, String)> {
+fn accept_names(crd: &mut Value, taken: &TakenNames<'_>) -> Option<(&'static str, String)> {
     fn words(value: &Value) -> impl Iterator<Item = &str> {
         list(value).iter().chain([value]).filter_map(Value::as_str)
     }
-    let (wanted, had) = (
-        &definition["spec"]["names"],
-        &definition["status"]["acceptedNames"],
-    );
+    let (requested, had) = (&crd["spec"]["names"], &crd["status"]["acceptedNames"]);
     let (mut accepted, mut conflict) = (Map::new(), None);
     for (field, reason, taken) in [
         ("plural", "PluralConflict", &taken.resources),
@@ -114,27 +113,27 @@ fn accept_names(definition: &mut Value, taken: &Taken<'_>) -> Option<(&'static s
         ("categories", "", &BTreeSet::new()),
     ] {
         let own: BTreeSet<&str> = words(&had[field]).collect();
-        let in_use = words(&wanted[field]).filter(|name| taken.contains(name) && !own.contains(name));
+        let in_use = words(&requested[field]).filter(|name| taken.contains(name) && !own.contains(name));
         let in_use: Vec<String> = in_use.map(|name| format!("{name:?} is already in use")).collect();
         match in_use.as_slice() {
             [] => {}
             [one] => conflict = Some((reason, one.clone())),
             many => conflict = Some((reason, format!("[{}]", many.join(", ")))),
         }
-        let names = if in_use.is_empty() { wanted } else { had };
+        let names = if in_use.is_empty() { requested } else { had };
         accepted.extend(names.get(field).map(|name| (field.to_owned(), name.clone())));
     }
-    meta::ensure_map(definition, "status").insert("acceptedNames".to_owned(), accepted.into());
+    meta::ensure_map(crd, "status").insert("acceptedNames".to_owned(), accepted.into());
     conflict
 }
 
 /// Marks a definition as being deleted: it stays until its objects are gone.
-pub fn begin_deletion(definition: &mut Value, now: &str) {
-    meta::set_text(definition, "deletionTimestamp", now);
-    meta::add_finalizer(definition, CLEANUP);
+pub fn begin_deletion(crd: &mut Value, now: &str) {
+    meta::set_text(crd, "deletionTimestamp", now);
+    meta::add_finalizer(crd, CLEANUP);
     let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
-    set(
-        definition,
+    set_condition(
+        crd,
         "Terminating",
         ("True", "InstanceDeletionPending", message),
         now,
@@ -142,10 +141,10 @@ pub fn begin_deletion(definition: &mut Value, now: &str) {
 }
 
 /// Says that its objects are gone.
-pub fn end_deletion(definition: &mut Value, now: &str) {
-    meta::remove_finalizer(definition, CLEANUP);
-    set(
-        definition,
+pub fn end_deletion(crd: &mut Value, now: &str) {
+    meta::remove_finalizer(crd, CLEANUP);
+    set_condition(
+        crd,
         "Terminating",
         ("False", "InstanceDeletionCompleted", "removed all instances"),
         now,
@@ -163,15 +162,15 @@ pub(super) enum Approval {
 
 impl Approval {
     /// `None` where the group needs none.
-    pub(super) fn of(definition: &Value) -> Option<Self> {
-        let group = format!(".{}", definition["spec"]["group"].as_str()?);
+    pub(super) fn from_crd(crd: &Value) -> Option<Self> {
+        let group = format!(".{}", crd["spec"]["group"].as_str()?);
         let is_url = |text: &str| {
             let parts = text.split_once("://");
             parts.is_some_and(|(scheme, rest)| {
                 !scheme.is_empty() && !rest.is_empty() && !rest.starts_with('/')
             })
         };
-        let approval = match meta::annotation(definition, APPROVAL).unwrap_or_default() {
+        let approval = match meta::annotation(crd, APPROVAL).unwrap_or_default() {
             "" => Self::Missing,
             text if text.starts_with("unapproved") => Self::Unapproved,
             text if is_url(text) => Self::Approved,
@@ -201,8 +200,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_definition_is_established_once_all_its_names_were_free_and_stays_so() {
-        let mut definition =
+    fn a_crd_stays_established_once_its_names_are_accepted() {
+        let mut crd =
             json!({"spec": {"group": "example.com", "names": {"plural": "wheels", "kind": "Wheel"}}});
         for (short, taken, want, accepted) in [
             ("w", "w", ["ShortNamesConflict", "NotAccepted"], json!(null)),
@@ -214,13 +213,13 @@ mod tests {
                 json!(["w"]),
             ),
         ] {
-            definition["spec"]["names"]["shortNames"] = json!([short]);
-            let taken = Taken {
+            crd["spec"]["names"]["shortNames"] = json!([short]);
+            let taken = TakenNames {
                 resources: [taken].into(),
-                ..Taken::default()
+                ..TakenNames::default()
             };
-            settle(&mut definition, &taken, "now");
-            let status = &definition["status"];
+            update_status(&mut crd, &taken, "now");
+            let status = &crd["status"];
             assert_eq!([0, 1].map(|at| status["conditions"][at]["reason"].clone()), want);
             assert_eq!(status["acceptedNames"]["shortNames"], accepted);
             assert_eq!(status["acceptedNames"]["plural"], "wheels");

@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions: their names, versions and conversion, and what their status says.
+//! CustomResourceDefinitions: names, versions, conversion and status.
 
 mod status;
 mod versions;
@@ -13,31 +13,31 @@ use serde_json::{Value, json};
 
 use crate::{Field, Generation, Strategy, default_field, field_mut, lookup};
 use status::{APPROVAL, Approval};
-pub use status::{CLEANUP, Taken, begin_deletion, end_deletion, is, settle};
+pub use status::{CLEANUP, TakenNames, begin_deletion, end_deletion, is_condition_true, update_status};
 
 /// The versions of `ConversionReview` that are spoken.
 pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-pub(crate) static DEFINITION: Strategy = Strategy {
+pub(crate) static CRD: Strategy = Strategy {
     status_resets: &["spec", "metadata"],
     default: Some(default),
-    create: Some(|definition| {
-        definition["status"] = json!({"acceptedNames": {"plural": "", "kind": ""}});
-        note_storage_version(definition);
+    create: Some(|crd| {
+        crd["status"] = json!({"acceptedNames": {"plural": "", "kind": ""}});
+        record_storage_version(crd);
     }),
-    update: Some(|definition, _| note_storage_version(definition)),
-    update_status: Some(|definition, _, _| default_stored_versions(definition)),
+    update: Some(|crd, _| record_storage_version(crd)),
+    update_status: Some(|crd, _, _| default_stored_versions(crd)),
     validate: Some(validate),
-    validate_status: Some(|definition| validate_names(definition.at("status.acceptedNames"))),
-    warn: Some(versions::warn_of_formats),
+    validate_status: Some(|crd| validate_names(crd.at("status.acceptedNames"))),
+    warn: Some(versions::warn_formats),
     generation: Generation::Spec,
     unconditional_update: false,
     ..Strategy::PLAIN
 };
 
 /// The name of the version in which objects are written.
-pub fn storage_version(definition: &Value) -> Option<&str> {
-    let mut versions = list(&definition["spec"]["versions"]).iter();
+pub fn storage_version(crd: &Value) -> Option<&str> {
+    let mut versions = list(&crd["spec"]["versions"]).iter();
     Some(
         versions.find(|version| version["storage"] == true)?["name"]
             .as_str()
@@ -45,24 +45,24 @@ pub fn storage_version(definition: &Value) -> Option<&str> {
     )
 }
 
-fn default_stored_versions(definition: &mut Value) {
-    if list(&definition["status"]["storedVersions"]).is_empty() {
-        note_storage_version(definition);
+fn default_stored_versions(crd: &mut Value) {
+    if list(&crd["status"]["storedVersions"]).is_empty() {
+        record_storage_version(crd);
     }
 }
 
-fn default(definition: &mut Value) {
-    default_stored_versions(definition);
-    let Some(spec) = field_mut(definition, "spec") else {
+fn default(crd: &mut Value) {
+    default_stored_versions(crd);
+    let Some(spec) = field_mut(crd, "spec") else {
         return;
     };
     versions::prune_schemas(spec);
     default_field(spec, "conversion", json!({"strategy": "None"}));
     if let Some(Value::Object(conversion)) = spec.get_mut("conversion") {
-        let says_nothing = |webhook: &Value| {
+        let is_empty = |webhook: &Value| {
             webhook["clientConfig"].is_null() && list(&webhook["conversionReviewVersions"]).is_empty()
         };
-        conversion.retain(|field, value| field != "webhook" || !says_nothing(value));
+        conversion.retain(|field, value| field != "webhook" || !is_empty(value));
     }
     if let Some(service) = spec.pointer_mut("/conversion/webhook/clientConfig/service") {
         default_field(service, "port", 443);
@@ -76,25 +76,25 @@ fn default(definition: &mut Value) {
     }
 }
 
-fn note_storage_version(definition: &mut Value) {
-    let mut stored = list(&definition["status"]["storedVersions"]).to_vec();
-    if let Some(version) = storage_version(definition).map(Value::from)
+fn record_storage_version(crd: &mut Value) {
+    let mut stored = list(&crd["status"]["storedVersions"]).to_vec();
+    if let Some(version) = storage_version(crd).map(Value::from)
         && !stored.contains(&version)
     {
         stored.push(version);
-        machinery::meta::ensure_map(definition, "status").insert("storedVersions".to_owned(), stored.into());
+        machinery::meta::ensure_map(crd, "status").insert("storedVersions".to_owned(), stored.into());
     }
 }
 
-fn validate(definition: Field<'_>) {
-    let spec = definition.at("spec");
+fn validate(crd: Field<'_>) {
+    let spec = crd.at("spec");
     let (group, names) = (spec.at("group"), spec.at("names"));
-    if !definition.is_update() {
-        let wanted = format!("{}.{}", names.at("plural").text(), group.text());
+    if !crd.is_update() {
+        let expected = format!("{}.{}", names.at("plural").text(), group.text());
         for path in ["metadata.generateName", "metadata.name"] {
-            let name = definition.at(path);
+            let name = crd.at(path);
             name.must(
-                name.is_empty() || name.text() == wanted,
+                name.is_empty() || name.text() == expected,
                 "must be spec.names.plural+\".\"+spec.group",
             );
         }
@@ -107,14 +107,14 @@ fn validate(definition: Field<'_>) {
     }
     validate_names(names);
     validate_conversion(spec.at("conversion"));
-    if is(definition.old(), "Established") {
+    if is_condition_true(crd.old(), "Established") {
         spec.at("scope").or_empty().immutable();
         names.at("kind").or_empty().immutable();
     }
     group.or_empty().immutable();
     names.at("plural").or_empty().immutable();
-    validate_stored_versions(definition);
-    validate_approval(definition);
+    validate_stored_versions(crd);
+    validate_approval(crd);
     let preserve = spec.at("preserveUnknownFields");
     preserve.must(
         !preserve.is_true(),
@@ -123,23 +123,23 @@ fn validate(definition: Field<'_>) {
 }
 
 /// Several problems of a name as one.
-fn together(lead: &str, problems: &[String]) -> Vec<String> {
+fn join_problems(lead: &str, problems: &[String]) -> Vec<String> {
     Vec::from_iter((!problems.is_empty()).then(|| format!("{lead}{}", problems.join(","))))
 }
 
 fn label(text: &str) -> Vec<String> {
-    together("", &names::dns1035_label_problems(text))
+    join_problems("", &names::dns1035_label_problems(text))
 }
 
 fn kind_name(text: &str) -> Vec<String> {
     let problems = names::dns1035_label_problems(&text.to_lowercase());
-    together("may have mixed case, but should otherwise match: ", &problems)
+    join_problems("may have mixed case, but should otherwise match: ", &problems)
 }
 
 fn domain(text: &str) -> Vec<String> {
     match names::dns1123_subdomain_problems(text).as_slice() {
         [] => crate::formats::unless(text.contains('.'), "should be a domain with at least one dot"),
-        problems => together("", problems),
+        problems => join_problems("", problems),
     }
 }
 
@@ -169,10 +169,10 @@ fn validate_conversion(conversion: Field<'_>) {
     strategy.required().one_of(&["None", "Webhook"]);
     let client = conversion
         .at("webhook.clientConfig")
-        .called("webhookClientConfig");
+        .renamed("webhookClientConfig");
     let reviews = conversion
         .at("webhook.conversionReviewVersions")
-        .called("conversionReviewVersions");
+        .renamed("conversionReviewVersions");
     if strategy.text() != "Webhook" {
         for field in [client, reviews.optional()] {
             field.absent("should not be set when strategy is not set to Webhook");
@@ -183,12 +183,10 @@ fn validate_conversion(conversion: Field<'_>) {
         .required_as("required when strategy is set to Webhook")
         .then(crate::admission::client_config);
     // A new definition may hold a placeholder until a certificate is injected; it is not established meanwhile.
-    let definition = conversion.root();
-    if is(definition.old(), "Established") && has_usable_bundle(definition.old()) {
+    let crd = conversion.root();
+    if is_condition_true(crd.old(), "Established") && has_usable_bundle(crd.old()) {
         let why = "unable to load root certificates: unable to parse bytes as PEM block";
-        client
-            .at("caBundle")
-            .must(has_usable_bundle(definition.value), why);
+        client.at("caBundle").must(has_usable_bundle(crd.value), why);
     }
     let mut seen = BTreeSet::new();
     for version in reviews.items() {
@@ -198,26 +196,23 @@ fn validate_conversion(conversion: Field<'_>) {
             version.invalid("duplicate version");
         }
     }
-    let is_spoken = seen.is_empty() || REVIEW_VERSIONS.iter().any(|known| seen.contains(known));
+    let is_supported = seen.is_empty() || REVIEW_VERSIONS.iter().any(|known| seen.contains(known));
     reviews
         .required()
-        .must(is_spoken, "must include at least one of v1, v1beta1");
+        .must(is_supported, "must include at least one of v1, v1beta1");
 }
 
 /// Whether the authorities of the conversion webhook, if any are named, are certificates in PEM.
-fn has_usable_bundle(definition: &Value) -> bool {
-    let bundle = lookup(definition, "spec.conversion.webhook.clientConfig.caBundle");
+fn has_usable_bundle(crd: &Value) -> bool {
+    let bundle = lookup(crd, "spec.conversion.webhook.clientConfig.caBundle");
     let pem = STANDARD
         .decode(bundle.as_str().unwrap_or_default())
         .unwrap_or_default();
     pem.is_empty() || String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE-----")
 }
 
-fn validate_stored_versions(definition: Field<'_>) {
-    let (stored, versions) = (
-        definition.at("status.storedVersions"),
-        definition.at("spec.versions"),
-    );
+fn validate_stored_versions(crd: Field<'_>) {
+    let (stored, versions) = (crd.at("status.storedVersions"), crd.at("spec.versions"));
     if stored.is_empty() {
         return stored.invalid("must have at least one stored version");
     }
@@ -241,13 +236,13 @@ fn validate_stored_versions(definition: Field<'_>) {
     }
 }
 
-fn validate_approval(definition: Field<'_>) {
-    let Some(approval) = Approval::of(definition.value) else {
+fn validate_approval(crd: Field<'_>) {
+    let Some(approval) = Approval::from_crd(crd.value) else {
         return;
     };
-    let annotations = definition.at("metadata.annotations");
+    let annotations = crd.at("metadata.annotations");
     let annotation = annotations.key(APPROVAL);
-    if Approval::of(definition.old()) == Some(approval) {
+    if Approval::from_crd(crd.old()) == Some(approval) {
         return;
     }
     match approval {
