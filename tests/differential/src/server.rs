@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use apiserver::authn::{self, Anonymous, Authenticator};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::{self, BootstrapConfig};
-use apiserver::controllers::{LoopbackClient, start_config_controllers};
+use apiserver::bootstrap_policy::{self, Bootstrap};
+use apiserver::controllers::{Loopback, start_config_controllers};
 use apiserver::tokens::TokenKeys;
 use apiserver::{ApiServer, Config};
 use base64::Engine as _;
@@ -75,11 +75,11 @@ impl Server {
         let mut config = Config::new(store.clone(), env, Arc::new(Rbac::new(store)));
         config.authenticator = Some(Arc::new(authenticator));
         let server = ApiServer::start(config).await?;
-        let facts = BootstrapConfig {
+        let facts = Bootstrap {
             front_proxy: Some(ServingCertificate::new(&pki.front_proxy)?),
-            ..BootstrapConfig::from_pki(&pki, ([127, 0, 0, 1], 443).into())
+            ..Bootstrap::from_pki(&pki, ([127, 0, 0, 1], 443).into())
         };
-        bootstrap_policy::ensure(&LoopbackClient::new(&server), &facts).await?;
+        bootstrap_policy::ensure(&Loopback::new(&server), &facts).await?;
         start_config_controllers(&server, &facts, &Default::default()).await?;
         Ok(Self::Ours(server))
     }

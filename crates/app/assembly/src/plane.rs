@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::install::limits;
 use apiserver::authn::{self, Anonymous, Authenticator, Oidc};
 use apiserver::authz::{NodeAuthorizer, Rbac};
-use apiserver::bootstrap_policy::{BootstrapConfig, Components};
+use apiserver::bootstrap_policy::{Bootstrap, Components};
 use apiserver::controllers::start_all;
 use apiserver::{ApiServer, PodBackend};
 use clock::Env;
@@ -109,10 +109,10 @@ impl ControlPlane {
         let (listener, address) = bind(listen)?;
         let url = format!("https://{address}");
         let front_proxy = ServingCertificate::new(&pki.front_proxy)?;
-        let facts = BootstrapConfig {
+        let facts = Bootstrap {
             components,
             front_proxy: Some(front_proxy.clone()),
-            ..BootstrapConfig::from_pki(&pki, address)
+            ..Bootstrap::from_pki(&pki, address)
         };
         let (trusted, ca_updates) = watch::channel(pki.trusted_pem.clone());
         let mut controllers = BuiltinControllers::start(server.clone(), facts, tasks.shutdown()).await?;
@@ -237,7 +237,7 @@ pub(crate) fn open_keys_offline(data_dir: &Path, env: &Env) -> Result<SystemDisk
 /// The built-in controllers of every control plane, which also publish the trusted CAs.
 struct BuiltinControllers {
     server: Arc<ApiServer>,
-    facts: BootstrapConfig,
+    facts: Bootstrap,
     shutdown: CancellationToken,
     running: (CancellationToken, TaskTracker),
 }
@@ -245,7 +245,7 @@ struct BuiltinControllers {
 impl BuiltinControllers {
     async fn start(
         server: Arc<ApiServer>,
-        facts: BootstrapConfig,
+        facts: Bootstrap,
         shutdown: &CancellationToken,
     ) -> Result<Self, Error> {
         let stop = shutdown.child_token();
@@ -361,7 +361,7 @@ mod tests {
             .unwrap();
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
         let mut tasks = Supervisor::new(CancellationToken::new());
-        let _running = start_all(&server, BootstrapConfig::default(), tasks.shutdown())
+        let _running = start_all(&server, Bootstrap::default(), tasks.shutdown())
             .await
             .unwrap();
         let objects = || vec![json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "ours"}})];

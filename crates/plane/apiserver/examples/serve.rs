@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use apiserver::authn::{self, Anonymous, Authenticator};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::BootstrapConfig;
+use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::tokens::TokenKeys;
 use apiserver::{ApiServer, Config, controllers};
 use rest::pki::{Pki, ServingCertificate, server_config};
@@ -45,11 +45,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let shutdown = CancellationToken::new();
     let listener = tokio::net::TcpListener::bind(&address).await?;
     let url = format!("https://{}", listener.local_addr()?);
-    let bootstrap = BootstrapConfig {
+    let setup = Bootstrap {
         front_proxy: Some(ServingCertificate::new(&pki.front_proxy)?),
-        ..BootstrapConfig::from_pki(&pki, listener.local_addr()?)
+        ..Bootstrap::from_pki(&pki, listener.local_addr()?)
     };
-    let tasks = controllers::start_all(&server, bootstrap, &shutdown).await?;
+    let tasks = controllers::start_all(&server, setup, &shutdown).await?;
     std::fs::write(&file, pki.admin_kubeconfig("example", &url).to_text())?;
     let tls = server_config(
         ServingCertificate::new(&pki.serving)?,

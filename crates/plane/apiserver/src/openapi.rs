@@ -128,7 +128,7 @@ fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
     documents.extend(server.aggregator.all().iter().filter_map(|one| {
         Some((
             path_of(&one.group, &one.version),
-            one.discovery()?.openapi_hash.clone()?,
+            one.catalog()?.openapi_hash.clone()?,
         ))
     }));
     document_index(&documents)
@@ -174,7 +174,7 @@ fn serve_v2(
     let fragments = || {
         registered
             .iter()
-            .filter_map(|one| one.discovery()?.swagger.as_ref())
+            .filter_map(|one| one.catalog()?.swagger.as_ref())
     };
     let edition: String = fragments().map(|fragment| fragment.tag.as_str()).collect();
     let tag = tag(&format!("{content_type}{edition}"), snapshot.all().iter());

@@ -124,7 +124,7 @@ fn discover(server: &ApiServer) -> Discovery {
         .map(|one| RemoteVersion {
             group: one.group.clone(),
             version: one.version.clone(),
-            resources: Box::new(move || Some(json!({"resources": one.discovery()?.resources}))),
+            resources: Box::new(move || Some(json!({"resources": one.catalog()?.resources}))),
         });
     Discovery::new(stored, server.groups())
         .with_remote(proxied.collect())

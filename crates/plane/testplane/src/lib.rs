@@ -115,7 +115,7 @@ impl Plane {
 
     /// Runs garbage collection and the deletion of namespaces until the token is cancelled.
     pub async fn govern(&self, stop: &CancellationToken) {
-        let facts = apiserver::bootstrap_policy::BootstrapConfig::default();
+        let facts = apiserver::bootstrap_policy::Bootstrap::default();
         // They end with the token; nobody waits for them.
         drop(
             apiserver::controllers::start_all(&self.server, facts, stop)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use apiserver::ApiServer;
 use apiserver::authn::{self, Anonymous, Authenticator};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::BootstrapConfig;
+use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::controllers;
 use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
 use clock::disk::SimDisk;
@@ -231,9 +231,9 @@ impl Cluster {
             )
         })
         .await?;
-        let facts = BootstrapConfig {
+        let facts = Bootstrap {
             ca_pem: Some(CA_PEM.to_owned()),
-            ..BootstrapConfig::default()
+            ..Bootstrap::default()
         };
         drop(controllers::start_all(&server, facts, &dead).await?);
         let client = Client::from_service(server.client_service(UserInfo::loopback()));

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
     use crate::authz::AllowAll;
     use crate::authz::fake::FakeSource;
-    use crate::controllers::LoopbackClient;
+    use crate::controllers::Loopback;
     use crate::{ApiServer, Config};
 
     #[tokio::test]
@@ -173,7 +173,7 @@ mod tests {
         let source = Arc::new(FakeSource::default());
         let config = Config::new(source, clock::Env::system(), Arc::new(AllowAll));
         let server = ApiServer::start(config).await.unwrap();
-        let (api, object) = (LoopbackClient::new(&server), json!({"metadata": {"name": "a"}}));
+        let (api, object) = (Loopback::new(&server), json!({"metadata": {"name": "a"}}));
         let path = format!("/apis/{}/v1/{MUTATING}", admission::GROUP);
         assert!(api.create(&path, &object).now_or_never().is_none());
         while server.admission.cache.writes_ended.load(Ordering::SeqCst) == 0 {

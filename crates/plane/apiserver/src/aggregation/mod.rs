@@ -20,7 +20,7 @@ use smol_str::SmolStr;
 use source::ObjectSource;
 
 use crate::outbound::{self, Address, Remote};
-use probe::{BackendDiscovery, Unavailable};
+use probe::{Catalog, Unavailable};
 
 /// The storage name of APIServices.
 pub(crate) const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
@@ -35,7 +35,7 @@ pub(crate) struct Backend {
     limiter: Arc<limiter::RequestLimiter>,
     pub(crate) available: bool,
     /// What it served when it last answered; `None` if it has not since this process started.
-    pub(crate) discovery: Option<Arc<BackendDiscovery>>,
+    pub(crate) catalog: Option<Arc<Catalog>>,
 }
 
 impl Backend {
@@ -63,7 +63,7 @@ impl Backend {
             remote,
             limiter: Arc::default(),
             available: false,
-            discovery: None,
+            catalog: None,
         }
     }
 }
@@ -105,11 +105,11 @@ impl Registration {
     }
 
     /// What its backend serves, while that is available.
-    pub(crate) fn discovery(&self) -> Option<&BackendDiscovery> {
+    pub(crate) fn catalog(&self) -> Option<&Catalog> {
         self.backend
             .as_ref()
             .filter(|backend| backend.available)?
-            .discovery
+            .catalog
             .as_deref()
     }
 }

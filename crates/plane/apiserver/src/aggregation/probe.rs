@@ -114,7 +114,7 @@ fn parse_resources(list: &Value) -> Result<Vec<Resource>, serde_json::Error> {
 
 /// What a backend serves in one version.
 #[derive(Debug)]
-pub(crate) struct BackendDiscovery {
+pub(crate) struct Catalog {
     pub(crate) resources: Vec<Resource>,
     /// The hash of its OpenAPI v3 document, if it has one.
     pub(crate) openapi_hash: Option<String>,
@@ -124,11 +124,7 @@ pub(crate) struct BackendDiscovery {
 
 impl Backend {
     /// Asks what it serves.
-    pub(crate) async fn probe(
-        &self,
-        group: &str,
-        version: &str,
-    ) -> Result<Arc<BackendDiscovery>, Unavailable> {
+    pub(crate) async fn probe(&self, group: &str, version: &str) -> Result<Arc<Catalog>, Unavailable> {
         let remote = self.remote.clone()?;
         let path = format!("/apis/{group}/{version}");
         // Endpoints are called in turn, and one that answers is enough.
@@ -146,7 +142,7 @@ impl Backend {
                     .take(256)
                     .collect()
             });
-        if let Some(known) = &self.discovery
+        if let Some(known) = &self.catalog
             && known.swagger.is_some()
             && (&known.resources, &known.openapi_hash) == (&resources, &openapi_hash)
         {
@@ -154,7 +150,7 @@ impl Backend {
         }
         let swagger = get(&remote, "/openapi/v2", SWAGGER_LIMIT).await.ok();
         let swagger = swagger.and_then(|document| Fragment::from_document(document, group, version));
-        Ok(Arc::new(BackendDiscovery {
+        Ok(Arc::new(Catalog {
             resources,
             openapi_hash,
             swagger,

@@ -12,13 +12,13 @@ use rest::authn::FrontProxyHeaders;
 use rest::pki::{FRONT_PROXY, Pki, ServingCertificate};
 use serde_json::{Value, json};
 
-use crate::controllers::LoopbackClient;
+use crate::controllers::Loopback;
 
 const EXTENSION_AUTHENTICATION: &str = "extension-apiserver-authentication";
 
 /// What differs between control planes.
 #[derive(Debug, Clone, Default)]
-pub struct BootstrapConfig {
+pub struct Bootstrap {
     /// The authority that clients inside the cluster are told to trust (`kube-root-ca.crt`), PEM.
     pub ca_pem: Option<String>,
     /// The authorities of client certificates, PEM.
@@ -54,7 +54,7 @@ pub struct DefaultObject {
     pub object: Value,
 }
 
-impl BootstrapConfig {
+impl Bootstrap {
     /// What a control plane with these keys says of itself.
     pub fn from_pki(pki: &Pki, address: SocketAddr) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl DefaultObject {
 }
 
 /// Every default object, in waves: those of one wave need only those of earlier ones.
-pub fn objects(config: &BootstrapConfig) -> Vec<Vec<DefaultObject>> {
+pub fn objects(config: &Bootstrap) -> Vec<Vec<DefaultObject>> {
     let namespaces = ["default", "kube-system", "kube-public", "kube-node-lease"].map(|name| DefaultObject {
         collection: "/api/v1/namespaces".to_owned(),
         object: json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
@@ -111,7 +111,7 @@ fn priority_classes() -> Vec<DefaultObject> {
 }
 
 /// What aggregated API servers need to know to believe a front proxy.
-fn extension_authentication(config: &BootstrapConfig) -> DefaultObject {
+fn extension_authentication(config: &Bootstrap) -> DefaultObject {
     let headers = FrontProxyHeaders::default();
     let mut data = serde_json::Map::new();
     if let Some(pem) = &config.client_cas_pem {
@@ -170,7 +170,7 @@ fn plan_repair(desired: &Value, found: &Value) -> Repair {
 ///
 /// # Errors
 /// The first refusal that is not "already there".
-pub async fn ensure(api: &LoopbackClient, config: &BootstrapConfig) -> Result<(), ApiError> {
+pub async fn ensure(api: &Loopback, config: &Bootstrap) -> Result<(), ApiError> {
     for wave in objects(config) {
         let mut done = futures::stream::iter(wave)
             .map(|desired| ensure_one(api, desired))
@@ -182,7 +182,7 @@ pub async fn ensure(api: &LoopbackClient, config: &BootstrapConfig) -> Result<()
     Ok(())
 }
 
-pub(crate) async fn ensure_one(api: &LoopbackClient, desired: DefaultObject) -> Result<(), ApiError> {
+pub(crate) async fn ensure_one(api: &Loopback, desired: DefaultObject) -> Result<(), ApiError> {
     let path = format!("{}/{}", desired.collection, desired.name());
     match api.get(&path).await {
         Ok(found) => match plan_repair(&desired.object, &found) {
@@ -219,9 +219,9 @@ mod tests {
 
     #[test]
     fn every_default_has_its_own_path() {
-        let config = BootstrapConfig {
+        let config = Bootstrap {
             components: Components::Expected,
-            ..BootstrapConfig::default()
+            ..Bootstrap::default()
         };
         let mut seen = BTreeSet::new();
         for default in objects(&config).into_iter().flatten() {
@@ -236,10 +236,7 @@ mod tests {
 
     #[test]
     fn every_binding_names_an_existing_role() {
-        let all: Vec<DefaultObject> = objects(&BootstrapConfig::default())
-            .into_iter()
-            .flatten()
-            .collect();
+        let all: Vec<DefaultObject> = objects(&Bootstrap::default()).into_iter().flatten().collect();
         for binding in all.iter().filter(|one| one.object["roleRef"].is_object()) {
             let role = &binding.object["roleRef"];
             let exists = all.iter().any(|one| {

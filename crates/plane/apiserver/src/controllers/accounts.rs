@@ -9,7 +9,7 @@ use smol_str::SmolStr;
 use source::{Key, ObjectSource, Resource};
 
 use super::ca_conflict::CaConflict;
-use super::loopback::LoopbackClient;
+use super::loopback::Loopback;
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::error;
@@ -21,13 +21,13 @@ const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 /// See the module.
 pub(super) struct AccountController {
     source: Arc<dyn ObjectSource>,
-    api: LoopbackClient,
+    api: Loopback,
     ca_pem: Option<String>,
     ca_conflict: CaConflict,
 }
 
 impl AccountController {
-    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient, ca_pem: Option<String>) -> Self {
+    pub(super) fn new(server: &Arc<ApiServer>, api: Loopback, ca_pem: Option<String>) -> Self {
         Self {
             source: server.source().clone(),
             api,

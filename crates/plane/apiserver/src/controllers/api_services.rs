@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use smol_str::{SmolStr, format_smolstr};
 use source::{Key, Resource};
 
-use super::loopback::LoopbackClient;
+use super::loopback::Loopback;
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::aggregation::{API_SERVICES, Backend, COLLECTION, Registration, local};
@@ -92,7 +92,7 @@ impl ApiServiceController {
         server.aggregator.set(name, Some(registration));
         if after != before {
             object["status"] = json!({ "conditions": after });
-            LoopbackClient::new(&server)
+            Loopback::new(&server)
                 .replace(
                     &format!("{COLLECTION}/{name}/status?fieldManager=kube-apiserver"),
                     &object,
@@ -121,8 +121,8 @@ async fn check_availability(server: &ApiServer, registration: &mut Registration)
     };
     backend.available = found.is_ok();
     match found {
-        Ok(discovery) => {
-            backend.discovery = Some(discovery);
+        Ok(catalog) => {
+            backend.catalog = Some(catalog);
             (
                 condition("True", "Passed", "all checks passed"),
                 Requeue::After(PROBE_PERIOD),

@@ -9,7 +9,7 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Key, ObjectSource, Resource};
 
-use super::loopback::{LoopbackClient, delete_options};
+use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::authn::bootstrap::{NAMESPACE, SECRET_TYPE, expiration};
@@ -19,12 +19,12 @@ use crate::server::ApiServer;
 /// See the module.
 pub(super) struct TokenCleaner {
     source: Arc<dyn ObjectSource>,
-    api: LoopbackClient,
+    api: Loopback,
     env: clock::Env,
 }
 
 impl TokenCleaner {
-    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient) -> Self {
+    pub(super) fn new(server: &Arc<ApiServer>, api: Loopback) -> Self {
         Self {
             source: server.source().clone(),
             api,

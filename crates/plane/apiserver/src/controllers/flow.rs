@@ -9,7 +9,7 @@ use machinery::{ApiError, conditions, meta};
 use serde_json::{Value, json};
 use source::{ObjectSource, Resource};
 
-use super::loopback::LoopbackClient;
+use super::loopback::Loopback;
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::flow::FlowControl;
@@ -27,7 +27,7 @@ pub(super) struct FlowController {
     source: Arc<dyn ObjectSource>,
     control: Arc<FlowControl>,
     env: clock::Env,
-    api: LoopbackClient,
+    api: Loopback,
 }
 
 impl FlowController {
@@ -36,7 +36,7 @@ impl FlowController {
             source: server.source().clone(),
             control: server.flow.clone(),
             env: server.env().clone(),
-            api: LoopbackClient::new(server),
+            api: Loopback::new(server),
         }
     }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use source::{Key, Object, ObjectSource};
 use strategy::formats::parse_ip;
 
-use super::loopback::{LoopbackClient, delete_options};
+use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::allocator::{IP_ADDRESSES, MIRROR_LABEL, SERVICES, is_mirror};
@@ -23,7 +23,7 @@ const COLLECTION: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 /// See the module.
 pub(super) struct IpAddressController {
     source: Arc<dyn ObjectSource>,
-    api: LoopbackClient,
+    api: Loopback,
     /// The address that an IPAddress shows for a Service, which a Service that has given it up no longer tells.
     mirrored: Mutex<BTreeMap<Key, IpAddr>>,
 }
@@ -41,7 +41,7 @@ fn parent(address: &Object) -> Option<Key> {
 }
 
 impl IpAddressController {
-    pub(super) fn new(server: &ApiServer, api: LoopbackClient) -> Self {
+    pub(super) fn new(server: &ApiServer, api: Loopback) -> Self {
         Self {
             source: server.source().clone(),
             api,

@@ -10,7 +10,7 @@ use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 use source::{Change, Expect, Key, Resource, Write};
 
-use super::loopback::{LoopbackClient, path};
+use super::loopback::{Loopback, path};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::allocator::{DEFAULT_NETWORK, KUBERNETES, SERVICE_CIDRS, SERVICES};
@@ -114,11 +114,11 @@ impl KubernetesService {
                 .await
                 .map_err(|error| error::for_object(served, KUBERNETES, error))?;
         } else if old.is_some() {
-            LoopbackClient::new(&server)
+            Loopback::new(&server)
                 .replace(&path(served, namespace, KUBERNETES), &new)
                 .await?;
         } else {
-            LoopbackClient::new(&server)
+            Loopback::new(&server)
                 .create(&path(served, namespace, ""), &new)
                 .await?;
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use source::{Object, ObjectSource, Resource};
 
-use super::loopback::{LoopbackClient, delete_options};
+use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::aggregation::local::{AUTOMANAGED_LABEL, api_service, built_in_versions};
@@ -40,7 +40,7 @@ struct Version {
 /// See the module. It looks at one group at a time.
 pub(super) struct AutoRegisterController {
     pub(super) source: Arc<dyn ObjectSource>,
-    pub(super) api: LoopbackClient,
+    pub(super) api: Loopback,
 }
 
 impl AutoRegisterController {

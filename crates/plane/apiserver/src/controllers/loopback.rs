@@ -19,11 +19,11 @@ const RESPONSE_LIMIT: usize = 64 * 1024 * 1024;
 
 /// Acts on a server as the control plane itself. Does not keep the server alive.
 #[derive(Debug, Clone)]
-pub struct LoopbackClient {
+pub struct Loopback {
     server: Weak<ApiServer>,
 }
 
-impl LoopbackClient {
+impl Loopback {
     /// A client of a server.
     pub fn new(server: &Arc<ApiServer>) -> Self {
         Self {
@@ -138,22 +138,22 @@ pub(super) fn path(served: &Served, namespace: &str, name: &str) -> String {
     path.push_str(&served.plural);
     if !name.is_empty() {
         path.push('/');
-        path.push_str(&escape_segment(name));
+        path.push_str(&escape(name));
     }
     path
 }
 
 /// A name as part of a path. That of a role may have blanks, `?` and `#` in it.
-pub(super) fn escape_segment(name: &str) -> String {
-    let mut escape_segment = String::with_capacity(name.len());
+pub(super) fn escape(name: &str) -> String {
+    let mut escape = String::with_capacity(name.len());
     for byte in name.bytes() {
         if byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte) {
-            escape_segment.push(char::from(byte));
+            escape.push(char::from(byte));
         } else {
-            write!(escape_segment, "%{byte:02X}").expect("a String takes any text");
+            write!(escape, "%{byte:02X}").expect("a String takes any text");
         }
     }
-    escape_segment
+    escape
 }
 
 /// `DeleteOptions` that hold for one object only.

@@ -31,11 +31,11 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use loopback::LoopbackClient;
+pub use loopback::Loopback;
 
 use crate::aggregation::API_SERVICES;
 use crate::allocator::{IP_ADDRESSES, SERVICES};
-use crate::bootstrap_policy::{self, BootstrapConfig, Components};
+use crate::bootstrap_policy::{self, Bootstrap, Components};
 use crate::server::ApiServer;
 use reflector::{Observer, reflect};
 use workqueue::{Controller, run};
@@ -53,41 +53,40 @@ pub const DISK_FULL_RETRY: Duration = Duration::from_secs(10);
 /// The refusal of a default object, but for a full disk: then it is made once there is room.
 pub async fn start_all(
     server: &Arc<ApiServer>,
-    bootstrap: BootstrapConfig,
+    setup: Bootstrap,
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
-    let is_full = match create_defaults(server, &bootstrap).await {
+    let is_full = match create_defaults(server, &setup).await {
         Ok(()) => false,
         Err(error) if error.code == 507 => true,
         Err(error) => return Err(error),
     };
-    let tasks = start_config_controllers(server, &bootstrap, shutdown).await?;
+    let tasks = start_config_controllers(server, &setup, shutdown).await?;
     if is_full {
-        let (server, bootstrap) = (server.clone(), bootstrap.clone());
+        let (server, setup) = (server.clone(), setup.clone());
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
-            while let Err(error) = crate::during_startup(create_defaults(&server, &bootstrap)).await {
+            while let Err(error) = crate::during_startup(create_defaults(&server, &setup)).await {
                 tracing::warn!(%error, "the default objects are not all there yet");
                 tokio::time::sleep(DISK_FULL_RETRY).await;
             }
         }));
     }
     probes::add(server);
-    start_object_controllers(server, bootstrap.clone(), &tasks, shutdown);
-    if let (Components::Expected, Some(authenticator)) = (bootstrap.components, server.auth().authenticator())
-    {
+    start_object_controllers(server, setup.clone(), &tasks, shutdown);
+    if let (Components::Expected, Some(authenticator)) = (setup.components, server.auth().authenticator()) {
         let (uses, used) = mpsc::channel(QUEUE_CAPACITY);
         authenticator.report_token_uses(uses);
-        let labelling = token_use::label_secrets(LoopbackClient::new(server), server.env().clone(), used);
+        let labelling = token_use::label_secrets(Loopback::new(server), server.env().clone(), used);
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(labelling));
     }
     Ok(tasks)
 }
 
-async fn create_defaults(server: &Arc<ApiServer>, bootstrap: &BootstrapConfig) -> Result<(), ApiError> {
-    bootstrap_policy::ensure(&LoopbackClient::new(server), bootstrap).await?;
-    if bootstrap.components == Components::Expected {
+async fn create_defaults(server: &Arc<ApiServer>, setup: &Bootstrap) -> Result<(), ApiError> {
+    bootstrap_policy::ensure(&Loopback::new(server), setup).await?;
+    if setup.components == Components::Expected {
         bootstrap_policy::ensure_one(
-            &LoopbackClient::new(server),
+            &Loopback::new(server),
             token_use::tracking_config_map(server.env()),
         )
         .await?;
@@ -101,7 +100,7 @@ async fn create_defaults(server: &Arc<ApiServer>, bootstrap: &BootstrapConfig) -
 /// If the APIServices cannot be read.
 pub async fn start_config_controllers(
     server: &Arc<ApiServer>,
-    bootstrap: &BootstrapConfig,
+    setup: &Bootstrap,
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
     let tasks = TaskTracker::new();
@@ -115,13 +114,13 @@ pub async fn start_config_controllers(
     if let Err(error) = flows.sync().await {
         tracing::warn!(%error, "the objects of flow control could not be brought in order");
     }
-    if let Some(certificate) = bootstrap.front_proxy.clone() {
+    if let Some(certificate) = setup.front_proxy.clone() {
         let watched = [API_SERVICES, SERVICES, "discovery.k8s.io/endpointslices"].map(Resource::from);
         launcher.watch(
             api_services::ApiServiceController::load(server, certificate).await?,
             &watched,
         );
-        let (source, api) = (server.source().clone(), LoopbackClient::new(server));
+        let (source, api) = (server.source().clone(), Loopback::new(server));
         launcher.watch(
             local_services::AutoRegisterController { source, api },
             &[API_SERVICES, crate::crds::CRDS].map(Resource::from),
@@ -133,11 +132,11 @@ pub async fn start_config_controllers(
 
 fn start_object_controllers(
     server: &Arc<ApiServer>,
-    bootstrap: BootstrapConfig,
+    setup: Bootstrap,
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) {
-    let api = LoopbackClient::new(server);
+    let api = Loopback::new(server);
     let start_object_controllers = Launcher {
         server,
         tasks,
@@ -153,13 +152,13 @@ fn start_object_controllers(
     let roles = Resource::new("rbac.authorization.k8s.io", "clusterroles");
     start_object_controllers.watch(roles::RoleAggregator::new(server, api.clone()), &[roles]);
     start_object_controllers.watch(
-        accounts::AccountController::new(server, api.clone(), bootstrap.ca_pem.clone()),
+        accounts::AccountController::new(server, api.clone(), setup.ca_pem.clone()),
         &[core("namespaces"), core("serviceaccounts"), core("configmaps")],
     );
     if let Some(authenticator) = server.auth().authenticator() {
         let tokens = authenticator.tokens().clone();
         start_object_controllers.watch(
-            token_secrets::TokenController::new(server, api.clone(), tokens, bootstrap.ca_pem),
+            token_secrets::TokenController::new(server, api.clone(), tokens, setup.ca_pem),
             &[core("secrets"), core("serviceaccounts")],
         );
     }
@@ -168,7 +167,7 @@ fn start_object_controllers(
         &[core("secrets")],
     );
 
-    if let Some(address) = bootstrap.address {
+    if let Some(address) = setup.address {
         start_object_controllers.watch(
             kubernetes_service::KubernetesService::new(server, address),
             &kubernetes_service::RESOURCES.map(Resource::from),

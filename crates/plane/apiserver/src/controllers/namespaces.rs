@@ -12,7 +12,7 @@ use smol_str::SmolStr;
 use source::{Key, Object, ObjectSource, Resource};
 
 use super::garbage::{WeakRegistry, served_by_key};
-use super::loopback::{LoopbackClient, escape_segment, path};
+use super::loopback::{Loopback, escape, path};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::aggregation::probe;
@@ -51,7 +51,7 @@ impl Failures {
 
 /// What is left of one resource in a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Remaining {
+struct Leftover {
     count: usize,
     /// How many objects have each finalizer.
     finalizers: BTreeMap<String, usize>,
@@ -62,12 +62,12 @@ pub(super) struct NamespaceController {
     source: Arc<dyn ObjectSource>,
     registry: WeakRegistry,
     server: Weak<ApiServer>,
-    api: LoopbackClient,
+    api: Loopback,
     env: clock::Env,
 }
 
 impl NamespaceController {
-    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient) -> Self {
+    pub(super) fn new(server: &Arc<ApiServer>, api: Loopback) -> Self {
         Self {
             source: server.source().clone(),
             registry: WeakRegistry::new(server),
@@ -123,7 +123,7 @@ impl NamespaceController {
         &self,
         name: &str,
         failures: &mut Failures,
-    ) -> Result<BTreeMap<String, Remaining>, ApiError> {
+    ) -> Result<BTreeMap<String, Leftover>, ApiError> {
         let snapshot = self.registry.snapshot();
         let mut resources: Vec<&Resource> = snapshot
             .all()
@@ -167,7 +167,7 @@ impl NamespaceController {
     async fn delete_aggregated(
         &self,
         name: &str,
-        left: &mut BTreeMap<String, Remaining>,
+        left: &mut BTreeMap<String, Leftover>,
         failures: &mut Failures,
     ) {
         let registered = self.server.upgrade().map(|server| server.aggregator.all());
@@ -181,14 +181,14 @@ impl NamespaceController {
             };
             let (group, version) = (&registration.group, &registration.version);
             let resources: Vec<&probe::Resource> = backend
-                .discovery
+                .catalog
                 .iter()
-                .flat_map(|discovery| &discovery.resources)
+                .flat_map(|catalog| &catalog.resources)
                 .filter(|one| {
                     one.namespaced && !one.name.contains('/') && one.allows("list") && one.allows("delete")
                 })
                 .collect();
-            if !backend.available && (backend.discovery.is_none() || !resources.is_empty()) {
+            if !backend.available && (backend.catalog.is_none() || !resources.is_empty()) {
                 failures.discovery.push(format!(
                     "{group}/{version}: stale GroupVersion discovery: {group}/{version}"
                 ));
@@ -210,16 +210,13 @@ impl NamespaceController {
     }
 
     /// Deletes a page one by one, which every server can; says what was on it. The next look finds the rest.
-    async fn delete_page(&self, collection: &str) -> Result<Remaining, ApiError> {
+    async fn delete_page(&self, collection: &str) -> Result<Leftover, ApiError> {
         let list = self.api.get(&format!("{collection}?limit=500")).await?;
         let objects = list["items"].as_array().map_or(&[][..], Vec::as_slice);
         for object in objects {
             if let (Some(name), false) = (object["metadata"]["name"].as_str(), meta::is_deleting(object)) {
                 self.api
-                    .delete(
-                        &format!("{collection}/{}", escape_segment(name)),
-                        &background_options(),
-                    )
+                    .delete(&format!("{collection}/{}", escape(name)), &background_options())
                     .await?;
             }
         }
@@ -245,8 +242,8 @@ fn background_options() -> Value {
     json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"})
 }
 
-fn count(objects: impl Iterator<Item = Value>) -> Remaining {
-    let mut left = Remaining::default();
+fn count(objects: impl Iterator<Item = Value>) -> Leftover {
+    let mut left = Leftover::default();
     for value in objects {
         left.count += 1;
         for finalizer in meta::finalizers(&value) {
@@ -257,7 +254,7 @@ fn count(objects: impl Iterator<Item = Value>) -> Remaining {
 }
 
 /// The conditions of a namespace that is not empty yet; those that say the same keep their time.
-fn conditions(old: &Value, left: &BTreeMap<String, Remaining>, failures: &Failures, now: &str) -> Value {
+fn conditions(old: &Value, left: &BTreeMap<String, Leftover>, failures: &Failures, now: &str) -> Value {
     let remaining: Vec<String> = left
         .iter()
         .map(|(resource, left)| {
@@ -382,14 +379,14 @@ mod tests {
         let left = BTreeMap::from([
             (
                 "pods".to_owned(),
-                Remaining {
+                Leftover {
                     count: 2,
                     finalizers: BTreeMap::from([("a/b".to_owned(), 1)]),
                 },
             ),
             (
                 "things.example.com".to_owned(),
-                Remaining {
+                Leftover {
                     count: 1,
                     finalizers: BTreeMap::from([("a/b".to_owned(), 1)]),
                 },

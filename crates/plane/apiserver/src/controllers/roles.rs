@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use source::{Key, Object, ObjectSource, Resource};
 
-use super::loopback::{LoopbackClient, escape_segment};
+use super::loopback::{Loopback, escape};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::server::ApiServer;
@@ -20,7 +20,7 @@ use crate::{error, stored};
 /// See the module.
 pub(super) struct RoleAggregator {
     source: Arc<dyn ObjectSource>,
-    api: LoopbackClient,
+    api: Loopback,
     aggregated: Mutex<BTreeSet<SmolStr>>,
 }
 
@@ -29,7 +29,7 @@ fn resource() -> Resource {
 }
 
 impl RoleAggregator {
-    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient) -> Self {
+    pub(super) fn new(server: &Arc<ApiServer>, api: Loopback) -> Self {
         Self {
             source: server.source().clone(),
             api,
@@ -63,10 +63,7 @@ impl RoleAggregator {
             .collect();
         let rules = union(&parts);
         if role["rules"].as_array().map(Vec::as_slice).unwrap_or_default() != rules.as_slice() {
-            let object_path = format!(
-                "/apis/rbac.authorization.k8s.io/v1/clusterroles/{}",
-                escape_segment(name)
-            );
+            let object_path = format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{}", escape(name));
             self.api.merge(&object_path, &json!({ "rules": rules })).await?;
         }
         Ok(Requeue::No)

@@ -14,7 +14,7 @@ use crate::tokens::{DEFAULT_ISSUER, TokenKeys};
 struct Fixture {
     source: FakeSource,
     server: Arc<ApiServer>,
-    api: LoopbackClient,
+    api: Loopback,
     shutdown: CancellationToken,
     tasks: TaskTracker,
 }
@@ -37,14 +37,14 @@ async fn fixture_on(source: FakeSource) -> Fixture {
         ..Config::new(shared.clone(), env, Arc::new(Rbac::new(shared)))
     };
     let server = ApiServer::start(config).await.unwrap();
-    let api = LoopbackClient::new(&server);
-    let bootstrap = BootstrapConfig {
+    let api = Loopback::new(&server);
+    let setup = Bootstrap {
         ca_pem: Some("PEM".to_owned()),
         address: Some(([0, 0, 0, 0], 6443).into()),
-        ..BootstrapConfig::default()
+        ..Bootstrap::default()
     };
     let shutdown = CancellationToken::new();
-    let tasks = start_all(&server, bootstrap, &shutdown).await.unwrap();
+    let tasks = start_all(&server, setup, &shutdown).await.unwrap();
     Fixture {
         source,
         server,

@@ -12,7 +12,7 @@ use smol_str::SmolStr;
 use source::{Key, ObjectSource, Resource};
 
 use super::ca_conflict::CaConflict;
-use super::loopback::{LoopbackClient, delete_options};
+use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::error;
@@ -29,7 +29,7 @@ type Name = (SmolStr, SmolStr);
 /// See the module.
 pub(super) struct TokenController {
     source: Arc<dyn ObjectSource>,
-    api: LoopbackClient,
+    api: Loopback,
     tokens: Arc<TokenKeys>,
     ca_pem: Option<String>,
     ca_conflict: CaConflict,
@@ -92,7 +92,7 @@ fn plan(
 impl TokenController {
     pub(super) fn new(
         server: &Arc<ApiServer>,
-        api: LoopbackClient,
+        api: Loopback,
         tokens: Arc<TokenKeys>,
         ca_pem: Option<String>,
     ) -> Self {

@@ -6,7 +6,7 @@ use serde_json::json;
 use source::Key;
 use tokio::sync::mpsc;
 
-use super::LoopbackClient;
+use super::Loopback;
 use crate::authn::{LAST_USED, utc_date};
 use crate::bootstrap_policy::DefaultObject;
 
@@ -22,7 +22,7 @@ pub(super) fn tracking_config_map(env: &Env) -> DefaultObject {
 }
 
 /// Labels the Secrets that are reported. One that fails is reported again with the next use.
-pub(super) async fn label_secrets(api: LoopbackClient, env: Env, mut used: mpsc::Receiver<Key>) {
+pub(super) async fn label_secrets(api: Loopback, env: Env, mut used: mpsc::Receiver<Key>) {
     while let Some(key) = used.recv().await {
         let path = format!("/api/v1/namespaces/{}/secrets/{}", key.namespace, key.name);
         let patch = json!({"metadata": {"labels": {LAST_USED: utc_date(env.now())}}});

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use apiserver::authn::{Anonymous, Authenticator, Config as Authn};
 use apiserver::authz::Rbac;
-use apiserver::bootstrap_policy::BootstrapConfig;
+use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::controllers::start_all;
 use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
 use apiserver::{ApiServer, Config};
@@ -68,7 +68,7 @@ impl TestServer {
         let shutdown = CancellationToken::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        start_all(&server, BootstrapConfig::from_pki(&pki, address), &shutdown)
+        start_all(&server, Bootstrap::from_pki(&pki, address), &shutdown)
             .await
             .unwrap();
         let certificate = ServingCertificate::new(&pki.serving).unwrap();

@@ -15,14 +15,14 @@ use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
 use source::{Change, Error, Expect, Key, Object, ObjectSource, Revision, Write};
 
-use super::loopback::{LoopbackClient, delete_options, path};
+use super::loopback::{Loopback, delete_options, path};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::registry::{Registry, Served, Snapshot};
 use crate::server::ApiServer;
 use crate::{error, stored};
 use graph::Graph;
-use plan::{Decision, Dependents, FOREGROUND, ORPHAN, OwnerState, decide};
+use plan::{Action, Dependents, FOREGROUND, ORPHAN, Owner, decide};
 
 /// When to look again at an object whose owner's kind is not served.
 const UNKNOWN_KIND_RETRY: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ const UNKNOWN_KIND_RETRY: Duration = Duration::from_secs(60);
 pub(super) struct GarbageCollector {
     source: Arc<dyn ObjectSource>,
     registry: WeakRegistry,
-    api: LoopbackClient,
+    api: Loopback,
     graph: Mutex<Graph>,
 }
 
@@ -52,7 +52,7 @@ impl WeakRegistry {
 }
 
 impl GarbageCollector {
-    pub(super) fn new(server: &Arc<ApiServer>, api: LoopbackClient) -> Self {
+    pub(super) fn new(server: &Arc<ApiServer>, api: Loopback) -> Self {
         Self {
             source: server.source().clone(),
             registry: WeakRegistry::new(server),
@@ -110,15 +110,15 @@ impl GarbageCollector {
             Dependents::Some
         };
         match decide(&owners, &finalizers, dependents) {
-            Decision::Keep => Ok(Requeue::No),
-            Decision::Requeue => Ok(Requeue::After(UNKNOWN_KIND_RETRY)),
-            Decision::RemoveOwners(stale) => {
+            Action::Keep => Ok(Requeue::No),
+            Action::Requeue => Ok(Requeue::After(UNKNOWN_KIND_RETRY)),
+            Action::RemoveOwners(stale) => {
                 self.api
                     .merge(&object_path, &without_owners(&object, &stale))
                     .await?;
                 Ok(Requeue::No)
             }
-            Decision::Delete(policy) => {
+            Action::Delete(policy) => {
                 let mut options = delete_options(uid, Some(policy));
                 // Owners may be added meanwhile: then the decision is not ours any more.
                 options["preconditions"]["resourceVersion"] = json!(meta::resource_version(&object));
@@ -156,16 +156,16 @@ impl GarbageCollector {
         served: &Served,
         key: &Key,
         reference: &OwnerReference,
-    ) -> Result<OwnerState, ApiError> {
+    ) -> Result<Owner, ApiError> {
         if self.graph(|graph| graph.is_deleted(&reference.uid)) {
-            return Ok(OwnerState::Absent);
+            return Ok(Owner::Gone);
         }
         let Some(owner) = served_by_kind(snapshot, reference) else {
-            return Ok(OwnerState::Unknown);
+            return Ok(Owner::Unknown);
         };
         if owner.namespaced && !served.namespaced {
             // Kubernetes leaves such objects alone too: nobody can say in which namespace the owner would be.
-            return Ok(OwnerState::Unknown);
+            return Ok(Owner::Unknown);
         }
         let namespace = if owner.namespaced {
             key.namespace.as_str()
@@ -175,16 +175,16 @@ impl GarbageCollector {
         let owner_key = Key::new(&owner.storage, namespace, &reference.name);
         let found = self.source.get(&owner_key).await.map_err(error::from_source)?;
         let Some(found) = found.filter(|found| found.head.uid() == reference.uid) else {
-            return Ok(OwnerState::Absent);
+            return Ok(Owner::Gone);
         };
         if !found.head.deleting {
-            return Ok(OwnerState::Present);
+            return Ok(Owner::Alive);
         }
         let value: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
         Ok(if meta::has_finalizer(&value, FOREGROUND) {
-            OwnerState::Waiting
+            Owner::Waiting
         } else {
-            OwnerState::Present
+            Owner::Alive
         })
     }
 

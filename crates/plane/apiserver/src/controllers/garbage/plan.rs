@@ -2,11 +2,11 @@
 
 /// How one owner of an object is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OwnerState {
+pub(super) enum Owner {
     /// It is there.
-    Present,
+    Alive,
     /// It is not there, or another object has its name.
-    Absent,
+    Gone,
     /// It is being deleted and waits for its dependents.
     Waiting,
     /// Its kind is not served here: nobody can tell.
@@ -15,7 +15,7 @@ pub(super) enum OwnerState {
 
 /// What to do with an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(super) enum Action {
     /// Nothing.
     Keep,
     /// Nothing now; look again later.
@@ -39,34 +39,30 @@ pub(super) const FOREGROUND: &str = "foregroundDeletion";
 pub(super) const ORPHAN: &str = "orphan";
 
 /// Judges an object that is not being deleted: the states of its owners by uid, its finalizers, its dependents.
-pub(super) fn decide(
-    owners: &[(String, OwnerState)],
-    finalizers: &[&str],
-    dependents: Dependents,
-) -> Decision {
-    let has = |target: OwnerState| owners.iter().any(|(_, state)| *state == target);
+pub(super) fn decide(owners: &[(String, Owner)], finalizers: &[&str], dependents: Dependents) -> Action {
+    let has = |target: Owner| owners.iter().any(|(_, state)| *state == target);
     if owners.is_empty() {
-        return Decision::Keep;
+        return Action::Keep;
     }
-    if has(OwnerState::Present) {
+    if has(Owner::Alive) {
         let stale: Vec<String> = owners
             .iter()
-            .filter(|(_, state)| matches!(state, OwnerState::Absent | OwnerState::Waiting))
+            .filter(|(_, state)| matches!(state, Owner::Gone | Owner::Waiting))
             .map(|(uid, _)| uid.clone())
             .collect();
         return if stale.is_empty() {
-            Decision::Keep
+            Action::Keep
         } else {
-            Decision::RemoveOwners(stale)
+            Action::RemoveOwners(stale)
         };
     }
-    if has(OwnerState::Unknown) {
-        return Decision::Requeue;
+    if has(Owner::Unknown) {
+        return Action::Requeue;
     }
-    if has(OwnerState::Waiting) && dependents == Dependents::Some {
-        return Decision::Delete("Foreground");
+    if has(Owner::Waiting) && dependents == Dependents::Some {
+        return Action::Delete("Foreground");
     }
-    Decision::Delete(if finalizers.contains(&ORPHAN) {
+    Action::Delete(if finalizers.contains(&ORPHAN) {
         "Orphan"
     } else if finalizers.contains(&FOREGROUND) {
         "Foreground"
@@ -77,53 +73,42 @@ pub(super) fn decide(
 
 #[cfg(test)]
 mod tests {
-    use super::OwnerState::{Absent, Present, Unknown, Waiting};
+    use super::Owner::{Alive, Gone, Unknown, Waiting};
     use super::*;
 
     #[test]
     fn decides_by_the_remaining_owners() {
-        let check =
-            |owners: &[OwnerState], finalizers: &[&str], dependents: Dependents, expected: Decision| {
-                let owners: Vec<(String, OwnerState)> = owners
-                    .iter()
-                    .enumerate()
-                    .map(|(index, owner)| (index.to_string(), *owner))
-                    .collect();
-                assert_eq!(decide(&owners, finalizers, dependents), expected, "{owners:?}");
-            };
+        let check = |owners: &[Owner], finalizers: &[&str], dependents: Dependents, expected: Action| {
+            let owners: Vec<(String, Owner)> = owners
+                .iter()
+                .enumerate()
+                .map(|(index, owner)| (index.to_string(), *owner))
+                .collect();
+            assert_eq!(decide(&owners, finalizers, dependents), expected, "{owners:?}");
+        };
         let none = Dependents::None;
-        check(&[], &[], none, Decision::Keep);
-        check(&[Present], &[], none, Decision::Keep);
-        check(&[Present, Unknown], &[], none, Decision::Keep);
-        check(&[Absent], &[], none, Decision::Delete("Background"));
+        check(&[], &[], none, Action::Keep);
+        check(&[Alive], &[], none, Action::Keep);
+        check(&[Alive, Unknown], &[], none, Action::Keep);
+        check(&[Gone], &[], none, Action::Delete("Background"));
+        check(&[Gone, Gone], &[], Dependents::Some, Action::Delete("Background"));
+        check(&[Gone], &[ORPHAN], none, Action::Delete("Orphan"));
+        check(&[Gone], &[FOREGROUND], none, Action::Delete("Foreground"));
+        check(&[Gone, Alive], &[], none, Action::RemoveOwners(vec!["0".into()]));
         check(
-            &[Absent, Absent],
-            &[],
-            Dependents::Some,
-            Decision::Delete("Background"),
-        );
-        check(&[Absent], &[ORPHAN], none, Decision::Delete("Orphan"));
-        check(&[Absent], &[FOREGROUND], none, Decision::Delete("Foreground"));
-        check(
-            &[Absent, Present],
+            &[Alive, Waiting],
             &[],
             none,
-            Decision::RemoveOwners(vec!["0".into()]),
+            Action::RemoveOwners(vec!["1".into()]),
         );
+        check(&[Unknown], &[], none, Action::Requeue);
+        check(&[Gone, Unknown], &[], none, Action::Requeue);
+        check(&[Waiting], &[], none, Action::Delete("Background"));
         check(
-            &[Present, Waiting],
-            &[],
-            none,
-            Decision::RemoveOwners(vec!["1".into()]),
-        );
-        check(&[Unknown], &[], none, Decision::Requeue);
-        check(&[Absent, Unknown], &[], none, Decision::Requeue);
-        check(&[Waiting], &[], none, Decision::Delete("Background"));
-        check(
-            &[Waiting, Absent],
+            &[Waiting, Gone],
             &[],
             Dependents::Some,
-            Decision::Delete("Foreground"),
+            Action::Delete("Foreground"),
         );
     }
 }

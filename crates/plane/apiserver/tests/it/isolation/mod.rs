@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apiserver::authz::AllowAll;
-use apiserver::bootstrap_policy::BootstrapConfig;
+use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::{ApiServer, Config};
 use clock::disk::SimDisk;
 use futures::future::BoxFuture;
@@ -99,7 +99,7 @@ impl TestServer {
         let server = ApiServer::start(Config::new(Arc::new(SlowStore(store)), env, Arc::new(AllowAll)))
             .await
             .unwrap();
-        apiserver::controllers::start_all(&server, BootstrapConfig::default(), &CancellationToken::new())
+        apiserver::controllers::start_all(&server, Bootstrap::default(), &CancellationToken::new())
             .await
             .unwrap();
         Self { server, disk }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use apiserver::bootstrap_policy::BootstrapConfig;
+use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::controllers;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::future::BoxFuture;
@@ -100,11 +100,11 @@ async fn serve(handler: Arc<impl listen::Handle>, identity: &Identity) -> u16 {
 async fn registered(trusted: &Identity) -> Harness {
     let api = Harness::new().await;
     let keys = Pki::ephemeral(&[], api.server.env()).unwrap();
-    let bootstrap = BootstrapConfig {
+    let setup = Bootstrap {
         front_proxy: Some(ServingCertificate::new(&keys.front_proxy).unwrap()),
-        ..BootstrapConfig::default()
+        ..Bootstrap::default()
     };
-    controllers::start_all(&api.server, bootstrap, &CancellationToken::new())
+    controllers::start_all(&api.server, setup, &CancellationToken::new())
         .await
         .unwrap();
     let spec = json!({
