@@ -1,6 +1,6 @@
 //! Decodes manifest files as leniently as kubectl does.
 
-use codec::Room;
+use codec::MemoryBudget;
 use codec::yaml::{self, Duplicates};
 use serde_json::Value;
 
@@ -15,7 +15,7 @@ pub(crate) fn documents(bytes: &[u8], warn: &mut dyn FnMut(String)) -> Result<Ve
     let documents = loop {
         let parsed = match first_error {
             None => yaml::parse(&text),
-            Some(_) => yaml::parse_with(&text, Duplicates::LastWins, &Room::default()),
+            Some(_) => yaml::parse_with(&text, Duplicates::LastWins, &MemoryBudget::default()),
         };
         let error = match parsed {
             Ok(documents) => break documents,

@@ -11,14 +11,18 @@ const POD_TEMPLATES: ApiResource = ApiResource::namespaced("", "v1", "podtemplat
 
 const QUANTITIES: Quantities = Quantities {
     single: |value| Some(Quantity::from_json(value).ok()?.to_string()),
-    of_resource: |value| Some(Quantity::from_json(value).ok()?.rounded_to_milli().to_string()),
+    in_resource_list: |value| Some(Quantity::from_json(value).ok()?.rounded_to_milli().to_string()),
 };
 
 /// Gives an object the form that Go's types would, so that equal objects compare equal whoever wrote them. Unknown
 /// fields stay. Fails for a value of the wrong type.
 pub(crate) fn normalize(object: &mut Value) -> Result<(), Cause> {
     protobuf::normalize(object, QUANTITIES, Stage::Stored).map_err(|error| {
-        if let protobuf::Error::Field { path, wanted } = &error {
+        if let protobuf::Error::Field {
+            path,
+            expected: wanted,
+        } = &error
+        {
             let pointer = format!("/{}", path.replace(['.', '['], "/").replace(']', ""));
             match object.pointer(&pointer) {
                 Some(value) => Cause::invalid(path, value, wanted),

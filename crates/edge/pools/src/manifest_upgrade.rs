@@ -161,7 +161,7 @@ impl ManifestUpgrade {
 
 /// Null for what is no manifest.
 fn parse(text: &[u8]) -> Value {
-    let (text, room) = (String::from_utf8_lossy(text), codec::Room::default());
+    let (text, room) = (String::from_utf8_lossy(text), codec::MemoryBudget::default());
     let documents = codec::yaml::parse_with(&text, codec::yaml::Duplicates::LastWins, &room);
     documents
         .unwrap_or_default()

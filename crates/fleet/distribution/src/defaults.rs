@@ -13,7 +13,7 @@ pub(crate) fn defaulted(object: &Value) -> Value {
     let as_written = |value: &Value| Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned));
     let quantities = Quantities {
         single: as_written,
-        of_resource: as_written,
+        in_resource_list: as_written,
     };
     let mut view = object.clone();
     if protobuf::normalize(&mut view, quantities, Stage::Read).is_err() {

@@ -1,4 +1,4 @@
-//! Bodies for fuzzing: each takes any bytes and must not panic, whatever they are.
+//! Fuzz target bodies. Each accepts any bytes and must not panic.
 
 use serde_json::Value;
 
@@ -13,13 +13,13 @@ pub fn fuzz_yaml(bytes: &[u8]) {
     drop(yaml::parse_with(
         text,
         yaml::Duplicates::LastWins,
-        &crate::Room::default(),
+        &crate::MemoryBudget::default(),
     ));
     let Ok(documents) = yaml::parse(text) else { return };
     for document in documents {
         let written = yaml::to_string(&document);
         match yaml::parse_one(&written) {
-            Ok(again) => assert!(same(&again, &document), "{document} was written as {written:?}"),
+            Ok(again) => assert!(equal(&again, &document), "{document} was written as {written:?}"),
             // keys past 1,024 characters cannot be read back: the limit is YAML's
             Err(error) => assert!(written.len() > 1_000, "{error} in {written:?}"),
         }
@@ -27,12 +27,12 @@ pub fn fuzz_yaml(bytes: &[u8]) {
 }
 
 /// Whether two values are equal, where a whole float counts as an integer: Go writes both alike.
-fn same(a: &Value, b: &Value) -> bool {
+fn equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| equal(a, b)),
         (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| same(a, b)))
+            a.len() == b.len() && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| equal(a, b)))
         }
         (a, b) => a == b,
     }
@@ -49,7 +49,7 @@ pub fn fuzz_protobuf(bytes: &[u8]) {
         Ok(encoded) => assert!(protobuf::decode(&encoded).is_ok(), "{object}"),
         // a body in JSON inside the envelope may be anything
         Err(error) => assert!(
-            !matches!(error, protobuf::Error::NoMagic | protobuf::Error::Damaged),
+            !matches!(error, protobuf::Error::NoMagic | protobuf::Error::Malformed),
             "{object}"
         ),
     }

@@ -1,11 +1,11 @@
-//! JSON as Go writes it, for where its bytes are compared.
+//! Serializes JSON byte for byte as Go does.
 
 use serde_json::Value;
 
 /// A value as `encoding/json` prints a map of it: compact, keys sorted, and with what means something in HTML escaped.
 /// The controllers of StatefulSets and DaemonSets compare the `data` of a ControllerRevision with that, byte for byte.
 #[must_use]
-pub fn as_go(value: &Value) -> String {
+pub fn to_go_json(value: &Value) -> String {
     let mut text = value.to_string();
     for special in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
         if text.contains(special) {

@@ -1,5 +1,5 @@
-//! Bytes to JSON values and back: YAML as Kubernetes tools read and write it, and Kubernetes' own protobuf form; and
-//! OpenAPI documents as protobuf. No I/O and no knowledge of what the objects mean.
+//! Converts between bytes and JSON values: Kubernetes-flavoured YAML, Kubernetes protobuf, and OpenAPI documents as
+//! protobuf. No I/O, and no knowledge of what objects mean.
 
 pub mod fuzz;
 pub mod json;
@@ -7,7 +7,7 @@ pub mod openapi;
 pub mod protobuf;
 pub mod yaml;
 
-mod room;
+mod budget;
 mod wire;
 
-pub use room::{Room, TooLarge};
+pub use budget::{MemoryBudget, TooLarge};

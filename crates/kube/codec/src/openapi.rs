@@ -1,7 +1,7 @@
-//! OpenAPI v2 documents as protobuf (`openapi.v2.Document` of gnostic), the form in which Go clients ask for them.
+//! Encodes OpenAPI v2 documents as protobuf (gnostic's `openapi.v2.Document`), which Go clients request.
 //!
-//! The tables say which number carries which key; [`encode()`] walks a document along them. What a document holds
-//! beyond that has no protobuf form and is left out.
+//! The tables map keys to field numbers, and [`encode()`] follows them. Other keys have no protobuf form and are
+//! omitted.
 
 use serde_json::Value;
 
@@ -10,10 +10,10 @@ use crate::wire;
 /// The media type as clients ask for it.
 pub const CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 /// The media type as answers name it: `@` is not allowed in one.
-pub const ANSWER_CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+pub const RESPONSE_CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// How deep a document is followed.
-const DEPTH: usize = 256;
+const MAX_DEPTH: usize = 256;
 
 /// A message: the numbers of its keys.
 struct Message {
@@ -28,8 +28,8 @@ struct Message {
 #[derive(Clone, Copy)]
 enum Shape {
     Text,
-    Flag,
-    Whole,
+    Bool,
+    Integer,
     Float,
     /// Any value, as YAML.
     Any,
@@ -47,10 +47,10 @@ const PARAMETERS: Shape = Shape::List(&Shape::Choice(parameter_or_reference));
 const SECURITY: Shape = Shape::List(&Shape::One(|| &REQUIREMENT));
 
 /// A message of keys and values alone.
-const fn names(of: &'static Shape) -> Message {
+const fn map_of(value_shape: &'static Shape) -> Message {
     Message {
         fields: &[],
-        others: Some((1, of)),
+        others: Some((1, value_shape)),
         extensions: 0,
     }
 }
@@ -129,7 +129,7 @@ static OPERATION: Message = Message {
         ("parameters", 8, PARAMETERS),
         ("responses", 9, Shape::One(|| &RESPONSES)),
         ("schemes", 10, TEXTS),
-        ("deprecated", 11, Shape::Flag),
+        ("deprecated", 11, Shape::Bool),
         ("security", 12, SECURITY),
     ],
     others: None,
@@ -163,7 +163,7 @@ static BODY_PARAMETER: Message = Message {
         ("description", 1, Shape::Text),
         ("name", 2, Shape::Text),
         ("in", 3, Shape::Text),
-        ("required", 4, Shape::Flag),
+        ("required", 4, Shape::Bool),
         ("schema", 5, Shape::One(|| &SCHEMA)),
     ],
     others: None,
@@ -173,7 +173,7 @@ static BODY_PARAMETER: Message = Message {
 /// Parameters in headers and paths.
 static PLAIN_PARAMETER: Message = Message {
     fields: &[
-        ("required", 1, Shape::Flag),
+        ("required", 1, Shape::Bool),
         ("in", 2, Shape::Text),
         ("description", 3, Shape::Text),
         ("name", 4, Shape::Text),
@@ -182,10 +182,10 @@ static PLAIN_PARAMETER: Message = Message {
         ("default", 9, Shape::Any),
         ("maximum", 10, Shape::Float),
         ("minimum", 12, Shape::Float),
-        ("maxLength", 14, Shape::Whole),
-        ("minLength", 15, Shape::Whole),
+        ("maxLength", 14, Shape::Integer),
+        ("minLength", 15, Shape::Integer),
         ("pattern", 16, Shape::Text),
-        ("uniqueItems", 19, Shape::Flag),
+        ("uniqueItems", 19, Shape::Bool),
         ("enum", 20, ANYS),
     ],
     others: None,
@@ -194,20 +194,20 @@ static PLAIN_PARAMETER: Message = Message {
 
 static QUERY_PARAMETER: Message = Message {
     fields: &[
-        ("required", 1, Shape::Flag),
+        ("required", 1, Shape::Bool),
         ("in", 2, Shape::Text),
         ("description", 3, Shape::Text),
         ("name", 4, Shape::Text),
-        ("allowEmptyValue", 5, Shape::Flag),
+        ("allowEmptyValue", 5, Shape::Bool),
         ("type", 6, Shape::Text),
         ("format", 7, Shape::Text),
         ("default", 10, Shape::Any),
         ("maximum", 11, Shape::Float),
         ("minimum", 13, Shape::Float),
-        ("maxLength", 15, Shape::Whole),
-        ("minLength", 16, Shape::Whole),
+        ("maxLength", 15, Shape::Integer),
+        ("minLength", 16, Shape::Integer),
         ("pattern", 17, Shape::Text),
-        ("uniqueItems", 20, Shape::Flag),
+        ("uniqueItems", 20, Shape::Bool),
         ("enum", 21, ANYS),
     ],
     others: None,
@@ -225,11 +225,11 @@ static API_KEY: Message = Message {
     extensions: 5,
 };
 
-static PROPERTIES: Message = names(&Shape::One(|| &SCHEMA));
-static REQUIREMENT: Message = names(&WORDS);
-static PARAMETERS_BY_NAME: Message = names(&Shape::Choice(parameter));
-static RESPONSES_BY_NAME: Message = names(&Shape::One(|| &RESPONSE));
-static SECURITY_DEFINITIONS: Message = names(&Shape::Choice(security));
+static PROPERTIES: Message = map_of(&Shape::One(|| &SCHEMA));
+static REQUIREMENT: Message = map_of(&WORDS);
+static PARAMETERS_BY_NAME: Message = map_of(&Shape::Choice(parameter));
+static RESPONSES_BY_NAME: Message = map_of(&Shape::One(|| &RESPONSE));
+static SECURITY_DEFINITIONS: Message = map_of(&Shape::Choice(security));
 
 static SCHEMA: Message = Message {
     fields: &[
@@ -240,17 +240,17 @@ static SCHEMA: Message = Message {
         ("default", 5, Shape::Any),
         ("multipleOf", 6, Shape::Float),
         ("maximum", 7, Shape::Float),
-        ("exclusiveMaximum", 8, Shape::Flag),
+        ("exclusiveMaximum", 8, Shape::Bool),
         ("minimum", 9, Shape::Float),
-        ("exclusiveMinimum", 10, Shape::Flag),
-        ("maxLength", 11, Shape::Whole),
-        ("minLength", 12, Shape::Whole),
+        ("exclusiveMinimum", 10, Shape::Bool),
+        ("maxLength", 11, Shape::Integer),
+        ("minLength", 12, Shape::Integer),
         ("pattern", 13, Shape::Text),
-        ("maxItems", 14, Shape::Whole),
-        ("minItems", 15, Shape::Whole),
-        ("uniqueItems", 16, Shape::Flag),
-        ("maxProperties", 17, Shape::Whole),
-        ("minProperties", 18, Shape::Whole),
+        ("maxItems", 14, Shape::Integer),
+        ("minItems", 15, Shape::Integer),
+        ("uniqueItems", 16, Shape::Bool),
+        ("maxProperties", 17, Shape::Integer),
+        ("minProperties", 18, Shape::Integer),
         ("required", 19, TEXTS),
         ("enum", 20, ANYS),
         ("additionalProperties", 21, Shape::Choice(additional)),
@@ -259,7 +259,7 @@ static SCHEMA: Message = Message {
         ("allOf", 24, SCHEMAS),
         ("properties", 25, Shape::One(|| &PROPERTIES)),
         ("discriminator", 26, Shape::Text),
-        ("readOnly", 27, Shape::Flag),
+        ("readOnly", 27, Shape::Bool),
         ("externalDocs", 29, Shape::One(|| &EXTERNAL_DOCS)),
         ("example", 30, Shape::Any),
     ],
@@ -310,7 +310,7 @@ fn security(value: &Value) -> Option<(u32, Shape)> {
 
 fn additional(value: &Value) -> Option<(u32, Shape)> {
     Some(if value.is_boolean() {
-        (2, Shape::Flag)
+        (2, Shape::Bool)
     } else {
         (1, Shape::One(|| &SCHEMA))
     })
@@ -320,20 +320,20 @@ fn additional(value: &Value) -> Option<(u32, Shape)> {
 #[must_use]
 pub fn encode(document: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    message(&DOCUMENT, document, &mut out, DEPTH);
+    message(&DOCUMENT, document, &mut out, MAX_DEPTH);
     out
 }
 
-fn message(of: &Message, value: &Value, out: &mut Vec<u8>, depth: usize) {
+fn message(descriptor: &Message, value: &Value, out: &mut Vec<u8>, depth: usize) {
     let (Some(map), Some(depth)) = (value.as_object(), depth.checked_sub(1)) else {
         return;
     };
     for (key, value) in map {
-        if let Some((_, number, shape)) = of.fields.iter().find(|(name, _, _)| name == key) {
+        if let Some((_, number, shape)) = descriptor.fields.iter().find(|(name, _, _)| name == key) {
             field(*number, *shape, value, out, depth);
-        } else if of.extensions > 0 && key.starts_with("x-") {
-            named(of.extensions, key, Shape::Any, value, out, depth);
-        } else if let Some((number, shape)) = of.others {
+        } else if descriptor.extensions > 0 && key.starts_with("x-") {
+            named(descriptor.extensions, key, Shape::Any, value, out, depth);
+        } else if let Some((number, shape)) = descriptor.others {
             named(number, key, *shape, value, out, depth);
         }
     }
@@ -354,14 +354,14 @@ fn field(number: u32, shape: Shape, value: &Value, out: &mut Vec<u8>, depth: usi
                 wire::put_bytes(out, number, text.as_bytes());
             }
         }
-        Shape::Flag => {
+        Shape::Bool => {
             if let Some(flag) = value.as_bool() {
                 wire::put_int(out, number, i64::from(flag));
             }
         }
-        Shape::Whole => {
-            if let Some(whole) = value.as_i64() {
-                wire::put_int(out, number, whole);
+        Shape::Integer => {
+            if let Some(integer) = value.as_i64() {
+                wire::put_int(out, number, integer);
             }
         }
         Shape::Float => {
@@ -411,10 +411,10 @@ mod tests {
 
     /// A message's fields by their numbers.
     #[derive(Debug, Clone, Default)]
-    struct Read(BTreeMap<u32, Vec<Raw>>);
+    struct Decoded(BTreeMap<u32, Vec<Raw>>);
 
-    impl Read {
-        fn of(mut bytes: &[u8]) -> Self {
+    impl Decoded {
+        fn parse(mut bytes: &[u8]) -> Self {
             let mut found = Self::default();
             while let Some((number, kind)) = wire::tag(&mut bytes).unwrap() {
                 let raw = match kind {
@@ -428,18 +428,18 @@ mod tests {
             found
         }
 
-        fn each(&self, number: u32) -> Vec<Read> {
+        fn each(&self, number: u32) -> Vec<Decoded> {
             let all = self.0.get(&number).map(Vec::as_slice).unwrap_or_default();
             all.iter()
                 .map(|raw| match raw {
-                    Raw::Bytes(bytes) => Read::of(bytes),
+                    Raw::Bytes(bytes) => Decoded::parse(bytes),
                     Raw::Number(_) => panic!("{number} is no message"),
                 })
                 .collect()
         }
 
         /// The message at the end of a path of numbers.
-        fn at(&self, path: &[u32]) -> Read {
+        fn at(&self, path: &[u32]) -> Decoded {
             path.iter().fold(self.clone(), |read, number| {
                 let [one] = &read.each(*number)[..] else {
                     panic!("not one {number} of {path:?}")
@@ -449,7 +449,7 @@ mod tests {
         }
 
         /// The value of a name in a message of names.
-        fn named(&self, number: u32, name: &str) -> Read {
+        fn named(&self, number: u32, name: &str) -> Decoded {
             let found = self.each(number).into_iter().find(|entry| entry.text(1) == name);
             found.unwrap_or_else(|| panic!("no {name}")).at(&[2])
         }
@@ -508,8 +508,8 @@ mod tests {
     }
 
     #[test]
-    fn puts_everything_where_go_looks_for_it() {
-        let read = Read::of(&encode(&document()));
+    fn uses_gnostic_field_numbers() {
+        let read = Decoded::parse(&encode(&document()));
         assert_eq!(read.text(1), "2.0");
         assert_eq!(read.at(&[2]).text(1), "Kubernetes");
         let path = read.at(&[8]).named(2, "/apis/apps/v1/deployments/{name}");
@@ -532,8 +532,8 @@ mod tests {
         assert_eq!(body.at(&[1, 1, 5]).text(1), "#/definitions/Patch");
         let force = force.at(&[1, 2, 3]);
         assert_eq!((force.text(4), force.text(6)), ("force".into(), "boolean".into()));
-        let answer = patch.at(&[9]).named(1, "200").at(&[1]);
-        assert_eq!(answer.at(&[2, 1]).text(1), "#/definitions/Deployment");
+        let response = patch.at(&[9]).named(1, "200").at(&[1]);
+        assert_eq!(response.at(&[2, 1]).text(1), "#/definitions/Deployment");
         assert_eq!(
             patch.named(13, "x-kubernetes-group-version-kind").text(2),
             r#"{"group":"apps","kind":"Deployment","version":"v1"}"#
@@ -564,12 +564,12 @@ mod tests {
     }
 
     #[test]
-    fn leaves_out_what_does_not_fit() {
+    fn omits_mistyped_values() {
         let odd = json!({
             "swagger": 2, "info": [], "paths": {"/a": {"get": 1, "parameters": [{"in": "cookie"}]}},
             "definitions": {"A": {"type": 1, "items": [1], "properties": [], "maxLength": -0.5}},
         });
-        let read = Read::of(&encode(&odd));
+        let read = Decoded::parse(&encode(&odd));
         assert!(read.text(1).is_empty() && read.each(2).is_empty());
         let mut deep = json!({});
         for _ in 0..1_000 {

@@ -24,7 +24,7 @@ pub(crate) fn varint(from: &mut &[u8]) -> Result<u64, Error> {
             return Ok(value);
         }
     }
-    Err(Error::Damaged)
+    Err(Error::Malformed)
 }
 
 /// Takes a field's number and wire type; `None` at the end.
@@ -36,21 +36,21 @@ pub(crate) fn tag(from: &mut &[u8]) -> Result<Option<(u32, u8)>, Error> {
     let wire = u8::try_from(tag & 7).unwrap_or(7);
     match u32::try_from(tag >> 3) {
         Ok(number) if number > 0 => Ok(Some((number, wire))),
-        _ => Err(Error::Damaged),
+        _ => Err(Error::Malformed),
     }
 }
 
 /// Takes a length and that many bytes.
 pub(crate) fn bytes<'a>(from: &mut &'a [u8]) -> Result<&'a [u8], Error> {
-    let length = usize::try_from(varint(from)?).map_err(|_| Error::Damaged)?;
-    let (taken, rest) = from.split_at_checked(length).ok_or(Error::Damaged)?;
+    let length = usize::try_from(varint(from)?).map_err(|_| Error::Malformed)?;
+    let (taken, rest) = from.split_at_checked(length).ok_or(Error::Malformed)?;
     *from = rest;
     Ok(taken)
 }
 
 /// Takes eight bytes, least significant first.
 pub(crate) fn fixed64(from: &mut &[u8]) -> Result<u64, Error> {
-    let (taken, rest) = from.split_first_chunk::<8>().ok_or(Error::Damaged)?;
+    let (taken, rest) = from.split_first_chunk::<8>().ok_or(Error::Malformed)?;
     *from = rest;
     Ok(u64::from_le_bytes(*taken))
 }
@@ -67,26 +67,26 @@ pub(crate) fn skip(from: &mut &[u8], wire: u8, number: u32, depth: usize) -> Res
         FIXED64 => fixed64(from).map(drop),
         BYTES => bytes(from).map(drop),
         FIXED32 => {
-            *from = from.get(4..).ok_or(Error::Damaged)?;
+            *from = from.get(4..).ok_or(Error::Malformed)?;
             Ok(())
         }
         GROUP => {
             let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
             loop {
                 match tag(from)? {
-                    None => return Err(Error::Damaged),
+                    None => return Err(Error::Malformed),
                     Some((end, GROUP_END)) => {
                         return if end == number {
                             Ok(())
                         } else {
-                            Err(Error::Damaged)
+                            Err(Error::Malformed)
                         };
                     }
                     Some((inner, wire)) => skip(from, wire, inner, depth)?,
                 }
             }
         }
-        _ => Err(Error::Damaged),
+        _ => Err(Error::Malformed),
     }
 }
 
@@ -133,7 +133,7 @@ pub(crate) fn nested<T>(out: &mut Vec<u8>, number: u32, body: impl FnOnce(&mut V
     // most messages are short: one byte is held for the length, and a longer one moves the body
     let at = out.len();
     out.push(0);
-    let answer = body(out);
+    let result = body(out);
     let length = out.len() - at - 1;
     match u8::try_from(length) {
         Ok(short) if short < 0x80 => out[at] = short,
@@ -143,5 +143,5 @@ pub(crate) fn nested<T>(out: &mut Vec<u8>, number: u32, body: impl FnOnce(&mut V
             out.splice(at..=at, prefix);
         }
     }
-    answer
+    result
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 const QUANTITIES: Quantities = Quantities {
     single: |value| Some(parse_quantity(value)?.to_string()),
-    of_resource: |value| Some(parse_quantity(value)?.rounded_to_milli().to_string()),
+    in_resource_list: |value| Some(parse_quantity(value)?.rounded_to_milli().to_string()),
 };
 
 /// Drops empty fields that mean the same as absent ones, and formats quantities as Kubernetes does: `0.5` becomes

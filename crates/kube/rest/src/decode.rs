@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt;
 
-use codec::{Room, TooLarge, protobuf, yaml};
+use codec::{MemoryBudget, TooLarge, protobuf, yaml};
 use machinery::{ApiError, Reason};
 use serde::de::{self, Deserialize, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
@@ -64,13 +64,13 @@ pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), A
             }
             let text = std::str::from_utf8(body)
                 .map_err(|error| ApiError::bad_request(format!("error converting YAML to JSON: {error}")))?;
-            let budget = Room::default();
-            let (mut documents, duplicates) = match yaml::parse_with(text, yaml::Duplicates::Refuse, &budget)
+            let budget = MemoryBudget::default();
+            let (mut documents, duplicates) = match yaml::parse_with(text, yaml::Duplicates::Reject, &budget)
             {
                 Ok(documents) => (documents, None),
                 Err(_) if budget.is_spent() => return Err(too_large()),
                 Err(strict) => {
-                    let budget = Room::default();
+                    let budget = MemoryBudget::default();
                     let lenient =
                         yaml::parse_with(text, yaml::Duplicates::LastWins, &budget).map_err(|error| {
                             decode_error(&budget, format!("error converting YAML to JSON: {error}"))
@@ -103,7 +103,7 @@ fn too_large() -> ApiError {
 }
 
 /// Returns 413 if the budget is spent, and otherwise 400 with `message`.
-fn decode_error(budget: &Room, message: String) -> ApiError {
+fn decode_error(budget: &MemoryBudget, message: String) -> ApiError {
     if budget.is_spent() {
         too_large()
     } else {
@@ -116,11 +116,11 @@ fn decode_error(budget: &Room, message: String) -> ApiError {
 /// # Errors
 /// 400 if it is malformed, 413 if it would take too much memory.
 pub fn json(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
-    json_within(body, &Room::default())
+    json_within(body, &MemoryBudget::default())
 }
 
 /// Like [`json`], with a custom memory budget.
-pub fn json_within(body: &[u8], budget: &Room) -> Result<(Value, Vec<String>), ApiError> {
+pub fn json_within(body: &[u8], budget: &MemoryBudget) -> Result<(Value, Vec<String>), ApiError> {
     let duplicates = Cell::new(false);
     let read = |names| {
         let budget = budget.clone();
@@ -160,7 +160,7 @@ const MAX_DUPLICATES: usize = 1_000;
 /// Deserializes a value and detects duplicate keys. Records their paths only if `names` is set.
 #[derive(Clone, Copy)]
 struct ValueSeed<'a> {
-    budget: &'a Room,
+    budget: &'a MemoryBudget,
     duplicates: &'a Cell<bool>,
     names: Option<&'a RefCell<BTreeSet<String>>>,
     path: &'a str,

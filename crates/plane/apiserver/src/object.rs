@@ -49,7 +49,7 @@ pub(crate) fn draft_as(api_version: &str, kind: &str, object: &Value, head: Head
             "apiVersion" | "kind" | "metadata" => {}
             "data" if kind == "ControllerRevision" => {
                 json.extend_from_slice(b",\"data\":");
-                json.extend_from_slice(codec::json::as_go(value).as_bytes());
+                json.extend_from_slice(codec::json::to_go_json(value).as_bytes());
             }
             _ => write_field(&mut json, key, value),
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use codec::openapi::{ANSWER_CONTENT_TYPE, CONTENT_TYPE};
+use codec::openapi::{CONTENT_TYPE, RESPONSE_CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode};
 use machinery::ApiError;
@@ -168,8 +168,12 @@ fn serve_v2(
         .get(http::header::ACCEPT)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    let chosen = media_type(accept, &[JSON, CONTENT_TYPE, ANSWER_CONTENT_TYPE])?;
-    let content_type = if chosen == JSON { JSON } else { ANSWER_CONTENT_TYPE };
+    let chosen = media_type(accept, &[JSON, CONTENT_TYPE, RESPONSE_CONTENT_TYPE])?;
+    let content_type = if chosen == JSON {
+        JSON
+    } else {
+        RESPONSE_CONTENT_TYPE
+    };
     let registered = server.aggregator.all();
     let fragments = || {
         registered

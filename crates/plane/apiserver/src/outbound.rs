@@ -10,7 +10,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use codec::Room;
+use codec::MemoryBudget;
 use http::{Method, Request, Response, StatusCode, Uri, header};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
@@ -207,7 +207,10 @@ impl Remote {
         limit: usize,
     ) -> Result<Value, Error> {
         let payload = body.map(|body| Bytes::from(body.to_string()));
-        let budget = payload.as_deref().map(Room::for_answer).unwrap_or_default();
+        let budget = payload
+            .as_deref()
+            .map(MemoryBudget::for_response)
+            .unwrap_or_default();
         let request = Request::builder()
             .method(body.map_or(Method::GET, |_| Method::POST))
             .uri(path)
@@ -225,7 +228,7 @@ impl Remote {
         request: Request<Body>,
         timeout: Duration,
         limit: usize,
-        budget: Room,
+        budget: MemoryBudget,
     ) -> Result<Value, Error> {
         let path = request.uri().clone();
         let call = async move {

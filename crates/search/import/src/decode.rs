@@ -24,7 +24,7 @@ pub(crate) fn spec_schema(resource: &ApiResource) -> Value {
 /// The first document of a rendered text; null if there is none.
 pub(crate) fn document(text: &str) -> Result<Value, String> {
     let documents =
-        yaml::parse_with(text, Duplicates::LastWins, &codec::Room::default()).map_err(|error| {
+        yaml::parse_with(text, Duplicates::LastWins, &codec::MemoryBudget::default()).map_err(|error| {
             format!(
                 "the rendered text is not valid YAML at its line {}, column {}",
                 error.line, error.column

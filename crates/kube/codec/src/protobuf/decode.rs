@@ -3,25 +3,26 @@
 use base64::Engine as _;
 use serde_json::{Map, Number, Value};
 
-use super::table::{Field, Kind, Many, Shape, Table, Zero};
+use super::table::{Cardinality, Field, Kind, Shape, Table, Zero};
 use super::{Error, special};
-use crate::{Room, wire};
+use crate::{MemoryBudget, wire};
 
 /// Decodes a message's fields into an object that may hold some already.
 pub(super) fn message(
-    room: &Room,
-    place: usize,
+    budget: &MemoryBudget,
+    message_index: usize,
     mut from: &[u8],
     object: &mut Map<String, Value>,
     depth: usize,
 ) -> Result<(), Error> {
     let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
-    let known = Table::get().message(place);
+    let known = Table::get().message(message_index);
     while let Some((number, wire)) = wire::tag(&mut from)? {
         match known.field(number) {
             None => wire::skip(&mut from, wire, number, depth)?,
             Some(field) => {
-                set(room, field, wire, &mut from, object, depth).map_err(|error| error.within(field.json))?;
+                set(budget, field, wire, &mut from, object, depth)
+                    .map_err(|error| error.within(field.json))?;
             }
         }
     }
@@ -29,49 +30,50 @@ pub(super) fn message(
 }
 
 fn set(
-    room: &Room,
+    budget: &MemoryBudget,
     field: &Field,
     wire: u8,
     from: &mut &[u8],
     object: &mut Map<String, Value>,
     depth: usize,
 ) -> Result<(), Error> {
-    match (field.many, field.kind) {
-        (Many::One, Kind::Message(place)) => {
+    match (field.cardinality, field.kind) {
+        (Cardinality::One, Kind::Message(message_index)) => {
             let bytes = delimited(wire, from)?;
             if field.is_inline() {
-                return message(room, place, bytes, object, depth);
+                return message(budget, message_index, bytes, object, depth);
             }
-            let value = value(room, place, bytes, object.remove(field.json), depth)?;
+            let value = value(budget, message_index, bytes, object.remove(field.json), depth)?;
             let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
             let left_out = match field.zero {
                 Zero::OmittedMessage => empty,
                 Zero::Set | Zero::SetOrNull => value.is_null(),
-                Zero::Omitted | Zero::Shown => value.is_null() && is_raw(place),
+                Zero::Omitted | Zero::Shown => value.is_null() && is_raw(message_index),
             };
             if !left_out {
-                room.insert(object, field.json.to_owned(), value)?;
+                budget.insert(object, field.json.to_owned(), value)?;
             }
         }
-        (Many::One, kind) => {
+        (Cardinality::One, kind) => {
             let value = scalar(kind, wire, from)?;
             let left_out = matches!(field.zero, Zero::Omitted | Zero::OmittedMessage) && is_zero(&value);
             if left_out {
                 object.remove(field.json);
             } else {
-                room.insert(object, field.json.to_owned(), value)?;
+                budget.insert(object, field.json.to_owned(), value)?;
             }
         }
-        (Many::List, kind) => {
-            let slot = slot(room, object, field.json, Value::Array(Vec::new()))?;
+        (Cardinality::List, kind) => {
+            let slot = slot(budget, object, field.json, Value::Array(Vec::new()))?;
             let Value::Array(items) = slot else {
-                return Err(Error::Damaged);
+                return Err(Error::Malformed);
             };
             match kind {
-                Kind::Message(place) => {
-                    room.push(items, value(room, place, delimited(wire, from)?, None, depth)?)?
-                }
-                Kind::Text | Kind::Bytes => room.push(items, scalar(kind, wire, from)?)?,
+                Kind::Message(message_index) => budget.push(
+                    items,
+                    value(budget, message_index, delimited(wire, from)?, None, depth)?,
+                )?,
+                Kind::Text | Kind::Bytes => budget.push(items, scalar(kind, wire, from)?)?,
                 // numbers may stand packed in one run of bytes
                 Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double if wire == wire::BYTES => {
                     let mut packed = wire::bytes(from)?;
@@ -81,41 +83,41 @@ fn set(
                         wire::VARINT
                     };
                     while !packed.is_empty() {
-                        room.push(items, scalar(kind, inner, &mut packed)?)?;
+                        budget.push(items, scalar(kind, inner, &mut packed)?)?;
                     }
                 }
                 Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double => {
-                    room.push(items, scalar(kind, wire, from)?)?
+                    budget.push(items, scalar(kind, wire, from)?)?
                 }
             }
         }
-        (Many::Map, kind) => {
-            let (key, value) = entry(room, kind, delimited(wire, from)?, depth)?;
-            let slot = slot(room, object, field.json, Value::Object(Map::new()))?;
+        (Cardinality::Map, kind) => {
+            let (key, value) = entry(budget, kind, delimited(wire, from)?, depth)?;
+            let slot = slot(budget, object, field.json, Value::Object(Map::new()))?;
             let Value::Object(entries) = slot else {
-                return Err(Error::Damaged);
+                return Err(Error::Malformed);
             };
-            room.insert(entries, key, value)?;
+            budget.insert(entries, key, value)?;
         }
     }
     Ok(())
 }
 
 fn slot<'a>(
-    room: &Room,
+    budget: &MemoryBudget,
     object: &'a mut Map<String, Value>,
     name: &str,
     empty: Value,
 ) -> Result<&'a mut Value, Error> {
     if !object.contains_key(name) {
-        room.insert(object, name.to_owned(), empty)?;
+        budget.insert(object, name.to_owned(), empty)?;
     }
     Ok(&mut object[name])
 }
 
-fn is_raw(place: usize) -> bool {
+fn is_raw(message_index: usize) -> bool {
     matches!(
-        Table::get().message(place).shape,
+        Table::get().message(message_index).shape,
         Shape::RawExtension | Shape::Json
     )
 }
@@ -131,14 +133,20 @@ pub(super) fn is_zero(value: &Value) -> bool {
     }
 }
 
-fn entry(room: &Room, kind: Kind, mut from: &[u8], depth: usize) -> Result<(String, Value), Error> {
+fn entry(budget: &MemoryBudget, kind: Kind, mut from: &[u8], depth: usize) -> Result<(String, Value), Error> {
     let mut key = String::new();
     let mut found = None;
     while let Some((number, wire)) = wire::tag(&mut from)? {
         match (number, kind) {
             (1, _) => wire::text(delimited(wire, &mut from)?)?.clone_into(&mut key),
-            (2, Kind::Message(place)) => {
-                found = Some(value(room, place, delimited(wire, &mut from)?, None, depth)?)
+            (2, Kind::Message(message_index)) => {
+                found = Some(value(
+                    budget,
+                    message_index,
+                    delimited(wire, &mut from)?,
+                    None,
+                    depth,
+                )?)
             }
             (2, kind) => found = Some(scalar(kind, wire, &mut from)?),
             _ => wire::skip(&mut from, wire, number, depth)?,
@@ -146,7 +154,7 @@ fn entry(room: &Room, kind: Kind, mut from: &[u8], depth: usize) -> Result<(Stri
     }
     let value = match (found, kind) {
         (Some(value), _) => value,
-        (None, Kind::Message(place)) => value(room, place, &[], None, depth)?,
+        (None, Kind::Message(message_index)) => value(budget, message_index, &[], None, depth)?,
         (None, kind) => zero(kind),
     };
     Ok((key, value))
@@ -165,7 +173,7 @@ fn delimited<'a>(wire: u8, from: &mut &'a [u8]) -> Result<&'a [u8], Error> {
     if wire == wire::BYTES {
         wire::bytes(from)
     } else {
-        Err(Error::Damaged)
+        Err(Error::Malformed)
     }
 }
 
@@ -185,32 +193,32 @@ fn scalar(kind: Kind, wire: u8, from: &mut &[u8]) -> Result<Value, Error> {
                 return format!("{number:.0}")
                     .parse::<i64>()
                     .map(Value::from)
-                    .map_err(|_| Error::Damaged);
+                    .map_err(|_| Error::Malformed);
             }
             Number::from_f64(number)
                 .map(Value::Number)
                 .ok_or(Error::field("must be a finite number"))
         }
-        _ => Err(Error::Damaged),
+        _ => Err(Error::Malformed),
     }
 }
 
 /// Decodes a message to what stands for it in JSON; `before` is what an earlier piece of the same field gave.
 pub(super) fn value(
-    room: &Room,
-    place: usize,
+    budget: &MemoryBudget,
+    message_index: usize,
     bytes: &[u8],
     before: Option<Value>,
     depth: usize,
 ) -> Result<Value, Error> {
-    let shape = Table::get().message(place).shape;
+    let shape = Table::get().message(message_index).shape;
     if shape == Shape::Object {
         let mut object = match before {
             Some(Value::Object(object)) => object,
             _ => Map::new(),
         };
-        message(room, place, bytes, &mut object, depth)?;
+        message(budget, message_index, bytes, &mut object, depth)?;
         return Ok(Value::Object(object));
     }
-    special::read(room, place, shape, bytes, depth)
+    special::read(budget, message_index, shape, bytes, depth)
 }

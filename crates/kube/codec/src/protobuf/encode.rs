@@ -3,20 +3,20 @@
 use base64::Engine as _;
 use serde_json::{Map, Value};
 
-use super::table::{Field, Kind, Many, Shape, Table, Zero};
+use super::table::{Cardinality, Field, Kind, Shape, Table, Zero};
 use super::{Error, special};
 use crate::wire;
 
 /// Appends an object's known fields by rising number.
 pub(super) fn message(
     table: &Table,
-    place: usize,
+    message_index: usize,
     object: &Map<String, Value>,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), Error> {
     let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
-    for field in &table.message(place).fields {
+    for field in &table.message(message_index).fields {
         if let (true, Kind::Message(inner)) = (field.is_inline(), field.kind) {
             let start = out.len();
             let mut written = 0;
@@ -44,24 +44,26 @@ pub(super) fn message(
 
 /// A time that is no pointer says `null` as an empty message.
 fn null(table: &Table, field: &Field, out: &mut Vec<u8>) {
-    let Kind::Message(place) = field.kind else { return };
-    let is_time = matches!(table.message(place).shape, Shape::Time | Shape::MicroTime);
-    if is_time && field.many == Many::One && matches!(field.zero, Zero::Shown | Zero::Omitted) {
+    let Kind::Message(message_index) = field.kind else {
+        return;
+    };
+    let is_time = matches!(table.message(message_index).shape, Shape::Time | Shape::MicroTime);
+    if is_time && field.cardinality == Cardinality::One && matches!(field.zero, Zero::Shown | Zero::Omitted) {
         wire::put_bytes(out, field.number, b"");
     }
 }
 
 fn field(table: &Table, field: &Field, value: &Value, out: &mut Vec<u8>, depth: usize) -> Result<(), Error> {
-    match field.many {
-        Many::One => single(table, field.number, field.kind, value, out, depth),
-        Many::List => {
+    match field.cardinality {
+        Cardinality::One => single(table, field.number, field.kind, value, out, depth),
+        Cardinality::List => {
             let items = value.as_array().ok_or(Error::field("must be a list"))?;
             for (i, item) in items.iter().enumerate() {
                 single(table, field.number, field.kind, item, out, depth).map_err(|error| error.at(i))?;
             }
             Ok(())
         }
-        Many::Map => {
+        Cardinality::Map => {
             let entries = value.as_object().ok_or(Error::field("must be a map"))?;
             let mut entries: Vec<(&String, &Value)> = entries.iter().collect();
             entries.sort_unstable_by_key(|entry| entry.0);
@@ -87,13 +89,13 @@ pub(super) fn single(
     depth: usize,
 ) -> Result<(), Error> {
     match (kind, value) {
-        (Kind::Message(place), value) => {
-            let shape = table.message(place).shape;
+        (Kind::Message(message_index), value) => {
+            let shape = table.message(message_index).shape;
             wire::nested(out, number, |out| match (shape, value) {
-                (Shape::Object, Value::Object(object)) => message(table, place, object, out, depth),
+                (Shape::Object, Value::Object(object)) => message(table, message_index, object, out, depth),
                 (Shape::Object, Value::Null) => Ok(()),
                 (Shape::Object, _) => Err(Error::field("must be an object")),
-                (shape, value) => special::write(table, place, shape, value, out, depth),
+                (shape, value) => special::write(table, message_index, shape, value, out, depth),
             })
         }
         (Kind::Text, Value::String(text)) => {

@@ -1,12 +1,12 @@
-//! Kubernetes protobuf: objects of the built-in kinds between JSON values and `application/vnd.kubernetes.protobuf`.
+//! Converts built-in kinds between JSON values and `application/vnd.kubernetes.protobuf`.
 //!
-//! A table of facts (`table.txt`, derived by `cargo xtask codegen protobuf`) says which field number carries which JSON
-//! field; nothing here knows a kind by itself. Custom resources have no protobuf form. Entry points: [`decode()`],
-//! [`encode()`], [`watch_frame`], and [`normalize`] for JSON that shall say no more than protobuf can.
+//! A generated table (`table.txt`, from `cargo xtask codegen protobuf`) maps field numbers to JSON fields; no kind is
+//! hard-coded. Custom resources have no protobuf form. Entry points: [`decode()`], [`encode()`], [`watch_frame`], and
+//! [`normalize`], which reduces JSON to what protobuf can represent.
 
 mod decode;
 mod encode;
-mod normal;
+mod normalizer;
 mod special;
 mod table;
 
@@ -16,9 +16,9 @@ mod tests;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Map, Value};
 
-use crate::{Room, TooLarge, wire};
-use normal::Normalizer;
-pub use normal::{Quantities, Stage};
+use crate::{MemoryBudget, TooLarge, wire};
+use normalizer::Normalizer;
+pub use normalizer::{Quantities, Stage};
 use table::Table;
 
 /// The media type of one object.
@@ -28,9 +28,9 @@ pub const WATCH_CONTENT_TYPE: &str = "application/vnd.kubernetes.protobuf;stream
 /// What every object in protobuf begins with.
 pub const MAGIC: [u8; 4] = *b"k8s\0";
 /// How deep messages may nest.
-const DEPTH: usize = 200;
+const MAX_DEPTH: usize = 200;
 /// The largest watch frame that is read, in bytes.
-const FRAME: usize = 64 << 20;
+const MAX_FRAME: usize = 64 << 20;
 
 /// Why bytes are no object, or an object has no protobuf form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,9 +40,9 @@ pub enum Error {
     NoMagic,
     /// A length points past the end, or a varint does not end.
     #[error("the protobuf body is cut off or damaged")]
-    Damaged,
+    Malformed,
     /// Messages nest deeper than any real object.
-    #[error("the object nests deeper than {DEPTH} levels")]
+    #[error("the object nests deeper than {MAX_DEPTH} levels")]
     TooDeep,
     /// Its values would take more memory than those of a body may.
     #[error(transparent)]
@@ -59,43 +59,43 @@ pub enum Error {
         kind: String,
     },
     /// A field holds what its type cannot.
-    #[error("{path}: {wanted}")]
+    #[error("{path}: {expected}")]
     Field {
         /// The field's path, as in `spec.replicas`; list items are numbered.
         path: String,
         /// What is wrong with it.
-        wanted: &'static str,
+        expected: &'static str,
     },
     /// A watch frame claims to be larger than any event.
-    #[error("a watch frame of {0} bytes is over the limit of {FRAME}")]
+    #[error("a watch frame of {0} bytes is over the limit of {MAX_FRAME}")]
     FrameTooLarge(usize),
 }
 
 impl Error {
-    pub(crate) fn field(wanted: &'static str) -> Self {
+    pub(crate) fn field(expected: &'static str) -> Self {
         Self::Field {
             path: String::new(),
-            wanted,
+            expected,
         }
     }
 
     /// Puts a field in front of the path of a [`Error::Field`].
     fn within(self, name: &str) -> Self {
         match self {
-            Self::Field { path, wanted } if path.is_empty() => Self::Field {
+            Self::Field { path, expected } if path.is_empty() => Self::Field {
                 path: name.to_owned(),
-                wanted,
+                expected,
             },
-            Self::Field { path, wanted } if path.starts_with('[') => Self::Field {
+            Self::Field { path, expected } if path.starts_with('[') => Self::Field {
                 path: format!("{name}{path}"),
-                wanted,
+                expected,
             },
-            Self::Field { path, wanted } => Self::Field {
+            Self::Field { path, expected } => Self::Field {
                 path: format!("{name}.{path}"),
-                wanted,
+                expected,
             },
             Self::NoMagic
-            | Self::Damaged
+            | Self::Malformed
             | Self::TooDeep
             | Self::TooLarge(_)
             | Self::ContentEncoding(_)
@@ -125,7 +125,7 @@ pub struct Envelope<'a> {
 /// Opens the envelope of a protobuf body without decoding the object in it.
 ///
 /// # Errors
-/// [`Error::NoMagic`], [`Error::Damaged`], or [`Error::ContentEncoding`] for an encoded body.
+/// [`Error::NoMagic`], [`Error::Malformed`], or [`Error::ContentEncoding`] for an encoded body.
 pub fn envelope(body: &[u8]) -> Result<Envelope<'_>, Error> {
     let mut rest = body.strip_prefix(&MAGIC).ok_or(Error::NoMagic)?;
     let mut found = Envelope::default();
@@ -137,7 +137,7 @@ pub fn envelope(body: &[u8]) -> Result<Envelope<'_>, Error> {
                     match (number, wire) {
                         (1, wire::BYTES) => found.api_version = wire::text(wire::bytes(&mut meta)?)?,
                         (2, wire::BYTES) => found.kind = wire::text(wire::bytes(&mut meta)?)?,
-                        _ => wire::skip(&mut meta, wire, number, DEPTH)?,
+                        _ => wire::skip(&mut meta, wire, number, MAX_DEPTH)?,
                     }
                 }
             }
@@ -149,7 +149,7 @@ pub fn envelope(body: &[u8]) -> Result<Envelope<'_>, Error> {
                 }
             }
             (4, wire::BYTES) => found.content_type = wire::text(wire::bytes(&mut rest)?)?,
-            _ => wire::skip(&mut rest, wire, number, DEPTH)?,
+            _ => wire::skip(&mut rest, wire, number, MAX_DEPTH)?,
         }
     }
     Ok(found)
@@ -170,8 +170,8 @@ pub fn supports(api_version: &str, kind: &str) -> bool {
 pub fn decode(body: &[u8]) -> Result<Value, Error> {
     let envelope = envelope(body)?;
     if envelope.content_type == "application/json" {
-        Room::default().take_json(envelope.raw)?;
-        return serde_json::from_slice(envelope.raw).map_err(|_| Error::Damaged);
+        MemoryBudget::default().take_json(envelope.raw)?;
+        return serde_json::from_slice(envelope.raw).map_err(|_| Error::Malformed);
     }
     decode_as(envelope.raw, envelope.api_version, envelope.kind)
 }
@@ -191,7 +191,7 @@ pub fn decode_as(raw: &[u8], api_version: &str, kind: &str) -> Result<Value, Err
     let mut object = Map::new();
     object.insert("apiVersion".to_owned(), api_version.into());
     object.insert("kind".to_owned(), kind.into());
-    decode::message(&Room::default(), message, raw, &mut object, DEPTH)?;
+    decode::message(&MemoryBudget::default(), message, raw, &mut object, MAX_DEPTH)?;
     if kind.ends_with("List")
         && table
             .message(message)
@@ -233,11 +233,11 @@ pub fn encode_list(object: &Value, items: impl IntoIterator<Item = Value>) -> Re
         wire::put_bytes(out, 2, kind.as_bytes());
     });
     wire::nested(&mut out, 2, |out| {
-        encode::message(table, message, fields, out, DEPTH)?;
+        encode::message(table, message, fields, out, MAX_DEPTH)?;
         // What is appended to a message is merged into it, and repeated fields grow.
         items.into_iter().try_for_each(|item| {
             let more = Map::from_iter([("items".to_owned(), Value::Array(vec![item]))]);
-            encode::message(table, message, &more, out, DEPTH)
+            encode::message(table, message, &more, out, MAX_DEPTH)
         })
     })?;
     wire::put_bytes(&mut out, 3, b"");
@@ -259,8 +259,8 @@ pub fn normalize(object: &mut Value, quantities: Quantities, stage: Stage) -> Re
         own.or_else(|| table.own_kind("meta.k8s.io/v1", "PartialObjectMetadata")),
         object,
     ) {
-        (Some(place), Value::Object(fields)) => {
-            Normalizer::new(quantities, stage).message(place, fields, DEPTH)
+        (Some(message_index), Value::Object(fields)) => {
+            Normalizer::new(quantities, stage).message(message_index, fields, MAX_DEPTH)
         }
         _ => Ok(()),
     }
@@ -296,19 +296,19 @@ pub struct WatchFrame<'a> {
     /// The object, in the form that [`decode()`] takes.
     pub object: &'a [u8],
     /// How many bytes of the stream the frame took.
-    pub taken: usize,
+    pub consumed: usize,
 }
 
 /// Splits the first watch event off a stream; `None` while it is not there in full.
 ///
 /// # Errors
-/// [`Error::FrameTooLarge`], or [`Error::Damaged`] when the frame is no event.
+/// [`Error::FrameTooLarge`], or [`Error::Malformed`] when the frame is no event.
 pub fn next_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Error> {
     let Some((length, rest)) = stream.split_first_chunk::<4>() else {
         return Ok(None);
     };
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    if length > FRAME {
+    if length > MAX_FRAME {
         return Err(Error::FrameTooLarge(length));
     }
     let Some(mut message) = rest.get(..length) else {
@@ -317,7 +317,7 @@ pub fn next_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Error> 
     let mut found = WatchFrame {
         event: "",
         object: &[],
-        taken: length + 4,
+        consumed: length + 4,
     };
     while let Some((number, wire)) = wire::tag(&mut message)? {
         match (number, wire) {
@@ -327,11 +327,11 @@ pub fn next_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Error> 
                 while let Some((number, wire)) = wire::tag(&mut inner)? {
                     match (number, wire) {
                         (1, wire::BYTES) => found.object = wire::bytes(&mut inner)?,
-                        _ => wire::skip(&mut inner, wire, number, DEPTH)?,
+                        _ => wire::skip(&mut inner, wire, number, MAX_DEPTH)?,
                     }
                 }
             }
-            _ => wire::skip(&mut message, wire, number, DEPTH)?,
+            _ => wire::skip(&mut message, wire, number, MAX_DEPTH)?,
         }
     }
     Ok(Some(found))

@@ -4,21 +4,21 @@ use serde_json::Value;
 
 use super::table::{Kind, Shape, Table};
 use super::{Error, MAGIC, decode, encode};
-use crate::{Room, wire};
+use crate::{MemoryBudget, wire};
 
 /// Nanoseconds of a second.
 const SECOND: i64 = 1_000_000_000;
 
 /// Decodes a message of a special shape.
 pub(super) fn read(
-    room: &Room,
-    place: usize,
+    budget: &MemoryBudget,
+    message_index: usize,
     shape: Shape,
     bytes: &[u8],
     depth: usize,
 ) -> Result<Value, Error> {
     match shape {
-        Shape::Object => decode::value(room, place, bytes, None, depth),
+        Shape::Object => decode::value(budget, message_index, bytes, None, depth),
         Shape::Quantity => {
             let parts = Parts::read(bytes, depth)?;
             Ok(Value::String(wire::text(parts.bytes[0])?.to_owned()))
@@ -37,47 +37,47 @@ pub(super) fn read(
             time(parts.ints[0], parts.ints[1], true)
         }
         Shape::Duration => Ok(Value::String(go_duration(Parts::read(bytes, depth)?.ints[0]))),
-        Shape::Json => raw_json(room, Parts::read(bytes, depth)?.bytes[0]),
+        Shape::Json => raw_json(budget, Parts::read(bytes, depth)?.bytes[0]),
         Shape::RawExtension => {
             let raw = Parts::read(bytes, depth)?.bytes[0];
             if raw.starts_with(&MAGIC) {
-                nested_object(room, raw, depth)
+                nested_object(budget, raw, depth)
             } else {
-                raw_json(room, raw)
+                raw_json(budget, raw)
             }
         }
         Shape::Texts => {
             let mut items = Vec::new();
             each(bytes, depth, |number, bytes| {
                 if number == 1 {
-                    room.push(&mut items, Value::String(wire::text(bytes)?.to_owned()))?;
+                    budget.push(&mut items, Value::String(wire::text(bytes)?.to_owned()))?;
                 }
                 Ok(())
             })?;
             Ok(Value::Array(items))
         }
         Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrTexts => {
-            union(room, place, shape, bytes, depth)
+            union(budget, message_index, shape, bytes, depth)
         }
     }
 }
 
 /// An object in an envelope inside another one counts against the same depth.
-fn nested_object(room: &Room, raw: &[u8], depth: usize) -> Result<Value, Error> {
+fn nested_object(budget: &MemoryBudget, raw: &[u8], depth: usize) -> Result<Value, Error> {
     let envelope = super::envelope(raw)?;
     if envelope.content_type == "application/json" {
-        return raw_json(room, envelope.raw);
+        return raw_json(budget, envelope.raw);
     }
-    let Some(place) = Table::get().kind(envelope.api_version, envelope.kind) else {
+    let Some(message_index) = Table::get().kind(envelope.api_version, envelope.kind) else {
         return Err(Error::UnknownKind {
             api_version: envelope.api_version.to_owned(),
             kind: envelope.kind.to_owned(),
         });
     };
     let mut object = serde_json::Map::new();
-    room.insert(&mut object, "apiVersion".to_owned(), envelope.api_version.into())?;
-    room.insert(&mut object, "kind".to_owned(), envelope.kind.into())?;
-    decode::message(room, place, envelope.raw, &mut object, depth)?;
+    budget.insert(&mut object, "apiVersion".to_owned(), envelope.api_version.into())?;
+    budget.insert(&mut object, "kind".to_owned(), envelope.kind.into())?;
+    decode::message(budget, message_index, envelope.raw, &mut object, depth)?;
     Ok(Value::Object(object))
 }
 
@@ -119,11 +119,11 @@ fn each<'a>(
     Ok(())
 }
 
-fn raw_json(room: &Room, raw: &[u8]) -> Result<Value, Error> {
+fn raw_json(budget: &MemoryBudget, raw: &[u8]) -> Result<Value, Error> {
     if raw.is_empty() {
         return Ok(Value::Null);
     }
-    room.take_json(raw)?;
+    budget.take_json(raw)?;
     serde_json::from_slice(raw).map_err(|_| Error::field("must hold JSON"))
 }
 
@@ -148,18 +148,24 @@ pub(super) fn low_32(value: i64) -> i32 {
 }
 
 /// The three unions of `JSONSchemaProps` with something simpler.
-fn union(room: &Room, place: usize, shape: Shape, bytes: &[u8], depth: usize) -> Result<Value, Error> {
-    let schema = schema_of(Table::get(), place)?;
+fn union(
+    budget: &MemoryBudget,
+    message_index: usize,
+    shape: Shape,
+    bytes: &[u8],
+    depth: usize,
+) -> Result<Value, Error> {
+    let schema = schema_of(Table::get(), message_index)?;
     let mut found = None;
     let mut list = Vec::new();
     let own = if shape == Shape::SchemaOrBool { 2 } else { 1 };
     each(bytes, depth, |number, bytes| {
         if number == own {
-            found = Some(decode::value(room, schema, bytes, None, depth)?);
+            found = Some(decode::value(budget, schema, bytes, None, depth)?);
         } else if number == 2 && shape == Shape::SchemaOrArray {
-            room.push(&mut list, decode::value(room, schema, bytes, None, depth)?)?;
+            budget.push(&mut list, decode::value(budget, schema, bytes, None, depth)?)?;
         } else if number == 2 && shape == Shape::SchemaOrTexts {
-            room.push(&mut list, Value::String(wire::text(bytes)?.to_owned()))?;
+            budget.push(&mut list, Value::String(wire::text(bytes)?.to_owned()))?;
         }
         Ok(())
     })?;
@@ -171,22 +177,22 @@ fn union(room: &Room, place: usize, shape: Shape, bytes: &[u8], depth: usize) ->
 }
 
 /// The message of schemas behind one of the unions.
-pub(super) fn schema_of(table: &Table, place: usize) -> Result<usize, Error> {
+pub(super) fn schema_of(table: &Table, message_index: usize) -> Result<usize, Error> {
     let inner = table
-        .message(place)
+        .message(message_index)
         .fields
         .iter()
         .find_map(|field| match field.kind {
             Kind::Message(inner) => Some(inner),
             Kind::Text | Kind::Bytes | Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double => None,
         });
-    inner.ok_or(Error::Damaged)
+    inner.ok_or(Error::Malformed)
 }
 
 /// Appends the fields of a message of a special shape.
 pub(super) fn write(
     table: &Table,
-    place: usize,
+    message_index: usize,
     shape: Shape,
     value: &Value,
     out: &mut Vec<u8>,
@@ -195,7 +201,7 @@ pub(super) fn write(
     match (shape, value) {
         (Shape::Object, _) => Err(Error::field("must be an object")),
         (Shape::Json | Shape::RawExtension, value) => {
-            wire::put_bytes(out, 1, crate::json::as_go(value).as_bytes());
+            wire::put_bytes(out, 1, crate::json::to_go_json(value).as_bytes());
             Ok(())
         }
         (_, Value::Null) => Ok(()),
@@ -215,10 +221,10 @@ pub(super) fn write(
             Ok(())
         }
         (Shape::IntOrString, value) => {
-            const WANTED: &str = "must be an integer of 32 bits or a string";
+            const EXPECTED: &str = "must be an integer of 32 bits or a string";
             let number = encode::integer(value).filter(|number| i32::try_from(*number).is_ok());
             wire::put_int(out, 1, 0);
-            wire::put_int(out, 2, number.ok_or(Error::field(WANTED))?);
+            wire::put_int(out, 2, number.ok_or(Error::field(EXPECTED))?);
             wire::put_bytes(out, 3, b"");
             Ok(())
         }
@@ -263,20 +269,20 @@ pub(super) fn write(
         }
         (Shape::Texts, _) => Err(Error::field("must be a list of strings")),
         (Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrTexts, value) => {
-            put_union(table, place, shape, value, out, depth)
+            put_union(table, message_index, shape, value, out, depth)
         }
     }
 }
 
 fn put_union(
     table: &Table,
-    place: usize,
+    message_index: usize,
     shape: Shape,
     value: &Value,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), Error> {
-    let schema = Kind::Message(schema_of(table, place)?);
+    let schema = Kind::Message(schema_of(table, message_index)?);
     match (shape, value) {
         (Shape::SchemaOrBool, Value::Bool(allows)) => {
             wire::put_int(out, 1, i64::from(*allows));

@@ -1,4 +1,4 @@
-//! The table of messages, read once from the committed text.
+//! The message table, parsed once from the committed text.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::LazyLock;
@@ -6,10 +6,10 @@ use std::sync::LazyLock;
 /// What `cargo xtask codegen protobuf` wrote; its head explains the form.
 const TEXT: &str = include_str!("table.txt");
 
-static TABLE: LazyLock<Table> = LazyLock::new(|| Table::read(TEXT));
+static TABLE: LazyLock<Table> = LazyLock::new(|| Table::parse(TEXT));
 
 /// Kinds of `meta.v1` that stand in any group's version.
-const EVERYWHERE: [&str; 12] = [
+const META_KINDS: [&str; 12] = [
     "APIGroup",
     "APIGroupList",
     "APIResourceList",
@@ -28,7 +28,7 @@ const EVERYWHERE: [&str; 12] = [
 pub(super) struct Table {
     messages: Vec<Message>,
     kinds: BTreeMap<&'static str, BTreeMap<&'static str, usize>>,
-    everywhere: BTreeMap<&'static str, usize>,
+    meta_kinds: BTreeMap<&'static str, usize>,
 }
 
 /// One message.
@@ -83,7 +83,7 @@ pub(super) enum Kind {
 
 /// How often a field stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Many {
+pub(super) enum Cardinality {
     One,
     List,
     Map,
@@ -111,7 +111,7 @@ pub(super) struct Field {
     /// The name in JSON; empty when its fields stand in the parent's object.
     pub(super) json: &'static str,
     pub(super) kind: Kind,
-    pub(super) many: Many,
+    pub(super) cardinality: Cardinality,
     pub(super) zero: Zero,
 }
 
@@ -161,7 +161,7 @@ impl Table {
     /// Where the message of a kind is.
     pub(super) fn kind(&self, api_version: &str, kind: &str) -> Option<usize> {
         self.own_kind(api_version, kind)
-            .or_else(|| self.everywhere.get(kind).copied())
+            .or_else(|| self.meta_kinds.get(kind).copied())
     }
 
     /// The same without the kinds that stand in any group's version.
@@ -169,27 +169,27 @@ impl Table {
         self.kinds.get(api_version)?.get(kind).copied()
     }
 
-    fn read(text: &'static str) -> Self {
+    fn parse(text: &'static str) -> Self {
         let lines = || {
             text.lines()
                 .filter(|line| !line.starts_with('#') && !line.is_empty())
         };
         // first where each message is, so that fields can point at it
-        let mut places: HashMap<(&str, &str), usize> = HashMap::new();
+        let mut indexes: HashMap<(&str, &str), usize> = HashMap::new();
         let mut package = "";
         for line in lines() {
             match line.strip_prefix("= ") {
                 Some(head) => package = head.split(' ').next().unwrap_or_default(),
                 None => {
-                    let place = places.len();
-                    places.insert((package, name_of(line)), place);
+                    let place = indexes.len();
+                    indexes.insert((package, name_of(line)), place);
                 }
             }
         }
         let mut table = Self {
-            messages: Vec::with_capacity(places.len()),
+            messages: Vec::with_capacity(indexes.len()),
             kinds: BTreeMap::new(),
-            everywhere: BTreeMap::new(),
+            meta_kinds: BTreeMap::new(),
         };
         let mut version = "";
         for line in lines() {
@@ -202,13 +202,13 @@ impl Table {
             if line.split(' ').next().is_some_and(|word| word.ends_with('*')) {
                 table.kinds.entry(version).or_default().insert(name, place);
             }
-            if package == "meta.v1" && EVERYWHERE.contains(&name) {
-                table.everywhere.insert(name, place);
+            if package == "meta.v1" && META_KINDS.contains(&name) {
+                table.meta_kinds.insert(name, place);
             }
             let fields = line
                 .split(' ')
                 .skip(1)
-                .map(|text| field(text, package, &places))
+                .map(|text| field(text, package, &indexes))
                 .collect();
             table.messages.push(Message {
                 shape: shape(package, name),
@@ -243,14 +243,14 @@ fn shape(package: &str, name: &str) -> Shape {
 }
 
 /// Reads `NUMBER:JSONNAME:TYPE`; the committed table is well formed, which a test proves.
-fn field(text: &'static str, package: &'static str, places: &HashMap<(&str, &str), usize>) -> Field {
+fn field(text: &'static str, package: &'static str, indexes: &HashMap<(&str, &str), usize>) -> Field {
     let mut parts = text.splitn(3, ':');
     let mut part = || parts.next().unwrap_or_default();
     let (number, json, code) = (part(), part(), part());
-    let (many, code) = match code.as_bytes().first() {
-        Some(b'[') => (Many::List, &code[1..]),
-        Some(b'{') => (Many::Map, &code[1..]),
-        _ => (Many::One, code),
+    let (cardinality, code) = match code.as_bytes().first() {
+        Some(b'[') => (Cardinality::List, &code[1..]),
+        Some(b'{') => (Cardinality::Map, &code[1..]),
+        _ => (Cardinality::One, code),
     };
     let name = code.trim_end_matches(['?', '!', 'z', '^']);
     let zero = match &code[name.len()..] {
@@ -270,7 +270,7 @@ fn field(text: &'static str, package: &'static str, places: &HashMap<(&str, &str
         name => {
             let key = name.split_once('/').unwrap_or((package, name));
             Kind::Message(
-                places
+                indexes
                     .get(&key)
                     .copied()
                     .expect("the table names only messages that it holds"),
@@ -282,7 +282,7 @@ fn field(text: &'static str, package: &'static str, places: &HashMap<(&str, &str
         number,
         json,
         kind,
-        many,
+        cardinality,
         zero,
     }
 }

@@ -26,9 +26,9 @@ fn plain(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
             let kept = fields.iter().map(|(name, value)| (name.clone(), plain(value)));
-            let said =
+            let present =
                 |value: &Value| !value.is_null() && value.as_array().is_none_or(|items| !items.is_empty());
-            Value::Object(kept.filter(|(_, value)| said(value)).collect())
+            Value::Object(kept.filter(|(_, value)| present(value)).collect())
         }
         Value::Array(items) => Value::Array(items.iter().map(plain).collect()),
         // the reader of the fixture's JSON may be one unit off in a float's last place
@@ -65,7 +65,7 @@ fn decodes_as_go_prints() {
 }
 
 #[test]
-fn what_is_encoded_decodes_the_same() {
+fn round_trips() {
     for (kind, bytes, want) in cases() {
         let object = decode(&bytes).unwrap();
         let encoded = encode(&object).unwrap_or_else(|error| panic!("{kind}: {error}"));
@@ -77,7 +77,7 @@ fn what_is_encoded_decodes_the_same() {
 }
 
 #[test]
-fn keeps_what_was_set_to_zero() {
+fn keeps_explicit_zeros() {
     let object = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a", "namespace": ""},
         "spec": {
@@ -102,10 +102,10 @@ fn keeps_what_was_set_to_zero() {
 }
 
 #[test]
-fn what_go_leaves_out_is_left_out() {
+fn omits_what_go_omits() {
     let quantities = Quantities {
         single: |value| value.as_str().map(|text| format!("one {text}")),
-        of_resource: |value| (!value.is_null()).then(|| format!("res {value}")),
+        in_resource_list: |value| (!value.is_null()).then(|| format!("res {value}")),
     };
     let object = |kind: &str, mut fields: Value| {
         (fields["apiVersion"], fields["kind"]) = kind
@@ -176,7 +176,7 @@ fn what_go_leaves_out_is_left_out() {
 }
 
 #[test]
-fn times_lose_what_their_type_has_no_room_for() {
+fn truncates_times_to_their_precision() {
     let lease = |at: &str| json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {"renewTime": at}});
     for (written, read) in [
         ("2026-01-02T03:04:05.123456789Z", "2026-01-02T03:04:05.123456Z"),
@@ -197,14 +197,14 @@ fn times_lose_what_their_type_has_no_room_for() {
 }
 
 #[test]
-fn a_list_without_items_says_so() {
+fn an_empty_list_keeps_its_items_field() {
     let list =
         json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"resourceVersion": "7"}, "items": []});
     assert_eq!(decode(&encode(&list).unwrap()).unwrap(), list);
 }
 
 #[test]
-fn a_list_has_the_same_bytes_if_its_items_come_one_at_a_time() {
+fn a_streamed_list_has_the_same_bytes() {
     let items =
         ["a", "b"].map(|name| json!({"metadata": {"name": name}, "spec": {"nodeName": name.repeat(200)}}));
     let mut list = json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"continue": "c"}, "items": []});
@@ -214,7 +214,7 @@ fn a_list_has_the_same_bytes_if_its_items_come_one_at_a_time() {
 }
 
 #[test]
-fn faults_name_the_field() {
+fn errors_name_the_field() {
     let pod = |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
     for (spec, want) in [
         (
@@ -256,12 +256,12 @@ fn in_envelope(raw: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn refuses_damage() {
+fn rejects_malformed_input() {
     assert_eq!(decode(b"{}"), Err(Error::NoMagic));
     // a length of 2^31 - 1 for ten bytes
     let claim = [&[0x0a, 0xff, 0xff, 0xff, 0xff, 0x07], &b"0123456789"[..]].concat();
-    assert_eq!(decode(&in_envelope(&claim)), Err(Error::Damaged));
-    assert_eq!(decode(&in_envelope(&[0x80; 12])), Err(Error::Damaged));
+    assert_eq!(decode(&in_envelope(&claim)), Err(Error::Malformed));
+    assert_eq!(decode(&in_envelope(&[0x80; 12])), Err(Error::Malformed));
     let mut name = vec![0x0a, 0x04, 0x0a, 0x02];
     name.extend_from_slice(b"\xff\xfe");
     let error = decode(&in_envelope(&name)).unwrap_err();
@@ -279,7 +279,7 @@ fn refuses_damage() {
 }
 
 #[test]
-fn refuses_bottomless_schemas() {
+fn rejects_too_deep_schemas() {
     let mut schema = json!({"type": "object"});
     for _ in 0..50 {
         schema =
@@ -306,7 +306,7 @@ fn watch_events_are_framed() {
     stream.extend_from_slice(&second[..second.len() - 1]);
     let first = next_watch_frame(&stream).unwrap().unwrap();
     assert_eq!((first.event, decode(first.object).unwrap()), ("ADDED", pod));
-    assert_eq!(next_watch_frame(&stream[first.taken..]), Ok(None));
+    assert_eq!(next_watch_frame(&stream[first.consumed..]), Ok(None));
     assert_eq!(
         next_watch_frame(&[0xff, 0xff, 0xff, 0xff]),
         Err(Error::FrameTooLarge(0xffff_ffff))
@@ -325,16 +325,29 @@ fn embedded_json_stays_json() {
 
 #[test]
 fn small_values_take_bounded_memory() {
-    let room_is_enough = |object: Value| {
+    let fits_budget = |object: Value| {
         let place = Table::get().kind("v1", "Pod").unwrap();
         let mut raw = Vec::new();
-        encode::message(Table::get(), place, object.as_object().unwrap(), &mut raw, DEPTH).unwrap();
-        let read = decode::message(&Room::of(50_000), place, &raw, &mut Map::new(), DEPTH);
+        encode::message(
+            Table::get(),
+            place,
+            object.as_object().unwrap(),
+            &mut raw,
+            MAX_DEPTH,
+        )
+        .unwrap();
+        let read = decode::message(
+            &MemoryBudget::new(50_000),
+            place,
+            &raw,
+            &mut Map::new(),
+            MAX_DEPTH,
+        );
         read != Err(Error::TooLarge(TooLarge))
     };
     let owning = |fields: Value| json!({"metadata": {"managedFields": [{"fieldsV1": fields}]}});
     let many = json!({"containers": vec![json!({"name": "a"}); 100]});
-    assert!(!room_is_enough(json!({"spec": many})));
-    assert!(room_is_enough(owning(json!({"quoted": many.to_string()}))));
-    assert!(!room_is_enough(owning(many)));
+    assert!(!fits_budget(json!({"spec": many})));
+    assert!(fits_budget(owning(json!({"quoted": many.to_string()}))));
+    assert!(!fits_budget(owning(many)));
 }

@@ -1,6 +1,6 @@
-//! YAML as Kubernetes tools understand it: YAML 1.1 scalars (`yes` is true, `017` is fifteen), merge keys, keys of
-//! any scalar type turned to strings, timestamps left as strings; written with sorted keys and the quoting that
-//! people know from `kubectl -o yaml`. Entry points: [`parse`] and [`to_string`].
+//! YAML as Kubernetes tools read it: YAML 1.1 scalars (`yes` is true, `017` is fifteen), merge keys, scalar keys
+//! converted to strings, and timestamps kept as strings. It is written with sorted keys and the quoting of `kubectl -o
+//! yaml`. Entry points: [`parse`] and [`to_string`].
 
 mod read;
 mod scalar;
@@ -11,7 +11,7 @@ mod tests;
 
 use serde_json::Value;
 
-use crate::Room;
+use crate::MemoryBudget;
 
 /// Why a text is not YAML that Kubernetes takes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +29,7 @@ pub struct Error {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duplicates {
     /// It is an error, as in strict decoding.
-    Refuse,
+    Reject,
     /// The last one counts, as in lenient decoding.
     LastWins,
 }
@@ -39,16 +39,16 @@ pub enum Duplicates {
 /// # Errors
 /// When the text is not YAML, expands its aliases without measure, or has values that JSON has not (`.inf`).
 pub fn parse(text: &str) -> Result<Vec<Value>, Error> {
-    parse_with(text, Duplicates::Refuse, &Room::of(usize::MAX))
+    parse_with(text, Duplicates::Reject, &MemoryBudget::new(usize::MAX))
 }
 
 /// Like [`parse`], with a choice about keys that stand twice, and in bounded memory.
 ///
 /// # Errors
 /// As [`parse`], and when the room is spent.
-pub fn parse_with(text: &str, duplicates: Duplicates, room: &Room) -> Result<Vec<Value>, Error> {
-    let read = read::documents(text, duplicates, usize::MAX, room);
-    if read.is_err() && text.trim_start().starts_with('{') && room.take_json(text.as_bytes()).is_ok() {
+pub fn parse_with(text: &str, duplicates: Duplicates, budget: &MemoryBudget) -> Result<Vec<Value>, Error> {
+    let read = read::documents(text, duplicates, usize::MAX, budget);
+    if read.is_err() && text.trim_start().starts_with('{') && budget.take_json(text.as_bytes()).is_ok() {
         // several JSON objects in a row are no YAML, but kubectl takes them
         let stream = serde_json::Deserializer::from_str(text).into_iter::<Value>();
         if let Ok(values) = stream.collect::<Result<Vec<_>, _>>() {
@@ -63,10 +63,12 @@ pub fn parse_with(text: &str, duplicates: Duplicates, room: &Room) -> Result<Vec
 /// # Errors
 /// As [`parse_with`], with the room of a body.
 pub fn parse_one(text: &str) -> Result<Value, Error> {
-    Ok(read::documents(text, Duplicates::Refuse, 1, &Room::default())?
-        .into_iter()
-        .next()
-        .unwrap_or(Value::Null))
+    Ok(
+        read::documents(text, Duplicates::Reject, 1, &MemoryBudget::default())?
+            .into_iter()
+            .next()
+            .unwrap_or(Value::Null),
+    )
 }
 
 /// Writes one document, ending in a line break, without a document marker.

@@ -8,7 +8,7 @@ use serde_json::{Map, Number, Value};
 
 use super::scalar::{self, Scalar};
 use super::{Duplicates, Error};
-use crate::{Room, TooLarge};
+use crate::{MemoryBudget, TooLarge};
 
 /// The most text, in bytes, that aliases may add to a document.
 const ALIASED_BYTES: usize = 64 << 20;
@@ -17,8 +17,8 @@ const ALIASED_BYTES: usize = 64 << 20;
 pub(super) fn documents(
     text: &str,
     duplicates: Duplicates,
-    most: usize,
-    room: &Room,
+    limit: usize,
+    budget: &MemoryBudget,
 ) -> Result<Vec<Value>, Error> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut options = granit_parser::Options::default();
@@ -27,13 +27,13 @@ pub(super) fn documents(
     let mut reader = Reader {
         events: Parser::new_from_str_with_options(text, options),
         duplicates,
-        room,
+        budget,
         anchors: BTreeMap::new(),
         nodes: 0,
         aliased: Size::default(),
     };
     let mut found = Vec::new();
-    while found.len() < most {
+    while found.len() < limit {
         let Some((event, span)) = reader.next()? else {
             break;
         };
@@ -68,7 +68,7 @@ impl Size {
 struct Reader<'a> {
     events: Parser<'a, granit_parser::StrInput<'a>>,
     duplicates: Duplicates,
-    room: &'a Room,
+    budget: &'a MemoryBudget,
     anchors: BTreeMap<usize, (Value, Size)>,
     nodes: usize,
     aliased: Size,
@@ -110,7 +110,8 @@ impl<'a> Reader<'a> {
     fn node(&mut self, event: Event<'a>, span: Span) -> Result<(Value, Size), Error> {
         self.nodes = self.nodes.saturating_add(1);
         let (value, size, anchor) = if let Event::Scalar(text, style, anchor, tag) = event {
-            let value = scalar_value(&text, style, tag.as_deref()).map_err(|message| fault(span, message))?;
+            let value =
+                scalar_value(&text, style, tag.as_deref()).map_err(|message| error_at(span, message))?;
             let size = Size {
                 nodes: 1,
                 bytes: text.len(),
@@ -125,10 +126,10 @@ impl<'a> Reader<'a> {
         } else if let Event::Alias(id) = event {
             return self.alias(id, span);
         } else {
-            return Err(fault(span, "a node was expected".to_owned()));
+            return Err(error_at(span, "a node was expected".to_owned()));
         };
         if anchor > 0 {
-            self.room.take_copy(&value).map_err(too_large(span))?;
+            self.budget.take_copy(&value).map_err(too_large(span))?;
             self.anchors.insert(anchor, (value.clone(), size));
         }
         Ok((value, size))
@@ -136,14 +137,14 @@ impl<'a> Reader<'a> {
 
     fn alias(&mut self, id: usize, span: Span) -> Result<(Value, Size), Error> {
         let Some((value, size)) = self.anchors.get(&id) else {
-            return Err(fault(span, "the anchor's value contains itself".to_owned()));
+            return Err(error_at(span, "the anchor's value contains itself".to_owned()));
         };
         self.aliased.add(*size);
         self.nodes = self.nodes.saturating_add(size.nodes);
-        if excessive(self.aliased.nodes, self.nodes) || self.aliased.bytes > ALIASED_BYTES {
-            return Err(fault(span, "document contains excessive aliasing".to_owned()));
+        if is_excessive(self.aliased.nodes, self.nodes) || self.aliased.bytes > ALIASED_BYTES {
+            return Err(error_at(span, "document contains excessive aliasing".to_owned()));
         }
-        self.room.take_copy(value).map_err(too_large(span))?;
+        self.budget.take_copy(value).map_err(too_large(span))?;
         Ok((value.clone(), *size))
     }
 
@@ -157,7 +158,7 @@ impl<'a> Reader<'a> {
             }
             let (value, size) = self.node(event, span)?;
             total.add(size);
-            self.room.push(&mut items, value).map_err(too_large(span))?;
+            self.budget.push(&mut items, value).map_err(too_large(span))?;
         }
     }
 
@@ -176,16 +177,18 @@ impl<'a> Reader<'a> {
             let (value, size) = self.node(event, value_span)?;
             total.add(size);
             match key {
-                KeyNode::Merge => merge(&mut entries, value).map_err(|message| fault(value_span, message))?,
+                KeyNode::Merge => {
+                    merge(&mut entries, value).map_err(|message| error_at(value_span, message))?
+                }
                 KeyNode::Name(name) => {
                     total.add(Size {
                         nodes: 1,
                         bytes: name.len(),
                     });
-                    if self.duplicates == Duplicates::Refuse && !written.insert(name.clone()) {
-                        return Err(fault(span, format!("key {name:?} already set in map")));
+                    if self.duplicates == Duplicates::Reject && !written.insert(name.clone()) {
+                        return Err(error_at(span, format!("key {name:?} already set in map")));
                     }
-                    self.room
+                    self.budget
                         .insert(&mut entries, name, value)
                         .map_err(too_large(span))?;
                 }
@@ -214,9 +217,9 @@ impl<'a> Reader<'a> {
                 (true, Some(value)) => scalar::go_float(value),
                 _ => number.to_string(),
             })),
-            Value::Null => Err(fault(span, "unsupported map key of type null".to_owned())),
+            Value::Null => Err(error_at(span, "unsupported map key of type null".to_owned())),
             Value::Array(_) | Value::Object(_) => {
-                Err(fault(span, "invalid map key: not a scalar".to_owned()))
+                Err(error_at(span, "invalid map key: not a scalar".to_owned()))
             }
         }
     }
@@ -233,10 +236,10 @@ fn float_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Option<String
 }
 
 fn too_large(span: Span) -> impl FnOnce(TooLarge) -> Error {
-    move |error| fault(span, error.to_string())
+    move |error| error_at(span, error.to_string())
 }
 
-fn fault(span: Span, message: String) -> Error {
+fn error_at(span: Span, message: String) -> Error {
     Error {
         line: span.start.line().max(1),
         column: span.start.col() + 1,
@@ -245,7 +248,7 @@ fn fault(span: Span, message: String) -> Error {
 }
 
 /// Whether too large a share of the decoded nodes came out of aliases; small documents may do as they like.
-fn excessive(aliased: usize, all: usize) -> bool {
+fn is_excessive(aliased: usize, all: usize) -> bool {
     const SMALL: f64 = 400_000.0;
     const LARGE: f64 = 4_000_000.0;
     if aliased <= 100 || all <= 1_000 {
@@ -301,9 +304,9 @@ fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Val
             string()
         };
     };
-    let wrong = |found: Scalar, wanted: &str| {
+    let wrong = |found: Scalar, expected: &str| {
         // Unlike Go's message, without the value: it may be a credential.
-        Err(format!("cannot decode !!{} as a !!{wanted}", name_of(found)))
+        Err(format!("cannot decode !!{} as a !!{expected}", name_of(found)))
     };
     let found = scalar::resolve(text);
     match (core_tag(tag), found) {
@@ -312,7 +315,7 @@ fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Val
         | (Some("int"), Scalar::Int(_) | Scalar::Large(_))
         | (Some("float"), Scalar::Float(_) | Scalar::Int(_) | Scalar::Large(_)) => resolved(found, text),
         (Some("timestamp"), Scalar::Timestamp) => string(),
-        (Some(wanted @ ("null" | "bool" | "int" | "float" | "timestamp")), found) => wrong(found, wanted),
+        (Some(expected @ ("null" | "bool" | "int" | "float" | "timestamp")), found) => wrong(found, expected),
         (Some("binary"), _) => {
             let compact: String = text.chars().filter(|c| !matches!(c, '\n' | '\r')).collect();
             match base64::engine::general_purpose::STANDARD.decode(compact) {

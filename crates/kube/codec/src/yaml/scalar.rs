@@ -1,4 +1,4 @@
-//! What a plain YAML 1.1 scalar means, and how Go writes floating point numbers.
+//! Resolves plain YAML 1.1 scalars, and formats floats as Go does.
 
 /// The meaning of a plain (unquoted, untagged) scalar.
 #[derive(Debug, Clone, Copy, PartialEq)]

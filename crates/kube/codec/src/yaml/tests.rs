@@ -1,13 +1,13 @@
 use serde_json::{Value, json};
 
 use super::{Duplicates, parse, parse_one, parse_with, to_string};
-use crate::Room;
+use crate::MemoryBudget;
 
 /// Texts and what sigs.k8s.io/yaml v1.6.0 makes of them.
 const CASES: &str = include_str!("../../tests/data/yaml-cases.json");
 
 #[test]
-fn agrees_with_recorded_answers() {
+fn matches_the_recording() {
     let cases: Vec<(String, String, Option<String>)> = serde_json::from_str(CASES).unwrap();
     assert!(cases.len() > 300);
     for (operation, text, answer) in cases {
@@ -16,7 +16,7 @@ fn agrees_with_recorded_answers() {
             assert_eq!(Some(to_string(&value)), answer, "{text}");
             continue;
         }
-        let read = parse_with(&text, Duplicates::LastWins, &Room::default())
+        let read = parse_with(&text, Duplicates::LastWins, &MemoryBudget::default())
             .map(|found| found.into_iter().next().unwrap_or(Value::Null));
         match (read, answer) {
             (Ok(value), Some(answer)) => {
@@ -46,7 +46,7 @@ fn reads_documents() {
 }
 
 #[test]
-fn faults_name_line_and_column() {
+fn errors_name_line_and_column() {
     for (text, line, column, message) in [
         ("a: 1\nb: 2\na: 3\n", 3, 1, "key \"a\" already set in map"),
         ("a: 1\n'a': 3\n", 2, 1, "key \"a\" already set in map"),
@@ -64,7 +64,7 @@ fn faults_name_line_and_column() {
 }
 
 #[test]
-fn refuses_alias_bombs() {
+fn rejects_alias_bombs() {
     let mut text = String::from("a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n");
     for level in 1..9 {
         let before = format!("*a{}", level - 1);
@@ -78,7 +78,7 @@ fn refuses_alias_bombs() {
 }
 
 #[test]
-fn refuses_bottomless_nesting() {
+fn rejects_too_deep_nesting() {
     assert!(parse(&"[".repeat(100_000)).is_err());
     assert!(parse(&"- ".repeat(100_000)).is_err());
 }
@@ -92,11 +92,11 @@ fn small_values_and_copies_take_bounded_memory() {
         format!("&a [&b [&c [{long}]]]"),
         format!("[&a {long}, *a, *a]"),
     ] {
-        let room = Room::of(50_000);
+        let budget = MemoryBudget::new(50_000);
         assert!(
-            parse_with(&text, Duplicates::Refuse, &room).is_err(),
+            parse_with(&text, Duplicates::Reject, &budget).is_err(),
             "{text:.20}"
         );
-        assert!(room.is_spent(), "{text:.20}");
+        assert!(budget.is_spent(), "{text:.20}");
     }
 }

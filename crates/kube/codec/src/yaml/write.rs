@@ -9,7 +9,7 @@ use super::scalar::{self, Scalar};
 /// Columns after which a line is folded at its next space.
 const WIDTH: usize = 80;
 /// Columns that one level is indented by.
-const STEP: usize = 2;
+const INDENT: usize = 2;
 /// The longest key, in bytes, that stands on one line with its value.
 const SIMPLE_KEY: usize = 128;
 
@@ -19,14 +19,14 @@ pub(super) fn document(value: &Value) -> String {
         out: String::new(),
         column: 0,
     };
-    writer.node(value, 0, Place::Root);
+    writer.node(value, 0, Position::Root);
     writer.fresh_line();
     writer.out
 }
 
 /// Where a node stands: it decides whether its first line begins on the current one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Position {
     Root,
     /// After `key:`; the indentation given is that of the key.
     Value,
@@ -68,76 +68,76 @@ impl Writer {
         }
     }
 
-    fn node(&mut self, value: &Value, indent: usize, place: Place) {
+    fn node(&mut self, value: &Value, indent: usize, position: Position) {
         match value {
-            Value::Object(map) if !map.is_empty() => self.mapping(map, indent, place),
-            Value::Array(items) if !items.is_empty() => self.sequence(items, indent, place),
-            Value::Object(_) => self.inline("{}", place),
-            Value::Array(_) => self.inline("[]", place),
-            Value::Null => self.inline("null", place),
-            Value::Bool(true) => self.inline("true", place),
-            Value::Bool(false) => self.inline("false", place),
-            Value::Number(number) => self.inline(&number_text(number), place),
+            Value::Object(map) if !map.is_empty() => self.mapping(map, indent, position),
+            Value::Array(items) if !items.is_empty() => self.sequence(items, indent, position),
+            Value::Object(_) => self.inline("{}", position),
+            Value::Array(_) => self.inline("[]", position),
+            Value::Null => self.inline("null", position),
+            Value::Bool(true) => self.inline("true", position),
+            Value::Bool(false) => self.inline("false", position),
+            Value::Number(number) => self.inline(&number_text(number), position),
             Value::String(text) => {
-                self.gap(place);
-                self.text(text, indent + STEP);
+                self.gap(position);
+                self.text(text, indent + INDENT);
             }
         }
     }
 
     /// The space between an indicator and what follows it on the line.
-    fn gap(&mut self, place: Place) {
-        if place != Place::Root {
+    fn gap(&mut self, position: Position) {
+        if position != Position::Root {
             self.push(' ');
         }
     }
 
-    fn inline(&mut self, text: &str, place: Place) {
-        self.gap(place);
+    fn inline(&mut self, text: &str, position: Position) {
+        self.gap(position);
         self.push_str(text);
     }
 
-    fn mapping(&mut self, map: &Map<String, Value>, indent: usize, place: Place) {
-        let indent = match place {
-            Place::Root => indent,
-            Place::Value => {
+    fn mapping(&mut self, map: &Map<String, Value>, indent: usize, position: Position) {
+        let indent = match position {
+            Position::Root => indent,
+            Position::Value => {
                 self.fresh_line();
-                indent + STEP
+                indent + INDENT
             }
-            Place::Indicator => indent + STEP,
+            Position::Indicator => indent + INDENT,
         };
         let mut entries: Vec<(&String, &Value)> = map.iter().collect();
-        entries.sort_by(|a, b| natural(a.0, b.0));
+        entries.sort_by(|a, b| natural_order(a.0, b.0));
         for (i, (key, value)) in entries.into_iter().enumerate() {
             if i > 0 {
                 self.fresh_line();
             }
             self.indent(indent);
-            let analysis = Analysis::of(key);
+            let analysis = Analysis::new(key);
             if key.len() <= SIMPLE_KEY && !analysis.multiline {
                 self.simple_key(key, &analysis);
                 self.push(':');
-                self.node(value, indent, Place::Value);
+                self.node(value, indent, Position::Value);
             } else {
                 self.push_str("? ");
-                self.text(key, indent + STEP);
+                self.text(key, indent + INDENT);
                 self.fresh_line();
                 self.indent(indent);
                 self.push(':');
-                self.node(value, indent, Place::Indicator);
+                self.node(value, indent, Position::Indicator);
             }
         }
     }
 
-    fn sequence(&mut self, items: &[Value], indent: usize, place: Place) {
-        let indent = match place {
-            Place::Root => indent,
-            Place::Value => {
+    fn sequence(&mut self, items: &[Value], indent: usize, position: Position) {
+        let indent = match position {
+            Position::Root => indent,
+            Position::Value => {
                 // a list stands under its key without a step of its own
                 self.fresh_line();
                 indent
             }
-            Place::Indicator => indent + STEP,
+            Position::Indicator => indent + INDENT,
         };
         for (i, item) in items.iter().enumerate() {
             if i > 0 {
@@ -145,7 +145,7 @@ impl Writer {
             }
             self.indent(indent);
             self.push('-');
-            self.node(item, indent, Place::Indicator);
+            self.node(item, indent, Position::Indicator);
         }
     }
 
@@ -158,7 +158,7 @@ impl Writer {
     }
 
     fn text(&mut self, text: &str, indent: usize) {
-        match style(text, &Analysis::of(text), false) {
+        match style(text, &Analysis::new(text), false) {
             Style::Plain => self.folded(text, Some(indent)),
             Style::Single => self.single(text, Some(indent)),
             Style::Double => self.double(text, Some(indent)),
@@ -303,7 +303,7 @@ fn escape(c: char) -> Option<String> {
         '\u{85}' => 'N',
         '\u{2028}' => 'L',
         '\u{2029}' => 'P',
-        c if printable(c) => return None,
+        c if is_printable(c) => return None,
         c => {
             let code = u32::from(c);
             return Some(match code {
@@ -316,7 +316,7 @@ fn escape(c: char) -> Option<String> {
     Some(format!("\\{short}"))
 }
 
-fn printable(c: char) -> bool {
+fn is_printable(c: char) -> bool {
     matches!(c, '\n' | ' '..='~' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}' | '\u{ff00}'..='\u{fffd}')
 }
 
@@ -337,7 +337,7 @@ struct Analysis {
 }
 
 impl Analysis {
-    fn of(text: &str) -> Self {
+    fn new(text: &str) -> Self {
         let mut indicators = text.starts_with("---") || text.starts_with("...");
         let (mut special, mut space_break, mut break_space) = (false, false, false);
         let (mut multiline, mut before) = (false, None);
@@ -354,7 +354,7 @@ impl Analysis {
                 }
                 _ => false,
             };
-            special |= !printable(c) || matches!(c, '\u{2028}' | '\u{2029}');
+            special |= !is_printable(c) || matches!(c, '\u{2028}' | '\u{2029}');
             multiline |= matches!(c, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}');
             space_break |= c == '\n' && before == Some(' ');
             break_space |= c == ' ' && before == Some('\n');
@@ -391,7 +391,7 @@ fn style(text: &str, analysis: &Analysis, simple_key: bool) -> Style {
 }
 
 /// The order of keys: runs of digits as numbers, letters after everything else.
-fn natural(a: &str, b: &str) -> Ordering {
+fn natural_order(a: &str, b: &str) -> Ordering {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let Some(at) = a.iter().zip(&b).position(|(x, y)| x != y) else {
         return a.len().cmp(&b.len());

@@ -165,6 +165,6 @@ async fn get(remote: &Remote, path: &str, limit: usize) -> Result<Value, Error> 
         .body(Body::empty())
         .map_err(|_| Error::Address(path.to_owned()))?;
     remote
-        .request_json(request, TIMEOUT, limit, codec::Room::default())
+        .request_json(request, TIMEOUT, limit, codec::MemoryBudget::default())
         .await
 }

@@ -443,7 +443,7 @@ impl Watch {
                     frame.event.to_owned(),
                     codec::protobuf::decode(frame.object).unwrap(),
                 ));
-                rest = &rest[frame.taken..];
+                rest = &rest[frame.consumed..];
             }
             for event in serde_json::Deserializer::from_slice(rest).into_iter::<Value>() {
                 let mut event = event.unwrap();

@@ -1,44 +1,44 @@
-//! [`Room`]: the memory that the tree of one body may take, in whatever format it came. Small values take many times
-//! what they take on the wire. Texts count only where they are copied: the body's own size bounds the others.
+//! [`MemoryBudget`]: the memory that one decoded body may take, in any format. Small values take many times their wire
+//! size. Strings count only where they are copied, because the body's size bounds the others.
 
 use std::cell::Cell;
 
 use serde_json::{Map, Value};
 
 /// About so many bytes may the tree of a body take.
-const BODY: usize = 64 << 20;
+const BODY_BYTES: usize = 64 << 20;
 /// What a map takes for its first entry.
 const FIRST_ENTRY: usize = 640;
 /// What a list takes for its first item.
 const FIRST_ITEM: usize = 160;
 /// What any other value takes in a list or map.
-const EACH: usize = 64;
+const OTHER_VALUE: usize = 64;
 
-/// A tree wanted more than its [`Room`].
+/// A tree wanted more than its [`MemoryBudget`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("limit is 64 MiB for the values of a body")]
 pub struct TooLarge;
 
 /// How many bytes a tree may still take; by default, that of a request's body.
 #[derive(Debug, Clone)]
-pub struct Room(Cell<usize>);
+pub struct MemoryBudget(Cell<usize>);
 
-impl Default for Room {
+impl Default for MemoryBudget {
     fn default() -> Self {
-        Self::of(BODY)
+        Self::new(BODY_BYTES)
     }
 }
 
-impl Room {
-    pub(crate) fn of(bytes: usize) -> Self {
+impl MemoryBudget {
+    pub(crate) fn new(bytes: usize) -> Self {
         Self(Cell::new(bytes))
     }
 
     /// For an answer that may repeat a question in JSON: that of a body, and what the question takes.
-    pub fn for_answer(question: &[u8]) -> Self {
-        let all = Self::of(usize::MAX);
-        let taken = all.take_json(question).map_or(0, |()| usize::MAX - all.0.get());
-        Self::of(BODY.saturating_add(taken))
+    pub fn for_response(request: &[u8]) -> Self {
+        let all = Self::new(usize::MAX);
+        let taken = all.take_json(request).map_or(0, |()| usize::MAX - all.0.get());
+        Self::new(BODY_BYTES.saturating_add(taken))
     }
 
     /// Whether more was wanted than there was.
@@ -52,7 +52,7 @@ impl Room {
     /// [`TooLarge`]
     #[inline]
     pub fn push(&self, items: &mut Vec<Value>, item: Value) -> Result<(), TooLarge> {
-        self.take(if items.is_empty() { FIRST_ITEM } else { EACH })?;
+        self.take(if items.is_empty() { FIRST_ITEM } else { OTHER_VALUE })?;
         items.push(item);
         Ok(())
     }
@@ -68,7 +68,7 @@ impl Room {
         key: String,
         value: Value,
     ) -> Result<Option<Value>, TooLarge> {
-        self.take(if map.is_empty() { FIRST_ENTRY } else { EACH })?;
+        self.take(if map.is_empty() { FIRST_ENTRY } else { OTHER_VALUE })?;
         Ok(map.insert(key, value))
     }
 
@@ -78,11 +78,11 @@ impl Room {
             Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
             Value::String(text) => self.take(text.len()),
             Value::Array(items) => {
-                self.take(items.len() * EACH)?;
+                self.take(items.len() * OTHER_VALUE)?;
                 items.iter().try_for_each(|item| self.take_copy(item))
             }
             Value::Object(map) => {
-                self.take(FIRST_ENTRY + map.keys().map(|key| key.len() + EACH).sum::<usize>())?;
+                self.take(FIRST_ENTRY + map.keys().map(|key| key.len() + OTHER_VALUE).sum::<usize>())?;
                 map.values().try_for_each(|value| self.take_copy(value))
             }
         }
@@ -100,7 +100,7 @@ impl Room {
                 _ if is_quoted => {}
                 b'{' if !bytes.as_slice().starts_with(b"}") => self.take(FIRST_ENTRY)?,
                 b'[' => self.take(FIRST_ITEM)?,
-                b',' => self.take(EACH)?,
+                b',' => self.take(OTHER_VALUE)?,
                 _ => {}
             }
         }

@@ -1,5 +1,5 @@
-//! The form in which Kubernetes stores and shows an object, whatever a client wrote: what is left of it once it has
-//! been a value of Go's types, which know no difference between zero and absence unless the table says that they do.
+//! Normalizes an object to the form that Kubernetes stores and returns: the result of a round trip through Go's types,
+//! which distinguish zero from absent only where the table says so.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,14 +7,14 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
 use super::decode::is_zero;
-use super::table::{Field, Kind, Many, Shape, Table, Zero};
+use super::table::{Cardinality, Field, Kind, Shape, Table, Zero};
 use super::{Error, encode, special};
-use crate::Room;
+use crate::MemoryBudget;
 
 /// So many zeros are filled into one object: a long list of `{}` must not grow a hundredfold.
-const MOST_ZEROS: usize = 100_000;
+const MAX_ZEROS: usize = 100_000;
 /// So many items of an object's lists may be messages that say nothing: defaults and owners make kilobytes of each.
-const MOST_BLANKS: usize = 1_000;
+const MAX_EMPTY_ITEMS: usize = 1_000;
 
 /// How quantities are written; `None` for what is no quantity.
 #[derive(Debug, Clone, Copy)]
@@ -22,7 +22,7 @@ pub struct Quantities {
     /// One that stands alone.
     pub single: fn(&Value) -> Option<String>,
     /// One of a list of resources.
-    pub of_resource: fn(&Value) -> Option<String>,
+    pub in_resource_list: fn(&Value) -> Option<String>,
 }
 
 /// How far an object has come.
@@ -49,15 +49,15 @@ impl Normalizer {
             table: Table::get(),
             quantities,
             stage,
-            zeros_left: MOST_ZEROS,
-            blanks_left: MOST_BLANKS,
+            zeros_left: MAX_ZEROS,
+            blanks_left: MAX_EMPTY_ITEMS,
         }
     }
 
     /// Brings a message's object into its form.
     pub(super) fn message(
         &mut self,
-        place: usize,
+        message_index: usize,
         object: &mut Map<String, Value>,
         depth: usize,
     ) -> Result<(), Error> {
@@ -65,7 +65,7 @@ impl Normalizer {
         // Most fields are absent, and the lengths of the names that are there show that without a search.
         let bit = |name: &str| 1_u64 << (name.len() % 64);
         let lengths = object.keys().fold(0, |lengths, name| lengths | bit(name));
-        for field in &self.table.message(place).fields {
+        for field in &self.table.message(message_index).fields {
             if let (true, Kind::Message(inner)) = (field.is_inline(), field.kind) {
                 self.message(inner, object, depth)?;
             } else if lengths & bit(field.json) != 0
@@ -73,7 +73,7 @@ impl Normalizer {
             {
                 self.field(field, value, depth)
                     .map_err(|error| error.within(field.json))?;
-                if is_left_out(field, value) {
+                if is_omitted(field, value) {
                     object.remove(field.json);
                 }
             } else if is_always_shown(field) {
@@ -88,17 +88,19 @@ impl Normalizer {
 
     fn field(&mut self, field: &Field, value: &mut Value, depth: usize) -> Result<(), Error> {
         let may_be_nil = matches!(field.zero, Zero::Set | Zero::SetOrNull) || field.kind == Kind::Bytes;
-        match (field.many, &mut *value) {
-            (Many::One, Value::Null) if may_be_nil => {}
-            (Many::One, value) => self.single(field, value, depth)?,
-            (Many::List | Many::Map, Value::Null) => {}
-            (Many::List, Value::Array(items)) if items.is_empty() && self.stage == Stage::Stored => {
+        match (field.cardinality, &mut *value) {
+            (Cardinality::One, Value::Null) if may_be_nil => {}
+            (Cardinality::One, value) => self.single(field, value, depth)?,
+            (Cardinality::List | Cardinality::Map, Value::Null) => {}
+            (Cardinality::List, Value::Array(items)) if items.is_empty() && self.stage == Stage::Stored => {
                 *value = Value::Null
             }
-            (Many::Map, Value::Object(entries)) if entries.is_empty() && self.stage == Stage::Stored => {
+            (Cardinality::Map, Value::Object(entries))
+                if entries.is_empty() && self.stage == Stage::Stored =>
+            {
                 *value = Value::Null
             }
-            (Many::List, Value::Array(items)) => {
+            (Cardinality::List, Value::Array(items)) => {
                 for (at, item) in items.iter_mut().enumerate() {
                     self.single(field, item, depth).map_err(|error| error.at(at))?;
                     if item
@@ -109,21 +111,23 @@ impl Normalizer {
                     }
                 }
             }
-            (Many::Map, Value::Object(entries)) => {
+            (Cardinality::Map, Value::Object(entries)) => {
                 for (key, item) in entries {
                     self.single(field, item, depth)
                         .map_err(|error| error.within(key))?;
                 }
             }
-            (Many::List, _) => return Err(Error::field("must be a list")),
-            (Many::Map, _) => return Err(Error::field("must be an object")),
+            (Cardinality::List, _) => return Err(Error::field("must be a list")),
+            (Cardinality::Map, _) => return Err(Error::field("must be an object")),
         }
         Ok(())
     }
 
     fn single(&mut self, field: &Field, value: &mut Value, depth: usize) -> Result<(), Error> {
         match (field.kind, &mut *value) {
-            (Kind::Message(place), _) => self.shaped(place, field.many, value, depth)?,
+            (Kind::Message(message_index), _) => {
+                self.shaped(message_index, field.cardinality, value, depth)?
+            }
             (Kind::Text, Value::String(_))
             | (Kind::Bool, Value::Bool(_))
             | (Kind::Double, Value::Number(_)) => {}
@@ -148,30 +152,39 @@ impl Normalizer {
         Ok(())
     }
 
-    fn shaped(&mut self, place: usize, many: Many, value: &mut Value, depth: usize) -> Result<(), Error> {
+    fn shaped(
+        &mut self,
+        message_index: usize,
+        many: Cardinality,
+        value: &mut Value,
+        depth: usize,
+    ) -> Result<(), Error> {
         const QUANTITY: &str =
             "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
-        let shape = self.table.message(place).shape;
+        let shape = self.table.message(message_index).shape;
         match (shape, &mut *value) {
-            (Shape::Object, Value::Object(object)) => self.message(place, object, depth)?,
+            (Shape::Object, Value::Object(object)) => self.message(message_index, object, depth)?,
             (Shape::Object, Value::Null) => {
                 *value = Map::new().into();
-                self.shaped(place, many, value, depth)?;
+                self.shaped(message_index, many, value, depth)?;
             }
             (Shape::Quantity, _) => {
-                let Quantities { single, of_resource } = self.quantities;
-                let written = if many == Many::Map {
-                    of_resource(value)
+                let Quantities {
+                    single,
+                    in_resource_list,
+                } = self.quantities;
+                let written = if many == Cardinality::Map {
+                    in_resource_list(value)
                 } else {
                     single(value)
                 };
                 *value = written.ok_or(Error::field(QUANTITY))?.into();
             }
             (Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrTexts, Value::Object(object)) => {
-                self.message(special::schema_of(self.table, place)?, object, depth)?;
+                self.message(special::schema_of(self.table, message_index)?, object, depth)?;
             }
             (Shape::SchemaOrArray, Value::Array(items)) => {
-                let schema = special::schema_of(self.table, place)?;
+                let schema = special::schema_of(self.table, message_index)?;
                 for (at, item) in items.iter_mut().enumerate() {
                     self.shaped(schema, many, item, depth)
                         .map_err(|error| error.at(at))?;
@@ -185,8 +198,8 @@ impl Normalizer {
             // What is rarer has the one form that it has after the wire.
             (_, _) => {
                 let mut wire = Vec::new();
-                special::write(self.table, place, shape, value, &mut wire, depth)?;
-                *value = special::read(&Room::default(), place, shape, &wire, depth)?;
+                special::write(self.table, message_index, shape, value, &mut wire, depth)?;
+                *value = special::read(&MemoryBudget::default(), message_index, shape, &wire, depth)?;
             }
         }
         Ok(())
@@ -239,12 +252,12 @@ fn bytes(value: &Value) -> Option<String> {
 fn is_always_shown(field: &Field) -> bool {
     match field.zero {
         Zero::Shown | Zero::SetOrNull => true,
-        Zero::Omitted => field.many == Many::One && matches!(field.kind, Kind::Message(_)),
+        Zero::Omitted => field.cardinality == Cardinality::One && matches!(field.kind, Kind::Message(_)),
         Zero::Set | Zero::OmittedMessage => false,
     }
 }
 
 /// Whether a field says no more than if it were not there.
-fn is_left_out(field: &Field, value: &Value) -> bool {
+fn is_omitted(field: &Field, value: &Value) -> bool {
     !is_always_shown(field) && (value.is_null() || field.zero != Zero::Set && is_zero(value))
 }
