@@ -1,10 +1,10 @@
-//! What the controllers ask for.
+//! The writes that controllers request.
 
 use kubeio::ObjectKey;
 use machinery::ApiResource;
 use serde_json::Value;
 
-use crate::world::PODS;
+use crate::snapshot::PODS;
 
 /// One write.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,13 +51,13 @@ pub enum Action {
         /// Its uid.
         uid: String,
         /// Whether it goes at once, without a grace period.
-        at_once: bool,
+        immediate: bool,
     },
 }
 
 impl Action {
     /// The pod that it makes.
-    pub(crate) fn made_pod(&self) -> Option<ObjectKey> {
+    pub(crate) fn created_pod(&self) -> Option<ObjectKey> {
         match self {
             Self::Create { resource, object, .. } if **resource == PODS => {
                 Some(ObjectKey::from_object(object))

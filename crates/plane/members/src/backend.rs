@@ -1,5 +1,5 @@
-//! What answers for simulated pods: logs, and what happens on an upgraded connection (`exec`, `attach` and
-//! `portforward`, see [`crate::exec`] and [`crate::upgrade`]).
+//! The backend of simulated pods: logs, and `exec`, `attach` and `portforward` on upgraded connections (see
+//! [`crate::exec`] and [`crate::upgrade`]).
 
 use apiserver::{ConnectTarget, PodBackend};
 use bytes::Bytes;
@@ -13,9 +13,9 @@ use rest::query::Query;
 use rest::{Body, RequestInfo, UserInfo};
 use serde_json::Value;
 
+use crate::container_logs::{self, LogEvent};
 use crate::exec;
-use crate::said::{self, Said};
-use crate::world::{name, text};
+use crate::snapshot::{name, text};
 
 /// Answers for pods that nothing runs.
 #[derive(Debug, Clone, Copy, Default)]
@@ -26,14 +26,15 @@ impl PodBackend for SimulatedPods {
         &self,
         info: RequestInfo,
         _user: UserInfo,
-        subject: ConnectTarget,
+        target: ConnectTarget,
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
-        let answer = match info.subresource.as_str() {
-            "log" => LogOptions::from_query(&info.name, &query(&request))
-                .and_then(|options| log(subject, &options)),
-            "exec" | "attach" => exec::answer(&info, subject, request),
-            "portforward" => exec::forward(&info, subject.object, request),
+        let result = match info.subresource.as_str() {
+            "log" => {
+                LogOptions::from_query(&info.name, &query(&request)).and_then(|options| log(target, &options))
+            }
+            "exec" | "attach" => exec::handle(&info, target, request),
+            "portforward" => exec::forward(&info, target.object, request),
             other => Err(ApiError::new(
                 Reason::MethodNotAllowed,
                 format!(
@@ -42,7 +43,9 @@ impl PodBackend for SimulatedPods {
                 ),
             )),
         };
-        Box::pin(std::future::ready(answer.unwrap_or_else(|error| refuse(&error))))
+        Box::pin(std::future::ready(
+            result.unwrap_or_else(|error| error_response(&error)),
+        ))
     }
 }
 
@@ -51,7 +54,7 @@ pub(crate) fn query(request: &Request<Body>) -> Query {
     Query::parse(request.uri().query().unwrap_or_default())
 }
 
-pub(crate) fn refuse(error: &ApiError) -> Response<Body> {
+pub(crate) fn error_response(error: &ApiError) -> Response<Body> {
     let mut response = Response::new(Body::from(Bytes::from(error.to_value().to_string())));
     *response.status_mut() = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     response
@@ -61,7 +64,7 @@ pub(crate) fn refuse(error: &ApiError) -> Response<Body> {
 }
 
 /// The container that a request means: the one it names, or the only one.
-pub(crate) fn container<'a>(pod: &'a Value, wanted: &str) -> Result<&'a Value, ApiError> {
+pub(crate) fn container<'a>(pod: &'a Value, requested: &str) -> Result<&'a Value, ApiError> {
     let of = |field: &str| {
         pod["spec"][field]
             .as_array()
@@ -69,13 +72,16 @@ pub(crate) fn container<'a>(pod: &'a Value, wanted: &str) -> Result<&'a Value, A
             .unwrap_or_default()
             .iter()
     };
-    if !wanted.is_empty() {
+    if !requested.is_empty() {
         return ["containers", "initContainers", "ephemeralContainers"]
             .into_iter()
             .flat_map(of)
-            .find(|container| container["name"] == wanted)
+            .find(|container| container["name"] == requested)
             .ok_or_else(|| {
-                ApiError::bad_request(format!("container {wanted} is not valid for pod {}", name(pod)))
+                ApiError::bad_request(format!(
+                    "container {requested} is not valid for pod {}",
+                    name(pod)
+                ))
             });
     }
     match pod["spec"]["containers"].as_array().map(Vec::as_slice) {
@@ -95,8 +101,8 @@ pub(crate) fn container<'a>(pod: &'a Value, wanted: &str) -> Result<&'a Value, A
     }
 }
 
-fn log(subject: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, ApiError> {
-    let pod = &subject.object;
+fn log(target: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, ApiError> {
+    let pod = &target.object;
     let container = container(pod, &options.container)?.clone();
     let (container_name, pod_name) = (text(&container, "/name"), name(pod));
     if options.previous {
@@ -104,25 +110,25 @@ fn log(subject: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, A
             "previous terminated container \"{container_name}\" in pod \"{pod_name}\" not found"
         )));
     }
-    let Some((_, state)) = said::state(pod, container_name) else {
+    let Some((_, state)) = container_logs::state(pod, container_name) else {
         return Err(ApiError::bad_request(format!(
             "container \"{container_name}\" in pod \"{pod_name}\" is waiting to start"
         )));
     };
     let started = text(state, "/startedAt");
-    let printed = said::printed(pod, &container);
-    let speaks = printed.is_none();
+    let printed = container_logs::command_output(pod, &container);
+    let has_heartbeat = printed.is_none();
     let all = format!(
         "{}; started {started}\n{}",
-        said::notice(pod, &container),
+        container_logs::banner(pod, &container),
         printed.unwrap_or_default()
     );
-    let first = cut(&all, started, options);
+    let first = filter_log(&all, started, options);
     let body = if options.follow {
-        let later = said::later(subject, &container, speaks).filter_map(|said| {
-            std::future::ready(match said {
-                Said::Line(line) => Some(Ok::<_, rest::BoxError>(Bytes::from(line))),
-                Said::Over => None,
+        let later = container_logs::follow(target, &container, has_heartbeat).filter_map(|event| {
+            std::future::ready(match event {
+                LogEvent::Line(line) => Some(Ok::<_, rest::BoxError>(Bytes::from(line))),
+                LogEvent::Exited => None,
             })
         });
         Body::from_stream(futures::stream::iter([Ok(Bytes::from(first))]).chain(later))
@@ -137,18 +143,18 @@ fn log(subject: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, A
 }
 
 /// What options leave of a log, all of whose lines are of one time.
-fn cut(all: &str, time: &str, options: &LogOptions) -> Vec<u8> {
+fn filter_log(all: &str, time: &str, options: &LogOptions) -> Vec<u8> {
     let is_older = |since| time.parse::<Timestamp>().is_ok_and(|time| time < since);
     let lines: Vec<&str> = all.split_inclusive('\n').collect();
     let number =
         |number: Option<i64>| number.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let wanted = if options.since.is_some_and(is_older) {
+    let requested = if options.since.is_some_and(is_older) {
         0
     } else {
         number(options.tail_lines)
     };
     let mut text = String::new();
-    for line in &lines[lines.len().saturating_sub(wanted)..] {
+    for line in &lines[lines.len().saturating_sub(requested)..] {
         if options.timestamps {
             text.push_str(time);
             text.push(' ');
@@ -166,12 +172,12 @@ mod tests {
 
     use super::*;
 
-    fn subject(pod: &Value) -> ConnectTarget {
+    fn target(pod: &Value) -> ConnectTarget {
         ConnectTarget::new(pod.clone(), || Box::pin(std::future::ready(None)))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn logs_are_of_a_container_that_runs() {
+    async fn logs_need_a_running_container() {
         let pod = json!({
             "metadata": {"name": "p", "namespace": "n"},
             "spec": {"containers": [{"name": "a"}, {"name": "b"}, {"name": "d", "args": ["echo", "hi"]}]},
@@ -180,7 +186,7 @@ mod tests {
                 {"name": "d", "state": {"waiting": {}}, "lastState": {"terminated": {"startedAt": "T"}}},
             ]},
         });
-        let mut said = Vec::new();
+        let mut outcomes = Vec::new();
         for query in [
             "",
             "container=a",
@@ -201,16 +207,16 @@ mod tests {
             "container=a&stream=All",
         ] {
             let options = LogOptions::from_query("p", &Query::parse(query));
-            said.push(match options.and_then(|options| log(subject(&pod), &options)) {
-                Ok(answer) => {
-                    let body = http_body_util::BodyExt::collect(answer.into_body()).await;
+            outcomes.push(match options.and_then(|options| log(target(&pod), &options)) {
+                Ok(result) => {
+                    let body = http_body_util::BodyExt::collect(result.into_body()).await;
                     String::from_utf8_lossy(&body.unwrap().to_bytes()).into_owned()
                 }
                 Err(error) => format!("{}: {error}", error.code),
             });
         }
         assert_eq!(
-            said,
+            outcomes,
             [
                 "400: a container name must be specified for pod p, choose one of: [a b d]",
                 "n/p a: simulated by tombolo, nothing runs here; started 2026-01-01T00:00:00Z\n",

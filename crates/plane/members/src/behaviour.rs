@@ -1,10 +1,10 @@
-//! What a simulated pod does, as its annotations say.
+//! The annotations that control a simulated pod.
 //!
 //! | annotation | meaning | default |
 //! |---|---|---|
-//! | `members.tombolo.io/start-after` | how long from being bound to being ready, such as `500ms`, `2s`, `1m` | 200ms |
-//! | `members.tombolo.io/exit-after` | how long its containers run before they end; absent: for ever (pods of Jobs, and those whose command is known to end, such as `echo`: 1s) | |
-//! | `members.tombolo.io/exit-code` | with which code they end | 0, or the command's |
+//! | `members.tombolo.io/start-after` | time from bound to ready, such as `500ms`, `2s`, `1m` | 200ms |
+//! | `members.tombolo.io/exit-after` | how long its containers run | forever; 1s for Job pods and commands known to exit, such as `echo` |
+//! | `members.tombolo.io/exit-code` | their exit code | 0, or the command's |
 //! | `members.tombolo.io/fail` | `CrashLoopBackOff`, `ImagePullBackOff` or `NotReady`: it never becomes ready | |
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::commands;
-use crate::world::{containers, text};
+use crate::snapshot::{containers, text};
 
 /// What a pod does.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,15 +42,15 @@ pub enum Failure {
 
 impl Behaviour {
     /// What a pod's annotations ask for; a value that makes no sense counts as absent.
-    pub fn of(pod: &Value) -> Self {
+    pub fn from_pod(pod: &Value) -> Self {
         let annotation = |key: &str| {
             text(pod, &format!("/metadata/annotations/members.tombolo.io~1{key}"))
                 .trim()
                 .to_owned()
         };
-        let is_jobs = text(pod, "/metadata/ownerReferences/0/kind") == "Job";
-        let ended = commands_end(pod);
-        let default_exit = (is_jobs || ended.is_some()).then_some(Duration::from_secs(1));
+        let is_job_pod = text(pod, "/metadata/ownerReferences/0/kind") == "Job";
+        let ended = command_exit_code(pod);
+        let default_exit = (is_job_pod || ended.is_some()).then_some(Duration::from_secs(1));
         let exit_after = parse_duration(&annotation("exit-after"));
         let exit_code = annotation("exit-code").parse().ok().or(ended).unwrap_or(0);
         let restarts = match text(pod, "/spec/restartPolicy") {
@@ -63,7 +63,7 @@ impl Behaviour {
             exit_after: exit_after.or(default_exit),
             exit_code,
             // What is to end by its annotation, or for a Job, ends.
-            restarts: restarts && !is_jobs && exit_after.is_none(),
+            restarts: restarts && !is_job_pod && exit_after.is_none(),
             fail: match annotation("fail").as_str() {
                 "CrashLoopBackOff" => Some(Failure::CrashLoopBackOff),
                 "ImagePullBackOff" => Some(Failure::ImagePullBackOff),
@@ -75,9 +75,9 @@ impl Behaviour {
 }
 
 /// The code with which a pod's containers end, if all of them run commands that do.
-fn commands_end(pod: &Value) -> Option<i32> {
+fn command_exit_code(pod: &Value) -> Option<i32> {
     let codes =
-        containers(pod).map(|container| commands::of_container(pod, container).map(|output| output.code));
+        containers(pod).map(|container| commands::container_output(pod, container).map(|output| output.code));
     let codes: Vec<i32> = codes.collect::<Option<_>>()?;
     let failed = codes.iter().find(|code| **code != 0);
     failed.or(codes.first()).copied()
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_annotations_and_knows_jobs() {
+    fn reads_annotations_and_detects_jobs() {
         let pod = json!({"metadata": {"annotations": {
             "members.tombolo.io/start-after": "2s",
             "members.tombolo.io/exit-after": "1m",
@@ -109,7 +109,7 @@ mod tests {
             "members.tombolo.io/fail": "NotReady",
         }}});
         assert_eq!(
-            Behaviour::of(&pod),
+            Behaviour::from_pod(&pod),
             Behaviour {
                 start_after: Duration::from_secs(2),
                 exit_after: Some(Duration::from_secs(60)),
@@ -119,19 +119,19 @@ mod tests {
             }
         );
         let job = json!({"metadata": {"ownerReferences": [{"kind": "Job"}]}});
-        assert_eq!(Behaviour::of(&job).exit_after, Some(Duration::from_secs(1)));
+        assert_eq!(Behaviour::from_pod(&job).exit_after, Some(Duration::from_secs(1)));
     }
 
     #[test]
-    fn ignores_codes_that_no_status_can_hold() {
-        for (code, want) in [("137", 137), ("-1", -1), ("4294967296", 0), ("x", 0), ("", 0)] {
+    fn ignores_out_of_range_exit_codes() {
+        for (code, expected) in [("137", 137), ("-1", -1), ("4294967296", 0), ("x", 0), ("", 0)] {
             let pod = json!({"metadata": {"annotations": {"members.tombolo.io/exit-code": code}}});
-            assert_eq!(Behaviour::of(&pod).exit_code, want, "{code}");
+            assert_eq!(Behaviour::from_pod(&pod).exit_code, expected, "{code}");
         }
     }
 
     #[test]
-    fn ignores_durations_without_sense() {
+    fn ignores_invalid_durations() {
         for bad in ["", "5", "s", "5h", "-1s", "99999999999999999999s"] {
             assert_eq!(parse_duration(bad), None, "{bad}");
         }

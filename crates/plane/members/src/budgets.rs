@@ -1,4 +1,4 @@
-//! Disruption budgets: how many of their pods may be evicted.
+//! Computes how many evictions each PodDisruptionBudget allows.
 
 use std::time::Duration;
 
@@ -6,16 +6,17 @@ use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::plan::Clockwork;
-use crate::world::{
-    DISRUPTION_BUDGETS, World, controlled_by, deleting, name, namespace, number, pod_active, pod_ready, time,
+use crate::plan::Timers;
+use crate::snapshot::{
+    DISRUPTION_BUDGETS, Snapshot, is_controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
+    namespace, number, time,
 };
 
 /// An eviction after which the pod is still there did not happen.
-const FORGOTTEN_AFTER: Duration = Duration::from_mins(2);
+const EVICTION_TIMEOUT: Duration = Duration::from_mins(2);
 
-pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<Action>) {
-    for budget in world.budgets.iter().filter(|budget| !deleting(budget)) {
+pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<Action>) {
+    for budget in snapshot.budgets.iter().filter(|budget| !is_terminating(budget)) {
         let selector = &budget["spec"]["selector"];
         let selector = if selector.is_null() {
             Ok(LabelSelector::nothing())
@@ -23,11 +24,11 @@ pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<A
             LabelSelector::from_value(selector)
         };
         let Ok(selector) = selector else { continue };
-        let pods: Vec<&Value> = world
+        let pods: Vec<&Value> = snapshot
             .pods
             .iter()
             .map(|pod| &**pod)
-            .filter(|pod| namespace(pod) == namespace(budget) && pod_active(pod))
+            .filter(|pod| namespace(pod) == namespace(budget) && is_pod_active(pod))
             .filter(|pod| selector.matches_labels(&pod["metadata"]["labels"]))
             .collect();
         let mut status = json!({});
@@ -37,9 +38,10 @@ pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<A
             .into_iter()
             .flatten()
         {
-            let there = pods.iter().any(|pod| name(pod) == pod_name);
+            let exists = pods.iter().any(|pod| name(pod) == pod_name);
             let pointer = format!("/status/disruptedPods/{pod_name}");
-            if there && time(budget, &pointer).is_some_and(|since| !clockwork.is_over(since, FORGOTTEN_AFTER))
+            if exists
+                && time(budget, &pointer).is_some_and(|since| !timers.has_elapsed(since, EVICTION_TIMEOUT))
             {
                 evicted.push(pod_name.as_str());
             } else {
@@ -48,10 +50,10 @@ pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<A
         }
         let healthy = pods
             .iter()
-            .filter(|pod| pod_ready(pod) && !evicted.contains(&name(pod)))
+            .filter(|pod| is_pod_ready(pod) && !evicted.contains(&name(pod)))
             .count();
         let healthy = i64::try_from(healthy).unwrap_or(i64::MAX);
-        let (expected, desired) = wanted(world, budget, &pods);
+        let (expected, desired) = expected_and_desired(snapshot, budget, &pods);
         let allowed = if expected > 0 {
             (healthy - desired).max(0)
         } else {
@@ -80,55 +82,63 @@ pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<A
 }
 
 /// How many pods there should be, and how many of them healthy.
-fn wanted(world: &World, budget: &Value, pods: &[&Value]) -> (i64, i64) {
+fn expected_and_desired(snapshot: &Snapshot, budget: &Value, pods: &[&Value]) -> (i64, i64) {
     let spec = &budget["spec"];
-    let there = i64::try_from(pods.len()).unwrap_or(i64::MAX);
+    let exists = i64::try_from(pods.len()).unwrap_or(i64::MAX);
     if let Some(most) = spec.get("maxUnavailable").filter(|most| !most.is_null()) {
-        let scale = scale(world, pods);
-        return (scale, (scale - share(most, scale)).max(0));
+        let scale = expected_scale(snapshot, pods);
+        return (scale, (scale - scaled_value(most, scale)).max(0));
     }
     let least = &spec["minAvailable"];
     if least.is_string() {
-        let scale = scale(world, pods);
-        return (scale, share(least, scale));
+        let scale = expected_scale(snapshot, pods);
+        return (scale, scaled_value(least, scale));
     }
-    (there, least.as_i64().unwrap_or(1))
+    (exists, least.as_i64().unwrap_or(1))
 }
 
 /// A number as it is, or a percentage of a whole, rounded up.
-fn share(value: &Value, whole: i64) -> i64 {
+fn scaled_value(value: &Value, total: i64) -> i64 {
     let Some(percent) = value.as_str() else {
         return value.as_i64().unwrap_or(0);
     };
     let percent: i64 = percent.trim_end_matches('%').parse().unwrap_or(0);
-    whole.saturating_mul(percent).saturating_add(99) / 100
+    total.saturating_mul(percent).saturating_add(99) / 100
 }
 
 /// How many pods those who control them want; a pod that nobody controls counts for itself.
-fn scale(world: &World, pods: &[&Value]) -> i64 {
+fn expected_scale(snapshot: &Snapshot, pods: &[&Value]) -> i64 {
     let replicas = |object: &Value| number(object, "/spec/replicas").unwrap_or(1);
-    let has = |owner: &Value| pods.iter().any(|pod| controlled_by(pod, owner));
-    let sets: Vec<&Value> = world
+    let has = |owner: &Value| pods.iter().any(|pod| is_controlled_by(pod, owner));
+    let sets: Vec<&Value> = snapshot
         .replica_sets
         .iter()
         .map(|set| &**set)
         .filter(|set| has(set))
         .collect();
-    let deployments = world
+    let deployments = snapshot
         .deployments
         .iter()
-        .filter(|deployment| sets.iter().any(|set| controlled_by(set, deployment)));
-    let of_none = |set: &&&Value| !world.deployments.iter().any(|owner| controlled_by(set, owner));
-    let stateful = world.stateful_sets.iter().filter(|set| has(set));
+        .filter(|deployment| sets.iter().any(|set| is_controlled_by(set, deployment)));
+    let unowned = |set: &&&Value| {
+        !snapshot
+            .deployments
+            .iter()
+            .any(|owner| is_controlled_by(set, owner))
+    };
+    let stateful = snapshot.stateful_sets.iter().filter(|set| has(set));
     let known = |pod: &&&Value| {
-        sets.iter().any(|set| controlled_by(pod, set))
-            || world.stateful_sets.iter().any(|set| controlled_by(pod, set))
+        sets.iter().any(|set| is_controlled_by(pod, set))
+            || snapshot
+                .stateful_sets
+                .iter()
+                .any(|set| is_controlled_by(pod, set))
     };
     let others = pods.iter().filter(|pod| !known(pod)).count();
     deployments
         .chain(stateful)
         .map(|owner| replicas(owner))
         .sum::<i64>()
-        + sets.iter().filter(of_none).map(|set| replicas(set)).sum::<i64>()
+        + sets.iter().filter(unowned).map(|set| replicas(set)).sum::<i64>()
         + i64::try_from(others).unwrap_or(i64::MAX)
 }

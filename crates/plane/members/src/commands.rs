@@ -1,10 +1,10 @@
-//! The handful of commands that a simulated container knows.
+//! The few commands that a simulated container supports.
 
 use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use crate::world::{name, text};
+use crate::snapshot::{name, text};
 
 /// What a command printed, and how it ended.
 #[derive(Debug, PartialEq, Eq, Default)]
@@ -20,9 +20,9 @@ pub(crate) fn reads_input(command: &[String]) -> bool {
 }
 
 /// What a container's own command prints before it ends; `None` if it is none of those known here, or has none.
-pub(crate) fn of_container(pod: &Value, container: &Value) -> Option<Output> {
+pub(crate) fn container_output(pod: &Value, container: &Value) -> Option<Output> {
     // What a shell would do with these is not known here.
-    const SHELL: [char; 14] = [
+    const SHELL_CHARS: [char; 14] = [
         ';', '&', '|', '<', '>', '$', '`', '(', ')', '\n', '\\', '\'', '"', '#',
     ];
     let lists = ["command", "args"].into_iter();
@@ -33,13 +33,13 @@ pub(crate) fn of_container(pod: &Value, container: &Value) -> Option<Output> {
         .collect();
     let words = words(&command);
     let is_script = command.first().map(String::as_str) != words.first().copied();
-    let plain = !is_script || !words.iter().any(|word| word.contains(SHELL));
-    let known = words.first().is_some_and(|word| KNOWN.contains(word));
+    let plain = !is_script || !words.iter().any(|word| word.contains(SHELL_CHARS));
+    let known = words.first().is_some_and(|word| KNOWN_COMMANDS.contains(word));
     (plain && known).then(|| run(pod, &command))
 }
 
 /// What ends by itself.
-const KNOWN: [&str; 6] = ["echo", "hostname", "env", "true", "false", "exit"];
+const KNOWN_COMMANDS: [&str; 6] = ["echo", "hostname", "env", "true", "false", "exit"];
 
 /// The words of one command, or of `sh -c` with one.
 fn words(command: &[String]) -> Vec<&str> {
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_a_few_commands_and_says_so() {
+    fn runs_known_commands_and_reports_others() {
         let pod = json!({
             "metadata": {"name": "web-1"},
             "spec": {"containers": [{"env": [{"name": "A", "value": "b"}]}]},
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_containers_own_command_ends_if_it_is_known() {
+    fn known_container_command_exits() {
         for (container, printed) in [
             (json!({}), None),
             (json!({"args": ["echo", "hi"]}), Some(("hi\n", 0))),
@@ -133,7 +133,7 @@ mod tests {
             (json!({"args": ["sleep", "5"]}), None),
             (json!({"command": []}), None),
         ] {
-            let output = of_container(&json!({}), &container);
+            let output = container_output(&json!({}), &container);
             let output = output
                 .as_ref()
                 .map(|output| (output.stdout.as_str(), output.code));

@@ -1,31 +1,34 @@
-//! DaemonSets keep one pod on each node that takes it.
+//! The DaemonSet controller: one pod on each eligible node.
 
 use serde_json::{Value, json};
 
 use crate::action::Action;
 use crate::owned;
 use crate::replicasets::push_status;
-use crate::scheduling::{selected, tolerated};
-use crate::world::{
-    DAEMON_SETS, PODS, World, controlled_by, deleting, name, namespace, pod_active, pod_ready, text, uid,
+use crate::scheduling::{matches_selector, tolerates_taints};
+use crate::snapshot::{
+    DAEMON_SETS, PODS, Snapshot, is_controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
+    namespace, text, uid,
 };
 
-pub(crate) fn plan(world: &World, random: u64, actions: &mut Vec<Action>) {
-    for set in world.daemon_sets.iter().filter(|set| !deleting(set)) {
+pub(crate) fn plan(snapshot: &Snapshot, random: u64, actions: &mut Vec<Action>) {
+    for set in snapshot.daemon_sets.iter().filter(|set| !is_terminating(set)) {
         let template = &set["spec"]["template"];
         let hash = owned::suffix(owned::hash(template, ""), 10);
-        let fits = |node: &Value| selected(&template["spec"], node) && tolerated(&template["spec"], node);
-        let nodes: Vec<&str> = world
+        let fits = |node: &Value| {
+            matches_selector(&template["spec"], node) && tolerates_taints(&template["spec"], node)
+        };
+        let nodes: Vec<&str> = snapshot
             .nodes
             .iter()
             .filter(|node| fits(node))
             .map(|node| name(node))
             .collect();
-        let pods: Vec<&Value> = world
+        let pods: Vec<&Value> = snapshot
             .pods
             .iter()
             .map(|pod| &**pod)
-            .filter(|pod| controlled_by(pod, set))
+            .filter(|pod| is_controlled_by(pod, set))
             .collect();
         let taken: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
         let mut names = owned::fresh_names(set, random, &taken, nodes.len()).into_iter();
@@ -45,31 +48,31 @@ pub(crate) fn plan(world: &World, random: u64, actions: &mut Vec<Action>) {
         }
         let outdated = |pod: &Value| text(pod, "/metadata/labels/controller-revision-hash") != hash;
         let rolling = text(set, "/spec/updateStrategy/type") != "OnDelete";
-        let all_ready = pods.iter().all(|pod| pod_ready(pod));
+        let all_ready = pods.iter().all(|pod| is_pod_ready(pod));
         let mut replaced = false;
-        for pod in pods.iter().filter(|pod| !deleting(pod)) {
+        for pod in pods.iter().filter(|pod| !is_terminating(pod)) {
             let misplaced = !nodes.contains(&text(pod, "/spec/nodeName"));
             let replace = rolling && all_ready && outdated(pod) && !replaced;
             replaced |= replace;
-            if misplaced || replace || !pod_active(pod) || is_one_too_many(pod, &pods) {
+            if misplaced || replace || !is_pod_active(pod) || is_duplicate(pod, &pods) {
                 actions.push(Action::Delete {
                     resource: &PODS,
                     namespace: namespace(pod).to_owned(),
                     name: name(pod).to_owned(),
                     uid: uid(pod).to_owned(),
-                    at_once: false,
+                    immediate: false,
                 });
             }
         }
         let ready = pods
             .iter()
-            .filter(|pod| pod_active(pod) && pod_ready(pod))
+            .filter(|pod| is_pod_active(pod) && is_pod_ready(pod))
             .count();
         let status = json!({
             "observedGeneration": set.pointer("/metadata/generation").cloned().unwrap_or(json!(1)),
             "desiredNumberScheduled": nodes.len(),
-            "currentNumberScheduled": pods.iter().filter(|pod| pod_active(pod)).count(),
-            "updatedNumberScheduled": pods.iter().filter(|pod| pod_active(pod) && !outdated(pod)).count(),
+            "currentNumberScheduled": pods.iter().filter(|pod| is_pod_active(pod)).count(),
+            "updatedNumberScheduled": pods.iter().filter(|pod| is_pod_active(pod) && !outdated(pod)).count(),
             "numberMisscheduled": 0, "numberReady": ready, "numberAvailable": ready,
             "numberUnavailable": nodes.len().saturating_sub(ready),
         });
@@ -78,7 +81,7 @@ pub(crate) fn plan(world: &World, random: u64, actions: &mut Vec<Action>) {
 }
 
 /// Whether an older pod of the same set is on the node already; ties by name.
-fn is_one_too_many(pod: &Value, pods: &[&Value]) -> bool {
+fn is_duplicate(pod: &Value, pods: &[&Value]) -> bool {
     let age = |pod: &Value| {
         (
             text(pod, "/metadata/creationTimestamp").to_owned(),
@@ -87,8 +90,8 @@ fn is_one_too_many(pod: &Value, pods: &[&Value]) -> bool {
     };
     let node = text(pod, "/spec/nodeName");
     pods.iter().any(|other| {
-        pod_active(other)
-            && !deleting(other)
+        is_pod_active(other)
+            && !is_terminating(other)
             && text(other, "/spec/nodeName") == node
             && age(other) < age(pod)
     })

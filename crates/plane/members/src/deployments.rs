@@ -1,34 +1,38 @@
-//! Deployments make one ReplicaSet a template and move pods from the old ones to the new one.
+//! The Deployment controller: one ReplicaSet per template, and rollouts between them.
 
 use serde_json::{Value, json};
 
 use crate::action::Action;
 use crate::owned;
 use crate::replicasets::push_status;
-use crate::world::{
-    DEPLOYMENTS, REPLICA_SETS, World, controlled_by, deleting, name, namespace, number, text,
+use crate::snapshot::{
+    DEPLOYMENTS, REPLICA_SETS, Snapshot, is_controlled_by, is_terminating, name, namespace, number, text,
 };
 
 const HASH_LABEL: &str = "pod-template-hash";
 /// Counts a Deployment's templates: `kubectl rollout history` and `undo` go by it.
 const REVISION: &str = "deployment.kubernetes.io/revision";
 
-pub(crate) fn plan(world: &World, now: &str, actions: &mut Vec<Action>) {
-    for deployment in world
+pub(crate) fn plan(snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
+    for deployment in snapshot
         .deployments
         .iter()
-        .filter(|deployment| !deleting(deployment))
+        .filter(|deployment| !is_terminating(deployment))
     {
-        let sets: Vec<&Value> = world
+        let sets: Vec<&Value> = snapshot
             .replica_sets
             .iter()
             .map(|set| &**set)
-            .filter(|set| controlled_by(set, deployment))
+            .filter(|set| is_controlled_by(set, deployment))
             .collect();
         let hash = owned::suffix(owned::hash(&deployment["spec"]["template"], ""), 10);
-        let wanted = number(deployment, "/spec/replicas").unwrap_or(1);
-        let current = sets.iter().copied().find(|set| label(set) == hash);
-        let old: Vec<&Value> = sets.iter().copied().filter(|set| label(set) != hash).collect();
+        let desired = number(deployment, "/spec/replicas").unwrap_or(1);
+        let current = sets.iter().copied().find(|set| template_hash(set) == hash);
+        let old: Vec<&Value> = sets
+            .iter()
+            .copied()
+            .filter(|set| template_hash(set) != hash)
+            .collect();
         let newest_old = old.iter().map(|set| revision(set)).max().unwrap_or(0);
         let newest = match current.map(revision) {
             Some(current) if current > newest_old => current,
@@ -36,9 +40,9 @@ pub(crate) fn plan(world: &World, now: &str, actions: &mut Vec<Action>) {
         };
         if current.is_none() {
             let start = if old.is_empty() {
-                wanted
+                desired
             } else {
-                surge(deployment, wanted).min(wanted)
+                max_surge(deployment, desired).min(desired)
             };
             actions.push(Action::Create {
                 resource: &REPLICA_SETS,
@@ -61,13 +65,13 @@ pub(crate) fn plan(world: &World, now: &str, actions: &mut Vec<Action>) {
             });
         }
         if let Some(current) = current {
-            roll(deployment, current, &old, wanted, actions);
+            roll(deployment, current, &old, desired, actions);
         }
-        report(deployment, &sets, current, wanted, now, actions);
+        update_status(deployment, &sets, current, desired, now, actions);
     }
 }
 
-fn label(set: &Value) -> &str {
+fn template_hash(set: &Value) -> &str {
     text(set, "/metadata/labels/pod-template-hash")
 }
 
@@ -93,42 +97,46 @@ fn replica_set(deployment: &Value, hash: &str, replicas: i64, revision: i64) -> 
                 "deployment.kubernetes.io/desired-replicas": replicas.to_string(),
                 REVISION: revision.to_string(),
             },
-            "ownerReferences": [owned::reference("apps/v1", "Deployment", deployment)],
+            "ownerReferences": [owned::owner_reference("apps/v1", "Deployment", deployment)],
         },
         "spec": {"replicas": replicas, "selector": selector, "template": template},
     })
 }
 
 /// `maxSurge` or `maxUnavailable` as a number: percentages round up for the first, down for the second.
-fn allowance(deployment: &Value, field: &str, wanted: i64, round_up: bool) -> i64 {
+fn rollout_limit(deployment: &Value, field: &str, desired: i64, round_up: bool) -> i64 {
     match deployment.pointer(&format!("/spec/strategy/rollingUpdate/{field}")) {
         Some(Value::Number(number)) => number.as_i64().unwrap_or(0),
         Some(Value::String(percent)) => {
             let share: i64 = percent.trim_end_matches('%').parse().unwrap_or(25);
             if round_up {
-                (wanted * share + 99) / 100
+                (desired * share + 99) / 100
             } else {
-                wanted * share / 100
+                desired * share / 100
             }
         }
         _ => {
             if round_up {
-                (wanted + 3) / 4
+                (desired + 3) / 4
             } else {
-                wanted / 4
+                desired / 4
             }
         }
     }
 }
 
-fn surge(deployment: &Value, wanted: i64) -> i64 {
-    let unavailable = allowance(deployment, "maxUnavailable", wanted, false);
-    let surge = allowance(deployment, "maxSurge", wanted, true);
+fn max_surge(deployment: &Value, desired: i64) -> i64 {
+    let unavailable = rollout_limit(deployment, "maxUnavailable", desired, false);
+    let max_surge = rollout_limit(deployment, "maxSurge", desired, true);
     // Both zero would never move: Kubernetes then lets one be unavailable.
-    if surge == 0 && unavailable == 0 { 0 } else { surge }
+    if max_surge == 0 && unavailable == 0 {
+        0
+    } else {
+        max_surge
+    }
 }
 
-fn roll(deployment: &Value, current: &Value, old: &[&Value], wanted: i64, actions: &mut Vec<Action>) {
+fn roll(deployment: &Value, current: &Value, old: &[&Value], desired: i64, actions: &mut Vec<Action>) {
     let replicas = |set: &Value| number(set, "/spec/replicas").unwrap_or(1);
     // A set that was just scaled down still reports the pods that are about to go.
     let available = |set: &Value| {
@@ -143,21 +151,21 @@ fn roll(deployment: &Value, current: &Value, old: &[&Value], wanted: i64, action
         .map(|set| number(set, "/status/replicas").unwrap_or(0))
         .sum();
     let (most, least) = if recreate {
-        (if old_pods == 0 { wanted } else { 0 }, 0)
+        (if old_pods == 0 { desired } else { 0 }, 0)
     } else {
-        let unavailable = allowance(deployment, "maxUnavailable", wanted, false);
-        let surge = surge(deployment, wanted);
+        let unavailable = rollout_limit(deployment, "maxUnavailable", desired, false);
+        let surge = max_surge(deployment, desired);
         let unavailable = if surge == 0 {
             unavailable.max(1)
         } else {
             unavailable
         };
-        (wanted + surge, wanted - unavailable)
+        (desired + surge, desired - unavailable)
     };
     let target = if old_total == 0 {
-        wanted
+        desired
     } else {
-        (most - old_total).clamp(replicas(current).min(wanted), wanted)
+        (most - old_total).clamp(replicas(current).min(desired), desired)
     };
     if target != replicas(current) {
         actions.push(scale(current, target));
@@ -189,11 +197,11 @@ fn scale(set: &Value, replicas: i64) -> Action {
     }
 }
 
-fn report(
+fn update_status(
     deployment: &Value,
     sets: &[&Value],
     current: Option<&Value>,
-    wanted: i64,
+    desired: i64,
     now: &str,
     actions: &mut Vec<Action>,
 ) {
@@ -206,13 +214,13 @@ fn report(
     let updated = current
         .and_then(|set| number(set, "/status/replicas"))
         .unwrap_or(0);
-    let floor = wanted - allowance(deployment, "maxUnavailable", wanted, false);
-    let complete = updated == wanted && replicas == wanted && available == wanted;
+    let min_available = desired - rollout_limit(deployment, "maxUnavailable", desired, false);
+    let complete = updated == desired && replicas == desired && available == desired;
     let conditions = json!([
         condition(
             deployment,
             "Available",
-            available >= floor,
+            available >= min_available,
             ["MinimumReplicasAvailable", "MinimumReplicasUnavailable"],
             [
                 "Deployment has minimum availability.",
@@ -240,7 +248,7 @@ fn report(
     let status = json!({
         "observedGeneration": deployment.pointer("/metadata/generation").cloned().unwrap_or(json!(1)),
         "replicas": replicas, "updatedReplicas": updated, "readyReplicas": ready, "availableReplicas": available,
-        "unavailableReplicas": (wanted - available).max(0), "conditions": conditions,
+        "unavailableReplicas": (desired - available).max(0), "conditions": conditions,
     });
     push_status(deployment, &DEPLOYMENTS, status, actions);
 }
@@ -248,14 +256,14 @@ fn report(
 fn condition(
     object: &Value,
     kind: &str,
-    holds: bool,
+    is_true: bool,
     reasons: [&str; 2],
     messages: [&str; 2],
     now: &str,
 ) -> Value {
-    let status = if holds { "True" } else { "False" };
-    let index = usize::from(!holds);
-    let existing = crate::world::condition(object, kind);
+    let status = if is_true { "True" } else { "False" };
+    let index = usize::from(!is_true);
+    let existing = crate::snapshot::condition(object, kind);
     if let Some(existing) = existing
         && existing["status"] == status
         && existing["reason"] == reasons[index]

@@ -1,9 +1,8 @@
-//! Commands in simulated pods, who attaches to them, and their forwarded ports.
+//! `exec`, `attach` and `portforward` for simulated pods.
 //!
-//! A command speaks `v4.channel.k8s.io` or `v5.channel.k8s.io` on a WebSocket (KEP-4006: each binary message starts
-//! with a channel byte: 0 stdin, 1 stdout, 2 stderr, 3 the final `Status`, 255 (v5) closes a channel), or the former on
-//! the streams of a SPDY session, as kubectl does before 1.31. A forwarded port is a SPDY session, on the connection
-//! itself or inside a WebSocket (KEP-4006 again).
+//! Commands use `v4.channel.k8s.io` or `v5.channel.k8s.io` over WebSocket (KEP-4006: each binary message starts with a
+//! channel byte: 0 stdin, 1 stdout, 2 stderr, 3 the final `Status`, 255 (v5) closes a channel), or v4 over SPDY, as
+//! kubectl does before 1.31. Port forwarding uses SPDY, directly or inside a WebSocket (also KEP-4006).
 
 use apiserver::ConnectTarget;
 use futures::stream::{self, BoxStream};
@@ -20,10 +19,10 @@ use tokio_tungstenite::tungstenite::protocol::Message;
 
 use crate::backend::{container, query};
 use crate::commands;
-use crate::said::{self, Said};
-use crate::streams::{Exec, Forward, Task, typed};
-use crate::upgrade::{self, Pipe};
-use crate::world::pod_ready;
+use crate::container_logs::{self, LogEvent};
+use crate::snapshot::is_pod_ready;
+use crate::streams::{Exec, Forward, Task, echo_input};
+use crate::upgrade::{self, Connection};
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -31,49 +30,51 @@ const STDERR: u8 = 2;
 const STATUS: u8 = 3;
 const CLOSE: u8 = 255;
 
-const CHANNELS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
-const CHANNEL_STREAMS: [&str; 1] = ["v4.channel.k8s.io"];
-const TUNNELLED: [&str; 1] = ["SPDY/3.1+portforward.k8s.io"];
-const FORWARDED: [&str; 1] = ["portforward.k8s.io"];
+const EXEC_WEBSOCKET: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
+const EXEC_SPDY: [&str; 1] = ["v4.channel.k8s.io"];
+const FORWARD_WEBSOCKET: [&str; 1] = ["SPDY/3.1+portforward.k8s.io"];
+const FORWARD_SPDY: [&str; 1] = ["portforward.k8s.io"];
 
 /// Answers a request for a command, or to attach to a container.
-pub(crate) fn answer(
+pub(crate) fn handle(
     info: &RequestInfo,
-    subject: ConnectTarget,
+    target: ConnectTarget,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    runs(info, &subject.object)?;
+    check_running(info, &target.object)?;
     let query = query(&request);
-    let container = container(&subject.object, query.get("container").unwrap_or_default())?.clone();
-    let agreed = upgrade::agree(request.headers(), &CHANNELS, &CHANNEL_STREAMS)?;
+    let container = container(&target.object, query.get("container").unwrap_or_default())?.clone();
+    let protocol = upgrade::negotiate(request.headers(), &EXEC_WEBSOCKET, &EXEC_SPDY)?;
     let terminal = query.is_on("tty");
     // A terminal has one output.
-    let wanted: Vec<&'static str> = ["stdin", "stdout", "stderr"]
+    let requested: Vec<&'static str> = ["stdin", "stdout", "stderr"]
         .into_iter()
         .filter(|name| query.is_on(name) && !(*name == "stderr" && terminal))
         .collect();
-    let (task, said) = if info.subresource == "exec" {
+    let (task, events) = if info.subresource == "exec" {
         let command: Vec<String> = query.all("command").map(ToOwned::to_owned).collect();
-        let task = task(&subject.object, &command);
+        let task = task(&target.object, &command);
         (task, stream::pending().boxed())
     } else {
-        let printed = said::printed(&subject.object, &container);
-        let copies = printed.is_none() && container["stdin"] == true;
-        let speaks = printed.is_none() && !copies;
-        let task = Task::Runs {
-            notice: said::notice(&subject.object, &container) + "\n",
+        let printed = container_logs::command_output(&target.object, &container);
+        let echoes = printed.is_none() && container["stdin"] == true;
+        let has_heartbeat = printed.is_none() && !echoes;
+        let task = Task::Running {
+            banner: container_logs::banner(&target.object, &container) + "\n",
             printed: printed.unwrap_or_default(),
-            copies,
+            echoes,
         };
-        (task, said::later(subject, &container, speaks))
+        (task, container_logs::follow(target, &container, has_heartbeat))
     };
     let task = if terminal { task.on_terminal() } else { task };
-    upgrade::switch(&mut request, agreed, move |pipe| async move {
-        match pipe {
-            Pipe::WebSocket(socket) => Ok(converse(*socket, &task, terminal, &wanted, said).await?),
-            Pipe::Raw(_) => {
-                let wanted = [&["error"], &wanted[..]].concat();
-                upgrade::serve(pipe, Exec::new(task, terminal, wanted), said).await
+    upgrade::switch(&mut request, protocol, move |connection| async move {
+        match connection {
+            Connection::WebSocket(socket) => {
+                Ok(serve_channels(*socket, &task, terminal, &requested, events).await?)
+            }
+            Connection::Raw(_) => {
+                let requested = [&["error"], &requested[..]].concat();
+                upgrade::serve(connection, Exec::new(task, terminal, requested), events).await
             }
         }
     })
@@ -82,13 +83,13 @@ pub(crate) fn answer(
 /// What a command comes to.
 pub(crate) fn task(pod: &Value, command: &[String]) -> Task {
     if commands::reads_input(command) {
-        Task::Runs {
-            notice: String::new(),
+        Task::Running {
+            banner: String::new(),
             printed: String::new(),
-            copies: true,
+            echoes: true,
         }
     } else {
-        Task::Ran(commands::run(pod, command))
+        Task::Finished(commands::run(pod, command))
     }
 }
 
@@ -98,16 +99,16 @@ pub(crate) fn forward(
     pod: Value,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    runs(info, &pod)?;
+    check_running(info, &pod)?;
     ForwardOptions::from_query(&query(&request))?;
-    let agreed = upgrade::agree(request.headers(), &TUNNELLED, &FORWARDED)?;
-    upgrade::switch(&mut request, agreed, move |pipe| {
-        upgrade::serve(pipe, Forward::new(pod), stream::pending())
+    let protocol = upgrade::negotiate(request.headers(), &FORWARD_WEBSOCKET, &FORWARD_SPDY)?;
+    upgrade::switch(&mut request, protocol, move |connection| {
+        upgrade::serve(connection, Forward::new(pod), stream::pending())
     })
 }
 
-fn runs(info: &RequestInfo, pod: &Value) -> Result<(), ApiError> {
-    if pod_ready(pod) {
+fn check_running(info: &RequestInfo, pod: &Value) -> Result<(), ApiError> {
+    if is_pod_ready(pod) {
         return Ok(());
     }
     Err(ApiError::bad_request(format!(
@@ -117,63 +118,67 @@ fn runs(info: &RequestInfo, pod: &Value) -> Result<(), ApiError> {
 }
 
 /// Says what a command or a container says, and hears what it reads, until either ends.
-pub(crate) async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
     mut socket: WebSocketStream<S>,
     task: &Task,
     terminal: bool,
-    wanted: &[&str],
-    said: BoxStream<'static, Said>,
+    requested: &[&str],
+    events: BoxStream<'static, LogEvent>,
 ) -> Result<(), Error> {
-    let errors = if wanted.contains(&"stderr") {
+    let errors = if requested.contains(&"stderr") {
         STDERR
     } else {
         STDOUT
     };
     let (parts, code) = match task {
-        Task::Ran(output) => ([(STDOUT, &output.stdout), (STDERR, &output.stderr)], output.code),
-        Task::Runs { notice, printed, .. } => ([(errors, notice), (STDOUT, printed)], 0),
+        Task::Finished(output) => ([(STDOUT, &output.stdout), (STDERR, &output.stderr)], output.code),
+        Task::Running {
+            banner: notice,
+            printed,
+            ..
+        } => ([(errors, notice), (STDOUT, printed)], 0),
     };
     for (channel, text) in parts {
         if !text.is_empty() {
             socket.send(frame(channel, text.as_bytes())).await?;
         }
     }
-    if let Task::Runs { copies, .. } = task {
-        go_on(&mut socket, *copies, terminal, said).await?;
+    if let Task::Running { echoes, .. } = task {
+        relay(&mut socket, *echoes, terminal, events).await?;
     }
     socket
-        .send(frame(STATUS, outcome(code).to_string().as_bytes()))
+        .send(frame(STATUS, exit_status(code).to_string().as_bytes()))
         .await?;
     upgrade::close(&mut socket).await
 }
 
 /// Passes on what is typed and said, until either ends or the client leaves.
-async fn go_on<S: AsyncRead + AsyncWrite + Unpin>(
+async fn relay<S: AsyncRead + AsyncWrite + Unpin>(
     socket: &mut WebSocketStream<S>,
-    copies: bool,
+    echoes: bool,
     terminal: bool,
-    mut said: BoxStream<'static, Said>,
+    mut events: BoxStream<'static, LogEvent>,
 ) -> Result<(), Error> {
     loop {
         let message = tokio::select! {
-            said = said.next() => match said {
-                Some(Said::Line(line)) => {
+            event = events.next() => match event {
+                Some(LogEvent::Line(line)) => {
                     socket.send(frame(STDOUT, line.as_bytes())).await?;
                     continue;
                 }
-                Some(Said::Over) | None => return Ok(()),
+                Some(LogEvent::Exited) | None => return Ok(()),
             },
             message = socket.next() => message.transpose()?,
         };
         match message {
-            Some(Message::Binary(bytes)) if copies && bytes.first() == Some(&STDIN) => {
-                let (line, ends) = typed(&bytes[1..], terminal);
+            Some(Message::Binary(bytes)) if echoes && bytes.first() == Some(&STDIN) => {
+                let (line, ends) = echo_input(&bytes[1..], terminal);
                 socket.send(frame(STDOUT, &line)).await?;
                 if ends {
                     return Ok(());
                 }
             }
-            Some(Message::Binary(bytes)) if copies && bytes.first() == Some(&CLOSE) => return Ok(()),
+            Some(Message::Binary(bytes)) if echoes && bytes.first() == Some(&CLOSE) => return Ok(()),
             None | Some(Message::Close(_)) => return Ok(()),
             Some(
                 Message::Binary(_)
@@ -194,7 +199,7 @@ fn frame(channel: u8, bytes: &[u8]) -> Message {
 }
 
 /// How a command ended.
-pub(crate) fn outcome(code: i32) -> Value {
+pub(crate) fn exit_status(code: i32) -> Value {
     if code == 0 {
         return json!({"metadata": {}, "status": "Success"});
     }

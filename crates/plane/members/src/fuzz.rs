@@ -1,4 +1,4 @@
-//! Fuzz bodies: what clients of simulated pods send, and what pods say of themselves.
+//! Fuzz targets for client input to simulated pods, and for pod annotations.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 
 use crate::action::Action;
 use crate::behaviour::Behaviour;
-use crate::exec::{converse, task};
-use crate::said;
+use crate::container_logs;
+use crate::exec::{serve_channels, task};
+use crate::snapshot::{Snapshot, containers};
 use crate::spdy::Session;
-use crate::streams::{Exec, Forward, Streams};
+use crate::streams::{Exec, Forward, StreamHandler};
 use crate::upgrade::web_socket;
-use crate::world::{World, containers};
 use crate::{commands, plan};
 
 /// Any bytes as a SPDY session, to a forwarded port and to a command: nothing panics, and nobody gets much more than
@@ -26,10 +26,10 @@ pub fn fuzz_spdy(bytes: &[u8]) {
     let pod = json!({"metadata": {"name": "web", "namespace": "shop"},
         "spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80}]}]}});
     let command = |terminal| {
-        let wanted = vec!["error", "stdin", "stdout"];
-        Exec::new(task(&pod, &["cat".to_owned()]), terminal, wanted)
+        let requested = vec!["error", "stdin", "stdout"];
+        Exec::new(task(&pod, &["cat".to_owned()]), terminal, requested)
     };
-    let streams: [Box<dyn Streams>; 3] = [
+    let streams: [Box<dyn StreamHandler>; 3] = [
         Box::new(Forward::new(pod.clone())),
         Box::new(command(false)),
         Box::new(command(true)),
@@ -64,10 +64,11 @@ pub fn fuzz_channels(bytes: &[u8]) {
         let (answer, messages) = runtime.block_on(async {
             let mut answer = Vec::new();
             let socket = web_socket(tokio::io::join(bytes, &mut answer)).await;
-            let wanted = ["stdin", "stdout", "stderr"];
-            let _cut_off = converse(socket, &task, terminal, &wanted, stream::pending().boxed()).await;
-            let heard = tokio::io::join(&answer[..], tokio::io::sink());
-            let client = WebSocketStream::from_raw_socket(heard, Role::Client, None).await;
+            let requested = ["stdin", "stdout", "stderr"];
+            let _cut_off =
+                serve_channels(socket, &task, terminal, &requested, stream::pending().boxed()).await;
+            let received = tokio::io::join(&answer[..], tokio::io::sink());
+            let client = WebSocketStream::from_raw_socket(received, Role::Client, None).await;
             let messages: Vec<_> = client.collect().await;
             (answer.len(), messages)
         });
@@ -76,8 +77,8 @@ pub fn fuzz_channels(bytes: &[u8]) {
             "{answer} bytes for {}",
             bytes.len()
         );
-        let said = messages.into_iter().filter_map(Result::ok);
-        let channels: Vec<u8> = said
+        let replies = messages.into_iter().filter_map(Result::ok);
+        let channels: Vec<u8> = replies
             .filter_map(|message| match message {
                 Message::Binary(data) => Some(*data.first().expect("a channel is named")),
                 Message::Text(_) => panic!("a text is no channel's"),
@@ -97,14 +98,14 @@ pub fn fuzz_channels(bytes: &[u8]) {
 pub fn fuzz_behaviour(bytes: &[u8]) {
     let mut pod = json!({});
     rest::fuzz::edit(&mut pod, &String::from_utf8_lossy(bytes));
-    let behaviour = Behaviour::of(&pod);
+    let behaviour = Behaviour::from_pod(&pod);
     assert!(!behaviour.restarts || pod["spec"]["restartPolicy"] != "Never");
     for container in containers(&pod) {
-        said::notice(&pod, container);
-        let printed = said::printed(&pod, container);
+        container_logs::banner(&pod, container);
+        let printed = container_logs::command_output(&pod, container);
         assert_eq!(
             printed.is_some(),
-            commands::of_container(&pod, container).is_some()
+            commands::container_output(&pod, container).is_some()
         );
         assert!(printed.is_none_or(|text| text.len() <= bytes.len() + 64));
     }
@@ -116,12 +117,12 @@ pub fn fuzz_behaviour(bytes: &[u8]) {
     let node = Arc::new(json!({"metadata": {"name": "node"}}));
     let mut now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
     for _ in 0..8 {
-        let world = World {
+        let snapshot = Snapshot {
             nodes: vec![Arc::clone(&node)],
             pods: vec![Arc::new(pod.clone())],
-            ..World::default()
+            ..Snapshot::default()
         };
-        let pass = plan(&[], &world, now, 1);
+        let pass = plan(&[], &snapshot, now, 1);
         let patch = pass.actions.into_iter().find_map(|action| match action {
             Action::Patch { patch, .. } => Some(patch),
             Action::Bind { node, .. } => Some(json!({"spec": {"nodeName": node}})),

@@ -1,20 +1,27 @@
-//! Jobs run pods until enough have succeeded, or too many failed.
+//! The Job controller: runs pods until enough succeed or too many fail.
 
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::plan::Room;
+use crate::plan::PodQuota;
 use crate::replicasets::push_status;
-use crate::world::{
-    JOBS, PODS, World, condition, controlled_by, deleting, name, namespace, number, pod_active, text,
+use crate::snapshot::{
+    JOBS, PODS, Snapshot, condition, is_controlled_by, is_pod_active, is_terminating, name, namespace,
+    number, text,
 };
 use crate::{kubelet, owned};
 
-pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actions: &mut Vec<Action>) {
-    for job in world
+pub(crate) fn plan(
+    snapshot: &Snapshot,
+    now: &str,
+    random: u64,
+    quota: &mut PodQuota,
+    actions: &mut Vec<Action>,
+) {
+    for job in snapshot
         .jobs
         .iter()
-        .filter(|job| !deleting(job) && job["spec"]["suspend"] != true)
+        .filter(|job| !is_terminating(job) && job["spec"]["suspend"] != true)
     {
         if ["Complete", "Failed"]
             .iter()
@@ -22,11 +29,11 @@ pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actio
         {
             continue;
         }
-        let pods: Vec<&Value> = world
+        let pods: Vec<&Value> = snapshot
             .pods
             .iter()
             .map(|pod| &**pod)
-            .filter(|pod| controlled_by(pod, job))
+            .filter(|pod| is_controlled_by(pod, job))
             .collect();
         let in_phase = |phase: &str| {
             pods.iter()
@@ -37,7 +44,7 @@ pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actio
         let counted = |field| usize::try_from(number(job, field).unwrap_or(0)).unwrap_or(0);
         let succeeded = in_phase("Succeeded").max(counted("/status/succeeded"));
         let failed = in_phase("Failed").max(counted("/status/failed"));
-        let active = pods.iter().filter(|pod| pod_active(pod)).count();
+        let active = pods.iter().filter(|pod| is_pod_active(pod)).count();
         let parallelism = usize::try_from(number(job, "/spec/parallelism").unwrap_or(1)).unwrap_or(0);
         let completions = number(job, "/spec/completions").and_then(|n| usize::try_from(n).ok());
         let completions = completions.unwrap_or(1);
@@ -49,7 +56,7 @@ pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actio
                 .min(parallelism)
                 .saturating_sub(active);
             let taken: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
-            for pod_name in owned::fresh_names(job, random, &taken, room.take(missing)) {
+            for pod_name in owned::fresh_names(job, random, &taken, quota.take(missing)) {
                 actions.push(Action::Create {
                     resource: &PODS,
                     namespace: Some(namespace(job).to_owned()),
@@ -59,7 +66,7 @@ pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actio
         }
         let ready = pods
             .iter()
-            .filter(|pod| pod_active(pod) && crate::world::pod_ready(pod))
+            .filter(|pod| is_pod_active(pod) && crate::snapshot::is_pod_ready(pod))
             .count();
         let mut status = json!({"active": active, "ready": ready, "succeeded": succeeded, "failed": failed});
         if text(job, "/status/startTime").is_empty() {
@@ -68,13 +75,13 @@ pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actio
         if complete && active == 0 {
             status["completionTime"] = json!(now);
             status["conditions"] = json!([
-                ended(
+                final_condition(
                     "SuccessCriteriaMet",
                     "CompletionsReached",
                     "Reached expected number of succeeded pods",
                     now
                 ),
-                ended(
+                final_condition(
                     "Complete",
                     "CompletionsReached",
                     "Reached expected number of succeeded pods",
@@ -86,21 +93,21 @@ pub(crate) fn plan(world: &World, now: &str, random: u64, room: &mut Room, actio
             actions.extend(
                 pods.iter()
                     .copied()
-                    .filter(|pod| pod_active(pod))
+                    .filter(|pod| is_pod_active(pod))
                     .map(kubelet::remove),
             );
         } else if broken {
             let message = "Job has reached the specified backoff limit";
             status["conditions"] = json!([
-                ended("FailureTarget", "BackoffLimitExceeded", message, now),
-                ended("Failed", "BackoffLimitExceeded", message, now),
+                final_condition("FailureTarget", "BackoffLimitExceeded", message, now),
+                final_condition("Failed", "BackoffLimitExceeded", message, now),
             ]);
         }
         push_status(job, &JOBS, status, actions);
     }
 }
 
-fn ended(kind: &str, reason: &str, message: &str, now: &str) -> Value {
+fn final_condition(kind: &str, reason: &str, message: &str, now: &str) -> Value {
     json!({
         "type": kind, "status": "True", "reason": reason, "message": message,
         "lastProbeTime": now, "lastTransitionTime": now,

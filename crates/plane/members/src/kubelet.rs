@@ -1,4 +1,4 @@
-//! What a node does with its pods: start them, let them end, take them away.
+//! The simulated kubelet: starts, terminates and deletes pods.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -6,25 +6,25 @@ use serde_json::{Value, json};
 use crate::action::Action;
 use crate::behaviour::{Behaviour, Failure};
 use crate::owned;
-use crate::plan::Clockwork;
-use crate::world::{
-    PODS, World, condition, containers, deleting, name, namespace, pod_ready, text, time, uid,
+use crate::plan::Timers;
+use crate::snapshot::{
+    PODS, Snapshot, condition, containers, is_pod_ready, is_terminating, name, namespace, text, time, uid,
 };
 
-pub(crate) fn plan(world: &World, clockwork: &mut Clockwork, actions: &mut Vec<Action>) {
-    for pod in &world.pods {
+pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<Action>) {
+    for pod in &snapshot.pods {
         let node = text(pod, "/spec/nodeName");
-        if deleting(pod) {
+        if is_terminating(pod) {
             // Simulated containers end at once, and on a node that is gone none runs. Finalizers may still hold the pod.
             if pod["metadata"]["deletionGracePeriodSeconds"] != 0 {
                 actions.push(remove(pod));
             }
             continue;
         }
-        if !world.nodes.iter().any(|candidate| name(candidate) == node) {
+        if !snapshot.nodes.iter().any(|candidate| name(candidate) == node) {
             continue;
         }
-        if let Some(status) = next_status(pod, clockwork) {
+        if let Some(status) = next_status(pod, timers) {
             actions.push(Action::Patch {
                 resource: &PODS,
                 namespace: Some(namespace(pod).to_owned()),
@@ -42,51 +42,51 @@ pub(crate) fn remove(pod: &Value) -> Action {
         namespace: namespace(pod).to_owned(),
         name: name(pod).to_owned(),
         uid: uid(pod).to_owned(),
-        at_once: true,
+        immediate: true,
     }
 }
 
 /// The pod's next status, `None` while there is nothing to do or it is not time yet.
-fn next_status(pod: &Value, clockwork: &mut Clockwork) -> Option<Value> {
-    let behaviour = Behaviour::of(pod);
+fn next_status(pod: &Value, timers: &mut Timers) -> Option<Value> {
+    let behaviour = Behaviour::from_pod(pod);
     match text(pod, "/status/phase") {
         "Succeeded" | "Failed" => None,
         "Running" => {
-            let exit_after = behaviour.exit_after.filter(|_| pod_ready(pod))?;
+            let exit_after = behaviour.exit_after.filter(|_| is_pod_ready(pod))?;
             let started = condition(pod, "Ready").and_then(|ready| time(ready, "/lastTransitionTime"))?;
-            if !clockwork.is_over(started, exit_after) {
+            if !timers.has_elapsed(started, exit_after) {
                 return None;
             }
             Some(if behaviour.restarts {
-                backing_off(pod, behaviour.exit_code, clockwork.now)
+                backing_off(pod, behaviour.exit_code, timers.now)
             } else {
-                ended(pod, behaviour.exit_code, clockwork.now)
+                exited(pod, behaviour.exit_code, timers.now)
             })
         }
         _ => {
             let Some(bound) = time(pod, "/status/startTime") else {
                 // The kubelet saw it: from here its start takes as long as its behaviour says.
                 return Some(json!({
-                    "phase": "Pending", "startTime": clockwork.now.to_string(),
-                    "hostIP": "198.18.0.1", "conditions": [ready("PodScheduled", true, "", clockwork.now)],
+                    "phase": "Pending", "startTime": timers.now.to_string(),
+                    "hostIP": "198.18.0.1", "conditions": [new_condition("PodScheduled", true, "", timers.now)],
                 }));
             };
-            if !clockwork.is_over(bound, behaviour.start_after) {
+            if !timers.has_elapsed(bound, behaviour.start_after) {
                 return None;
             }
             match behaviour.fail {
-                None => Some(running(pod, true, clockwork.now)),
-                Some(Failure::NotReady) => Some(running(pod, false, clockwork.now)),
-                Some(Failure::CrashLoopBackOff) => waiting(pod, "CrashLoopBackOff", clockwork.now),
-                Some(Failure::ImagePullBackOff) => waiting(pod, "ImagePullBackOff", clockwork.now),
+                None => Some(running(pod, true, timers.now)),
+                Some(Failure::NotReady) => Some(running(pod, false, timers.now)),
+                Some(Failure::CrashLoopBackOff) => waiting(pod, "CrashLoopBackOff", timers.now),
+                Some(Failure::ImagePullBackOff) => waiting(pod, "ImagePullBackOff", timers.now),
             }
         }
     }
 }
 
-fn ready(kind: &str, holds: bool, reason: &str, now: Timestamp) -> Value {
+fn new_condition(kind: &str, is_true: bool, reason: &str, now: Timestamp) -> Value {
     let mut condition = json!({
-        "type": kind, "status": if holds { "True" } else { "False" }, "lastTransitionTime": seconds(now),
+        "type": kind, "status": if is_true { "True" } else { "False" }, "lastTransitionTime": format_time(now),
     });
     if !reason.is_empty() {
         condition["reason"] = json!(reason);
@@ -96,16 +96,16 @@ fn ready(kind: &str, holds: bool, reason: &str, now: Timestamp) -> Value {
 
 fn conditions(is_ready: bool, reason: &str, now: Timestamp) -> Value {
     json!([
-        ready("PodReadyToStartContainers", true, "", now),
-        ready("Initialized", true, "", now),
-        ready("Ready", is_ready, reason, now),
-        ready("ContainersReady", is_ready, reason, now),
-        ready("PodScheduled", true, "", now),
+        new_condition("PodReadyToStartContainers", true, "", now),
+        new_condition("Initialized", true, "", now),
+        new_condition("Ready", is_ready, reason, now),
+        new_condition("ContainersReady", is_ready, reason, now),
+        new_condition("PodScheduled", true, "", now),
     ])
 }
 
 /// Kubernetes' `Time` has whole seconds.
-pub(crate) fn seconds(now: Timestamp) -> String {
+pub(crate) fn format_time(now: Timestamp) -> String {
     now.round(jiff::Unit::Second).unwrap_or(now).to_string()
 }
 
@@ -130,7 +130,7 @@ fn running(pod: &Value, is_ready: bool, now: Timestamp) -> Value {
         "containerStatuses": container_statuses(pod, |container| json!({
             "ready": is_ready, "started": true, "restartCount": 0,
             "containerID": format!("simulated://{:016x}", owned::hash(&container["name"], uid(pod))),
-            "state": {"running": {"startedAt": seconds(now)}},
+            "state": {"running": {"startedAt": format_time(now)}},
         })),
     })
 }
@@ -149,7 +149,7 @@ fn waiting(pod: &Value, reason: &str, now: Timestamp) -> Option<Value> {
     }))
 }
 
-fn ended(pod: &Value, exit_code: i32, now: Timestamp) -> Value {
+fn exited(pod: &Value, exit_code: i32, now: Timestamp) -> Value {
     json!({
         "phase": if exit_code == 0 { "Succeeded" } else { "Failed" },
         "conditions": conditions(false, "PodCompleted", now),
@@ -177,7 +177,7 @@ fn terminated(pod: &Value, exit_code: i32, now: Timestamp) -> Value {
     const STARTED: &str = "/status/containerStatuses/0/state/running/startedAt";
     let mut state = json!({
         "exitCode": exit_code, "reason": if exit_code == 0 { "Completed" } else { "Error" },
-        "finishedAt": seconds(now),
+        "finishedAt": format_time(now),
     });
     // Who else wrote the status may have left it out, and the server takes nothing but a time.
     if time(pod, STARTED).is_some() {

@@ -1,16 +1,16 @@
-//! Simulated clusters: an embedded control plane's nodes and workloads that come to life, fail and go as a spec
-//! says. They state plainly that they are simulated: each node's version and operating system say so.
+//! Simulated clusters: nodes and workloads that start, fail and stop in an embedded control plane as a spec says. Each
+//! node's version and operating system identify it as simulated.
 //!
-//! Every controller is a pure function from a [`world::World`] to [`action::Action`]s; [`run`] is the shell that
-//! watches, plans and carries out. The names of new pods are made of a random number that is kept while a write may
-//! have happened unseen, so that planning anew asks for what is there already instead of for one too many. There is no container runtime, no network and no
-//! storage behind any of it.
+//! Every controller is a pure function from a [`snapshot::Snapshot`] to [`action::Action`]s; [`run`] watches, plans and
+//! applies. New pod names derive from a random seed that is kept while a write may be unobserved, so replanning creates
+//! no extra pods. There is no container runtime, network or storage.
 
 pub mod action;
 mod backend;
 pub mod behaviour;
 mod budgets;
 mod commands;
+mod container_logs;
 mod daemonsets;
 mod deployments;
 mod exec;
@@ -22,17 +22,16 @@ mod nodes;
 mod owned;
 mod plan;
 mod replicasets;
-mod said;
+mod runner;
 mod scheduling;
-mod shell;
+pub mod snapshot;
 mod spdy;
 mod statefulsets;
 mod streams;
 mod upgrade;
-pub mod world;
 
 pub use backend::SimulatedPods;
 pub use metrics::SimulatedMetrics;
 pub use nodes::NodeSpec;
 pub use plan::{Plan, plan};
-pub use shell::{Config, Error, run};
+pub use runner::{Config, Error, run};

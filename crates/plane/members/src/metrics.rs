@@ -1,5 +1,5 @@
-//! `metrics.k8s.io` of a simulated cluster: a running container uses what it requests, and never nothing; a node uses
-//! what its pods use. Enough for `kubectl top`, and for what reads usage from a metrics server.
+//! Simulated `metrics.k8s.io`, enough for `kubectl top` and other metrics-server clients. A running container uses what
+//! it requests, but never zero; a node uses the sum of its pods.
 
 use bytes::Bytes;
 use clock::Env;
@@ -12,33 +12,33 @@ use rest::query::Query;
 use rest::{Body, GroupHandler, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 
-use crate::backend::refuse;
-use crate::kubelet::seconds;
+use crate::backend::error_response;
+use crate::kubelet::format_time;
 use crate::scheduling::container_requests;
-use crate::world::{NODES, PODS, containers, name, namespace, text};
+use crate::snapshot::{NODES, PODS, containers, name, namespace, text};
 
 const GROUP: &str = "metrics.k8s.io";
 const VERSION: &str = "v1beta1";
 
 /// What a container uses that asks for less, in thousandths of a processor and in bytes.
-const LEAST: Used = Used {
+const MIN_USAGE: Usage = Usage {
     cpu_milli: 1,
     memory_bytes: 8 << 20,
 };
 
 /// What uses something.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Used {
+struct Usage {
     cpu_milli: i128,
     memory_bytes: i128,
 }
 
-impl Used {
-    fn of_container(container: &Value) -> Self {
+impl Usage {
+    fn for_container(container: &Value) -> Self {
         let (cpu_milli, memory_bytes) = container_requests(container);
         Self {
-            cpu_milli: cpu_milli.max(LEAST.cpu_milli),
-            memory_bytes: memory_bytes.max(LEAST.memory_bytes),
+            cpu_milli: cpu_milli.max(MIN_USAGE.cpu_milli),
+            memory_bytes: memory_bytes.max(MIN_USAGE.memory_bytes),
         }
     }
 
@@ -70,12 +70,12 @@ impl SimulatedMetrics {
         Self { client, env }
     }
 
-    async fn answer(&self, info: &RequestInfo, query: &Query) -> Result<Value, ApiError> {
+    async fn respond(&self, info: &RequestInfo, query: &Query) -> Result<Value, ApiError> {
         let (kind, resource) = match info.resource.as_str() {
             "nodes" => ("NodeMetrics", &NODES),
             "pods" => ("PodMetrics", &PODS),
             _ => {
-                return Err(missing(
+                return Err(not_found(
                     "the server could not find the requested resource".to_owned(),
                 ));
             }
@@ -86,7 +86,7 @@ impl SimulatedMetrics {
                 "the server does not allow this method on the requested resource",
             ));
         }
-        let chosen = if info.verb == "get" {
+        let options = if info.verb == "get" {
             ListOptions {
                 field_selector: format!("metadata.name={}", info.name),
                 ..ListOptions::default()
@@ -99,9 +99,9 @@ impl SimulatedMetrics {
             }
         };
         let place = Some(info.namespace.as_str()).filter(|namespace| !namespace.is_empty());
-        let objects = self.all(resource, place, &chosen).await?;
+        let objects = self.list(resource, place, &options).await?;
         let pods = if info.resource == "nodes" {
-            self.all(&PODS, None, &ListOptions::default()).await?
+            self.list(&PODS, None, &ListOptions::default()).await?
         } else {
             Vec::new()
         };
@@ -117,7 +117,7 @@ impl SimulatedMetrics {
         if info.verb == "get" {
             return items
                 .pop()
-                .ok_or_else(|| missing(format!("{}.{GROUP} \"{}\" not found", info.resource, info.name)));
+                .ok_or_else(|| not_found(format!("{}.{GROUP} \"{}\" not found", info.resource, info.name)));
         }
         Ok(json!({
             "kind": format!("{kind}List"),
@@ -127,7 +127,7 @@ impl SimulatedMetrics {
         }))
     }
 
-    async fn all(
+    async fn list(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -141,7 +141,7 @@ impl SimulatedMetrics {
     }
 }
 
-fn missing(message: String) -> ApiError {
+fn not_found(message: String) -> ApiError {
     ApiError::new(Reason::NotFound, message)
 }
 
@@ -149,9 +149,9 @@ fn is_running(pod: &Value) -> bool {
     text(pod, "/status/phase") == "Running"
 }
 
-fn measured(kind: &str, object: &Value, now: Timestamp) -> Value {
-    let now = seconds(now);
-    let mut measured = json!({
+fn metrics_object(kind: &str, object: &Value, now: Timestamp) -> Value {
+    let now = format_time(now);
+    let mut metrics_object = json!({
         "kind": kind,
         "apiVersion": format!("{GROUP}/{VERSION}"),
         "metadata": {"name": name(object), "creationTimestamp": now},
@@ -159,34 +159,34 @@ fn measured(kind: &str, object: &Value, now: Timestamp) -> Value {
         "window": "30s",
     });
     if !namespace(object).is_empty() {
-        measured["metadata"]["namespace"] = json!(namespace(object));
+        metrics_object["metadata"]["namespace"] = json!(namespace(object));
     }
     if let Some(labels) = object["metadata"].get("labels") {
-        measured["metadata"]["labels"] = labels.clone();
+        metrics_object["metadata"]["labels"] = labels.clone();
     }
-    measured
+    metrics_object
 }
 
 fn pod_metrics(pod: &Value, now: Timestamp) -> Option<Value> {
     if !is_running(pod) {
         return None;
     }
-    let used = |container: &Value| json!({"name": container["name"], "usage": Used::of_container(container).to_value()});
-    let mut metrics = measured("PodMetrics", pod, now);
-    metrics["containers"] = containers(pod).map(used).collect();
+    let usage = |container: &Value| json!({"name": container["name"], "usage": Usage::for_container(container).to_value()});
+    let mut metrics = metrics_object("PodMetrics", pod, now);
+    metrics["containers"] = containers(pod).map(usage).collect();
     Some(metrics)
 }
 
 fn node_metrics(node: &Value, pods: &[Value], now: Timestamp) -> Value {
     let here = |pod: &&Value| is_running(pod) && text(pod, "/spec/nodeName") == name(node);
-    let used = pods
+    let usage = pods
         .iter()
         .filter(here)
         .flat_map(containers)
-        .map(Used::of_container)
-        .fold(Used::default(), Used::plus);
-    let mut metrics = measured("NodeMetrics", node, now);
-    metrics["usage"] = used.to_value();
+        .map(Usage::for_container)
+        .fold(Usage::default(), Usage::plus);
+    let mut metrics = metrics_object("NodeMetrics", node, now);
+    metrics["usage"] = usage.to_value();
     metrics
 }
 
@@ -221,14 +221,14 @@ impl GroupHandler for SimulatedMetrics {
     ) -> BoxFuture<'_, Response<Body>> {
         Box::pin(async move {
             let query = Query::parse(request.uri().query().unwrap_or_default());
-            match self.answer(&info, &query).await {
+            match self.respond(&info, &query).await {
                 Ok(value) => {
                     let mut response = Response::new(Body::from(Bytes::from(value.to_string())));
                     let json = HeaderValue::from_static("application/json");
                     response.headers_mut().insert(header::CONTENT_TYPE, json);
                     response
                 }
-                Err(error) => refuse(&error),
+                Err(error) => error_response(&error),
             }
         })
     }

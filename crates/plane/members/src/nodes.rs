@@ -1,9 +1,9 @@
-//! Nodes that say what they are.
+//! Creates Nodes that identify themselves as simulated.
 
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::world::{NODES, World, condition, name};
+use crate::snapshot::{NODES, Snapshot, condition, name};
 
 /// A simulated node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,9 +33,9 @@ impl NodeSpec {
     }
 }
 
-pub(crate) fn plan(specs: &[NodeSpec], world: &World, now: &str, actions: &mut Vec<Action>) {
+pub(crate) fn plan(specs: &[NodeSpec], snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
     for (index, spec) in specs.iter().enumerate() {
-        let Some(node) = world.nodes.iter().find(|node| name(node) == spec.name) else {
+        let Some(node) = snapshot.nodes.iter().find(|node| name(node) == spec.name) else {
             actions.push(Action::Create {
                 resource: &NODES,
                 namespace: None,

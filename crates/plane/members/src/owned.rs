@@ -1,11 +1,11 @@
-//! Objects made on behalf of an owner, and the names that follow from it.
+//! Builds objects for an owner, and generates their names.
 
 use serde_json::{Value, json};
 
-use crate::world::{name, namespace, uid};
+use crate::snapshot::{name, namespace, uid};
 
 /// A controller owner reference to `owner`.
-pub(crate) fn reference(api_version: &str, kind: &str, owner: &Value) -> Value {
+pub(crate) fn owner_reference(api_version: &str, kind: &str, owner: &Value) -> Value {
     json!({
         "apiVersion": api_version, "kind": kind, "name": name(owner), "uid": uid(owner),
         "controller": true, "blockOwnerDeletion": true,
@@ -25,7 +25,7 @@ pub(crate) fn pod(api_version: &str, kind: &str, owner: &Value, pod_name: &str) 
         .unwrap_or_else(|| json!({}));
     metadata["name"] = json!(pod_name);
     metadata["namespace"] = json!(namespace(owner));
-    metadata["ownerReferences"] = json!([reference(api_version, kind, owner)]);
+    metadata["ownerReferences"] = json!([owner_reference(api_version, kind, owner)]);
     let spec = template.get("spec").cloned().unwrap_or_else(|| json!({}));
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 }
@@ -53,13 +53,13 @@ pub(crate) fn suffix(mut hash: u64, length: usize) -> String {
 
 /// The first `count` names of the form `<owner>-<5 characters>` that a random number makes and that are not among
 /// `taken`.
-pub(crate) fn fresh_names(owner: &Value, random: u64, taken: &[&str], count: usize) -> Vec<String> {
+pub(crate) fn fresh_names(owner: &Value, seed: u64, taken: &[&str], count: usize) -> Vec<String> {
     (0_u64..)
         .map(|index| {
             format!(
                 "{}-{}",
                 name(owner),
-                suffix(hash(&json!(uid(owner)), &format!("{random} {index}")), 5)
+                suffix(hash(&json!(uid(owner)), &format!("{seed} {index}")), 5)
             )
         })
         .filter(|candidate| !taken.contains(&candidate.as_str()))
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_follow_the_number_and_skip_taken_ones() {
+    fn names_follow_the_seed_and_skip_taken_ones() {
         let owner = json!({"metadata": {"name": "web", "uid": "u1"}});
         let first = fresh_names(&owner, 1, &[], 3);
         assert_eq!(fresh_names(&owner, 1, &[], 3), first);

@@ -1,4 +1,4 @@
-//! ReplicaSets keep their number of pods.
+//! The ReplicaSet controller: maintains the number of pods.
 
 use std::sync::Arc;
 
@@ -6,24 +6,28 @@ use serde_json::{Value, json};
 
 use crate::action::Action;
 use crate::owned;
-use crate::plan::{Room, no_room};
-use crate::world::{
-    PODS, REPLICA_SETS, World, controlled_by, deleting, name, namespace, number, pod_active, pod_ready, text,
-    uid,
+use crate::plan::{PodQuota, quota_message};
+use crate::snapshot::{
+    PODS, REPLICA_SETS, Snapshot, is_controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
+    namespace, number, text, uid,
 };
 
-pub(crate) fn plan(world: &World, random: u64, room: &mut Room, actions: &mut Vec<Action>) {
-    for set in world.replica_sets.iter().filter(|set| !deleting(set)) {
-        let pods: Vec<&Arc<Value>> = world.pods.iter().filter(|pod| controlled_by(pod, set)).collect();
+pub(crate) fn plan(snapshot: &Snapshot, random: u64, quota: &mut PodQuota, actions: &mut Vec<Action>) {
+    for set in snapshot.replica_sets.iter().filter(|set| !is_terminating(set)) {
+        let pods: Vec<&Arc<Value>> = snapshot
+            .pods
+            .iter()
+            .filter(|pod| is_controlled_by(pod, set))
+            .collect();
         let active: Vec<&Value> = pods
             .iter()
             .map(|pod| &***pod)
-            .filter(|pod| pod_active(pod))
+            .filter(|pod| is_pod_active(pod))
             .collect();
-        let wanted = usize::try_from(number(set, "/spec/replicas").unwrap_or(1)).unwrap_or(0);
+        let desired = usize::try_from(number(set, "/spec/replicas").unwrap_or(1)).unwrap_or(0);
         let taken: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
-        let missing = wanted.saturating_sub(active.len());
-        let granted = room.take(missing);
+        let missing = desired.saturating_sub(active.len());
+        let granted = quota.take(missing);
         for pod_name in owned::fresh_names(set, random, &taken, granted) {
             actions.push(Action::Create {
                 resource: &PODS,
@@ -31,23 +35,23 @@ pub(crate) fn plan(world: &World, random: u64, room: &mut Room, actions: &mut Ve
                 object: owned::pod("apps/v1", "ReplicaSet", set, &pod_name),
             });
         }
-        for pod in surplus(&active, wanted) {
+        for pod in surplus(&active, desired) {
             actions.push(Action::Delete {
                 resource: &PODS,
                 namespace: namespace(set).to_owned(),
                 name: name(pod).to_owned(),
                 uid: uid(pod).to_owned(),
-                at_once: false,
+                immediate: false,
             });
         }
-        let ready = active.iter().filter(|pod| pod_ready(pod)).count();
+        let ready = active.iter().filter(|pod| is_pod_ready(pod)).count();
         let mut status = json!({
             "replicas": active.len(), "fullyLabeledReplicas": active.len(),
             "readyReplicas": ready, "availableReplicas": ready,
             "observedGeneration": set.pointer("/metadata/generation").cloned().unwrap_or(json!(1)),
         });
         let failed = json!([{
-            "type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": no_room(),
+            "type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": quota_message(),
         }]);
         let failing = set["status"].get("conditions").is_some_and(|it| *it == failed);
         if granted < missing {
@@ -60,16 +64,16 @@ pub(crate) fn plan(world: &World, random: u64, room: &mut Room, actions: &mut Ve
 }
 
 /// The pods to remove: first those without a node, then not ready ones, then the youngest; ties by name.
-fn surplus<'a>(active: &[&'a Value], wanted: usize) -> Vec<&'a Value> {
+fn surplus<'a>(active: &[&'a Value], desired: usize) -> Vec<&'a Value> {
     let mut order: Vec<&Value> = active.to_vec();
     order.sort_by(|a, b| {
-        let rank = |pod: &Value| (!text(pod, "/spec/nodeName").is_empty(), pod_ready(pod));
+        let rank = |pod: &Value| (!text(pod, "/spec/nodeName").is_empty(), is_pod_ready(pod));
         rank(a)
             .cmp(&rank(b))
             .then_with(|| text(b, "/metadata/creationTimestamp").cmp(text(a, "/metadata/creationTimestamp")))
             .then_with(|| name(a).cmp(name(b)))
     });
-    order.truncate(active.len().saturating_sub(wanted));
+    order.truncate(active.len().saturating_sub(desired));
     order
 }
 
@@ -80,9 +84,9 @@ pub(crate) fn push_status(
     status: Value,
     actions: &mut Vec<Action>,
 ) {
-    let wanted = status.as_object().expect("a status is an object");
+    let desired = status.as_object().expect("a status is an object");
     // An absent number is a zero: Kubernetes leaves zeros out.
-    let same = wanted
+    let same = desired
         .iter()
         .all(|(key, value)| match object.pointer(&format!("/status/{key}")) {
             Some(found) => found == value,

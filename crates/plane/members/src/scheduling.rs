@@ -1,4 +1,4 @@
-//! Gives pending pods to nodes: selector, taints, and room by requests and pod slots; the emptiest node wins.
+//! Schedules pending pods by selector, taints, requests and pod slots. The emptiest node wins.
 
 use std::collections::BTreeMap;
 
@@ -6,51 +6,51 @@ use machinery::quantity::Quantity;
 use serde_json::Value;
 
 use crate::action::Action;
-use crate::world::{World, containers, deleting, name, namespace, text};
+use crate::snapshot::{Snapshot, containers, is_terminating, name, namespace, text};
 
 /// Room left on a node.
 #[derive(Debug, Clone, Copy)]
-struct Room {
+struct Resources {
     cpu_milli: i128,
     memory_bytes: i128,
     pods: i128,
 }
 
-pub(crate) fn plan(world: &World, actions: &mut Vec<Action>) {
-    let mut rooms: BTreeMap<&str, (Room, &Value)> = world
+pub(crate) fn plan(snapshot: &Snapshot, actions: &mut Vec<Action>) {
+    let mut free_by_node: BTreeMap<&str, (Resources, &Value)> = snapshot
         .nodes
         .iter()
         .map(|node| (name(node), (allocatable(node), &**node)))
         .collect();
-    for pod in &world.pods {
+    for pod in &snapshot.pods {
         if !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
-            && let Some((room, _)) = rooms.get_mut(text(pod, "/spec/nodeName"))
+            && let Some((free, _)) = free_by_node.get_mut(text(pod, "/spec/nodeName"))
         {
-            take(room, &requests(pod));
+            subtract(free, &requests(pod));
         }
     }
-    for pod in world
+    for pod in snapshot
         .pods
         .iter()
-        .filter(|pod| text(pod, "/spec/nodeName").is_empty() && !deleting(pod))
+        .filter(|pod| text(pod, "/spec/nodeName").is_empty() && !is_terminating(pod))
         .filter(|pod| pod["spec"]["schedulingGates"].is_null())
     {
-        let wanted = requests(pod);
-        let best = rooms
+        let requested = requests(pod);
+        let best = free_by_node
             .iter_mut()
-            .filter(|(_, (room, node))| {
-                selected(&pod["spec"], node)
-                    && tolerated(&pod["spec"], node)
+            .filter(|(_, (free, node))| {
+                matches_selector(&pod["spec"], node)
+                    && tolerates_taints(&pod["spec"], node)
                     && node["spec"]["unschedulable"] != true
-                    && room.cpu_milli >= wanted.cpu_milli
-                    && room.memory_bytes >= wanted.memory_bytes
-                    && room.pods >= 1
+                    && free.cpu_milli >= requested.cpu_milli
+                    && free.memory_bytes >= requested.memory_bytes
+                    && free.pods >= 1
             })
-            .max_by(|(a, (room_a, _)), (b, (room_b, _))| {
-                room_a.pods.cmp(&room_b.pods).then_with(|| b.cmp(a))
+            .max_by(|(a, (free_a, _)), (b, (free_b, _))| {
+                free_a.pods.cmp(&free_b.pods).then_with(|| b.cmp(a))
             });
-        if let Some((node, (room, _))) = best {
-            take(room, &wanted);
+        if let Some((node, (free, _))) = best {
+            subtract(free, &requested);
             actions.push(Action::Bind {
                 namespace: namespace(pod).to_owned(),
                 name: name(pod).to_owned(),
@@ -60,19 +60,19 @@ pub(crate) fn plan(world: &World, actions: &mut Vec<Action>) {
     }
 }
 
-fn take(room: &mut Room, wanted: &Room) {
-    room.cpu_milli -= wanted.cpu_milli;
-    room.memory_bytes -= wanted.memory_bytes;
-    room.pods -= 1;
+fn subtract(free: &mut Resources, requested: &Resources) {
+    free.cpu_milli -= requested.cpu_milli;
+    free.memory_bytes -= requested.memory_bytes;
+    free.pods -= 1;
 }
 
 fn amount(value: &Value) -> Option<Quantity> {
     Quantity::parse(value.as_str()?).ok()
 }
 
-fn allocatable(node: &Value) -> Room {
+fn allocatable(node: &Value) -> Resources {
     let of = |key: &str| amount(&node["status"]["allocatable"][key]);
-    Room {
+    Resources {
         cpu_milli: of("cpu").map_or(0, |quantity| quantity.milli()),
         memory_bytes: of("memory").map_or(0, |quantity| quantity.value()),
         pods: of("pods").map_or(0, |quantity| quantity.value()),
@@ -89,8 +89,8 @@ pub(crate) fn container_requests(container: &Value) -> (i128, i128) {
     )
 }
 
-fn requests(pod: &Value) -> Room {
-    let mut sum = Room {
+fn requests(pod: &Value) -> Resources {
+    let mut sum = Resources {
         cpu_milli: 0,
         memory_bytes: 0,
         pods: 1,
@@ -104,7 +104,7 @@ fn requests(pod: &Value) -> Room {
 }
 
 /// Whether the node has every label of the pod spec's node selector.
-pub(crate) fn selected(spec: &Value, node: &Value) -> bool {
+pub(crate) fn matches_selector(spec: &Value, node: &Value) -> bool {
     spec.get("nodeSelector")
         .and_then(Value::as_object)
         .is_none_or(|selector| {
@@ -115,7 +115,7 @@ pub(crate) fn selected(spec: &Value, node: &Value) -> bool {
 }
 
 /// Whether the pod spec tolerates the node's NoSchedule and NoExecute taints.
-pub(crate) fn tolerated(spec: &Value, node: &Value) -> bool {
+pub(crate) fn tolerates_taints(spec: &Value, node: &Value) -> bool {
     let taints = node.pointer("/spec/taints").and_then(Value::as_array);
     taints
         .into_iter()

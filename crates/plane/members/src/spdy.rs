@@ -1,8 +1,8 @@
-//! The far end of a SPDY/3.1 session as kubectl opens it on an upgraded connection (draft-mbelshe-httpbis-spdy-00 with
-//! the header blocks of version 3): frames and streams, without sockets.
+//! The server side of a SPDY/3.1 session as kubectl opens it (draft-mbelshe-httpbis-spdy-00 with version 3 header
+//! blocks): frames and streams, without I/O.
 //!
-//! Only what `exec` and `port-forward` use: streams that the client opens, data both ways, pings. Flow control windows
-//! are not kept, as the client's own library does not.
+//! It covers only what `exec` and `port-forward` use: client-opened streams, data in both directions, and pings. Like
+//! the client's library, it ignores flow control windows.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -55,7 +55,7 @@ pub(crate) type StreamHeaders = BTreeMap<String, String>;
 /// What a client did.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// It opened a stream; [`Session::accept`] or [`Session::refuse`] answers.
+    /// It opened a stream; [`Session::accept`] or [`Session::reject`] answers.
     Opened { stream: u32, headers: StreamHeaders },
     /// It sent bytes on a stream.
     Data { stream: u32, bytes: Vec<u8> },
@@ -64,12 +64,12 @@ pub(crate) enum Event {
     /// It wants nothing more of a stream.
     Reset { stream: u32 },
     /// It ends the session.
-    GoneAway,
+    GoAway,
 }
 
 /// Why a session cannot go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum SpdyError {
     #[error("a frame of version {0} instead of 3")]
     Version(u16),
     #[error("a frame of {length} bytes (limit {limit})")]
@@ -84,42 +84,43 @@ pub(crate) enum Fault {
 pub(crate) struct Session {
     input: Vec<u8>,
     /// So much of the input is done with.
-    done: usize,
+    consumed: usize,
     /// A frame may be two events; this is the second.
     next: Option<Event>,
     output: Vec<u8>,
-    unpack: Decompress,
-    pack: Compress,
+    decompressor: Decompress,
+    compressor: Compress,
 }
 
 impl Session {
     pub(crate) fn new() -> Self {
-        let mut pack = Compress::new(Compression::fast(), true);
-        pack.set_dictionary(&DICTIONARY)
+        let mut compressor = Compress::new(Compression::fast(), true);
+        compressor
+            .set_dictionary(&DICTIONARY)
             .expect("a new stream takes a dictionary");
         Self {
             input: Vec::new(),
-            done: 0,
+            consumed: 0,
             next: None,
             output: Vec::new(),
-            unpack: Decompress::new(true),
-            pack,
+            decompressor: Decompress::new(true),
+            compressor,
         }
     }
 
     /// Takes bytes from the client. Poll all events before the next ones, so that no more than a frame waits.
     pub(crate) fn receive(&mut self, bytes: &[u8]) {
-        self.input.drain(..std::mem::take(&mut self.done));
+        self.input.drain(..std::mem::take(&mut self.consumed));
         self.input.extend_from_slice(bytes);
     }
 
     /// What came, as long as there is something.
-    pub(crate) fn poll_event(&mut self) -> Result<Option<Event>, Fault> {
+    pub(crate) fn poll_event(&mut self) -> Result<Option<Event>, SpdyError> {
         loop {
             if let Some(event) = self.next.take() {
                 return Ok(Some(event));
             }
-            let Some((head, rest)) = self.input[self.done..].split_first_chunk::<8>() else {
+            let Some((head, rest)) = self.input[self.consumed..].split_first_chunk::<8>() else {
                 return Ok(None);
             };
             let is_control = head[0] & 0x80 != 0;
@@ -127,18 +128,18 @@ impl Session {
             let length = usize::from(head[5]) << 16 | usize::from(head[6]) << 8 | usize::from(head[7]);
             let limit = if is_control { MAX_CONTROL } else { MAX_DATA };
             if length > limit {
-                return Err(Fault::TooLong { length, limit });
+                return Err(SpdyError::TooLong { length, limit });
             }
             if rest.len() < length {
                 return Ok(None);
             }
             let first = u32::from_be_bytes([head[0] & 0x7f, head[1], head[2], head[3]]);
             let frame = rest[..length].to_vec();
-            self.done += 8 + length;
+            self.consumed += 8 + length;
             let event = if is_control {
                 let (version, kind) = ((first >> 16) as u16, first as u16);
                 if version != 3 {
-                    return Err(Fault::Version(version));
+                    return Err(SpdyError::Version(version));
                 }
                 self.control(kind, flags, &frame)?
             } else {
@@ -156,17 +157,17 @@ impl Session {
         }
     }
 
-    fn control(&mut self, kind: u16, flags: u8, frame: &[u8]) -> Result<Option<Event>, Fault> {
+    fn control(&mut self, kind: u16, flags: u8, frame: &[u8]) -> Result<Option<Event>, SpdyError> {
         let number = |at: usize| {
             let bytes = frame.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
             bytes
                 .map(|bytes| u32::from_be_bytes(bytes) & 0x7fff_ffff)
-                .ok_or(Fault::TooShort)
+                .ok_or(SpdyError::TooShort)
         };
         match kind {
             SYN_STREAM => {
                 let stream = number(0)?;
-                let headers = self.unpack(frame.get(10..).ok_or(Fault::TooShort)?)?;
+                let headers = self.decompress(frame.get(10..).ok_or(SpdyError::TooShort)?)?;
                 if flags & FIN != 0 {
                     self.next = Some(Event::Finished { stream });
                 }
@@ -174,7 +175,7 @@ impl Session {
             }
             // Read, because what follows is packed with regard to it.
             HEADERS => {
-                self.unpack(frame.get(4..).ok_or(Fault::TooShort)?)?;
+                self.decompress(frame.get(4..).ok_or(SpdyError::TooShort)?)?;
                 Ok(None)
             }
             RST_STREAM => Ok(Some(Event::Reset { stream: number(0)? })),
@@ -183,7 +184,7 @@ impl Session {
                 self.frame(PING, 0, frame);
                 Ok(None)
             }
-            GOAWAY => Ok(Some(Event::GoneAway)),
+            GOAWAY => Ok(Some(Event::GoAway)),
             // Settings, windows and what nobody knows.
             _ => Ok(None),
         }
@@ -193,13 +194,13 @@ impl Session {
     pub(crate) fn accept(&mut self, stream: u32) {
         let mut frame = stream.to_be_bytes().to_vec();
         // A block of no headers.
-        let block = self.packed(&0_u32.to_be_bytes());
+        let block = self.compress(&0_u32.to_be_bytes());
         frame.extend(block);
         self.frame(SYN_REPLY, 0, &frame);
     }
 
     /// Answers that a stream is not taken.
-    pub(crate) fn refuse(&mut self, stream: u32) {
+    pub(crate) fn reject(&mut self, stream: u32) {
         let frame = [stream.to_be_bytes(), REFUSED.to_be_bytes()].concat();
         self.frame(RST_STREAM, 0, &frame);
     }
@@ -239,42 +240,42 @@ impl Session {
         self.output.extend([flags, length[1], length[2], length[3]]);
     }
 
-    fn packed(&mut self, block: &[u8]) -> Vec<u8> {
-        let mut packed = Vec::with_capacity(block.len() + 64);
-        self.pack
-            .compress_vec(block, &mut packed, FlushCompress::Sync)
+    fn compress(&mut self, block: &[u8]) -> Vec<u8> {
+        let mut compress = Vec::with_capacity(block.len() + 64);
+        self.compressor
+            .compress_vec(block, &mut compress, FlushCompress::Sync)
             .expect("a stream with room packs anything");
-        packed
+        compress
     }
 
-    fn unpack(&mut self, block: &[u8]) -> Result<StreamHeaders, Fault> {
+    fn decompress(&mut self, block: &[u8]) -> Result<StreamHeaders, SpdyError> {
         let mut text = vec![0; MAX_CONTROL];
-        let start = (self.unpack.total_in(), self.unpack.total_out());
-        let done = |unpack: &Decompress| {
+        let start = (self.decompressor.total_in(), self.decompressor.total_out());
+        let consumed = |decompress: &Decompress| {
             let since = |total: u64, start: u64| usize::try_from(total - start).unwrap_or(usize::MAX);
             (
-                since(unpack.total_in(), start.0),
-                since(unpack.total_out(), start.1),
+                since(decompress.total_in(), start.0),
+                since(decompress.total_out(), start.1),
             )
         };
         loop {
-            let (read, written) = done(&self.unpack);
+            let (read, written) = consumed(&self.decompressor);
             if read >= block.len() {
                 text.truncate(written);
-                return parse(&text).ok_or(Fault::Headers);
+                return parse(&text).ok_or(SpdyError::Headers);
             }
-            let step = self
-                .unpack
-                .decompress(&block[read..], &mut text[written..], FlushDecompress::Sync);
+            let step =
+                self.decompressor
+                    .decompress(&block[read..], &mut text[written..], FlushDecompress::Sync);
             match step {
-                Ok(_) if done(&self.unpack) == (read, written) => return Err(Fault::Headers),
+                Ok(_) if consumed(&self.decompressor) == (read, written) => return Err(SpdyError::Headers),
                 Ok(_) => {}
                 Err(error) if error.needs_dictionary().is_some() => {
-                    self.unpack
+                    self.decompressor
                         .set_dictionary(&DICTIONARY)
-                        .map_err(|_| Fault::Headers)?;
+                        .map_err(|_| SpdyError::Headers)?;
                 }
-                Err(_) => return Err(Fault::Headers),
+                Err(_) => return Err(SpdyError::Headers),
             }
         }
     }
@@ -308,9 +309,9 @@ pub(crate) mod tests {
     use super::*;
 
     /// The client's end, for tests: packs headers as kubectl does.
-    pub(crate) struct Peer(Session);
+    pub(crate) struct TestClient(Session);
 
-    impl Peer {
+    impl TestClient {
         pub(crate) fn new() -> Self {
             Self(Session::new())
         }
@@ -323,7 +324,7 @@ pub(crate) mod tests {
             }
             let mut frame = stream.to_be_bytes().to_vec();
             frame.extend([0; 6]);
-            frame.extend(self.0.packed(&block));
+            frame.extend(self.0.compress(&block));
             self.0.frame(SYN_STREAM, 0, &frame);
             self.0.take_output()
         }
@@ -350,7 +351,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_dictionary_is_the_drafts() {
+    fn dictionary_matches_the_draft() {
         // Its Adler-32, which is also what a stream that asks for it names.
         let sums = DICTIONARY.iter().fold((1_u32, 0_u32), |(a, b), byte| {
             let a = (a + u32::from(*byte)) % 65_521;
@@ -360,13 +361,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn streams_open_carry_bytes_and_end_however_the_bytes_are_cut() {
+    fn streams_work_with_any_input_split() {
         for step in [1, 7, 10_000] {
-            let (mut peer, mut session) = (Peer::new(), Session::new());
-            let mut bytes = peer.open(1, &[("streamtype", "error"), ("port", "80")]);
-            bytes.extend(peer.open(3, &[("streamtype", "data"), ("port", "80")]));
-            bytes.extend(peer.send(3, b"hello"));
-            bytes.extend(peer.finish(3));
+            let (mut client, mut session) = (TestClient::new(), Session::new());
+            let mut bytes = client.open(1, &[("streamtype", "error"), ("port", "80")]);
+            bytes.extend(client.open(3, &[("streamtype", "data"), ("port", "80")]));
+            bytes.extend(client.send(3, b"hello"));
+            bytes.extend(client.finish(3));
             let mut seen = Vec::new();
             for part in bytes.chunks(step) {
                 session.receive(part);
@@ -400,7 +401,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn many_small_frames_at_once_are_read_in_one_go() {
+    fn reads_many_small_frames_in_one_pass() {
         let mut session = Session::new();
         let mut bytes = [0, 0, 0, 1, 0, 0, 0, 0].repeat(1 << 18);
         bytes.extend([0, 0, 0, 1, FIN, 0, 0, 0]);
@@ -410,7 +411,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_ping_comes_back_and_replies_are_understood() {
+    fn echoes_pings_and_parses_replies() {
         let mut session = Session::new();
         let ping = [0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 1];
         session.receive(&ping);
@@ -420,10 +421,10 @@ pub(crate) mod tests {
         session.accept(3);
         session.send(3, b"x");
         session.finish(3);
-        session.refuse(5);
+        session.reject(5);
         let answered = session.take_output();
         assert_eq!(
-            Peer::new().read(&answered),
+            TestClient::new().read(&answered),
             [
                 Event::Data {
                     stream: 3,
@@ -437,35 +438,35 @@ pub(crate) mod tests {
 
     #[test]
     fn hostile_frames_end_the_session() {
-        let check = |bytes: &[u8], fault: Fault| {
+        let check = |bytes: &[u8], expected: SpdyError| {
             let mut session = Session::new();
             session.receive(bytes);
-            assert_eq!(session.poll_event(), Err(fault), "{bytes:?}");
+            assert_eq!(session.poll_event(), Err(expected), "{bytes:?}");
         };
-        check(&[0x80, 2, 0, 6, 0, 0, 0, 0], Fault::Version(2));
-        check(&[0x80, 3, 0, 6, 0, 0, 0, 0], Fault::TooShort);
-        check(&[0x80, 3, 0, 1, 0, 0, 0, 2, 0, 0], Fault::TooShort);
+        check(&[0x80, 2, 0, 6, 0, 0, 0, 0], SpdyError::Version(2));
+        check(&[0x80, 3, 0, 6, 0, 0, 0, 0], SpdyError::TooShort);
+        check(&[0x80, 3, 0, 1, 0, 0, 0, 2, 0, 0], SpdyError::TooShort);
         check(
             &[0, 0, 0, 1, 0, 0xff, 0xff, 0xff],
-            Fault::TooLong {
+            SpdyError::TooLong {
                 length: 0xff_ffff,
                 limit: MAX_DATA,
             },
         );
         check(
             &[0x80, 3, 0, 1, 0, 1, 0, 0],
-            Fault::TooLong {
+            SpdyError::TooLong {
                 length: 1 << 16,
                 limit: MAX_CONTROL,
             },
         );
         check(
             &[0x80, 3, 0, 1, 0, 0, 0, 12, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 2],
-            Fault::Headers,
+            SpdyError::Headers,
         );
         // A small block that unpacks to a large one.
-        let mut peer = Peer::new();
+        let mut client = TestClient::new();
         let bomb = "x".repeat(2 * MAX_CONTROL);
-        check(&peer.open(1, &[("a", &bomb)]), Fault::Headers);
+        check(&client.open(1, &[("a", &bomb)]), SpdyError::Headers);
     }
 }

@@ -1,83 +1,83 @@
-//! StatefulSets make pods one after the other, named by ordinal, and take them away from the end.
+//! The StatefulSet controller: creates pods in ordinal order and deletes them in reverse.
 
 use serde_json::{Value, json};
 
 use crate::action::Action;
 use crate::owned;
-use crate::plan::Room;
+use crate::plan::PodQuota;
 use crate::replicasets::push_status;
-use crate::world::{
-    PODS, STATEFUL_SETS, World, controlled_by, deleting, name, namespace, number, pod_active, pod_ready,
-    text, uid,
+use crate::snapshot::{
+    PODS, STATEFUL_SETS, Snapshot, is_controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
+    namespace, number, text, uid,
 };
 
 const REVISION_LABEL: &str = "controller-revision-hash";
 
-pub(crate) fn plan(world: &World, room: &mut Room, actions: &mut Vec<Action>) {
-    for set in world.stateful_sets.iter().filter(|set| !deleting(set)) {
+pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<Action>) {
+    for set in snapshot.stateful_sets.iter().filter(|set| !is_terminating(set)) {
         let revision = format!(
             "{}-{}",
             name(set),
             owned::suffix(owned::hash(&set["spec"]["template"], ""), 10)
         );
-        let wanted = number(set, "/spec/replicas").unwrap_or(1).max(0);
+        let desired = number(set, "/spec/replicas").unwrap_or(1).max(0);
         let parallel = text(set, "/spec/podManagementPolicy") == "Parallel";
-        let pods: Vec<&Value> = world
+        let pods: Vec<&Value> = snapshot
             .pods
             .iter()
             .map(|pod| &**pod)
-            .filter(|pod| controlled_by(pod, set))
+            .filter(|pod| is_controlled_by(pod, set))
             .collect();
         let last = pods.iter().filter_map(|pod| ordinal(set, pod)).max();
-        let have = last.map_or(0, |last| last.saturating_add(1));
-        let missing = usize::try_from(wanted.saturating_sub(have)).unwrap_or(0);
-        let wanted = wanted.min(have.saturating_add(i64::try_from(room.take(missing)).unwrap_or(0)));
+        let current = last.map_or(0, |last| last.saturating_add(1));
+        let missing = usize::try_from(desired.saturating_sub(current)).unwrap_or(0);
+        let desired = desired.min(current.saturating_add(i64::try_from(quota.take(missing)).unwrap_or(0)));
         let find = |ordinal: i64| {
-            let wanted = format!("{}-{ordinal}", name(set));
-            pods.iter().copied().find(|pod| name(pod) == wanted)
+            let desired = format!("{}-{ordinal}", name(set));
+            pods.iter().copied().find(|pod| name(pod) == desired)
         };
-        let mut settled = true;
-        for ordinal in 0..wanted {
+        let mut is_stable = true;
+        for ordinal in 0..desired {
             match find(ordinal) {
                 None => {
                     actions.push(create(set, ordinal, &revision));
-                    settled = false;
+                    is_stable = false;
                 }
-                Some(pod) if !pod_active(pod) => {
-                    if !deleting(pod) {
+                Some(pod) if !is_pod_active(pod) => {
+                    if !is_terminating(pod) {
                         actions.push(remove(pod));
                     }
-                    settled = false;
+                    is_stable = false;
                 }
-                Some(pod) => settled &= pod_ready(pod),
+                Some(pod) => is_stable &= is_pod_ready(pod),
             }
-            if !settled && !parallel {
+            if !is_stable && !parallel {
                 break;
             }
         }
         let surplus = pods
             .iter()
             .copied()
-            .filter(|pod| ordinal(set, pod).is_none_or(|ordinal| ordinal >= wanted));
+            .filter(|pod| ordinal(set, pod).is_none_or(|ordinal| ordinal >= desired));
         let mut surplus: Vec<&Value> = surplus.collect();
         surplus.sort_by_key(|pod| std::cmp::Reverse(ordinal(set, pod)));
-        if settled || parallel {
+        if is_stable || parallel {
             let most = if parallel { surplus.len() } else { 1 };
-            for pod in surplus.iter().take(most).filter(|pod| !deleting(pod)) {
+            for pod in surplus.iter().take(most).filter(|pod| !is_terminating(pod)) {
                 actions.push(remove(pod));
             }
             if surplus.is_empty() && text(set, "/spec/updateStrategy/type") != "OnDelete" {
                 // One outdated pod at a time, from the highest ordinal.
-                let outdated = (0..wanted)
+                let outdated = (0..desired)
                     .rev()
                     .filter_map(find)
                     .find(|pod| revision_of(pod) != revision);
-                if let Some(pod) = outdated.filter(|pod| !deleting(pod)) {
+                if let Some(pod) = outdated.filter(|pod| !is_terminating(pod)) {
                     actions.push(remove(pod));
                 }
             }
         }
-        report(set, &pods, &revision, actions);
+        update_status(set, &pods, &revision, actions);
     }
 }
 
@@ -127,13 +127,13 @@ fn remove(pod: &Value) -> Action {
         namespace: namespace(pod).to_owned(),
         name: name(pod).to_owned(),
         uid: uid(pod).to_owned(),
-        at_once: false,
+        immediate: false,
     }
 }
 
-fn report(set: &Value, pods: &[&Value], revision: &str, actions: &mut Vec<Action>) {
-    let active: Vec<&&Value> = pods.iter().filter(|pod| pod_active(pod)).collect();
-    let ready = active.iter().filter(|pod| pod_ready(pod)).count();
+fn update_status(set: &Value, pods: &[&Value], revision: &str, actions: &mut Vec<Action>) {
+    let active: Vec<&&Value> = pods.iter().filter(|pod| is_pod_active(pod)).collect();
+    let ready = active.iter().filter(|pod| is_pod_ready(pod)).count();
     let updated = active.iter().filter(|pod| revision_of(pod) == revision).count();
     let status = json!({
         "observedGeneration": set.pointer("/metadata/generation").cloned().unwrap_or(json!(1)),

@@ -1,24 +1,24 @@
-//! What answers on the streams of a SPDY session: a forwarded port, or a command.
+//! Handlers for the streams of a SPDY session: port forwarding and commands.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
 use crate::commands::Output;
-use crate::exec::outcome;
-use crate::said::Said;
+use crate::container_logs::LogEvent;
+use crate::exec::exit_status;
+use crate::snapshot::{name, namespace};
 use crate::spdy::{Event, Session, StreamHeaders};
-use crate::world::{name, namespace};
 
 /// Streams that one session may have at a time.
 const MAX_STREAMS: usize = 256;
 
 /// Answers a session's events.
-pub(crate) trait Streams: Send {
+pub(crate) trait StreamHandler: Send {
     fn handle(&mut self, event: Event, session: &mut Session);
 
     /// Passes on what is said without being asked.
-    fn tell(&mut self, said: Said, session: &mut Session);
+    fn on_output(&mut self, event: LogEvent, session: &mut Session);
 
     /// Whether everything is said.
     fn is_done(&self) -> bool;
@@ -28,15 +28,15 @@ pub(crate) trait Streams: Send {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Task {
     /// A command that has run.
-    Ran(Output),
+    Finished(Output),
     /// What goes on: it says this first, and copies its input to its output if it reads any.
-    Runs {
+    Running {
         /// That it is simulated; empty for a command.
-        notice: String,
+        banner: String,
         /// What it has printed.
         printed: String,
         /// Whether it copies.
-        copies: bool,
+        echoes: bool,
     },
 }
 
@@ -45,26 +45,26 @@ impl Task {
     pub(crate) fn on_terminal(self) -> Self {
         let lines = |text: String| text.replace('\n', "\r\n");
         match self {
-            Self::Ran(output) => Self::Ran(Output {
+            Self::Finished(output) => Self::Finished(Output {
                 stdout: lines(output.stdout + &output.stderr),
                 stderr: String::new(),
                 code: output.code,
             }),
-            Self::Runs {
-                notice,
+            Self::Running {
+                banner,
                 printed,
-                copies,
-            } => Self::Runs {
-                notice: lines(notice),
+                echoes,
+            } => Self::Running {
+                banner: lines(banner),
                 printed: lines(printed),
-                copies,
+                echoes,
             },
         }
     }
 }
 
 /// What a terminal's input looks like in its output, and whether it ends there (Ctrl-C and Ctrl-D).
-pub(crate) fn typed(bytes: &[u8], terminal: bool) -> (Vec<u8>, bool) {
+pub(crate) fn echo_input(bytes: &[u8], terminal: bool) -> (Vec<u8>, bool) {
     if !terminal {
         return (bytes.to_vec(), false);
     }
@@ -129,10 +129,10 @@ impl Forward {
         let (port, request) = (header("port").parse::<u16>(), header("requestid").to_owned());
         let full = self.connections.len() + self.errors.len() >= MAX_STREAMS;
         let Ok(port) = port.map(|port| port.to_string()) else {
-            return session.refuse(stream);
+            return session.reject(stream);
         };
         if full || request.len() > MAX_REQUEST_ID {
-            return session.refuse(stream);
+            return session.reject(stream);
         }
         match header("streamtype") {
             "error" => {
@@ -157,7 +157,7 @@ impl Forward {
                     self.end(stream, &request, &text, session);
                 }
             }
-            _ => session.refuse(stream),
+            _ => session.reject(stream),
         }
     }
 
@@ -172,7 +172,7 @@ impl Forward {
         ports.peek().is_none() || ports.any(|declared| declared == port)
     }
 
-    fn take(&mut self, stream: u32, bytes: &[u8], session: &mut Session) {
+    fn on_data(&mut self, stream: u32, bytes: &[u8], session: &mut Session) {
         let Some(connection) = self.connections.get_mut(&stream) else {
             return;
         };
@@ -215,11 +215,11 @@ impl Forward {
     }
 }
 
-impl Streams for Forward {
+impl StreamHandler for Forward {
     fn handle(&mut self, event: Event, session: &mut Session) {
         match event {
             Event::Opened { stream, headers } => self.open(stream, &headers, session),
-            Event::Data { stream, bytes } => self.take(stream, &bytes, session),
+            Event::Data { stream, bytes } => self.on_data(stream, &bytes, session),
             Event::Finished { stream } | Event::Reset { stream } => {
                 // That the client says nothing on the stream for errors is how it should be.
                 if let Some(connection) = self.connections.get(&stream) {
@@ -227,11 +227,11 @@ impl Streams for Forward {
                     self.end(stream, &request, "", session);
                 }
             }
-            Event::GoneAway => self.done = true,
+            Event::GoAway => self.done = true,
         }
     }
 
-    fn tell(&mut self, _: Said, _: &mut Session) {}
+    fn on_output(&mut self, _: LogEvent, _: &mut Session) {}
 
     fn is_done(&self) -> bool {
         self.done
@@ -243,12 +243,12 @@ pub(crate) struct Exec {
     task: Task,
     terminal: bool,
     /// The streams that the client said it would open.
-    wanted: Vec<&'static str>,
+    expected: Vec<&'static str>,
     open: BTreeMap<String, u32>,
     /// Input that came before all streams were open.
-    early: Vec<u8>,
+    early_input: Vec<u8>,
     input_ended: bool,
-    over: bool,
+    exited: bool,
     state: State,
 }
 
@@ -263,48 +263,48 @@ enum State {
 }
 
 impl Exec {
-    /// `wanted` are the names of the streams that the client opens.
-    pub(crate) fn new(task: Task, terminal: bool, wanted: Vec<&'static str>) -> Self {
+    /// `expected` names the streams that the client opens.
+    pub(crate) fn new(task: Task, terminal: bool, expected: Vec<&'static str>) -> Self {
         Self {
             task,
             terminal,
-            wanted,
+            expected,
             open: BTreeMap::new(),
-            early: Vec::new(),
+            early_input: Vec::new(),
             input_ended: false,
-            over: false,
+            exited: false,
             state: State::Opening,
         }
     }
 
     fn start(&mut self, session: &mut Session) {
-        if self.state != State::Opening || !self.wanted.iter().all(|name| self.open.contains_key(*name)) {
+        if self.state != State::Opening || !self.expected.iter().all(|name| self.open.contains_key(*name)) {
             return;
         }
         match &self.task {
-            Task::Ran(output) => {
+            Task::Finished(output) => {
                 self.print("stdout", output.stdout.as_bytes(), session);
                 self.print("stderr", output.stderr.as_bytes(), session);
                 let code = output.code;
                 self.end(code, session);
             }
-            Task::Runs {
-                notice,
+            Task::Running {
+                banner,
                 printed,
-                copies,
+                echoes,
             } => {
                 let place = if self.open.contains_key("stderr") {
                     "stderr"
                 } else {
                     "stdout"
                 };
-                self.print(place, notice.as_bytes(), session);
+                self.print(place, banner.as_bytes(), session);
                 self.print("stdout", printed.as_bytes(), session);
-                self.input_ended |= *copies && !self.open.contains_key("stdin");
+                self.input_ended |= *echoes && !self.open.contains_key("stdin");
                 self.state = State::Running;
-                let early = std::mem::take(&mut self.early);
-                self.copy(&early, session);
-                if self.over {
+                let early_input = std::mem::take(&mut self.early_input);
+                self.echo(&early_input, session);
+                if self.exited {
                     self.end(0, session);
                 }
             }
@@ -317,15 +317,15 @@ impl Exec {
         }
     }
 
-    fn copies(&self) -> bool {
-        matches!(self.task, Task::Runs { copies: true, .. })
+    fn echoes(&self) -> bool {
+        matches!(self.task, Task::Running { echoes: true, .. })
     }
 
-    fn copy(&mut self, bytes: &[u8], session: &mut Session) {
-        if !self.copies() {
+    fn echo(&mut self, bytes: &[u8], session: &mut Session) {
+        if !self.echoes() {
             return;
         }
-        let (line, ends) = typed(bytes, self.terminal);
+        let (line, ends) = echo_input(bytes, self.terminal);
         self.print("stdout", &line, session);
         if ends || self.input_ended {
             self.end(0, session);
@@ -337,7 +337,7 @@ impl Exec {
             return;
         }
         if let Some(status) = self.open.get("error") {
-            session.send(*status, outcome(code).to_string().as_bytes());
+            session.send(*status, exit_status(code).to_string().as_bytes());
         }
         for stream in self.open.values() {
             session.finish(*stream);
@@ -345,14 +345,14 @@ impl Exec {
     }
 }
 
-impl Streams for Exec {
+impl StreamHandler for Exec {
     fn handle(&mut self, event: Event, session: &mut Session) {
         let is_input = |open: &BTreeMap<String, u32>, stream: u32| open.get("stdin") == Some(&stream);
         match event {
             Event::Opened { stream, headers } => {
                 let kind = headers.get("streamtype").cloned().unwrap_or_default();
                 if self.open.len() >= 5 || self.open.contains_key(&kind) {
-                    return session.refuse(stream);
+                    return session.reject(stream);
                 }
                 session.accept(stream);
                 self.open.insert(kind, stream);
@@ -360,26 +360,26 @@ impl Streams for Exec {
             }
             Event::Data { stream, bytes } if is_input(&self.open, stream) => match self.state {
                 // Kept within bounds: more than that before the other streams are open is no honest client's.
-                State::Opening if self.early.len() < 1 << 20 => self.early.extend(bytes),
-                State::Running => self.copy(&bytes, session),
+                State::Opening if self.early_input.len() < 1 << 20 => self.early_input.extend(bytes),
+                State::Running => self.echo(&bytes, session),
                 State::Opening | State::Done => {}
             },
             Event::Finished { stream } if is_input(&self.open, stream) => {
                 self.input_ended = true;
-                if self.state == State::Running && self.copies() {
+                if self.state == State::Running && self.echoes() {
                     self.end(0, session);
                 }
             }
             Event::Data { .. } | Event::Finished { .. } | Event::Reset { .. } => {}
-            Event::GoneAway => self.state = State::Done,
+            Event::GoAway => self.state = State::Done,
         }
     }
 
-    fn tell(&mut self, said: Said, session: &mut Session) {
-        match (&self.state, said) {
-            (State::Running, Said::Line(line)) => self.print("stdout", line.as_bytes(), session),
-            (State::Running, Said::Over) => self.end(0, session),
-            (State::Opening, Said::Over) => self.over = true,
+    fn on_output(&mut self, event: LogEvent, session: &mut Session) {
+        match (&self.state, event) {
+            (State::Running, LogEvent::Line(line)) => self.print("stdout", line.as_bytes(), session),
+            (State::Running, LogEvent::Exited) => self.end(0, session),
+            (State::Opening, LogEvent::Exited) => self.exited = true,
             (State::Opening | State::Done, _) => {}
         }
     }
@@ -395,50 +395,50 @@ mod tests {
 
     use super::*;
     use crate::exec::task;
-    use crate::spdy::tests::Peer;
+    use crate::spdy::tests::TestClient;
 
     /// A client, a session and what answers in it.
     struct Pair<S> {
-        peer: Peer,
+        client: TestClient,
         session: Session,
         streams: S,
     }
 
-    impl<S: Streams> Pair<S> {
+    impl<S: StreamHandler> Pair<S> {
         fn new(streams: S) -> Self {
             Self {
-                peer: Peer::new(),
+                client: TestClient::new(),
                 session: Session::new(),
                 streams,
             }
         }
 
         /// Does what the client does; says what it sees: `STREAM text`, `STREAM end`, `STREAM refused`.
-        fn exchange(&mut self, act: impl FnOnce(&mut Peer) -> Vec<u8>) -> Vec<String> {
-            let bytes = act(&mut self.peer);
+        fn exchange(&mut self, act: impl FnOnce(&mut TestClient) -> Vec<u8>) -> Vec<String> {
+            let bytes = act(&mut self.client);
             self.session.receive(&bytes);
             while let Some(event) = self.session.poll_event().unwrap() {
                 self.streams.handle(event, &mut self.session);
             }
             let output = self.session.take_output();
-            let seen = self.peer.read(&output).into_iter();
+            let seen = self.client.read(&output).into_iter();
             seen.map(|event| match event {
                 Event::Data { stream, bytes } => format!("{stream} {}", String::from_utf8(bytes).unwrap()),
                 Event::Finished { stream } => format!("{stream} end"),
                 Event::Reset { stream } => format!("{stream} refused"),
-                other @ (Event::Opened { .. } | Event::GoneAway) => panic!("{other:?}"),
+                other @ (Event::Opened { .. } | Event::GoAway) => panic!("{other:?}"),
             })
             .collect()
         }
 
         /// What the client sees once something is said by itself.
-        fn tell(&mut self, said: Said) -> Vec<String> {
-            self.streams.tell(said, &mut self.session);
+        fn on_output(&mut self, event: LogEvent) -> Vec<String> {
+            self.streams.on_output(event, &mut self.session);
             self.exchange(|_| Vec::new())
         }
 
         fn open(&mut self, stream: u32, headers: &[(&str, &str)]) -> Vec<String> {
-            self.exchange(|peer| peer.open(stream, headers))
+            self.exchange(|client| client.open(stream, headers))
         }
     }
 
@@ -453,7 +453,7 @@ mod tests {
             first,
             &[("streamtype", "error"), ("port", port), ("requestid", &id)],
         );
-        seen.extend(pair.exchange(|peer| peer.finish(first)));
+        seen.extend(pair.exchange(|client| client.finish(first)));
         seen.extend(pair.open(
             first + 2,
             &[("streamtype", "data"), ("port", port), ("requestid", &id)],
@@ -466,10 +466,10 @@ mod tests {
         let mut pair = Pair::new(Forward::new(pod()));
         assert!(connect(&mut pair, 1, "80").is_empty());
         assert!(
-            pair.exchange(|peer| peer.send(3, b"GET / HTTP/1.1\r\n"))
+            pair.exchange(|client| client.send(3, b"GET / HTTP/1.1\r\n"))
                 .is_empty()
         );
-        let page = pair.exchange(|peer| peer.send(3, b"host: x\r\n\r\n"));
+        let page = pair.exchange(|client| client.send(3, b"host: x\r\n\r\n"));
         assert!(page[0].starts_with("3 HTTP/1.1 200 OK"), "{page:?}");
         assert!(
             page[0].ends_with("shop/web port 80: simulated by tombolo, nothing runs here\n"),
@@ -477,13 +477,13 @@ mod tests {
         );
         assert_eq!(page[1..], ["1 end", "3 end"]);
         assert!(connect(&mut pair, 5, "80").is_empty());
-        assert_eq!(pair.exchange(|peer| peer.send(7, b"hello")), ["7 hello"]);
-        assert_eq!(pair.exchange(|peer| peer.send(7, b"GET ")), ["7 GET "]);
-        assert_eq!(pair.exchange(|peer| peer.finish(7)), ["5 end", "7 end"]);
+        assert_eq!(pair.exchange(|client| client.send(7, b"hello")), ["7 hello"]);
+        assert_eq!(pair.exchange(|client| client.send(7, b"GET ")), ["7 GET "]);
+        assert_eq!(pair.exchange(|client| client.finish(7)), ["5 end", "7 end"]);
     }
 
     #[test]
-    fn a_port_that_is_not_declared_refuses() {
+    fn undeclared_port_refuses_connections() {
         let mut pair = Pair::new(Forward::new(pod()));
         let seen = connect(&mut pair, 1, "81");
         assert!(
@@ -498,9 +498,9 @@ mod tests {
         assert_eq!(pair.open(5, &[("streamtype", "video")]), ["5 refused"]);
     }
 
-    fn exec(command: &[&str], wanted: &[&'static str]) -> Pair<Exec> {
+    fn exec(command: &[&str], expected: &[&'static str]) -> Pair<Exec> {
         let command: Vec<String> = command.iter().map(|word| (*word).to_owned()).collect();
-        Pair::new(Exec::new(task(&pod(), &command), false, wanted.to_vec()))
+        Pair::new(Exec::new(task(&pod(), &command), false, expected.to_vec()))
     }
 
     #[test]
@@ -522,10 +522,10 @@ mod tests {
         let mut pair = exec(&["cat"], &["error", "stdin", "stdout"]);
         pair.open(1, &[("streamtype", "error")]);
         pair.open(3, &[("streamtype", "stdin")]);
-        assert!(pair.exchange(|peer| peer.send(3, b"early ")).is_empty());
+        assert!(pair.exchange(|client| client.send(3, b"early ")).is_empty());
         assert_eq!(pair.open(5, &[("streamtype", "stdout")]), ["5 early "]);
-        assert_eq!(pair.exchange(|peer| peer.send(3, b"late")), ["5 late"]);
-        let end = pair.exchange(|peer| peer.finish(3));
+        assert_eq!(pair.exchange(|client| client.send(3, b"late")), ["5 late"]);
+        let end = pair.exchange(|client| client.finish(3));
         assert!(
             end[0].contains("\"Success\"") && pair.streams.is_done(),
             "{end:?}"
@@ -535,52 +535,52 @@ mod tests {
         assert!(end[0].contains("\"Success\""), "{end:?}");
     }
 
-    fn attached(printed: &str, copies: bool, terminal: bool, wanted: &[&'static str]) -> Pair<Exec> {
-        let task = Task::Runs {
-            notice: "simulated\n".to_owned(),
+    fn attached(printed: &str, echoes: bool, terminal: bool, expected: &[&'static str]) -> Pair<Exec> {
+        let task = Task::Running {
+            banner: "simulated\n".to_owned(),
             printed: printed.to_owned(),
-            copies,
+            echoes,
         };
-        let mut pair = Pair::new(Exec::new(task, terminal, wanted.to_vec()));
-        for (stream, name) in [1, 3, 5, 7].into_iter().zip(&wanted[..wanted.len() - 1]) {
+        let mut pair = Pair::new(Exec::new(task, terminal, expected.to_vec()));
+        for (stream, name) in [1, 3, 5, 7].into_iter().zip(&expected[..expected.len() - 1]) {
             assert!(pair.open(stream, &[("streamtype", *name)]).is_empty());
         }
         pair
     }
 
     #[test]
-    fn who_attaches_is_told_what_is_said_until_the_container_ends() {
+    fn attach_streams_output_until_the_container_exits() {
         let mut pair = attached("hi\n", false, false, &["error", "stdin", "stdout", "stderr"]);
         let seen = pair.open(7, &[("streamtype", "stderr")]);
         assert_eq!(seen, ["7 simulated\n", "5 hi\n"]);
-        assert!(pair.exchange(|peer| peer.send(3, b"unread")).is_empty());
-        assert!(pair.exchange(|peer| peer.finish(3)).is_empty());
-        let seen = pair.tell(Said::Line("more\n".to_owned()));
+        assert!(pair.exchange(|client| client.send(3, b"unread")).is_empty());
+        assert!(pair.exchange(|client| client.finish(3)).is_empty());
+        let seen = pair.on_output(LogEvent::Line("more\n".to_owned()));
         assert_eq!(seen, ["5 more\n"]);
-        let end = pair.tell(Said::Over);
+        let end = pair.on_output(LogEvent::Exited);
         assert!(
             end[0].contains("\"Success\"") && pair.streams.is_done(),
             "{end:?}"
         );
-        assert!(pair.tell(Said::Over).is_empty());
+        assert!(pair.on_output(LogEvent::Exited).is_empty());
 
-        let mut early = attached("hi\n", false, true, &["error", "stdout"]);
-        assert!(early.tell(Said::Over).is_empty());
-        let seen = early.open(3, &[("streamtype", "stdout")]);
+        let mut early_input = attached("hi\n", false, true, &["error", "stdout"]);
+        assert!(early_input.on_output(LogEvent::Exited).is_empty());
+        let seen = early_input.open(3, &[("streamtype", "stdout")]);
         assert_eq!(seen[..2], ["3 simulated\n", "3 hi\n"]);
-        assert!(early.streams.is_done());
+        assert!(early_input.streams.is_done());
     }
 
     #[test]
-    fn a_terminal_ends_lines_and_its_input() {
+    fn terminal_translates_newlines_and_eof() {
         let mut pair = attached("", true, true, &["error", "stdin", "stdout"]);
         assert_eq!(pair.open(5, &[("streamtype", "stdout")]), ["5 simulated\n"]);
-        assert_eq!(pair.exchange(|peer| peer.send(3, b"ls\r")), ["5 ls\r\n"]);
-        let end = pair.exchange(|peer| peer.send(3, b"x\x04y"));
+        assert_eq!(pair.exchange(|client| client.send(3, b"ls\r")), ["5 ls\r\n"]);
+        let end = pair.exchange(|client| client.send(3, b"x\x04y"));
         assert_eq!(end[0], "5 x");
         assert!(pair.streams.is_done(), "{end:?}");
         let failed = task(&pod(), &["nginx".to_owned()]).on_terminal();
-        let Task::Ran(output) = failed else {
+        let Task::Finished(output) = failed else {
             panic!("{failed:?}");
         };
         assert!(
@@ -592,7 +592,7 @@ mod tests {
             (b"a\r\x04b", false, (b"a\r\x04b", false)),
             (b"", true, (b"", false)),
         ] {
-            let (line, ends) = typed(bytes, terminal);
+            let (line, ends) = echo_input(bytes, terminal);
             assert_eq!((&line[..], ends), seen, "{bytes:?}");
         }
     }

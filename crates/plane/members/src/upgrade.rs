@@ -1,4 +1,4 @@
-//! Connections that stop speaking HTTP: what is agreed on, the switch, and SPDY sessions on them.
+//! HTTP upgrades: protocol negotiation, the switch, and SPDY sessions.
 
 use std::future::Future;
 use std::io;
@@ -19,19 +19,19 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{self, Utf8Bytes};
 
-use crate::said::Said;
-use crate::spdy::{Fault, Session};
-use crate::streams::Streams;
+use crate::container_logs::LogEvent;
+use crate::spdy::{Session, SpdyError};
+use crate::streams::StreamHandler;
 
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const SPDY: &str = "SPDY/3.1";
 
 /// How long the client may take to close a connection on which everything is said.
-const LEAVING: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What both ends speak.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Agreed {
+pub(crate) enum Protocol {
     /// A WebSocket with this sub-protocol.
     WebSocket(&'static str),
     /// SPDY, with streams of this protocol.
@@ -39,31 +39,31 @@ pub(crate) enum Agreed {
 }
 
 /// An upgraded connection.
-pub(crate) enum Pipe {
+pub(crate) enum Connection {
     Raw(TokioIo<Upgraded>),
     WebSocket(Box<WebSocketStream<TokioIo<Upgraded>>>),
 }
 
 /// Why a conversation ended early.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Broken {
+pub(crate) enum SessionError {
     #[error("the connection failed")]
     Io(#[from] io::Error),
     #[error("the WebSocket failed")]
     WebSocket(#[from] tungstenite::Error),
     #[error("the client speaks no SPDY")]
-    Spdy(#[from] Fault),
+    Spdy(#[from] SpdyError),
 }
 
 /// Finds what both ends speak: the first of ours that the client offers.
 ///
 /// # Errors
 /// 400 if there is nothing.
-pub(crate) fn agree(
+pub(crate) fn negotiate(
     headers: &HeaderMap,
     web_socket: &[&'static str],
     spdy: &[&'static str],
-) -> Result<Agreed, ApiError> {
+) -> Result<Protocol, ApiError> {
     let texts = |name: HeaderName| {
         let values = headers.get_all(name).into_iter();
         let texts: Vec<&str> = values
@@ -89,8 +89,8 @@ pub(crate) fn agree(
     }
     let common = known.iter().find(|protocol| offered.contains(protocol));
     match common {
-        Some(protocol) if wants_spdy => Ok(Agreed::Spdy(protocol)),
-        Some(protocol) => Ok(Agreed::WebSocket(protocol)),
+        Some(protocol) if wants_spdy => Ok(Protocol::Spdy(protocol)),
+        Some(protocol) => Ok(Protocol::WebSocket(protocol)),
         None => Err(ApiError::bad_request(format!(
             "no common protocol: offered {offered:?}, known {}",
             known.join(", ")
@@ -104,25 +104,25 @@ pub(crate) fn agree(
 /// 400 if the connection cannot be upgraded.
 pub(crate) fn switch<F>(
     request: &mut Request<Body>,
-    agreed: Agreed,
-    talk: impl FnOnce(Pipe) -> F + Send + 'static,
+    negotiated: Protocol,
+    handler: impl FnOnce(Connection) -> F + Send + 'static,
 ) -> Result<Response<Body>, ApiError>
 where
-    F: Future<Output = Result<(), Broken>> + Send,
+    F: Future<Output = Result<(), SessionError>> + Send,
 {
     let upgrade = request
         .extensions_mut()
         .remove::<OnUpgrade>()
         .ok_or_else(|| ApiError::bad_request("this connection cannot be upgraded"))?;
-    let response = switching(request.headers(), agreed);
+    let response = switching_response(request.headers(), negotiated);
     tokio::spawn(async move {
         let Ok(upgraded) = upgrade.await else { return };
         let io = TokioIo::new(upgraded);
-        let pipe = match agreed {
-            Agreed::Spdy(_) => Pipe::Raw(io),
-            Agreed::WebSocket(_) => Pipe::WebSocket(Box::new(web_socket(io).await)),
+        let connection = match negotiated {
+            Protocol::Spdy(_) => Connection::Raw(io),
+            Protocol::WebSocket(_) => Connection::WebSocket(Box::new(web_socket(io).await)),
         };
-        if let Err(error) = talk(pipe).await {
+        if let Err(error) = handler(connection).await {
             tracing::debug!(error = %runtime::Chain(&error), "a simulated pod's conversation ended early");
         }
     });
@@ -137,17 +137,17 @@ pub(crate) async fn web_socket<S: AsyncRead + AsyncWrite + Unpin>(io: S) -> WebS
     WebSocketStream::from_raw_socket(io, Role::Server, Some(limits)).await
 }
 
-fn switching(request: &HeaderMap, agreed: Agreed) -> Response<Body> {
+fn switching_response(request: &HeaderMap, negotiated: Protocol) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    match agreed {
-        Agreed::Spdy(protocol) => {
+    match negotiated {
+        Protocol::Spdy(protocol) => {
             headers.insert(header::UPGRADE, HeaderValue::from_static(SPDY));
             headers.insert(STREAM_PROTOCOL, HeaderValue::from_static(protocol));
         }
-        Agreed::WebSocket(protocol) => {
+        Protocol::WebSocket(protocol) => {
             headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
             headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
             let key = request.get(header::SEC_WEBSOCKET_KEY);
@@ -159,17 +159,17 @@ fn switching(request: &HeaderMap, agreed: Agreed) -> Response<Body> {
     response
 }
 
-/// Carries a SPDY session until everything is said or the client leaves; `said` is what is told without being asked.
+/// Serves a SPDY session until it is done or the client disconnects. `events` is the container's output.
 pub(crate) async fn serve(
-    mut pipe: Pipe,
-    mut streams: impl Streams,
-    said: impl Stream<Item = Said> + Send,
-) -> Result<(), Broken> {
+    mut connection: Connection,
+    mut streams: impl StreamHandler,
+    events: impl Stream<Item = LogEvent> + Send,
+) -> Result<(), SessionError> {
     let mut session = Session::new();
-    let mut said = pin!(said);
+    let mut events = pin!(events);
     while !streams.is_done() {
         tokio::select! {
-            bytes = pipe.read() => {
+            bytes = connection.read() => {
                 let Some(bytes) = bytes? else {
                     return Ok(());
                 };
@@ -178,19 +178,19 @@ pub(crate) async fn serve(
                     streams.handle(event, &mut session);
                 }
             }
-            Some(said) = said.next() => streams.tell(said, &mut session),
+            Some(log_event) = events.next() => streams.on_output(log_event, &mut session),
         }
         let output = session.take_output();
         if !output.is_empty() {
-            pipe.write(output).await?;
+            connection.write(output).await?;
         }
     }
-    pipe.leave().await
+    connection.shutdown().await
 }
 
-impl Pipe {
+impl Connection {
     /// The next bytes, `None` at the end.
-    async fn read(&mut self) -> Result<Option<Bytes>, Broken> {
+    async fn read(&mut self) -> Result<Option<Bytes>, SessionError> {
         match self {
             Self::Raw(io) => {
                 let mut buffer = Vec::with_capacity(32 << 10);
@@ -207,7 +207,7 @@ impl Pipe {
         }
     }
 
-    async fn write(&mut self, bytes: Vec<u8>) -> Result<(), Broken> {
+    async fn write(&mut self, bytes: Vec<u8>) -> Result<(), SessionError> {
         match self {
             Self::Raw(io) => Ok(io.write_all(&bytes).await?),
             Self::WebSocket(socket) => Ok(socket.send(Message::Binary(bytes.into())).await?),
@@ -216,12 +216,12 @@ impl Pipe {
 
     /// Ends this side, and waits a moment for the other to end its own: a connection that is dropped with something
     /// unread in it may take along what was sent last.
-    async fn leave(&mut self) -> Result<(), Broken> {
+    async fn shutdown(&mut self) -> Result<(), SessionError> {
         match self {
             Self::Raw(io) => {
                 io.shutdown().await?;
                 let mut rest = tokio::io::sink();
-                let _late = tokio::time::timeout(LEAVING, tokio::io::copy(io, &mut rest)).await;
+                let _late = tokio::time::timeout(CLOSE_TIMEOUT, tokio::io::copy(io, &mut rest)).await;
                 Ok(())
             }
             Self::WebSocket(socket) => Ok(close(socket).await?),
@@ -239,7 +239,7 @@ pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(
     };
     socket.close(Some(done)).await?;
     let answered = async { while let Some(Ok(_)) = socket.next().await {} };
-    let _late = tokio::time::timeout(LEAVING, answered).await;
+    let _late = tokio::time::timeout(CLOSE_TIMEOUT, answered).await;
     Ok(())
 }
 
@@ -248,23 +248,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_protocol_that_both_speak_is_agreed_on() {
+    fn negotiates_the_first_common_protocol() {
         let check = |pairs: &[(&'static str, &'static str)]| {
             let mut headers = HeaderMap::new();
             for (name, value) in pairs {
                 headers.append(*name, HeaderValue::from_static(value));
             }
-            agree(&headers, &["b", "a"], &["s"]).map_err(|error| error.code)
+            negotiate(&headers, &["b", "a"], &["s"]).map_err(|error| error.code)
         };
         let key = ("sec-websocket-key", "x");
         assert_eq!(
             check(&[key, ("upgrade", "websocket"), ("sec-websocket-protocol", "a, b")]),
-            Ok(Agreed::WebSocket("b"))
+            Ok(Protocol::WebSocket("b"))
         );
         let streams = "x-stream-protocol-version";
         assert_eq!(
             check(&[("upgrade", "SPDY/3.1"), (streams, "q"), (streams, "s")]),
-            Ok(Agreed::Spdy("s"))
+            Ok(Protocol::Spdy("s"))
         );
         assert_eq!(check(&[key, ("sec-websocket-protocol", "c")]), Err(400));
         assert_eq!(check(&[("upgrade", "SPDY/3.1"), (streams, "a")]), Err(400));

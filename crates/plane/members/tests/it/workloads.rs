@@ -1,5 +1,4 @@
-//! Workloads on a simulated cluster, planned and applied to a naive model of an API server until nothing is left
-//! to do.
+//! Runs workloads against a naive model of an API server until they converge.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +6,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use machinery::patch::merge_patch;
 use members::action::Action;
-use members::world::World;
+use members::snapshot::Snapshot;
 use members::{NodeSpec, plan};
 use serde_json::{Value, json};
 
@@ -35,7 +34,7 @@ impl Cluster {
         }
     }
 
-    fn world(&self) -> World {
+    fn snapshot(&self) -> Snapshot {
         let of = |plural: &str| -> Vec<Arc<Value>> {
             self.objects
                 .iter()
@@ -43,7 +42,7 @@ impl Cluster {
                 .map(|(_, value)| Arc::new(value.clone()))
                 .collect()
         };
-        World {
+        Snapshot {
             nodes: of("nodes"),
             pods: of("pods"),
             deployments: of("deployments"),
@@ -100,11 +99,11 @@ impl Cluster {
                 resource,
                 namespace,
                 name,
-                at_once,
+                immediate,
                 ..
             } => {
                 let key = (resource.plural.to_string(), namespace, name);
-                if at_once {
+                if immediate {
                     self.objects.remove(&key);
                 } else if let Some(object) = self.objects.get_mut(&key) {
                     object["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
@@ -114,10 +113,10 @@ impl Cluster {
     }
 
     /// Plans and applies until nothing is left now, then jumps to the next due time, until none is near.
-    fn settle(&mut self) {
+    fn converge(&mut self) {
         for _ in 0..400 {
             self.passes += 1;
-            let plan = plan(&self.specs, &self.world(), self.now, self.passes);
+            let plan = plan(&self.specs, &self.snapshot(), self.now, self.passes);
             if !plan.actions.is_empty() {
                 plan.actions.into_iter().for_each(|action| self.apply(action));
             } else if let Some(due) = plan.wake_at {
@@ -130,10 +129,10 @@ impl Cluster {
     }
 
     /// Plans and applies until nothing is left and every pod runs.
-    fn settle_until_running(&mut self) {
+    fn converge_until_running(&mut self) {
         for _ in 0..400 {
             self.passes += 1;
-            let plan = plan(&self.specs, &self.world(), self.now, self.passes);
+            let plan = plan(&self.specs, &self.snapshot(), self.now, self.passes);
             let running = |pod: &&Value| pod["status"]["phase"] == "Running";
             if !plan.actions.is_empty() {
                 plan.actions.into_iter().for_each(|action| self.apply(action));
@@ -183,29 +182,29 @@ fn workload(kind: &str, replicas: i64, annotations: Value) -> Value {
 }
 
 #[test]
-fn nodes_say_that_they_are_simulated() {
+fn nodes_are_marked_as_simulated() {
     let mut cluster = Cluster::new(2);
-    cluster.settle();
-    let world = cluster.world();
-    assert_eq!(world.nodes.len(), 2);
-    for node in &world.nodes {
+    cluster.converge();
+    let snapshot = cluster.snapshot();
+    assert_eq!(snapshot.nodes.len(), 2);
+    for node in &snapshot.nodes {
         assert_eq!(node["status"]["nodeInfo"]["kubeletVersion"], "v1.34.0-simulated");
         assert_eq!(node["status"]["conditions"][3]["status"], "True");
     }
 }
 
 #[test]
-fn a_clock_that_is_set_back_at_any_step_keeps_no_pod_from_starting() {
+fn pods_start_despite_a_clock_step_back() {
     for steps in 0..10 {
         let mut cluster = Cluster::new(1);
         cluster.create("deployments", workload("Deployment", 1, json!({})));
         for step in 0..steps {
-            let plan = plan(&cluster.specs, &cluster.world(), cluster.now, step);
+            let plan = plan(&cluster.specs, &cluster.snapshot(), cluster.now, step);
             plan.actions.into_iter().for_each(|action| cluster.apply(action));
         }
         cluster.now -= SignedDuration::from_hours(1);
         let latest = cluster.now + SignedDuration::from_mins(1);
-        cluster.settle_until_running();
+        cluster.converge_until_running();
         assert!(cluster.now < latest, "after {steps} steps");
     }
 }
@@ -214,12 +213,12 @@ fn a_clock_that_is_set_back_at_any_step_keeps_no_pod_from_starting() {
 fn a_deployment_comes_up_scales_and_rolls() {
     let mut cluster = Cluster::new(2);
     cluster.create("deployments", workload("Deployment", 3, json!({})));
-    cluster.settle();
+    cluster.converge();
     assert_eq!(cluster.get("deployments", "web")["status"]["readyReplicas"], 3);
     assert_eq!(cluster.pods().len(), 3);
 
     cluster.set("deployments", "web", json!({"spec": {"replicas": 1}}));
-    cluster.settle();
+    cluster.converge();
     assert_eq!(cluster.pods().len(), 1);
     assert_eq!(
         cluster.get("deployments", "web")["status"]["observedGeneration"],
@@ -227,10 +226,10 @@ fn a_deployment_comes_up_scales_and_rolls() {
     );
 
     cluster.set("deployments", "web", json!({"spec": {"replicas": 4}}));
-    cluster.settle();
+    cluster.converge();
     let image = json!({"spec": {"template": {"metadata": {"labels": {"v": "2"}}}}});
     cluster.set("deployments", "web", image);
-    cluster.settle();
+    cluster.converge();
     let status = &cluster.get("deployments", "web")["status"];
     assert_eq!(
         (&status["updatedReplicas"], &status["availableReplicas"]),
@@ -245,13 +244,13 @@ fn a_deployment_comes_up_scales_and_rolls() {
 }
 
 #[test]
-fn templates_of_a_deployment_are_counted() {
+fn deployment_templates_get_revisions() {
     let mut cluster = Cluster::new(2);
     cluster.create("deployments", workload("Deployment", 2, json!({})));
     let revisions = |cluster: &mut Cluster, version: &str| {
         let image = json!({"spec": {"template": {"metadata": {"labels": {"v": version}}}}});
         cluster.set("deployments", "web", image);
-        cluster.settle();
+        cluster.converge();
         let of = |object: &Value| {
             object["metadata"]["annotations"]["deployment.kubernetes.io/revision"]
                 .as_str()
@@ -281,17 +280,17 @@ fn templates_of_a_deployment_are_counted() {
 }
 
 #[test]
-fn a_failing_template_never_takes_the_old_pods_below_the_floor() {
+fn failing_rollout_respects_max_unavailable() {
     let mut cluster = Cluster::new(2);
     cluster.create("deployments", workload("Deployment", 4, json!({})));
-    cluster.settle();
+    cluster.converge();
     let fails = json!({"members.tombolo.io/fail": "CrashLoopBackOff"});
     cluster.set(
         "deployments",
         "web",
         json!({"spec": {"template": {"metadata": {"annotations": fails}}}}),
     );
-    cluster.settle();
+    cluster.converge();
     let status = &cluster.get("deployments", "web")["status"];
     assert_eq!(
         status["availableReplicas"], 3,
@@ -306,16 +305,16 @@ fn recreate_ends_the_old_pods_before_it_starts_new_ones() {
     let mut deployment = workload("Deployment", 2, json!({}));
     deployment["spec"]["strategy"] = json!({"type": "Recreate"});
     cluster.create("deployments", deployment);
-    cluster.settle();
+    cluster.converge();
     let labels = json!({"spec": {"template": {"metadata": {"labels": {"v": "2"}}}}});
     cluster.set("deployments", "web", labels);
-    cluster.settle();
+    cluster.converge();
     assert_eq!(cluster.get("deployments", "web")["status"]["updatedReplicas"], 2);
     assert_eq!(cluster.pods().len(), 2);
 }
 
 #[test]
-fn a_cluster_has_no_more_pods_than_it_has_room_for() {
+fn enforces_the_cluster_pod_limit() {
     let mut cluster = Cluster::new(1);
     let many = i64::from(i32::MAX);
     cluster.create("replicasets", workload("ReplicaSet", many, json!({})));
@@ -327,7 +326,7 @@ fn a_cluster_has_no_more_pods_than_it_has_room_for() {
         "spec": {"completions": many, "parallelism": many, "template": template(json!({}))},
     });
     cluster.create("jobs", job);
-    let plan = plan(&cluster.specs, &cluster.world(), cluster.now, 1);
+    let plan = plan(&cluster.specs, &cluster.snapshot(), cluster.now, 1);
     let pods =
         |action: &&Action| matches!(action, Action::Create { resource, .. } if resource.plural == "pods");
     assert_eq!(plan.actions.iter().filter(pods).count(), 3_000);
@@ -340,10 +339,10 @@ fn a_cluster_has_no_more_pods_than_it_has_room_for() {
 }
 
 #[test]
-fn stateful_pods_are_named_by_ordinal_and_go_from_the_end() {
+fn stateful_pods_use_ordinals_and_scale_down_in_reverse() {
     let mut cluster = Cluster::new(1);
     cluster.create("statefulsets", workload("StatefulSet", 3, json!({})));
-    cluster.settle();
+    cluster.converge();
     let names = |cluster: &Cluster| -> Vec<String> {
         cluster
             .pods()
@@ -353,7 +352,7 @@ fn stateful_pods_are_named_by_ordinal_and_go_from_the_end() {
     };
     assert_eq!(names(&cluster), ["web-0", "web-1", "web-2"]);
     cluster.set("statefulsets", "web", json!({"spec": {"replicas": 1}}));
-    cluster.settle();
+    cluster.converge();
     assert_eq!(names(&cluster), ["web-0"]);
     assert_eq!(cluster.get("statefulsets", "web")["status"]["readyReplicas"], 1);
 }
@@ -366,7 +365,7 @@ fn stateful_pods_have_their_claims_among_their_volumes() {
     set["spec"]["template"]["spec"]["volumes"] =
         json!([{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]);
     cluster.create("statefulsets", set);
-    cluster.settle();
+    cluster.converge();
     let volumes = &cluster.pods()[0]["spec"]["volumes"];
     assert_eq!(
         *volumes,
@@ -381,7 +380,7 @@ fn stateful_pods_have_their_claims_among_their_volumes() {
 fn a_daemon_set_has_a_pod_on_each_node() {
     let mut cluster = Cluster::new(3);
     cluster.create("daemonsets", workload("DaemonSet", 0, json!({})));
-    cluster.settle();
+    cluster.converge();
     assert_eq!(cluster.get("daemonsets", "web")["status"]["numberReady"], 3);
     assert_eq!(cluster.pods().len(), 3);
     // One that was made twice goes again.
@@ -390,7 +389,7 @@ fn a_daemon_set_has_a_pod_on_each_node() {
     twin["metadata"]["name"] = json!("a-twin");
     cluster.now += jiff::SignedDuration::from_secs(10);
     cluster.create("pods", twin);
-    cluster.settle();
+    cluster.converge();
     let names: Vec<Value> = cluster
         .pods()
         .iter()
@@ -404,7 +403,7 @@ fn a_daemon_set_has_a_pod_on_each_node() {
 }
 
 #[test]
-fn who_follows_a_deleted_pod_has_a_name_of_its_own_but_in_stateful_sets() {
+fn replacement_pods_get_new_names_except_in_stateful_sets() {
     let job = json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "web", "namespace": "demo"},
         "spec": {"template": template(json!({"members.tombolo.io/exit-after": "9m"}))},
@@ -418,7 +417,7 @@ fn who_follows_a_deleted_pod_has_a_name_of_its_own_but_in_stateful_sets() {
     ] {
         let mut cluster = Cluster::new(1);
         cluster.create(plural, object);
-        cluster.settle_until_running();
+        cluster.converge_until_running();
         let names = |cluster: &Cluster| -> Vec<String> {
             let pods = cluster.pods().into_iter();
             pods.map(|pod| pod["metadata"]["name"].as_str().expect("a name").to_owned())
@@ -430,7 +429,7 @@ fn who_follows_a_deleted_pod_has_a_name_of_its_own_but_in_stateful_sets() {
             &before[0],
             json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
         );
-        cluster.settle_until_running();
+        cluster.converge_until_running();
         let after = names(&cluster);
         assert_eq!(after.len(), before.len(), "{plural}");
         assert_eq!(
@@ -442,17 +441,17 @@ fn who_follows_a_deleted_pod_has_a_name_of_its_own_but_in_stateful_sets() {
 }
 
 #[test]
-fn planning_again_with_the_same_number_asks_for_the_same_pods() {
+fn same_seed_plans_the_same_pods() {
     for (plural, object) in [
         ("replicasets", workload("ReplicaSet", 3, json!({}))),
         ("daemonsets", workload("DaemonSet", 0, json!({}))),
     ] {
         let mut cluster = Cluster::new(3);
-        cluster.settle();
+        cluster.converge();
         cluster.create(plural, object);
-        let seen = cluster.world();
-        let mut asked = |world: &World, random: u64| -> Vec<String> {
-            let actions = plan(&cluster.specs, world, cluster.now, random).actions;
+        let seen = cluster.snapshot();
+        let mut planned = |snapshot: &Snapshot, random: u64| -> Vec<String> {
+            let actions = plan(&cluster.specs, snapshot, cluster.now, random).actions;
             let mut names = Vec::new();
             for action in actions {
                 if let Action::Create { object, .. } = &action {
@@ -462,10 +461,10 @@ fn planning_again_with_the_same_number_asks_for_the_same_pods() {
             }
             names
         };
-        let first = asked(&seen, 7);
+        let first = planned(&seen, 7);
         assert_eq!(first.len(), 3, "{plural}");
         // The writes are done, but nothing of them is seen.
-        assert_eq!(asked(&seen, 7), first, "{plural}");
+        assert_eq!(planned(&seen, 7), first, "{plural}");
         assert_eq!(cluster.pods().len(), 3, "{plural}");
     }
 }
@@ -481,7 +480,7 @@ fn a_job_completes_and_a_failing_one_gives_up() {
     };
     cluster.create("jobs", job("good", json!({})));
     cluster.create("jobs", job("bad", json!({"members.tombolo.io/exit-code": "1"})));
-    cluster.settle();
+    cluster.converge();
     let status = |name: &str| cluster.get("jobs", name)["status"].clone();
     assert_eq!(
         (
@@ -494,7 +493,7 @@ fn a_job_completes_and_a_failing_one_gives_up() {
 }
 
 #[test]
-fn pods_whose_command_ends_end_or_wait_to_be_started_anew() {
+fn exited_pods_terminate_or_back_off() {
     for (command, policy, phase, state) in [
         (&["echo", "hi"][..], "Never", "Succeeded", "terminated"),
         (&["echo", "hi"], "OnFailure", "Succeeded", "terminated"),
@@ -511,7 +510,7 @@ fn pods_whose_command_ends_end_or_wait_to_be_started_anew() {
             "spec": {"containers": containers, "restartPolicy": policy},
         });
         cluster.create("pods", pod);
-        cluster.settle();
+        cluster.converge();
         let status = &cluster.get("pods", "x")["status"];
         let container = &status["containerStatuses"][0];
         assert_eq!(status["phase"], phase, "{command:?} {policy}");
@@ -531,14 +530,14 @@ fn pods_whose_command_ends_end_or_wait_to_be_started_anew() {
     let mut deployment = workload("Deployment", 2, json!({}));
     deployment["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["true"]);
     cluster.create("deployments", deployment);
-    cluster.settle();
+    cluster.converge();
     assert_eq!(cluster.pods().len(), 2);
     let status = &cluster.get("deployments", "web")["status"];
     assert_eq!(status["availableReplicas"], 0, "{status}");
 }
 
 #[test]
-fn a_budget_says_how_many_pods_may_go() {
+fn budget_reports_allowed_disruptions() {
     for (spec, expected, desired, allowed) in [
         (json!({"minAvailable": 2}), 3, 2, 1),
         (json!({"minAvailable": 5}), 3, 5, 0),
@@ -554,7 +553,7 @@ fn a_budget_says_how_many_pods_may_go() {
             budget["spec"]["selector"] = json!({"matchLabels": {"app": "web"}});
             cluster.create("poddisruptionbudgets", budget);
             cluster.create(plural, workload(kind, 3, json!({})));
-            cluster.settle();
+            cluster.converge();
             let status = &cluster.get("poddisruptionbudgets", "web")["status"];
             let numbers = [
                 "currentHealthy",
@@ -570,7 +569,7 @@ fn a_budget_says_how_many_pods_may_go() {
 }
 
 #[test]
-fn an_evicted_pod_counts_as_gone_until_it_is_or_stays_for_long() {
+fn evicted_pod_is_disrupted_until_deletion_or_timeout() {
     let mut cluster = Cluster::new(1);
     let selector = json!({"matchLabels": {"app": "web"}});
     let budget = json!({
@@ -578,7 +577,7 @@ fn an_evicted_pod_counts_as_gone_until_it_is_or_stays_for_long() {
     });
     cluster.create("poddisruptionbudgets", budget);
     cluster.create("statefulsets", workload("StatefulSet", 2, json!({})));
-    cluster.settle();
+    cluster.converge();
     let allowed = |cluster: &Cluster| {
         cluster.get("poddisruptionbudgets", "web")["status"]["disruptionsAllowed"].clone()
     };
@@ -586,24 +585,24 @@ fn an_evicted_pod_counts_as_gone_until_it_is_or_stays_for_long() {
     let evicted = json!({"web-1": cluster.now.to_string(), "gone": cluster.now.to_string()});
     let status = json!({"status": {"disruptionsAllowed": 0, "disruptedPods": evicted}});
     cluster.set("poddisruptionbudgets", "web", status);
-    let plan = plan(&cluster.specs, &cluster.world(), cluster.now, 0);
+    let plan = plan(&cluster.specs, &cluster.snapshot(), cluster.now, 0);
     assert!(plan.wake_at.is_some());
     plan.actions.into_iter().for_each(|action| cluster.apply(action));
     let budget = cluster.get("poddisruptionbudgets", "web");
     assert!(budget["status"]["disruptedPods"]["web-1"].is_string(), "{budget}");
     assert!(budget["status"]["disruptedPods"]["gone"].is_null(), "{budget}");
     assert_eq!(allowed(&cluster), 0);
-    cluster.settle();
+    cluster.converge();
     assert_eq!(allowed(&cluster), 1);
 }
 
 #[test]
-fn pods_without_room_stay_pending() {
+fn unschedulable_pods_stay_pending() {
     let mut cluster = Cluster::new(1);
     let mut deployment = workload("Deployment", 3, json!({}));
     deployment["spec"]["template"]["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("3");
     cluster.create("deployments", deployment);
-    cluster.settle();
+    cluster.converge();
     let bound = cluster
         .pods()
         .iter()
@@ -615,7 +614,7 @@ fn pods_without_room_stay_pending() {
 #[test]
 fn a_cordoned_or_tainted_node_gets_no_pods() {
     let mut cluster = Cluster::new(2);
-    cluster.settle();
+    cluster.converge();
     let key = |name: &str| ("nodes".to_owned(), String::new(), name.to_owned());
     merge_patch(
         cluster.objects.get_mut(&key("node-0")).expect("a node"),
@@ -624,7 +623,7 @@ fn a_cordoned_or_tainted_node_gets_no_pods() {
     let taint = json!({"spec": {"taints": [{"key": "a", "value": "b", "effect": "NoSchedule"}]}});
     merge_patch(cluster.objects.get_mut(&key("node-1")).expect("a node"), &taint);
     cluster.create("deployments", workload("Deployment", 1, json!({})));
-    cluster.settle();
+    cluster.converge();
     assert!(cluster.pods()[0]["spec"]["nodeName"].is_null());
     cluster.now = cluster
         .now
@@ -634,6 +633,6 @@ fn a_cordoned_or_tainted_node_gets_no_pods() {
         cluster.objects.get_mut(&key("node-0")).expect("a node"),
         &json!({"spec": {"unschedulable": null}}),
     );
-    cluster.settle();
+    cluster.converge();
     assert_eq!(cluster.pods()[0]["spec"]["nodeName"], "node-0");
 }

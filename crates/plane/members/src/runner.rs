@@ -1,4 +1,4 @@
-//! Watches, plans, carries out.
+//! The control loop: watch, plan, apply.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use serde_json::json;
 use crate::NodeSpec;
 use crate::action::Action;
 use crate::plan::plan;
-use crate::world::{
-    DAEMON_SETS, DEPLOYMENTS, DISRUPTION_BUDGETS, JOBS, NODES, PODS, REPLICA_SETS, STATEFUL_SETS, World,
+use crate::snapshot::{
+    DAEMON_SETS, DEPLOYMENTS, DISRUPTION_BUDGETS, JOBS, NODES, PODS, REPLICA_SETS, STATEFUL_SETS, Snapshot,
 };
 
 /// How many writes are under way at once.
@@ -23,9 +23,9 @@ const CONCURRENT_WRITES: usize = 16;
 /// When to look again after a write that failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a pod that was made may be out of sight: one that went at once is never seen.
-const OUT_OF_SIGHT: Duration = Duration::from_secs(5);
+const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// When to look again if nothing happens at all.
-const IDLE: Duration = Duration::from_secs(300);
+const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 
 /// A simulated cluster.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ pub struct Config {
 pub enum Error {
     /// A node's name stands twice.
     #[error("two nodes are named {0:?}")]
-    TwoNodes(String),
+    DuplicateNode(String),
 }
 
 struct Caches(BTreeMap<&'static str, Cache>);
@@ -65,9 +65,9 @@ impl Caches {
         Self(kinds.into_iter().map(start).collect())
     }
 
-    fn world(&self) -> World {
+    fn snapshot(&self) -> Snapshot {
         let of = |resource: &ApiResource| self.0[&*resource.plural].list();
-        World {
+        Snapshot {
             nodes: of(&NODES),
             pods: of(&PODS),
             deployments: of(&DEPLOYMENTS),
@@ -94,8 +94,8 @@ impl Caches {
 pub async fn run(config: Config, client: Client, env: Env, shutdown: CancellationToken) -> Result<(), Error> {
     let mut names: Vec<&str> = config.nodes.iter().map(|node| node.name.as_str()).collect();
     names.sort_unstable();
-    if let Some(twin) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-        return Err(Error::TwoNodes(twin[0].to_owned()));
+    if let Some(duplicate) = names.windows(2).find(|pair| pair[0] == pair[1]) {
+        return Err(Error::DuplicateNode(duplicate[0].to_owned()));
     }
     let caches = Caches::start(&client);
     tokio::select! {
@@ -108,22 +108,22 @@ pub async fn run(config: Config, client: Client, env: Env, shutdown: Cancellatio
     // Pods that were made and are not in sight yet. As long as there are any, the same random number makes the same
     // names, so that nothing is made twice.
     let mut unseen: Vec<ObjectKey> = Vec::new();
-    let mut patience = env.now();
+    let mut unseen_deadline = env.now();
     loop {
         unseen.retain(|pod| caches.0[&*PODS.plural].get_key(pod).is_none());
-        if unseen.is_empty() || env.now() > patience {
+        if unseen.is_empty() || env.now() > unseen_deadline {
             unseen.clear();
             random = env.random_u64();
         }
-        let plan = plan(&config.nodes, &caches.world(), env.now(), random);
-        let made = plan.actions.iter().filter_map(Action::made_pod);
-        let made: Vec<ObjectKey> = made.collect();
+        let plan = plan(&config.nodes, &caches.snapshot(), env.now(), random);
+        let created = plan.actions.iter().filter_map(Action::created_pod);
+        let created: Vec<ObjectKey> = created.collect();
         let failed = apply_all(&client, &caches, plan.actions).await;
-        if !made.is_empty() {
-            patience = env.now() + OUT_OF_SIGHT;
-            unseen.extend(made);
+        if !created.is_empty() {
+            unseen_deadline = env.now() + EXPECTATION_TIMEOUT;
+            unseen.extend(created);
         }
-        let until_due = plan.wake_at.map_or(IDLE, |due| {
+        let until_due = plan.wake_at.map_or(RESYNC_PERIOD, |due| {
             Duration::try_from(due.duration_since(env.now())).unwrap_or(Duration::from_millis(1))
         });
         let pause = if failed {
@@ -158,7 +158,7 @@ async fn apply(client: &Client, caches: &Caches, action: Action) -> bool {
         } => client
             .create(resource, namespace.as_deref(), object)
             .await
-            .map(|made| Some((*resource, made))),
+            .map(|created| Some((*resource, created))),
         Action::Patch {
             resource,
             namespace,
@@ -195,11 +195,11 @@ async fn apply(client: &Client, caches: &Caches, action: Action) -> bool {
             namespace,
             name,
             uid,
-            at_once,
+            immediate,
         } => {
             let options = DeleteOptions {
                 uid: Some(uid.clone()),
-                grace_period_seconds: at_once.then_some(0),
+                grace_period_seconds: immediate.then_some(0),
                 ..DeleteOptions::background()
             };
             client

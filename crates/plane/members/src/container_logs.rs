@@ -1,4 +1,4 @@
-//! What a simulated container says: to its log, and to who attaches to it.
+//! A simulated container's output, for logs and `attach`.
 
 use std::time::Duration;
 
@@ -7,22 +7,22 @@ use futures::stream::{self, BoxStream, StreamExt};
 use serde_json::Value;
 
 use crate::commands;
-use crate::world::{name, namespace, text};
+use crate::snapshot::{name, namespace, text};
 
 /// How often it speaks, and how soon its end is noticed.
-const PACE: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// What a container says by itself.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Said {
+pub(crate) enum LogEvent {
     /// A line.
     Line(String),
     /// It ended.
-    Over,
+    Exited,
 }
 
 /// That it is simulated.
-pub(crate) fn notice(pod: &Value, container: &Value) -> String {
+pub(crate) fn banner(pod: &Value, container: &Value) -> String {
     format!(
         "{}/{} {}: simulated by tombolo, nothing runs here",
         namespace(pod),
@@ -32,25 +32,29 @@ pub(crate) fn notice(pod: &Value, container: &Value) -> String {
 }
 
 /// What its command has printed, if that is one of those known here; others go on.
-pub(crate) fn printed(pod: &Value, container: &Value) -> Option<String> {
-    commands::of_container(pod, container).map(|output| output.stdout + &output.stderr)
+pub(crate) fn command_output(pod: &Value, container: &Value) -> Option<String> {
+    commands::container_output(pod, container).map(|output| output.stdout + &output.stderr)
 }
 
-/// What a container says from now on, until it ends: a line a second if it `speaks`.
-pub(crate) fn later(subject: ConnectTarget, container: &Value, speaks: bool) -> BoxStream<'static, Said> {
+/// Streams a container's output until it exits: one line a second if `has_heartbeat` is set.
+pub(crate) fn follow(
+    target: ConnectTarget,
+    container: &Value,
+    has_heartbeat: bool,
+) -> BoxStream<'static, LogEvent> {
     let container = text(container, "/name").to_owned();
-    let listening = Some((subject, container));
+    let listening = Some((target, container));
     stream::unfold(listening, move |listening| async move {
-        let (subject, container) = listening?;
+        let (target, container) = listening?;
         loop {
-            tokio::time::sleep(PACE).await;
-            let latest = subject.latest().await;
-            if !latest.is_some_and(|pod| runs(&pod, &container)) {
-                return Some((Said::Over, None));
+            tokio::time::sleep(POLL_PERIOD).await;
+            let latest = target.latest().await;
+            if !latest.is_some_and(|pod| is_running(&pod, &container)) {
+                return Some((LogEvent::Exited, None));
             }
-            if speaks {
+            if has_heartbeat {
                 let line = format!("{container}: still simulated\n");
-                return Some((Said::Line(line), Some((subject, container))));
+                return Some((LogEvent::Line(line), Some((target, container))));
             }
         }
     })
@@ -70,7 +74,7 @@ pub(crate) fn state<'a>(pod: &'a Value, container: &str) -> Option<(&'a str, &'a
     .find_map(|(place, phase)| Some((phase, status.get(place)?.get(phase)?)))
 }
 
-fn runs(pod: &Value, container: &str) -> bool {
+fn is_running(pod: &Value, container: &str) -> bool {
     state(pod, container).is_some_and(|(phase, _)| phase == "running")
 }
 
@@ -91,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_container_speaks_until_it_or_its_pod_ends() {
+    async fn container_logs_until_it_or_its_pod_ends() {
         let running = pod(&json!({"running": {}}));
         let mut another = running.clone();
         another["metadata"]["uid"] = json!("2");
@@ -101,19 +105,21 @@ mod tests {
             Some(pod(&json!({}))),
             Some(another),
         ] {
-            for (speaks, before) in [(true, 2), (false, 0)] {
+            for (has_heartbeat, before) in [(true, 2), (false, 0)] {
                 let left = Arc::new(Mutex::new(vec![
                     end.clone(),
                     Some(running.clone()),
                     Some(running.clone()),
                 ]));
-                let subject = ConnectTarget::new(running.clone(), move || {
+                let target = ConnectTarget::new(running.clone(), move || {
                     let next = left.lock().expect("no panic").pop();
                     std::future::ready(next.flatten()).boxed()
                 });
-                let said: Vec<Said> = later(subject, &json!({"name": "a"}), speaks).collect().await;
-                let (last, lines) = said.split_last().expect("an end");
-                assert_eq!((last, lines.len()), (&Said::Over, before), "{end:?}");
+                let events: Vec<LogEvent> = follow(target, &json!({"name": "a"}), has_heartbeat)
+                    .collect()
+                    .await;
+                let (last, lines) = events.split_last().expect("an end");
+                assert_eq!((last, lines.len()), (&LogEvent::Exited, before), "{end:?}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What one planning pass may look at.
+//! The objects that one planning pass reads.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub static DISRUPTION_BUDGETS: ApiResource =
 
 /// One cluster's objects, each list ordered by namespace and name.
 #[derive(Debug, Clone, Default)]
-pub struct World {
+pub struct Snapshot {
     /// Nodes.
     pub nodes: Vec<Arc<Value>>,
     /// Pods.
@@ -78,14 +78,14 @@ pub(crate) fn uid(object: &Value) -> &str {
     text(object, "/metadata/uid")
 }
 
-pub(crate) fn deleting(object: &Value) -> bool {
+pub(crate) fn is_terminating(object: &Value) -> bool {
     object
         .pointer("/metadata/deletionTimestamp")
         .is_some_and(|time| !time.is_null())
 }
 
 /// Whether `owner` is the object's controller.
-pub(crate) fn controlled_by(object: &Value, owner: &Value) -> bool {
+pub(crate) fn is_controlled_by(object: &Value, owner: &Value) -> bool {
     let uid = uid(owner);
     object
         .pointer("/metadata/ownerReferences")
@@ -102,13 +102,13 @@ pub(crate) fn time(object: &Value, pointer: &str) -> Option<Timestamp> {
 }
 
 /// Whether the pod's Ready condition is True.
-pub(crate) fn pod_ready(pod: &Value) -> bool {
+pub(crate) fn is_pod_ready(pod: &Value) -> bool {
     condition(pod, "Ready").is_some_and(|condition| condition["status"] == "True")
 }
 
 /// Whether the pod still counts for its owner: not on its way out and not ended.
-pub(crate) fn pod_active(pod: &Value) -> bool {
-    !deleting(pod) && !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
+pub(crate) fn is_pod_active(pod: &Value) -> bool {
+    !is_terminating(pod) && !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
 }
 
 pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
