@@ -1,4 +1,4 @@
-//! A whole CRD: its names, versions and conversion.
+//! A complete CRD: its names, versions and conversion.
 
 use std::collections::BTreeSet;
 

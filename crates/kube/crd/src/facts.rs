@@ -1,7 +1,7 @@
-//! The facts of a CustomResourceDefinition that a compatible one must keep, one a line.
+//! The properties of a CRD that a compatible one must keep, one per line.
 //!
-//! A line is `path<TAB>fact<TAB>value`. Paths of fields start at the version (`v1alpha1:spec.feeds[].kind`; `[]` is a
-//! list's element, `{}` a map's value). Descriptions are left out: wording is no fact.
+//! A line is `path<TAB>fact<TAB>value`. Field paths start at the version (`v1alpha1:spec.feeds[].kind`; `[]` is a list
+//! item, `{}` a map value). Descriptions are omitted.
 
 use std::collections::BTreeMap;
 
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_is_lacking_and_what_is_demanded_too_much() {
+    fn finds_missing_facts_and_stricter_constraints() {
         let plain = crd(json!({"type": "string"}), json!({"type": "integer"}));
         let strict = crd(
             json!({"type": "string", "enum": ["B", "A"]}),

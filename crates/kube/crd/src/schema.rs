@@ -20,12 +20,12 @@ const ATOMIC_LISTS: &[&str] = &[
 ];
 
 /// The structural `openAPIV3Schema` of a kind.
-pub(crate) fn structural(of: fn(&mut SchemaGenerator) -> Schema) -> Value {
+pub(crate) fn structural(generate: fn(&mut SchemaGenerator) -> Schema) -> Value {
     let mut generator = SchemaSettings::draft07()
         .with(|settings| settings.inline_subschemas = true)
         .into_generator();
-    let mut schema = of(&mut generator).to_value();
-    tidy(&mut schema, "");
+    let mut schema = generate(&mut generator).to_value();
+    make_structural(&mut schema, "");
     // kube-apiserver takes nothing more about metadata, not even a description.
     schema["properties"]["metadata"] = json!({"type": "object"});
     schema
@@ -52,14 +52,14 @@ pub fn bytes_list(_: &mut SchemaGenerator) -> Schema {
 }
 
 /// Turns a JSON schema into a structural one, as Kubernetes takes it; `name` is the property that it describes.
-fn tidy(schema: &mut Value, name: &str) {
+fn make_structural(schema: &mut Value, name: &str) {
     let Some(map) = schema.as_object_mut() else {
         // `true` allows anything.
         *schema = json!({"x-kubernetes-preserve-unknown-fields": true});
         return;
     };
     drop_null(map);
-    enumerate(map);
+    one_of_to_enum(map);
     for field in ["$schema", "title", "nullable", "definitions"] {
         map.remove(field);
     }
@@ -84,7 +84,7 @@ fn tidy(schema: &mut Value, name: &str) {
     }
     if let Some(properties) = map.get_mut("properties").and_then(Value::as_object_mut) {
         for (name, schema) in properties.iter_mut() {
-            tidy(schema, name);
+            make_structural(schema, name);
         }
         let has = |name: &str| properties.contains_key(name);
         let selector =
@@ -95,7 +95,7 @@ fn tidy(schema: &mut Value, name: &str) {
     }
     for field in ["items", "additionalProperties"] {
         if let Some(inner) = map.get_mut(field) {
-            tidy(inner, "");
+            make_structural(inner, "");
         }
     }
     let is_list = map.get("type").is_some_and(|kind| kind == "array");
@@ -139,7 +139,7 @@ fn drop_null(map: &mut Map<String, Value>) {
 }
 
 /// `oneOf` constants (an enum with documented variants) become `enum`.
-fn enumerate(map: &mut Map<String, Value>) {
+fn one_of_to_enum(map: &mut Map<String, Value>) {
     let Some(choices) = map.get("oneOf").and_then(Value::as_array) else {
         return;
     };

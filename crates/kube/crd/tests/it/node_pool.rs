@@ -115,9 +115,9 @@ fn has_the_facts_and_the_conversion_of_openyurts_crd() {
     };
     let openyurt = &codec::yaml::parse(&text).unwrap()[0];
     let ours = NODE_POOLS.generate().unwrap();
-    let [wanted, found] = [openyurt, &ours].map(crd::facts::derive);
-    assert_eq!(crd::facts::missing(&wanted, &found), [""; 0]);
-    assert_eq!(crd::facts::missing(&found, &wanted), [""; 0]);
+    let [expected, found] = [openyurt, &ours].map(crd::facts::derive);
+    assert_eq!(crd::facts::missing(&expected, &found), [""; 0]);
+    assert_eq!(crd::facts::missing(&found, &expected), [""; 0]);
     assert_eq!(ours["metadata"]["name"], openyurt["metadata"]["name"]);
     assert_eq!(ours["spec"]["conversion"], openyurt["spec"]["conversion"]);
 }

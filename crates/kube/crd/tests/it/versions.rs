@@ -1,4 +1,4 @@
-//! What each version of a CRD gets, and which sets of versions are rejected.
+//! The per-version fields of a CRD, and the version sets that are rejected.
 
 use crd::{Conversion, Crd, Scale, Version};
 use serde_json::{Value, json};
