@@ -1,4 +1,4 @@
-//! The expressions of webhooks and policies, and what they see.
+//! The CEL expressions of webhooks and policies, and their variables.
 
 use std::cell::Cell;
 
@@ -6,7 +6,7 @@ use machinery::cel::{Budget, CelError, Environment, Program};
 use serde_json::{Value, json};
 
 use crate::json::{items, text};
-use crate::{Access, Facts, Need, Review, Stop};
+use crate::{AccessCheck, Facts, Lookup, Review, Stop};
 
 /// An expression. One that does not compile fails when it runs.
 #[derive(Debug)]
@@ -24,8 +24,8 @@ impl Expression {
     }
 
     /// The `matchConditions` of a webhook or a policy.
-    pub(crate) fn conditions(of: &Value) -> Vec<Self> {
-        items(&of["matchConditions"])
+    pub(crate) fn conditions(owner: &Value) -> Vec<Self> {
+        items(&owner["matchConditions"])
             .map(|condition| Self::new(&condition["expression"]))
             .collect()
     }
@@ -76,7 +76,7 @@ pub(crate) fn all_hold<'a>(
 pub(crate) struct Authorizer<'a> {
     facts: &'a Facts,
     value: Value,
-    open: Cell<Option<Stop>>,
+    pending: Cell<Option<Stop>>,
 }
 
 impl<'a> Authorizer<'a> {
@@ -89,12 +89,12 @@ impl<'a> Authorizer<'a> {
         Self {
             facts,
             value,
-            open: Cell::new(None),
+            pending: Cell::new(None),
         }
     }
 
     /// The variables of expressions, this among them.
-    pub(crate) fn among(
+    pub(crate) fn variables(
         &'a self,
         review: &'a Review<'_>,
         params: &'a Value,
@@ -110,10 +110,10 @@ impl<'a> Authorizer<'a> {
         ]
     }
 
-    pub(crate) fn answer(&self, question: &Value) -> Option<&'a Value> {
-        let part = |call: &str| text(&question[call][0]);
-        let account = question.get("serviceAccount");
-        let access = Access {
+    pub(crate) fn look_up(&self, check: &Value) -> Option<&'a Value> {
+        let part = |call: &str| text(&check[call][0]);
+        let account = check.get("serviceAccount");
+        let access = AccessCheck {
             service_account: account.map(|account| (text(&account[0]).into(), text(&account[1]).into())),
             verb: part("check").into(),
             path: part("path").into(),
@@ -125,14 +125,14 @@ impl<'a> Authorizer<'a> {
             namespace: part("namespace").into(),
             name: part("name").into(),
         };
-        let answer = self.facts.get(Need::Access(Box::new(access)));
-        answer
-            .map_err(|need| self.open.set(self.open.take().or(Some(need))))
+        let look_up = self.facts.get(Lookup::AccessCheck(Box::new(access)));
+        look_up
+            .map_err(|need| self.pending.set(self.pending.take().or(Some(need))))
             .ok()
     }
 
     /// What expressions came to, which counts only if all their questions were answered.
-    pub(crate) fn conclude<T>(&self, outcome: T) -> Result<T, Stop> {
-        self.open.take().map_or(Ok(outcome), Err)
+    pub(crate) fn finish<T>(&self, outcome: T) -> Result<T, Stop> {
+        self.pending.take().map_or(Ok(outcome), Err)
     }
 }

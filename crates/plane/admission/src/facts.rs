@@ -1,4 +1,4 @@
-//! What a decision knows besides its request, and how it asks for more.
+//! The cluster state that a decision uses besides its request, and how it requests more.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::json::{items, text};
 
 /// Something that only the server can find out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
+pub enum Lookup {
     /// Objects, as a list in the order of their names.
     Objects {
         /// Their `apiVersion`.
@@ -20,7 +20,7 @@ pub enum Need {
         /// Their namespace, empty for a cluster-scoped kind.
         namespace: SmolStr,
         /// Which of them.
-        which: Which,
+        filter: ObjectFilter,
     },
     /// The resource of a kind, as `{resource, namespaced}`; null if the kind is not served.
     Resource {
@@ -30,25 +30,25 @@ pub enum Need {
         kind: SmolStr,
     },
     /// The authorizer's answer, as `{allowed, reason, error}`.
-    Access(Box<Access>),
+    AccessCheck(Box<AccessCheck>),
     /// Five random characters, as generated names end.
     Suffix,
 }
 
 /// Which objects of a kind are needed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Which {
+pub enum ObjectFilter {
     /// The one of a name.
     Named(SmolStr),
     /// Those that a label selector, in the form of a query, selects.
     Selected(String),
     /// At least those whose JSON has this word in it: the others need not be parsed.
-    Mentioning(&'static str),
+    Containing(&'static str),
 }
 
 /// A question to the authorizer. What is empty is not asked about.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Access {
+pub struct AccessCheck {
     /// Namespace and name of the service account that is asked about, instead of the request's user.
     pub service_account: Option<(SmolStr, SmolStr)>,
     /// The verb.
@@ -69,29 +69,29 @@ pub struct Access {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stop {
     /// It wants to be called again with this among the facts. Calling it twice does no harm.
-    Needs(Need),
+    Needs(Lookup),
     /// The request is refused.
-    Refused(Box<ApiError>),
+    Denied(Box<ApiError>),
 }
 
 impl From<ApiError> for Stop {
     fn from(error: ApiError) -> Self {
-        Self::Refused(Box::new(error))
+        Self::Denied(Box::new(error))
     }
 }
 
 /// What was found out for one request.
 #[derive(Debug, Default)]
-pub struct Facts(BTreeMap<Need, Value>);
+pub struct Facts(BTreeMap<Lookup, Value>);
 
 impl Facts {
     /// Takes the answer to a need.
-    pub fn learn(&mut self, need: Need, answer: Value) {
-        self.0.insert(need, answer);
+    pub fn insert(&mut self, lookup: Lookup, result: Value) {
+        self.0.insert(lookup, result);
     }
 
-    pub(crate) fn get(&self, need: Need) -> Result<&Value, Stop> {
-        self.0.get(&need).ok_or(Stop::Needs(need))
+    pub(crate) fn get(&self, lookup: Lookup) -> Result<&Value, Stop> {
+        self.0.get(&lookup).ok_or(Stop::Needs(lookup))
     }
 
     /// Objects of an `apiVersion` and kind.
@@ -99,13 +99,13 @@ impl Facts {
         &self,
         (api_version, kind): (&str, &str),
         namespace: &str,
-        which: Which,
+        filter: ObjectFilter,
     ) -> Result<&[Value], Stop> {
-        let found = self.get(Need::Objects {
+        let found = self.get(Lookup::Objects {
             api_version: api_version.into(),
             kind: kind.into(),
             namespace: namespace.into(),
-            which,
+            filter,
         })?;
         Ok(items(found).as_slice())
     }
@@ -116,18 +116,20 @@ impl Facts {
         namespace: &str,
         name: &str,
     ) -> Result<Option<&Value>, Stop> {
-        Ok(self.objects(kind, namespace, Which::Named(name.into()))?.first())
+        Ok(self
+            .objects(kind, namespace, ObjectFilter::Named(name.into()))?
+            .first())
     }
 
     /// The resource of what has an `apiVersion` and a `kind`.
     pub(crate) fn resource(&self, kind: &Value) -> Result<&Value, Stop> {
-        self.get(Need::Resource {
+        self.get(Lookup::Resource {
             api_version: text(&kind["apiVersion"]).into(),
             kind: text(&kind["kind"]).into(),
         })
     }
 
-    pub(crate) fn allows(&self, access: Access) -> Result<bool, Stop> {
-        Ok(self.get(Need::Access(Box::new(access)))?["allowed"] == true)
+    pub(crate) fn allows(&self, access: AccessCheck) -> Result<bool, Stop> {
+        Ok(self.get(Lookup::AccessCheck(Box::new(access)))?["allowed"] == true)
     }
 }

@@ -1,4 +1,4 @@
-//! Reading and changing objects that are not validated yet: a field may be missing, or of any type.
+//! Accessors for unvalidated objects, in which a field may be missing or of any type.
 
 pub(crate) use machinery::json::items;
 use serde_json::Value;

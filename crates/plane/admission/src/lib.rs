@@ -1,9 +1,8 @@
-//! Admission control: what is changed in a write, and whether it is let in, after the user was found to have the right
-//! to it.
+//! Admission control: mutates and validates a write after it is authorized.
 //!
-//! Everything here is a function of a [`Request`] and of [`Facts`]. A function that lacks a fact (another object, an
-//! authorizer's answer) stops with [`Stop::Needs`], and is called again once the server has found out. Nothing here
-//! knows of HTTP or storage.
+//! Everything here is a function of a [`Request`] and [`Facts`]. A function that lacks a fact (another object, an
+//! authorization decision) returns [`Stop::Needs`] and is called again after the server looks it up. Nothing here knows
+//! of HTTP or storage.
 
 mod expression;
 mod facts;
@@ -15,11 +14,11 @@ mod request;
 mod review;
 mod webhook;
 
-pub use facts::{Access, Facts, Need, Stop, Which};
+pub use facts::{AccessCheck, Facts, Lookup, ObjectFilter, Stop};
 pub use matching::Matcher;
-pub use policy::{Binding, Judgement, Policy};
+pub use policy::{Binding, Evaluation, Policy};
 pub use request::{Operation, Request};
-pub use review::{Attributes, Endpoint, Remarks, Review};
+pub use review::{Attributes, Diagnostics, Endpoint, Review};
 pub use webhook::{Verdict, Webhook};
 
 /// The API group of webhook configurations, policies and bindings.

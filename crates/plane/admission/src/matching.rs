@@ -1,4 +1,4 @@
-//! Which requests a webhook, a policy or a binding is about: by rules and selectors, before any expression runs.
+//! Matches requests to webhooks, policies and bindings by rules and selectors, before any expression runs.
 
 use machinery::ApiError;
 use machinery::selector::LabelSelector;
@@ -20,7 +20,7 @@ pub struct Matcher {
 
 impl Matcher {
     /// Of `MatchResources`, which without rules match every resource.
-    pub(crate) fn of_resources(resources: &Value) -> Self {
+    pub(crate) fn from_match_resources(resources: &Value) -> Self {
         // One that cannot be read lets nothing slip by.
         let selector = |field| {
             let read = resources
@@ -41,16 +41,16 @@ impl Matcher {
     }
 
     /// Of a webhook, which without rules matches nothing.
-    pub(crate) fn of_webhook(webhook: &Value) -> Self {
+    pub(crate) fn from_webhook(webhook: &Value) -> Self {
         Self {
             rules: Some(items(&webhook["rules"]).cloned().collect()),
-            ..Self::of_resources(webhook)
+            ..Self::from_match_resources(webhook)
         }
     }
 
     /// Whether it may match, as far as that can be told without any object. The configuration of admission is never
     /// matched, so that a bad one can be mended.
-    pub fn concerns(&self, request: &Request<'_>) -> bool {
+    pub fn may_match(&self, request: &Request<'_>) -> bool {
         request.group != crate::GROUP
             && self
                 .rules
@@ -74,7 +74,7 @@ impl Matcher {
             .as_ref()
             .map_or(Some(0), |rules| self.endpoint(rules, attributes));
         let matches = endpoint.is_some()
-            && self.concerns(request)
+            && self.may_match(request)
             && self.endpoint(&self.excluded, attributes).is_none()
             && (selects(&self.objects, object) || selects(&self.objects, request.old))
             && self.selects_namespace(request, object, facts)?;
@@ -84,7 +84,7 @@ impl Matcher {
     /// The endpoint that was called if any rule names it, else the first equivalent one that a rule names.
     fn endpoint(&self, rules: &[Value], attributes: &Attributes<'_>) -> Option<usize> {
         let names = |rule: &Value, at: &Endpoint<'_>| {
-            lists(&rule["apiGroups"], at.group) && lists(&rule["apiVersions"], at.version)
+            matches_any(&rule["apiGroups"], at.group) && matches_any(&rule["apiVersions"], at.version)
         };
         let rules = rules.iter().filter(|rule| covers(rule, &attributes.request));
         let named = rules.filter_map(|rule| attributes.endpoints.iter().position(|at| names(rule, at)));
@@ -124,7 +124,7 @@ fn selects(selector: &LabelSelector, object: &Value) -> bool {
             .is_some_and(|metadata| selector.matches_labels(&metadata["labels"]))
 }
 
-fn lists(patterns: &Value, word: &str) -> bool {
+fn matches_any(patterns: &Value, word: &str) -> bool {
     items(patterns).any(|pattern| pattern == "*" || pattern == word)
 }
 
@@ -141,7 +141,7 @@ fn covers(rule: &Value, request: &Request<'_>) -> bool {
     };
     let mut names = items(&rule["resourceNames"]);
     items(&rule["resources"]).map(text).any(is_resource)
-        && lists(&rule["operations"], request.operation.as_str())
+        && matches_any(&rule["operations"], request.operation.as_str())
         && rule["scope"] != other_scope
         && (names.len() == 0 || names.any(|name| name == request.name))
 }

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies and their bindings. The entry is [`Policy::judge`].
+//! ValidatingAdmissionPolicies and their bindings. The entry point is [`Policy::evaluate`].
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::expression::{Authorizer, Expression, all_hold};
 use crate::json::{items, text};
-use crate::{Attributes, Facts, Matcher, Remarks, Request, Review, Stop, Which, matching};
+use crate::{Attributes, Diagnostics, Facts, Matcher, ObjectFilter, Request, Review, Stop, matching};
 
 /// The audit annotation of a binding with the action `Audit`.
 const FAILURE_KEY: &str = "validation.policy.admission.k8s.io/validation_failure";
@@ -54,11 +54,11 @@ pub struct Binding {
 
 /// What a policy makes of a request.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Judgement {
+pub struct Evaluation {
     /// The first reason to refuse it.
     pub denial: Option<ApiError>,
     /// Warnings and audit annotations.
-    pub remarks: Remarks,
+    pub diagnostics: Diagnostics,
     /// For each failed validation and each action taken on it: the binding's name, and `deny`, `warn` or `audit`.
     pub enforced: Vec<(String, &'static str)>,
 }
@@ -93,7 +93,7 @@ impl Policy {
         };
         Self {
             name: meta::name(policy).to_owned(),
-            matcher: Matcher::of_resources(&spec["matchConstraints"]),
+            matcher: Matcher::from_match_resources(&spec["matchConstraints"]),
             fails_open: spec["failurePolicy"] == "Ignore",
             param_kind: spec["paramKind"].clone(),
             conditions: Expression::conditions(spec),
@@ -104,7 +104,7 @@ impl Policy {
     }
 
     /// Whether policies leave a request alone: a bad one must not stand in the way of authentication and authorization.
-    pub fn exempts(request: &Request<'_>) -> bool {
+    pub fn is_exempt(request: &Request<'_>) -> bool {
         matches!(request.group, "authentication.k8s.io" | "authorization.k8s.io")
     }
 
@@ -112,15 +112,15 @@ impl Policy {
     ///
     /// # Errors
     /// Needs the namespace, the parameters and the authorizer's answers.
-    pub fn judge(
+    pub fn evaluate(
         &self,
         bindings: &[&Binding],
         attributes: &Attributes<'_>,
         review: &Review<'_>,
         facts: &Facts,
-    ) -> Result<Judgement, Stop> {
+    ) -> Result<Evaluation, Stop> {
         let request = &attributes.request;
-        let mut judgement = Judgement::default();
+        let mut evaluation = Evaluation::default();
         if !self.param_kind.is_null() && facts.resource(&self.param_kind)?.is_null() {
             let message = format!(
                 "ValidatingAdmissionPolicy '{}' denied request: failed to configure policy: failed to find resource \
@@ -128,8 +128,8 @@ impl Policy {
                 self.name,
                 meta::gvk(&self.param_kind)
             );
-            judgement.denial = (!self.fails_open).then(|| denial(request, review, Reason::Invalid, message));
-            return Ok(judgement);
+            evaluation.denial = (!self.fails_open).then(|| denial(request, review, Reason::Invalid, message));
+            return Ok(evaluation);
         }
         // All parameters are asked for before any expression runs, which would otherwise run again for each.
         let mut bound = Vec::new();
@@ -167,10 +167,10 @@ impl Policy {
         facts: &Facts,
     ) -> Result<Vec<Finding<'_>>, Stop> {
         let authorizer = Authorizer::new(review, facts);
-        let values = authorizer.among(review, param, namespace);
-        let authorize = |question: &Value| authorizer.answer(question);
+        let values = authorizer.variables(review, param, namespace);
+        let authorize = |check: &Value| authorizer.look_up(check);
         let environment = &mut Environment::new(&values, &self.variables, &authorize);
-        match authorizer.conclude(all_hold(&self.conditions, environment))? {
+        match authorizer.finish(all_hold(&self.conditions, environment))? {
             Ok(true) => {}
             Ok(false) => return Ok(Vec::new()),
             Err(why) => return Ok(vec![Finding::Error(0, why)]),
@@ -178,7 +178,7 @@ impl Policy {
         let mut findings = Vec::new();
         let budget = &mut Budget::default();
         for (index, validation) in self.validations.iter().enumerate() {
-            match authorizer.conclude(validation.expression.evaluate(environment, budget))? {
+            match authorizer.finish(validation.expression.evaluate(environment, budget))? {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => findings.push(Finding::Violation(
                     index,
@@ -207,7 +207,7 @@ impl Policy {
                 Err(why) => findings.push(Finding::Misconfigured(why)),
             }
         }
-        authorizer.conclude(findings)
+        authorizer.finish(findings)
     }
 
     /// Does with findings what the failure policy and the actions of their bindings say.
@@ -216,13 +216,13 @@ impl Policy {
         findings: Vec<(&Binding, Finding<'_>)>,
         request: &Request<'_>,
         review: &Review<'_>,
-    ) -> Judgement {
-        let mut judgement = Judgement::default();
-        let Judgement {
+    ) -> Evaluation {
+        let mut evaluation = Evaluation::default();
+        let Evaluation {
             denial: first,
-            remarks,
+            diagnostics,
             enforced,
-        } = &mut judgement;
+        } = &mut evaluation;
         let mut values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         let deny = json!(["Deny"]);
         for (binding, finding) in findings {
@@ -246,7 +246,7 @@ impl Policy {
             for action in items(actions).map(text) {
                 let taken = match action {
                     "Warn" => {
-                        remarks
+                        diagnostics
                             .warnings
                             .push(format!("Validation failed for {who}: {message}"));
                         "warn"
@@ -256,7 +256,7 @@ impl Policy {
                             "message": message, "policy": self.name, "binding": binding.name,
                             "expressionIndex": index, "validationActions": actions,
                         }]);
-                        remarks
+                        diagnostics
                             .annotations
                             .push((FAILURE_KEY.to_owned(), failure.to_string()));
                         "audit"
@@ -277,11 +277,11 @@ impl Policy {
             }
         }
         for (key, values) in values {
-            remarks
+            diagnostics
                 .annotations
                 .push((format!("{}/{key}", self.name), values.join(", ")));
         }
-        judgement
+        evaluation
     }
 }
 
@@ -336,7 +336,7 @@ impl Binding {
         Self {
             policy: text(&spec["policyName"]).to_owned(),
             name: meta::name(binding).to_owned(),
-            matcher: Matcher::of_resources(&spec["matchResources"]),
+            matcher: Matcher::from_match_resources(&spec["matchResources"]),
             param_ref: spec["paramRef"].clone(),
             actions: spec["validationActions"].clone(),
         }
@@ -368,15 +368,15 @@ impl Binding {
                 ));
             }
         };
-        let which = match (
+        let filter = match (
             reference["name"].as_str(),
             reference.get("selector").map(LabelSelector::from_value),
         ) {
-            (Some(name), None) => Which::Named(name.into()),
-            (None, Some(Ok(selector))) => Which::Selected(selector.to_string()),
+            (Some(name), None) => ObjectFilter::Named(name.into()),
+            (None, Some(Ok(selector))) => ObjectFilter::Selected(selector.to_string()),
             _ => return Ok(Err("one of name or selector must be provided")),
         };
-        let found = facts.objects((meta::api_version(kind), meta::kind(kind)), namespace, which)?;
+        let found = facts.objects((meta::api_version(kind), meta::kind(kind)), namespace, filter)?;
         if found.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
             return Ok(Err(
                 "no params found for policy binding with `Deny` parameterNotFoundAction",

@@ -1,4 +1,4 @@
-//! What is to be admitted.
+//! The request under admission.
 
 use machinery::{ApiError, Reason, meta};
 use serde_json::Value;

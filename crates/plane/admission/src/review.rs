@@ -1,4 +1,4 @@
-//! A request as webhooks and policies see it: in the version that they ask for, with its user and its options.
+//! A request as webhooks and policies see it: in the version that they match, with its user and options.
 
 use std::borrow::Cow;
 
@@ -44,7 +44,7 @@ pub struct Review<'a> {
 
 /// What is said besides yes or no.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Remarks {
+pub struct Diagnostics {
     /// For the client.
     pub warnings: Vec<String>,
     /// For the audit log, by their keys.
@@ -55,13 +55,13 @@ impl<'a> Attributes<'a> {
     /// The request at the endpoint of an index. Its objects are as they are given, and are the caller's to convert.
     pub fn review(&self, endpoint: usize, object: &'a Value) -> Review<'a> {
         let request = &self.request;
-        let (asked, seen) = (&self.endpoints[0], &self.endpoints[endpoint]);
+        let (requested, matched) = (&self.endpoints[0], &self.endpoints[endpoint]);
         let kind =
             |Gvk { group, version, kind }: &Gvk| json!({"group": group, "version": version, "kind": kind});
         let resource = |at: &Endpoint<'_>| json!({"group": at.group, "version": at.version, "resource": request.resource});
         let mut fields = json!({
-            "kind": kind(&seen.kind), "resource": resource(seen), "subResource": request.subresource,
-            "requestKind": kind(&asked.kind), "requestResource": resource(asked),
+            "kind": kind(&matched.kind), "resource": resource(matched), "subResource": request.subresource,
+            "requestKind": kind(&requested.kind), "requestResource": resource(requested),
             "requestSubResource": request.subresource, "name": request.name,
             "namespace": if request.is_namespace() { request.name } else { request.namespace },
             "operation": request.operation.as_str(), "userInfo": self.user,

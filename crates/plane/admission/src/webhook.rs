@@ -1,4 +1,4 @@
-//! Webhooks: what is sent to one, and what its answer means. Nothing in an answer is trusted.
+//! Builds webhook requests and interprets the responses, which are untrusted.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::expression::{Authorizer, Expression, all_hold};
 use crate::json::{items, text};
-use crate::{Facts, Matcher, Remarks, Request, Review, Stop};
+use crate::{Diagnostics, Facts, Matcher, Request, Review, Stop};
 
 /// So many warnings, and so many audit annotations, are taken from one answer.
-const REMARKS_LIMIT: usize = 50;
+const MAX_DIAGNOSTICS: usize = 50;
 
 /// One webhook of a configuration.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct Webhook {
     pub is_reinvoked: bool,
     fails_open: bool,
     has_side_effects: bool,
-    speaks_beta: bool,
+    uses_v1beta1: bool,
     conditions: Vec<Expression>,
 }
 
@@ -49,20 +49,21 @@ pub enum Verdict {
 
 impl Webhook {
     /// Those of a MutatingWebhookConfiguration or a ValidatingWebhookConfiguration.
-    pub fn all_of(configuration: &Value) -> impl Iterator<Item = Self> {
+    pub fn from_configuration(configuration: &Value) -> impl Iterator<Item = Self> {
         items(&configuration["webhooks"]).map(|webhook| {
             let mut versions = items(&webhook["admissionReviewVersions"]).map(text);
             Self {
                 name: text(&webhook["name"]).to_owned(),
                 configuration: meta::name(configuration).to_owned(),
-                matcher: Matcher::of_webhook(webhook),
+                matcher: Matcher::from_webhook(webhook),
                 client_config: webhook["clientConfig"].clone(),
                 timeout: Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(10)),
                 mutates: meta::kind(configuration) == "MutatingWebhookConfiguration",
                 is_reinvoked: webhook["reinvocationPolicy"] == "IfNeeded",
                 fails_open: webhook["failurePolicy"] == "Ignore",
                 has_side_effects: !matches!(text(&webhook["sideEffects"]), "None" | "NoneOnDryRun"),
-                speaks_beta: versions.find(|version| matches!(*version, "v1" | "v1beta1")) == Some("v1beta1"),
+                uses_v1beta1: versions.find(|version| matches!(*version, "v1" | "v1beta1"))
+                    == Some("v1beta1"),
                 conditions: Expression::conditions(webhook),
             }
         })
@@ -72,12 +73,17 @@ impl Webhook {
     ///
     /// # Errors
     /// Needs the authorizer's answers; refuses if a condition fails, or if a dry run would have side effects.
-    pub fn wants(&self, request: &Request<'_>, review: &Review<'_>, facts: &Facts) -> Result<bool, Stop> {
+    pub fn should_call(
+        &self,
+        request: &Request<'_>,
+        review: &Review<'_>,
+        facts: &Facts,
+    ) -> Result<bool, Stop> {
         let authorizer = Authorizer::new(review, facts);
-        let values = authorizer.among(review, &Value::Null, &Value::Null);
-        let authorize = |question: &Value| authorizer.answer(question);
+        let values = authorizer.variables(review, &Value::Null, &Value::Null);
+        let authorize = |check: &Value| authorizer.look_up(check);
         let holds = all_hold(&self.conditions, &mut Environment::new(&values, &[], &authorize));
-        match authorizer.conclude(holds)? {
+        match authorizer.finish(holds)? {
             Ok(true) if self.has_side_effects && review.request["dryRun"] == true => {
                 let why = format!("admission webhook {:?} does not support dry run", self.name);
                 Err(ApiError::bad_request(why).into())
@@ -89,34 +95,34 @@ impl Webhook {
     }
 
     /// The `AdmissionReview` to send.
-    pub fn question(&self, review: &Review<'_>, uid: &str) -> Value {
-        let version = if self.speaks_beta {
+    pub fn review_request(&self, review: &Review<'_>, uid: &str) -> Value {
+        let version = if self.uses_v1beta1 {
             "admission.k8s.io/v1beta1"
         } else {
             "admission.k8s.io/v1"
         };
-        let mut question =
+        let mut review_request =
             json!({"apiVersion": version, "kind": "AdmissionReview", "request": review.request});
-        question["request"]["uid"] = uid.into();
-        question["request"]["object"] = Value::clone(&review.object);
-        question["request"]["oldObject"] = Value::clone(&review.old);
-        question
+        review_request["request"]["uid"] = uid.into();
+        review_request["request"]["object"] = Value::clone(&review.object);
+        review_request["request"]["oldObject"] = Value::clone(&review.old);
+        review_request
     }
 
     /// Reads the answer to a question.
     ///
     /// # Errors
     /// Why it is no answer; that is a failure of the call.
-    pub fn verdict(&self, question: &Value, answer: &Value) -> Result<(Verdict, Remarks), String> {
-        let response = &answer["response"];
+    pub fn parse_response(&self, sent: &Value, reply: &Value) -> Result<(Verdict, Diagnostics), String> {
+        let response = &reply["response"];
         if !response.is_object() {
             return Err("webhook response was absent".to_owned());
         }
         // The beta version asked less of webhooks.
-        if !self.speaks_beta {
-            self.check_form(question, answer)?;
+        if !self.uses_v1beta1 {
+            self.check_response(sent, reply)?;
         }
-        let verdict = match (&response["allowed"], &response["patch"]) {
+        let parse_response = match (&response["allowed"], &response["patch"]) {
             (Value::Bool(false) | Value::Null, _) => {
                 Verdict::Denied(Box::new(self.denial(&response["status"])))
             }
@@ -128,14 +134,14 @@ impl Webhook {
             ),
             _ => return Err("response.allowed must be a boolean, and response.patch a string".to_owned()),
         };
-        Ok((verdict, self.remarks(response)))
+        Ok((parse_response, self.diagnostics(response)))
     }
 
     /// What follows from a call that failed.
     ///
     /// # Errors
     /// 500, unless its failure policy is `Ignore`.
-    pub fn failed(&self, why: &str) -> Result<(), ApiError> {
+    pub fn apply_failure_policy(&self, why: &str) -> Result<(), ApiError> {
         if self.fails_open {
             return Ok(());
         }
@@ -172,17 +178,17 @@ impl Webhook {
         Ok(Some(patched).filter(|patched| patched != object))
     }
 
-    fn check_form(&self, question: &Value, answer: &Value) -> Result<(), String> {
-        let response = &answer["response"];
-        let (asked, answered) = (text(&question["request"]["uid"]), text(&response["uid"]));
-        if asked != answered {
-            return Err(format!("expected response.uid={asked:?}, got {answered:?}"));
+    fn check_response(&self, sent: &Value, reply: &Value) -> Result<(), String> {
+        let response = &reply["response"];
+        let (expected, actual) = (text(&sent["request"]["uid"]), text(&response["uid"]));
+        if expected != actual {
+            return Err(format!("expected response.uid={expected:?}, got {actual:?}"));
         }
-        let (asked, answered) = (meta::gvk(question), meta::gvk(answer));
-        if asked != answered {
-            return Err(format!("expected webhook response of {asked}, got {answered}"));
+        let (expected, actual) = (meta::gvk(sent), meta::gvk(reply));
+        if expected != actual {
+            return Err(format!("expected webhook response of {expected}, got {actual}"));
         }
-        let fault = match (
+        let problem = match (
             self.mutates,
             text(&response["patch"]),
             response["patchType"].as_str(),
@@ -195,7 +201,7 @@ impl Webhook {
             (true, _, Some("JSONPatch")) => return Ok(()),
             (true, _, Some(other)) => return Err(format!("unsupported patch type {other:?}")),
         };
-        Err(fault.to_owned())
+        Err(problem.to_owned())
     }
 
     /// The webhook's own `Status`, made sure to be a failure.
@@ -211,17 +217,17 @@ impl Webhook {
         ApiError::from_body(code, status.to_string().as_bytes())
     }
 
-    fn remarks(&self, response: &Value) -> Remarks {
+    fn diagnostics(&self, response: &Value) -> Diagnostics {
         let warnings = items(&response["warnings"])
             .map(text)
             .filter(|warning| !warning.is_empty());
         let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
         let annotations = annotations
-            .take(REMARKS_LIMIT)
+            .take(MAX_DIAGNOSTICS)
             .map(|(key, value)| (format!("{}/{key}", self.name), format!("{:.10240}", text(value))))
             .filter(|(key, _)| names::is_qualified_name(key).is_ok());
-        Remarks {
-            warnings: warnings.take(REMARKS_LIMIT).map(str::to_owned).collect(),
+        Diagnostics {
+            warnings: warnings.take(MAX_DIAGNOSTICS).map(str::to_owned).collect(),
             annotations: annotations.collect(),
         }
     }

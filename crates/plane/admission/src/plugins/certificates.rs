@@ -1,4 +1,4 @@
-//! `CertificateApproval`, `CertificateSigning` and `CertificateSubjectRestriction`: who gets certificates, from whom.
+//! The `CertificateApproval`, `CertificateSigning` and `CertificateSubjectRestriction` plugins.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,10 +7,10 @@ use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, X509CertificationRequest};
 
 use crate::json::text;
-use crate::{Access, Facts, Request, Stop};
+use crate::{AccessCheck, Facts, Request, Stop};
 
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-const BEGINNING: &str = "-----BEGIN CERTIFICATE REQUEST";
+const PEM_HEADER: &str = "-----BEGIN CERTIFICATE REQUEST";
 
 /// No client's certificate is requested for the group whose rights cannot be taken away.
 pub(super) fn check_subject(request: &Request<'_>, object: &Value, _: &Facts) -> Result<(), Stop> {
@@ -29,7 +29,7 @@ pub(super) fn check_subject(request: &Request<'_>, object: &Value, _: &Facts) ->
 /// behind it: a signer skips a damaged block that is read here, and signs the next.
 fn organizations(encoded: &str) -> Option<Vec<String>> {
     let bytes = STANDARD.decode(encoded).ok()?;
-    if String::from_utf8_lossy(&bytes).matches(BEGINNING).count() > 1 {
+    if String::from_utf8_lossy(&bytes).matches(PEM_HEADER).count() > 1 {
         return None;
     }
     let (_, pem) = parse_x509_pem(&bytes).ok()?;
@@ -40,28 +40,28 @@ fn organizations(encoded: &str) -> Option<Vec<String>> {
 
 /// Approving or denying takes the right to `approve` for the signer.
 pub(super) fn check_approver(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
-    check_right(request, object, facts, "approve")
+    check_permission(request, object, facts, "approve")
 }
 
 /// Changing the certificate or the conditions takes the right to `sign` for the signer.
 pub(super) fn check_signer(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
-    let stays = |field: &str| object["status"][field] == request.old["status"][field];
-    if stays("certificate") && stays("conditions") {
+    let is_unchanged = |field: &str| object["status"][field] == request.old["status"][field];
+    if is_unchanged("certificate") && is_unchanged("conditions") {
         return Ok(());
     }
-    check_right(request, object, facts, "sign")
+    check_permission(request, object, facts, "sign")
 }
 
 /// The right is granted for one signer, or as `DOMAIN/*` for all of a domain.
-fn check_right(request: &Request<'_>, object: &Value, facts: &Facts, verb: &str) -> Result<(), Stop> {
+fn check_permission(request: &Request<'_>, object: &Value, facts: &Facts, verb: &str) -> Result<(), Stop> {
     let signer = text(&request.old["spec"]["signerName"]);
     let domain = signer.split('/').next().unwrap_or_default();
-    let access = |name: &str| Access {
+    let access = |name: &str| AccessCheck {
         verb: verb.into(),
         group: request.group.into(),
         resource: "signers".into(),
         name: name.into(),
-        ..Access::default()
+        ..AccessCheck::default()
     };
     if facts.allows(access(signer))? || facts.allows(access(&format!("{domain}/*")))? {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `DefaultStorageClass`, `DefaultIngressClass` and `PersistentVolumeClaimResize`: what follows from an object's class.
+//! The `DefaultStorageClass`, `DefaultIngressClass` and `PersistentVolumeClaimResize` plugins.
 
 use std::cmp::Reverse;
 
@@ -7,22 +7,22 @@ use machinery::quantity::Quantity;
 use serde_json::Value;
 use strategy::{default_field, field_mut};
 
-use crate::{Facts, Request, Stop, Which};
+use crate::{Facts, ObjectFilter, Request, Stop};
 
 /// A kind of classes, and how objects name theirs.
-struct Classes {
+struct ClassKind {
     kind: (&'static str, &'static str),
     /// The annotations that make a class the default.
-    marks: &'static [&'static str],
+    default_annotations: &'static [&'static str],
     /// The field of an object's `spec` that names its class.
     field: &'static str,
     /// The annotation that did so before there was a field, and still comes first.
     annotation: &'static str,
 }
 
-const STORAGE: Classes = Classes {
+const STORAGE: ClassKind = ClassKind {
     kind: ("storage.k8s.io/v1", "StorageClass"),
-    marks: &[
+    default_annotations: &[
         "storageclass.kubernetes.io/is-default-class",
         "storageclass.beta.kubernetes.io/is-default-class",
     ],
@@ -30,28 +30,28 @@ const STORAGE: Classes = Classes {
     annotation: "volume.beta.kubernetes.io/storage-class",
 };
 
-const INGRESS: Classes = Classes {
+const INGRESS: ClassKind = ClassKind {
     kind: ("networking.k8s.io/v1", "IngressClass"),
-    marks: &["ingressclass.kubernetes.io/is-default-class"],
+    default_annotations: &["ingressclass.kubernetes.io/is-default-class"],
     field: "ingressClassName",
     annotation: "kubernetes.io/ingress.class",
 };
 
-impl Classes {
-    fn named_by<'a>(&self, object: &'a Value) -> Option<&'a str> {
+impl ClassKind {
+    fn class_name<'a>(&self, object: &'a Value) -> Option<&'a str> {
         meta::annotation(object, self.annotation).or(object["spec"][self.field].as_str())
     }
 
     /// Gives an object without a class the newest of the defaults.
     fn assign(&self, object: &mut Value, facts: &Facts) -> Result<(), Stop> {
-        if self.named_by(object).is_some() {
+        if self.class_name(object).is_some() {
             return Ok(());
         }
         let newest = facts
-            .objects(self.kind, "", Which::Mentioning("is-default-class"))?
+            .objects(self.kind, "", ObjectFilter::Containing("is-default-class"))?
             .iter()
             .filter(|class| {
-                self.marks
+                self.default_annotations
                     .iter()
                     .any(|mark| meta::annotation(class, mark) == Some("true"))
             })
@@ -83,8 +83,8 @@ pub(super) fn check_resize(request: &Request<'_>, claim: &Value, facts: &Facts) 
         let why = "Only bound persistent volume claims can be expanded";
         return Err(request.forbidden(claim, why).into());
     }
-    if let Some(name) = STORAGE.named_by(claim)
-        && STORAGE.named_by(request.old) == Some(name)
+    if let Some(name) = STORAGE.class_name(claim)
+        && STORAGE.class_name(request.old) == Some(name)
         && let Some(class) = facts.object(STORAGE.kind, "", name)?
         && class["allowVolumeExpansion"] == true
     {

@@ -1,4 +1,4 @@
-//! Admin access reaches devices that others use, and so is only for namespaces that are labelled for it.
+//! Restricts admin access, which reaches devices that others use, to namespaces labelled for it.
 
 use machinery::{ApiError, meta};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use strategy::{Problems, lookup};
 use crate::json::{items, text};
 use crate::{Facts, Request, Stop};
 
-const LABEL: &str = "resource.kubernetes.io/admin-access";
+const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 
 /// Judges what a new claim or template asks for.
 pub(super) fn check_requests(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
@@ -30,12 +30,13 @@ pub(super) fn check_allocation(request: &Request<'_>, claim: &Value, facts: &Fac
 
 fn require_label(request: &Request<'_>, object: &Value, facts: &Facts, path: &str) -> Result<(), Stop> {
     let namespace = facts.object(("v1", "Namespace"), "", request.namespace)?;
-    if namespace.is_some_and(|namespace| namespace["metadata"]["labels"][LABEL] == "true") {
+    if namespace.is_some_and(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS_LABEL] == "true") {
         return Ok(());
     }
     let mut problems = Problems::default();
-    let why =
-        format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
+    let why = format!(
+        "admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
+    );
     problems.forbidden(format!("{path}.adminAccess"), &why);
     Err(ApiError::invalid(
         request.group,

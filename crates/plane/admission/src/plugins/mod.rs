@@ -1,4 +1,4 @@
-//! The built-in admission plugins, and which requests each of them looks at.
+//! The built-in admission plugins, and the requests that each applies to.
 
 mod certificates;
 mod classes;
@@ -43,7 +43,7 @@ pub fn mutators(request: &Request<'_>) -> &'static [Mutator] {
 /// The plugins that judge a request's object, in their order.
 pub fn validators(request: &Request<'_>) -> &'static [Validator] {
     const CERTIFICATES: &str = "certificates.k8s.io";
-    const REQUESTS: &str = "certificatesigningrequests";
+    const CSRS: &str = "certificatesigningrequests";
     match (
         request.group,
         request.resource,
@@ -58,9 +58,9 @@ pub fn validators(request: &Request<'_>) -> &'static [Validator] {
             &[devices::check_requests]
         }
         ("resource.k8s.io", "resourceclaims", "status", Update) => &[devices::check_allocation],
-        (CERTIFICATES, REQUESTS, "", Create) => &[certificates::check_subject],
-        (CERTIFICATES, REQUESTS, "approval", Update) => &[certificates::check_approver],
-        (CERTIFICATES, REQUESTS, "status", Update) => &[certificates::check_signer],
+        (CERTIFICATES, CSRS, "", Create) => &[certificates::check_subject],
+        (CERTIFICATES, CSRS, "approval", Update) => &[certificates::check_approver],
+        (CERTIFICATES, CSRS, "status", Update) => &[certificates::check_signer],
         (crate::GROUP, "validatingadmissionpolicies", "", Create | Update) => &[parameters::check_policy],
         (crate::GROUP, "validatingadmissionpolicybindings", "", Create | Update) => {
             &[parameters::check_binding]

@@ -1,4 +1,4 @@
-//! `NamespaceLifecycle`. It is asked about nearly every create, so it is told a namespace's phase and reads none.
+//! The `NamespaceLifecycle` plugin. It runs on nearly every create, so the caller passes in the namespace's phase.
 
 use machinery::{ApiError, Cause};
 use serde_json::Value;

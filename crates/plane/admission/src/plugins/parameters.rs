@@ -1,11 +1,11 @@
-//! A policy can tell what is in its parameters, so who points it at objects must be allowed to read them.
+//! A policy can leak its parameters, so a user who points it at objects must be allowed to read them.
 
 use machinery::resource::split_api_version;
 use machinery::{ApiError, Cause, meta};
 use serde_json::Value;
 
 use crate::json::text;
-use crate::{Access, Facts, Request, Stop};
+use crate::{AccessCheck, Facts, Request, Stop};
 
 /// Setting `paramKind` takes the right to get all objects of that kind.
 pub(super) fn check_policy(request: &Request<'_>, policy: &Value, facts: &Facts) -> Result<(), Stop> {
@@ -54,13 +54,13 @@ fn may_get(kind: &Value, namespace: &str, name: &str, facts: &Facts) -> Result<b
     let group = kind["apiVersion"]
         .as_str()
         .map_or("*", |both| split_api_version(both).0);
-    facts.allows(Access {
+    facts.allows(AccessCheck {
         verb: "get".into(),
         group: group.into(),
         resource: facts.resource(kind)?["resource"].as_str().unwrap_or("*").into(),
         namespace: namespace.into(),
         name: name.into(),
-        ..Access::default()
+        ..AccessCheck::default()
     })
 }
 

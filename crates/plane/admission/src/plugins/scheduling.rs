@@ -1,4 +1,4 @@
-//! `Priority`, `DefaultTolerationSeconds` and `RuntimeClass`: what a scheduler must know of a pod.
+//! The `Priority`, `DefaultTolerationSeconds` and `RuntimeClass` plugins.
 
 use machinery::meta;
 use machinery::quantity::Quantity;
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use strategy::{default_field, field_mut, set_field};
 
 use crate::json::{items, push, text};
-use crate::{Facts, Operation, Request, Stop, Which};
+use crate::{Facts, ObjectFilter, Operation, Request, Stop};
 
 const PRIORITY_CLASS: (&str, &str) = ("scheduling.k8s.io/v1", "PriorityClass");
 
@@ -14,7 +14,7 @@ const PRIORITY_CLASS: (&str, &str) = ("scheduling.k8s.io/v1", "PriorityClass");
 const TOLERATION_SECONDS: u32 = 300;
 
 /// Longer lists of tolerations are not searched for redundant ones, which compares each with each.
-const TOLERATIONS_COMPARED: usize = 256;
+const MAX_COMPARED_TOLERATIONS: usize = 256;
 
 /// Gives a new pod the priority and the preemption policy of its class.
 pub(super) fn resolve_priority(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> Result<(), Stop> {
@@ -81,7 +81,7 @@ pub(super) fn check_one_default(request: &Request<'_>, class: &Value, facts: &Fa
 
 /// The default PriorityClass: the lowest, if a race has made several.
 fn default_class(facts: &Facts) -> Result<Option<&Value>, Stop> {
-    let classes = facts.objects(PRIORITY_CLASS, "", Which::Mentioning("globalDefault"))?;
+    let classes = facts.objects(PRIORITY_CLASS, "", ObjectFilter::Containing("globalDefault"))?;
     let defaults = classes.iter().filter(|class| class["globalDefault"] == true);
     Ok(defaults.min_by_key(|class| class["value"].as_i64().unwrap_or(0)))
 }
@@ -92,11 +92,11 @@ pub(super) fn default_tolerations(_: &Request<'_>, pod: &mut Value, _: &Facts) -
         return Ok(());
     };
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
-        let is_said = items(&spec["tolerations"]).any(|toleration| {
+        let is_set = items(&spec["tolerations"]).any(|toleration| {
             ["", key].contains(&text(&toleration["key"]))
                 && matches!(text(&toleration["effect"]), "" | "NoExecute")
         });
-        if !is_said {
+        if !is_set {
             let toleration = json!({
                 "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS,
             });
@@ -116,23 +116,23 @@ pub(super) fn apply_runtime_class(request: &Request<'_>, pod: &mut Value, facts:
     let Some(scheduling) = class.get("scheduling") else {
         return Ok(());
     };
-    for (key, wanted) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
+    for (key, required) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
         let Some(selector) = field_mut(&mut pod["spec"], "nodeSelector") else {
             break;
         };
-        default_field(selector, key, wanted.clone());
-        if let Some(given) = selector.get(key).filter(|given| *given != wanted) {
-            let (wanted, given) = (text(wanted), text(given));
+        default_field(selector, key, required.clone());
+        if let Some(given) = selector.get(key).filter(|given| *given != required) {
+            let (required, given) = (text(required), text(given));
             let why = format!(
-                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {wanted}; pod.spec.nodeSelector[{key}] = {given}"
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {required}; pod.spec.nodeSelector[{key}] = {given}"
             );
             return Err(request.forbidden(pod, &why).into());
         }
     }
     if let Some(own) = pod.pointer_mut("/spec/tolerations").and_then(Value::as_array_mut) {
         own.extend(items(&scheduling["tolerations"]).cloned());
-        if own.len() <= TOLERATIONS_COMPARED {
-            *own = widest(std::mem::take(own));
+        if own.len() <= MAX_COMPARED_TOLERATIONS {
+            *own = dedup_tolerations(std::mem::take(own));
         }
     }
     Ok(())
@@ -168,7 +168,7 @@ fn runtime_class<'a>(request: &Request<'_>, pod: &Value, facts: &'a Facts) -> Re
 }
 
 /// Tolerations without those that another of them covers.
-fn widest(tolerations: Vec<Value>) -> Vec<Value> {
+fn dedup_tolerations(tolerations: Vec<Value>) -> Vec<Value> {
     let mut kept: Vec<Value> = Vec::new();
     for next in tolerations {
         if !kept.iter().any(|earlier| covers(earlier, &next)) {

@@ -1,11 +1,11 @@
-//! `ServiceAccount`: every pod runs as an account, with its token and its pull secrets.
+//! The `ServiceAccount` plugin: gives each pod an account, its token and its image pull secrets.
 
 use machinery::meta;
 use serde_json::{Value, json};
 use strategy::{field_mut, items_mut, set_field};
 
 use crate::json::{items, push, text};
-use crate::{Facts, Need, Request, Stop};
+use crate::{Facts, Lookup, Request, Stop};
 
 const DEFAULT: &str = "default";
 const VOLUME_PREFIX: &str = "kube-api-access-";
@@ -29,8 +29,8 @@ pub(super) fn assign(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> R
         set_field(spec, "serviceAccountName", DEFAULT);
         set_field(spec, "serviceAccount", DEFAULT);
     }
-    let wish = |of: &Value| of["automountServiceAccountToken"].as_bool();
-    if wish(spec).or(wish(account)).unwrap_or(true) {
+    let automount = |of: &Value| of["automountServiceAccountToken"].as_bool();
+    if automount(spec).or(automount(account)).unwrap_or(true) {
         mount_token(spec, facts)?;
     }
     if items(&spec["imagePullSecrets"]).next().is_none() {
@@ -44,8 +44,8 @@ pub(super) fn assign(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> R
 /// Refuses a new pod whose account is missing, or does not let it use its secrets.
 pub(super) fn check(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
     let spec = &pod["spec"];
-    let fault = if is_mirror(pod) {
-        mirror_fault(spec).map(|what| format!("a mirror pod may not {what}"))
+    let violation = if is_mirror(pod) {
+        mirror_violation(spec).map(|what| format!("a mirror pod may not {what}"))
     } else if spec["serviceAccountName"].is_null() && spec.is_object() {
         Some(format!(
             "no service account specified for pod {}/{}",
@@ -55,17 +55,17 @@ pub(super) fn check(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result
     } else {
         let account = account(request, pod, facts)?;
         let mounted = volume_secrets(spec).chain(variable_secrets(spec, REGULAR));
-        unlisted(account, "secrets", mounted)
-            .or_else(|| unlisted(account, "imagePullSecrets", pull_secrets(spec)))
+        first_unlisted(account, "secrets", mounted)
+            .or_else(|| first_unlisted(account, "imagePullSecrets", pull_secrets(spec)))
     };
-    fault.map_or(Ok(()), |why| Err(request.forbidden(pod, &why).into()))
+    violation.map_or(Ok(()), |why| Err(request.forbidden(pod, &why).into()))
 }
 
 /// The same for containers that are added to a pod.
 pub(super) fn check_ephemeral(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
     let used = variable_secrets(&pod["spec"], EPHEMERAL);
-    let fault = unlisted(account(request, pod, facts)?, "secrets", used);
-    fault.map_or(Ok(()), |why| Err(request.forbidden(pod, &why).into()))
+    let violation = first_unlisted(account(request, pod, facts)?, "secrets", used);
+    violation.map_or(Ok(()), |why| Err(request.forbidden(pod, &why).into()))
 }
 
 /// A pod's account. The one that every namespace gets may still be on its way, and is null then.
@@ -89,7 +89,10 @@ fn mount_token(spec: &mut Value, facts: &Facts) -> Result<(), Stop> {
     let mut names = items(&spec["volumes"]).map(|volume| text(&volume["name"]));
     let (name, is_new) = match names.find(|name| name.starts_with(VOLUME_PREFIX)) {
         Some(name) => (name.to_owned(), false),
-        None => (format!("{VOLUME_PREFIX}{}", text(facts.get(Need::Suffix)?)), true),
+        None => (
+            format!("{VOLUME_PREFIX}{}", text(facts.get(Lookup::Suffix)?)),
+            true,
+        ),
     };
     let mut is_used = false;
     for (list, _) in REGULAR {
@@ -120,7 +123,7 @@ fn is_mirror(pod: &Value) -> bool {
 }
 
 /// What a mirror pod does by which its node would gain credentials.
-fn mirror_fault(spec: &Value) -> Option<&'static str> {
+fn mirror_violation(spec: &Value) -> Option<&'static str> {
     const SECRET_FIELDS: [&str; 3] = ["secretName", "secretRef", "nodePublishSecretRef"];
     let projects = |what: &str| {
         let mut sources = items(&spec["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
@@ -133,7 +136,7 @@ fn mirror_fault(spec: &Value) -> Option<&'static str> {
             .chain(pull_secrets(spec))
             .next()
             .is_some();
-    let faults = [
+    let violations = [
         (
             !text(&spec["serviceAccountName"]).is_empty(),
             "reference service accounts",
@@ -144,23 +147,25 @@ fn mirror_fault(spec: &Value) -> Option<&'static str> {
             "use ServiceAccountToken volume projections",
         ),
     ];
-    faults.into_iter().find_map(|(found, what)| found.then_some(what))
+    violations
+        .into_iter()
+        .find_map(|(found, what)| found.then_some(what))
 }
 
 /// Where a secret is used, as messages say it, and its name.
-type Use<'a> = (String, &'a str);
+type SecretUse<'a> = (String, &'a str);
 
-fn volume_secrets(spec: &Value) -> impl Iterator<Item = Use<'_>> {
+fn volume_secrets(spec: &Value) -> impl Iterator<Item = SecretUse<'_>> {
     let names = items(&spec["volumes"]).filter_map(|volume| volume["secret"]["secretName"].as_str());
     names.map(|name| ("volume with secret.secretName".to_owned(), name))
 }
 
-fn pull_secrets(spec: &Value) -> impl Iterator<Item = Use<'_>> {
+fn pull_secrets(spec: &Value) -> impl Iterator<Item = SecretUse<'_>> {
     let secrets = items(&spec["imagePullSecrets"]).enumerate();
     secrets.map(|(index, secret)| (format!("imagePullSecrets[{index}].name"), text(&secret["name"])))
 }
 
-fn variable_secrets(spec: &Value, lists: Containers) -> impl Iterator<Item = Use<'_>> {
+fn variable_secrets(spec: &Value, lists: Containers) -> impl Iterator<Item = SecretUse<'_>> {
     let containers = lists
         .iter()
         .flat_map(|(list, noun)| items(&spec[*list]).map(move |container| (noun, container)));
@@ -182,7 +187,11 @@ fn variable_secrets(spec: &Value, lists: Containers) -> impl Iterator<Item = Use
 }
 
 /// The first use of a secret that is not in a list of an account which insists on its lists.
-fn unlisted<'a>(account: &Value, list: &str, mut uses: impl Iterator<Item = Use<'a>>) -> Option<String> {
+fn first_unlisted<'a>(
+    account: &Value,
+    list: &str,
+    mut uses: impl Iterator<Item = SecretUse<'a>>,
+) -> Option<String> {
     meta::annotation(account, "kubernetes.io/enforce-mountable-secrets")
         .filter(|value| matches!(*value, "1" | "t" | "T" | "true" | "True" | "TRUE"))?;
     let (place, name) =

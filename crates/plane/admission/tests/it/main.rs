@@ -1,4 +1,4 @@
-//! The decisions of admission, as tables over a small world.
+//! Table tests of admission decisions against a small fake cluster.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -7,26 +7,26 @@ mod plugins;
 mod policies;
 mod webhooks;
 
-use admission::{Attributes, Endpoint, Facts, Need, Operation, Request, Stop, Which};
+use admission::{Attributes, Endpoint, Facts, Lookup, ObjectFilter, Operation, Request, Stop};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk, builtin, meta};
 use serde_json::{Value, json};
 
 /// Stands in for the server.
 #[derive(Default)]
-struct World {
+struct FakeCluster {
     objects: Vec<Value>,
     /// What is allowed, as `[ACCOUNT] VERB (PATH | [GROUP] RESOURCE [NAMESPACE] [NAME])`.
-    rights: Vec<&'static str>,
+    permissions: Vec<&'static str>,
 }
 
-impl World {
+impl FakeCluster {
     /// Some objects, and the namespace `shop`.
-    fn of(objects: impl IntoIterator<Item = Value>) -> Self {
+    fn new(objects: impl IntoIterator<Item = Value>) -> Self {
         let shop = json!({"kind": "Namespace", "metadata": {"name": "shop", "labels": {"env": "prod"}}});
         Self {
             objects: objects.into_iter().chain([shop]).collect(),
-            rights: Vec::new(),
+            permissions: Vec::new(),
         }
     }
 
@@ -35,40 +35,42 @@ impl World {
         loop {
             match decision(&facts) {
                 Ok(decided) => return Ok(decided),
-                Err(Stop::Refused(error)) => return Err(*error),
-                Err(Stop::Needs(need)) => facts.learn(need.clone(), self.find(need)),
+                Err(Stop::Denied(error)) => return Err(*error),
+                Err(Stop::Needs(lookup)) => facts.insert(lookup.clone(), self.look_up(lookup)),
             }
         }
     }
 
-    fn find(&self, need: Need) -> Value {
-        match need {
-            Need::Objects {
+    fn look_up(&self, lookup: Lookup) -> Value {
+        match lookup {
+            Lookup::Objects {
                 kind,
                 namespace,
-                which,
+                filter,
                 ..
             } => {
-                let is_meant = |object: &&Value| match &which {
-                    Which::Named(name) => meta::name(object) == name,
-                    Which::Selected(selector) => LabelSelector::parse(selector)
+                let is_selected = |object: &&Value| match &filter {
+                    ObjectFilter::Named(name) => meta::name(object) == name,
+                    ObjectFilter::Selected(selector) => LabelSelector::parse(selector)
                         .unwrap()
                         .matches_labels(&object["metadata"]["labels"]),
-                    Which::Mentioning(word) => object.to_string().contains(word),
+                    ObjectFilter::Containing(word) => object.to_string().contains(word),
                 };
-                let is_there =
+                let exists =
                     |object: &&Value| meta::kind(object) == kind && meta::namespace(object) == namespace;
                 self.objects
                     .iter()
-                    .filter(is_there)
-                    .filter(is_meant)
+                    .filter(exists)
+                    .filter(is_selected)
                     .cloned()
                     .collect()
             }
-            Need::Resource { api_version, kind } => builtin::resource_of_kind(&Gvk::new(&api_version, &kind))
-                .map(|found| json!({"resource": found.plural, "namespaced": found.namespaced}))
-                .unwrap_or_default(),
-            Need::Access(to) => {
+            Lookup::Resource { api_version, kind } => {
+                builtin::resource_of_kind(&Gvk::new(&api_version, &kind))
+                    .map(|found| json!({"resource": found.plural, "namespaced": found.namespaced}))
+                    .unwrap_or_default()
+            }
+            Lookup::AccessCheck(to) => {
                 let account = to.service_account.unwrap_or_default().1;
                 let mut words = vec![
                     account,
@@ -80,9 +82,9 @@ impl World {
                     to.name,
                 ];
                 words.retain(|word| !word.is_empty());
-                json!({"allowed": self.rights.contains(&&*words.join(" ")), "reason": "listed", "error": ""})
+                json!({"allowed": self.permissions.contains(&&*words.join(" ")), "reason": "listed", "error": ""})
             }
-            Need::Suffix => json!("abcde"),
+            Lookup::Suffix => json!("abcde"),
         }
     }
 }
@@ -130,7 +132,7 @@ fn merged(mut base: Value, patch: &Value) -> Value {
 
 /// Checks that there is a refusal with some words in it, or none if there are no words.
 #[track_caller]
-fn check_refusal(found: Option<impl ToString>, words: &str) {
+fn assert_denial(found: Option<impl ToString>, words: &str) {
     let found = found.map(|found| found.to_string()).unwrap_or_default();
     assert!(
         found.contains(words) && found.is_empty() == words.is_empty(),

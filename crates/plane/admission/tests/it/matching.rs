@@ -3,7 +3,7 @@
 use admission::{Operation, Policy, Request};
 use serde_json::{Value, json};
 
-use crate::{World, attributes, merged, request};
+use crate::{FakeCluster, attributes, merged, request};
 
 fn rule(change: &Value) -> Value {
     merged(
@@ -14,7 +14,7 @@ fn rule(change: &Value) -> Value {
 
 fn matched(constraints: &Value, request: Request<'_>, object: &Value) -> Option<usize> {
     let matcher = Policy::new(&json!({"spec": {"matchConstraints": constraints}})).matcher;
-    World::of([])
+    FakeCluster::new([])
         .decide(|facts| matcher.matches(&attributes(request), object, facts))
         .unwrap()
 }
@@ -50,7 +50,7 @@ fn a_rule_matches_by_each_of_its_parts() {
 }
 
 #[test]
-fn the_version_that_was_called_comes_before_an_equivalent_one() {
+fn requested_version_precedes_an_equivalent_one() {
     let [v1, v2, v3] = ["v1", "v2", "v3"].map(|version| rule(&json!({"apiVersions": [version]})));
     for (constraints, endpoint) in [
         (json!({"resourceRules": [v2]}), Some(1)),
@@ -72,7 +72,7 @@ fn the_version_that_was_called_comes_before_an_equivalent_one() {
 }
 
 #[test]
-fn selectors_look_at_either_object_and_at_the_namespace() {
+fn selectors_match_either_object_and_the_namespace() {
     let [prod, test] = ["prod", "test"].map(|env| json!({"metadata": {"labels": {"env": env}}}));
     let pod = |old| request("pods", old);
     let global = |at, operation| Request {

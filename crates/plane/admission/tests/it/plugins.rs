@@ -6,9 +6,9 @@ use base64::engine::general_purpose::STANDARD;
 use machinery::ApiError;
 use serde_json::{Value, json};
 
-use crate::{World, check_refusal, merged, request};
+use crate::{FakeCluster, assert_denial, merged, request};
 
-fn world() -> World {
+fn cluster() -> FakeCluster {
     let object = |kind: &str, name: &str, rest: Value| {
         merged(json!({"kind": kind, "metadata": {"name": name}}), &rest)
     };
@@ -24,7 +24,7 @@ fn world() -> World {
         "overhead": {"podFixed": {"memory": "1Ki"}},
         "scheduling": {"nodeSelector": {"vm": "yes"}, "tolerations": [{"key": "vm", "operator": "Exists"}]},
     });
-    let mut world = World::of([
+    let mut cluster = FakeCluster::new([
         object("ServiceAccount", "strict", strict),
         object(
             "PriorityClass",
@@ -47,27 +47,27 @@ fn world() -> World {
             json!({"spec": {"paramKind": {"apiVersion": "v1", "kind": "Secret"}}}),
         ),
     ]);
-    world.rights = vec![
+    cluster.permissions = vec![
         "approve certificates.k8s.io signers a.io/*",
         "sign certificates.k8s.io signers a.io/one",
         "get configmaps * *",
         "get secrets shop own",
     ];
-    world
+    cluster
 }
 
 /// Both phases; checks that a second turn of the first changes nothing.
 fn admit(at: &str, old: &Value, mut object: Value) -> Result<Value, ApiError> {
-    let (world, request) = (world(), request(at, old));
+    let (cluster, request) = (cluster(), request(at, old));
     let mut mutate = || {
         for plugin in mutators(&request) {
-            world.decide(|facts| plugin(&request, &mut object, facts))?;
+            cluster.decide(|facts| plugin(&request, &mut object, facts))?;
         }
         Ok::<_, ApiError>(object.clone())
     };
     assert_eq!(mutate()?, mutate()?);
     for plugin in validators(&request) {
-        world.decide(|facts| plugin(&request, &object, facts))?;
+        cluster.decide(|facts| plugin(&request, &object, facts))?;
     }
     Ok(object)
 }
@@ -77,11 +77,11 @@ fn pod(spec: &Value) -> Value {
 }
 
 #[test]
-fn a_new_pod_gets_what_its_account_and_its_classes_say() {
+fn new_pod_gets_account_and_class_defaults() {
     let (plain, strict) = (json!({}), json!({"serviceAccountName": "strict"}));
     let sandbox = json!({"runtimeClassName": "sandbox", "tolerations": [{"key": "vm", "value": "a"}]});
     let token = json!("kube-api-access-abcde");
-    for (spec, path, wanted) in [
+    for (spec, path, expected) in [
         (&plain, "/serviceAccountName", json!("default")),
         (&plain, "/volumes/0/name", token.clone()),
         (&plain, "/containers/0/volumeMounts/0/name", token),
@@ -110,14 +110,14 @@ fn a_new_pod_gets_what_its_account_and_its_classes_say() {
         let admitted = admit("pods", &Value::Null, pod(spec)).unwrap();
         assert_eq!(
             admitted["spec"].pointer(path).unwrap_or(&Value::Null),
-            &wanted,
+            &expected,
             "{spec} {path}"
         );
     }
 }
 
 #[test]
-fn a_new_pod_may_not_contradict_them() {
+fn new_pod_may_not_contradict_its_account_or_classes() {
     let strict = |field: &str, item: Value| json!({"serviceAccountName": "strict", field: [item]});
     let sandbox = |field: &str, value: Value| json!({"runtimeClassName": "sandbox", field: value});
     for (spec, words) in [
@@ -166,7 +166,7 @@ fn a_new_pod_may_not_contradict_them() {
         (json!({"containers": [1], "volumes": 1, "tolerations": 1}), ""),
         (json!(1), ""),
     ] {
-        check_refusal(admit("pods", &Value::Null, pod(&spec)).err(), words);
+        assert_denial(admit("pods", &Value::Null, pod(&spec)).err(), words);
     }
 }
 
@@ -185,7 +185,7 @@ fn a_mirror_pod_gets_no_credentials() {
             "projections",
         ),
     ] {
-        check_refusal(
+        assert_denial(
             admit("pods", &Value::Null, merged(pod(&spec), &mirror)).err(),
             words,
         );
@@ -193,8 +193,8 @@ fn a_mirror_pod_gets_no_credentials() {
 }
 
 #[test]
-fn the_newest_default_class_is_that_of_who_names_none() {
-    for (at, spec, wanted) in [
+fn newest_default_class_applies_when_none_is_named() {
+    for (at, spec, expected) in [
         (
             "persistentvolumeclaims",
             json!({}),
@@ -213,13 +213,13 @@ fn the_newest_default_class_is_that_of_who_names_none() {
     ] {
         assert_eq!(
             admit(at, &Value::Null, json!({"spec": spec})).unwrap()["spec"],
-            wanted
+            expected
         );
     }
 }
 
 #[test]
-fn a_claim_grows_if_it_is_bound_and_its_class_lets_it() {
+fn only_bound_expandable_claims_grow() {
     for (class, phase, size, words) in [
         ("growing", "Bound", "2Gi", ""),
         ("growing", "Pending", "2Gi", "Only bound"),
@@ -229,12 +229,12 @@ fn a_claim_grows_if_it_is_bound_and_its_class_lets_it() {
         let [old, new] = ["1Gi", size].map(|size| {
             json!({"spec": {"storageClassName": class, "resources": {"requests": {"storage": size}}}, "status": {"phase": phase}})
         });
-        check_refusal(admit("persistentvolumeclaims", &old, new).err(), words);
+        assert_denial(admit("persistentvolumeclaims", &old, new).err(), words);
     }
 }
 
 #[test]
-fn signers_are_spoken_for_by_right() {
+fn signing_and_approving_need_signer_permissions() {
     for (part, signer, status, words) in [
         ("approval", "a.io/two", json!({}), ""),
         ("approval", "b.io/one", json!({}), "not permitted to approve"),
@@ -248,7 +248,7 @@ fn signers_are_spoken_for_by_right() {
         ("status", "a.io/two", json!({}), ""),
     ] {
         let at = format!("certificates.k8s.io certificatesigningrequests/{part}");
-        check_refusal(
+        assert_denial(
             admit(
                 &at,
                 &json!({"spec": {"signerName": signer}}),
@@ -261,7 +261,7 @@ fn signers_are_spoken_for_by_right() {
 }
 
 #[test]
-fn nobody_gains_by_a_new_object_what_he_does_not_have() {
+fn new_objects_cannot_escalate_privileges() {
     let client = |pem: &str| {
         let spec =
             json!({"signerName": "kubernetes.io/kube-apiserver-client", "request": STANDARD.encode(pem)});
@@ -306,6 +306,6 @@ fn nobody_gains_by_a_new_object_what_he_does_not_have() {
             "Only one default",
         ),
     ] {
-        check_refusal(admit(at, &Value::Null, object).err(), words);
+        assert_denial(admit(at, &Value::Null, object).err(), words);
     }
 }

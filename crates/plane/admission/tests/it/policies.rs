@@ -1,18 +1,18 @@
 //! Policies under their bindings.
 
-use admission::{Binding, Judgement, Policy, Request};
+use admission::{Binding, Evaluation, Policy, Request};
 use serde_json::{Value, json};
 
-use crate::{World, attributes, check_refusal, merged, request};
+use crate::{FakeCluster, assert_denial, attributes, merged, request};
 
-fn judge_object(policy: &Value, binding: &Value, request: Request<'_>, object: &Value) -> Judgement {
+fn evaluate_object(policy: &Value, binding: &Value, request: Request<'_>, object: &Value) -> Evaluation {
     let limit = |namespace, name, most| json!({"kind": "ConfigMap", "metadata": {"namespace": namespace, "name": name, "labels": {"is": name}}, "most": most});
-    let mut world = World::of([
+    let mut cluster = FakeCluster::new([
         limit("shop", "high", 9),
         limit("shop", "low", 1),
         limit("other", "low", 8),
     ]);
-    world.rights = vec![
+    cluster.permissions = vec![
         "scale apps deployments shop web",
         "robot get pods/log",
         "get /healthz",
@@ -21,13 +21,13 @@ fn judge_object(policy: &Value, binding: &Value, request: Request<'_>, object: &
     let spec = merged(json!({"validationActions": ["Deny"]}), binding);
     let binding = Binding::new(&json!({"metadata": {"name": "b"}, "spec": spec}));
     let attributes = attributes(request);
-    world
-        .decide(|facts| policy.judge(&[&binding], &attributes, &attributes.review(0, object), facts))
+    cluster
+        .decide(|facts| policy.evaluate(&[&binding], &attributes, &attributes.review(0, object), facts))
         .unwrap()
 }
 
-fn judge(policy: &Value, binding: &Value) -> Judgement {
-    judge_object(
+fn evaluate(policy: &Value, binding: &Value) -> Evaluation {
+    evaluate_object(
         policy,
         binding,
         request("apps deployments", &Value::Null),
@@ -86,7 +86,7 @@ fn expressions_see_the_request_its_namespace_variables_and_the_authorizer() {
         ("1 +", "compilation error"),
     ] {
         let policy = json!({"variables": variables, "validations": [{"expression": expression}]});
-        check_refusal(judge(&policy, &json!({})).denial, words);
+        assert_denial(evaluate(&policy, &json!({})).denial, words);
     }
 }
 
@@ -99,19 +99,19 @@ fn a_long_chain_of_variables_takes_no_stack() {
             .chain((0..5_000).map(next)),
     );
     let policy = json!({"variables": variables, "validations": [{"expression": "variables.v5000 == 5000"}]});
-    assert_eq!(judge(&policy, &json!({})), Judgement::default());
+    assert_eq!(evaluate(&policy, &json!({})), Evaluation::default());
 }
 
 #[test]
-fn an_expression_that_is_too_expensive_does_not_switch_the_next_off() {
+fn costly_expression_does_not_disable_the_next() {
     let costly = "[1, 2, 3].all(n, authorizer.path('/healthz').check('get').allowed())";
     let policy =
         json!({"failurePolicy": "Ignore", "validations": [{"expression": costly}, {"expression": "1 == 2"}]});
-    check_refusal(judge(&policy, &json!({})).denial, "1 == 2");
+    assert_denial(evaluate(&policy, &json!({})).denial, "1 == 2");
 }
 
 #[test]
-fn a_message_that_cannot_be_made_is_the_fixed_one() {
+fn failed_message_expression_uses_the_static_message() {
     for (expression, words) in [
         ("'has ' + string(object.replicas)", "has 3"),
         ("object.nothing", "fixed"),
@@ -119,16 +119,16 @@ fn a_message_that_cannot_be_made_is_the_fixed_one() {
         ("'a\\nb'", "fixed"),
     ] {
         let validation = json!({"expression": "false", "message": "fixed", "messageExpression": expression, "reason": "Forbidden"});
-        let denial = judge(&json!({"validations": [validation]}), &json!({}))
+        let denial = evaluate(&json!({"validations": [validation]}), &json!({}))
             .denial
             .unwrap();
         assert_eq!(denial.code, 403);
-        check_refusal(Some(denial), words);
+        assert_denial(Some(denial), words);
     }
 }
 
 #[test]
-fn every_parameter_must_agree() {
+fn every_parameter_must_pass() {
     for (kind, reference, words) in [
         ("ConfigMap", json!({"name": "high"}), ""),
         ("ConfigMap", json!({"name": "low"}), "failed expression"),
@@ -159,13 +159,13 @@ fn every_parameter_must_agree() {
         let policy = json!({
             "paramKind": {"apiVersion": "v1", "kind": kind}, "validations": [{"expression": "object.replicas <= params.most"}],
         });
-        check_refusal(judge(&policy, &json!({"paramRef": reference})).denial, words);
+        assert_denial(evaluate(&policy, &json!({"paramRef": reference})).denial, words);
     }
 }
 
 #[test]
 fn actions_apply_to_violations_and_to_errors_that_are_not_ignored() {
-    for (expression, failure, actions, wanted) in [
+    for (expression, failure, actions, expected) in [
         ("false", "Ignore", json!(["Deny"]), (Some(422), 0, 0)),
         ("false", "Fail", json!(["Warn", "Audit"]), (None, 1, 1)),
         ("object.nothing", "Fail", json!(["Warn"]), (None, 1, 0)),
@@ -178,13 +178,15 @@ fn actions_apply_to_violations_and_to_errors_that_are_not_ignored() {
         ("object.nothing", "Ignore", json!(["Deny", "Audit"]), (None, 0, 0)),
     ] {
         let policy = json!({"failurePolicy": failure, "validations": [{"expression": expression}]});
-        let Judgement { denial, remarks, .. } = judge(&policy, &json!({"validationActions": actions}));
+        let Evaluation {
+            denial, diagnostics, ..
+        } = evaluate(&policy, &json!({"validationActions": actions}));
         let found = (
             denial.map(|error| error.code),
-            remarks.warnings.len(),
-            remarks.annotations.len(),
+            diagnostics.warnings.len(),
+            diagnostics.annotations.len(),
         );
-        assert_eq!(found, wanted, "{policy} {actions}");
+        assert_eq!(found, expected, "{policy} {actions}");
     }
 }
 
@@ -198,14 +200,14 @@ fn audit_annotations_join_the_distinct_values_of_all_parameters() {
     .map(|(key, value)| json!({"key": key, "valueExpression": value}));
     let policy =
         json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "auditAnnotations": annotations});
-    let found = judge(&policy, &json!({"paramRef": {"selector": {}}}))
-        .remarks
+    let found = evaluate(&policy, &json!({"paramRef": {"selector": {}}}))
+        .diagnostics
         .annotations;
     assert_eq!(json!(found), json!([["p/most", "9, 1"], ["p/who", "web"]]));
 }
 
 #[test]
-fn the_policy_for_children_is_valid_and_says_the_same_as_its_function() {
+fn member_policy_is_valid_and_matches_its_function() {
     use api::install::{HubClusterOptions, hub_cluster, limits};
     let options = HubClusterOptions::default();
     let mut policy = hub_cluster(&options)
@@ -234,8 +236,8 @@ fn the_policy_for_children_is_valid_and_says_the_same_as_its_function() {
             };
             let kind = "clusters.clusternet.io/managedclusters";
             let words = limits::denial(&options.member_label_prefixes, user, kind, &old, &new);
-            check_refusal(
-                judge_object(&policy["spec"], &json!({}), request, &new).denial,
+            assert_denial(
+                evaluate_object(&policy["spec"], &json!({}), request, &new).denial,
                 words.unwrap_or_default(),
             );
         }

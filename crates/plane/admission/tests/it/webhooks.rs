@@ -1,9 +1,9 @@
-//! What is asked of webhooks, and what their answers mean.
+//! Tests webhook requests and the interpretation of responses.
 
 use admission::{Verdict, Webhook};
 use serde_json::{Value, json};
 
-use crate::{World, attributes, check_refusal, merged, request};
+use crate::{FakeCluster, assert_denial, attributes, merged, request};
 
 fn webhook(phase: &str, change: &Value) -> Webhook {
     let webhook = merged(
@@ -11,19 +11,19 @@ fn webhook(phase: &str, change: &Value) -> Webhook {
         change,
     );
     let configuration = json!({"kind": format!("{phase}WebhookConfiguration"), "webhooks": [webhook]});
-    Webhook::all_of(&configuration).next().unwrap()
+    Webhook::from_configuration(&configuration).next().unwrap()
 }
 
 fn verdict(webhook: &Webhook, response: &Value) -> Result<Verdict, String> {
     let attributes = attributes(request("pods", &Value::Null));
-    let question = webhook.question(&attributes.review(0, &Value::Null), "7");
+    let sent = webhook.review_request(&attributes.review(0, &Value::Null), "7");
     let response = merged(json!({"uid": "7", "allowed": true}), response);
-    let answer = merged(question.clone(), &json!({"response": response}));
-    Ok(webhook.verdict(&question, &answer)?.0)
+    let reply = merged(sent.clone(), &json!({"response": response}));
+    Ok(webhook.parse_response(&sent, &reply)?.0)
 }
 
 #[test]
-fn an_answer_that_breaks_the_protocol_is_a_failure() {
+fn malformed_response_is_a_failure() {
     for (phase, version, response, words) in [
         (
             "Mutating",
@@ -66,7 +66,7 @@ fn an_answer_that_breaks_the_protocol_is_a_failure() {
         ("Mutating", "v1beta1", json!({"uid": null, "patch": "W10="}), ""),
     ] {
         let webhook = webhook(phase, &json!({"admissionReviewVersions": ["v9", version]}));
-        check_refusal(verdict(&webhook, &response).err(), words);
+        assert_denial(verdict(&webhook, &response).err(), words);
     }
 }
 
@@ -77,15 +77,15 @@ fn a_patch_may_be_wrapped_in_lines() {
     for patch in ["W10=\n", "W1\r\n0=", "\rW10\n="] {
         assert_eq!(read(patch), Ok(Verdict::Allowed(b"[]".to_vec())), "{patch:?}");
     }
-    check_refusal(read("W1 0=").err(), "not in base64");
+    assert_denial(read("W1 0=").err(), "not in base64");
 }
 
 #[test]
-fn null_in_an_answer_is_absence() {
+fn null_in_a_response_means_absent() {
     let webhook = webhook("Mutating", &json!({"admissionReviewVersions": ["v1"]}));
     let review = json!({"request": {"uid": "7"}, "response": {"uid": "7", "allowed": true,
         "patch": null, "patchType": null, "status": null, "warnings": null, "auditAnnotations": null}});
-    let (found, _) = webhook.verdict(&review, &review).unwrap();
+    let (found, _) = webhook.parse_response(&review, &review).unwrap();
     assert_eq!(found, Verdict::Allowed(Vec::new()));
 }
 
@@ -113,14 +113,14 @@ fn a_denial_is_never_a_success() {
             panic!("{found:?}")
         };
         assert_eq!(error.code, code);
-        check_refusal(Some(error), words);
+        assert_denial(Some(error), words);
     }
 }
 
 #[test]
 fn a_false_condition_comes_before_a_failed_one() {
     let (holds, fails) = ("request.name == 'web'", "object.nothing == 1");
-    for (expressions, policy, effects, wanted) in [
+    for (expressions, policy, effects, expected) in [
         ([holds, holds], "Fail", "NoneOnDryRun", Ok(true)),
         ([fails, "false"], "Fail", "None", Ok(false)),
         ([holds, fails], "Fail", "None", Err(403)),
@@ -138,8 +138,8 @@ fn a_false_condition_comes_before_a_failed_one() {
         let (webhook, object) = (webhook("Validating", &change), json!({}));
         let mut attributes = attributes(request("pods", &Value::Null));
         attributes.options = json!({"dryRun": ["All"]});
-        let found = World::default()
-            .decide(|facts| webhook.wants(&attributes.request, &attributes.review(0, &object), facts));
-        assert_eq!(found.map_err(|error| error.code), wanted, "{change}");
+        let found = FakeCluster::default()
+            .decide(|facts| webhook.should_call(&attributes.request, &attributes.review(0, &object), facts));
+        assert_eq!(found.map_err(|error| error.code), expected, "{change}");
     }
 }

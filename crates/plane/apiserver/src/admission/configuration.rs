@@ -56,7 +56,7 @@ impl Configuration {
         let bindings = self.bindings.values().map(Arc::as_ref);
         let policies = self.policies.values().map(Arc::as_ref);
         policies
-            .filter(|policy| !Policy::exempts(request) && policy.matcher.concerns(request))
+            .filter(|policy| !Policy::is_exempt(request) && policy.matcher.may_match(request))
             .map(|policy| {
                 (
                     policy,
@@ -74,7 +74,7 @@ impl Configuration {
             .map(|hook| &hook.webhook.matcher);
         hooks
             .chain(self.policies.values().map(|policy| &policy.matcher))
-            .any(|matcher| matcher.concerns(request))
+            .any(|matcher| matcher.may_match(request))
     }
 }
 
@@ -127,7 +127,11 @@ impl ConfigurationCache {
     async fn reload(&self, source: &dyn ObjectSource) -> Result<Arc<Configuration>, source::Error> {
         let _guard = self.reload_lock.lock().await;
         let (old, writes) = (self.current(), self.writes_ended.load(Ordering::SeqCst));
-        let hooks = |configuration: &Value| Webhook::all_of(configuration).map(WebhookClient::new).collect();
+        let hooks = |configuration: &Value| {
+            Webhook::from_configuration(configuration)
+                .map(WebhookClient::new)
+                .collect()
+        };
         let new = Arc::new(Configuration {
             writes: Some(writes),
             mutating: compile(source, MUTATING, &old.mutating, hooks).await?,

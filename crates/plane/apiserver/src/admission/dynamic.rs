@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use admission::{Attributes, Endpoint, Matcher, Operation, Remarks, Request, Review};
+use admission::{Attributes, Diagnostics, Endpoint, Matcher, Operation, Request, Review};
 use futures::future::join_all;
 use machinery::{ApiError, Gvk};
 use rest::canonical;
@@ -117,7 +117,7 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         let review = &reviews[&at];
         if !self
             .evaluator
-            .evaluate(|facts| webhook.wants(&request, review, facts))
+            .evaluate(|facts| webhook.should_call(&request, review, facts))
             .await?
         {
             return Ok(None);
@@ -162,12 +162,12 @@ impl<'a, 'c> Dynamic<'a, 'c> {
             };
             let evaluation = self
                 .evaluator
-                .evaluate(|facts| policy.judge(&bindings, &self.attributes, &reviews[&at], facts))
+                .evaluate(|facts| policy.evaluate(&bindings, &self.attributes, &reviews[&at], facts))
                 .await?;
             for (binding, action) in &evaluation.enforced {
                 super::metrics(server).record_enforcement(&policy.name, binding, action);
             }
-            self.record_diagnostics(evaluation.remarks);
+            self.record_diagnostics(evaluation.diagnostics);
             denial = denial.or(evaluation.denial);
         }
         denial.map_or(Ok(()), Err)?;
@@ -178,7 +178,7 @@ impl<'a, 'c> Dynamic<'a, 'c> {
                 .await?
                 && self
                     .evaluator
-                    .evaluate(|facts| hook.webhook.wants(&request, &reviews[&at], facts))
+                    .evaluate(|facts| hook.webhook.should_call(&request, &reviews[&at], facts))
                     .await?
             {
                 matched.push((hook, at, format!("round_0_index_{}", matched.len())));
@@ -247,7 +247,7 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         Ok(Cow::Owned(object))
     }
 
-    fn record_diagnostics(&mut self, diagnostics: Remarks) {
+    fn record_diagnostics(&mut self, diagnostics: Diagnostics) {
         for warning in diagnostics.warnings {
             // A write that is tried anew hears the same again.
             if self.call.warnings.len() < WARNINGS_LIMIT && !self.call.warnings.contains(&warning) {

@@ -1,6 +1,6 @@
 //! Looks up the objects and authorization decisions that admission needs.
 
-use admission::{Access, Facts, Need, Request, Stop, Which, plugins};
+use admission::{AccessCheck, Facts, Lookup, ObjectFilter, Request, Stop, plugins};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk};
 use rest::user::UserInfo;
@@ -36,11 +36,11 @@ impl<'a> Evaluator<'a> {
         loop {
             let lookup = match decision(&self.facts) {
                 Ok(result) => return Ok(result),
-                Err(Stop::Refused(error)) => return Err(*error),
+                Err(Stop::Denied(error)) => return Err(*error),
                 Err(Stop::Needs(lookup)) => lookup,
             };
             let answer = self.look_up(&lookup).await?;
-            self.facts.learn(lookup, answer);
+            self.facts.insert(lookup, answer);
         }
     }
 
@@ -66,7 +66,7 @@ impl<'a> Evaluator<'a> {
         Ok(())
     }
 
-    async fn look_up(&self, lookup: &Need) -> Result<Value, ApiError> {
+    async fn look_up(&self, lookup: &Lookup) -> Result<Value, ApiError> {
         let served = |api_version, kind| {
             self.server
                 .registry
@@ -75,30 +75,35 @@ impl<'a> Evaluator<'a> {
                 .cloned()
         };
         Ok(match lookup {
-            Need::Objects {
+            Lookup::Objects {
                 api_version,
                 kind,
                 namespace,
-                which: filter,
+                filter,
             } => match served(api_version, kind) {
                 Some(served) => self.objects(&served, namespace, filter).await?,
                 None => json!([]),
             },
-            Need::Resource { api_version, kind } => served(api_version, kind)
+            Lookup::Resource { api_version, kind } => served(api_version, kind)
                 .map(|served| json!({"resource": *served.plural, "namespaced": served.namespaced}))
                 .unwrap_or_default(),
-            Need::Access(access) => self.authorize(access).await,
-            Need::Suffix => Value::from(self.server.env().suffix(5)),
+            Lookup::AccessCheck(access) => self.authorize(access).await,
+            Lookup::Suffix => Value::from(self.server.env().suffix(5)),
         })
     }
 
-    async fn objects(&self, served: &Served, namespace: &str, filter: &Which) -> Result<Value, ApiError> {
+    async fn objects(
+        &self,
+        served: &Served,
+        namespace: &str,
+        filter: &ObjectFilter,
+    ) -> Result<Value, ApiError> {
         let source: &dyn ObjectSource = match served.view() {
             Some(view) => view,
             None => self.server.source().as_ref(),
         };
         let (selector, word) = match filter {
-            Which::Named(name) => {
+            ObjectFilter::Named(name) => {
                 let found = source.get(&Key::new(&served.storage, namespace, name)).await;
                 let found = found.map_err(error::from_source)?;
                 return found
@@ -106,8 +111,8 @@ impl<'a> Evaluator<'a> {
                     .map(|stored| object::parse(served, &stored.json))
                     .collect();
             }
-            Which::Selected(selector) => (selector.as_str(), ""),
-            Which::Mentioning(word) => ("", *word),
+            ObjectFilter::Selected(selector) => (selector.as_str(), ""),
+            ObjectFilter::Containing(word) => ("", *word),
         };
         let selector =
             LabelSelector::parse(selector).map_err(|error| ApiError::internal(error.to_string()))?;
@@ -124,8 +129,8 @@ impl<'a> Evaluator<'a> {
             .collect()
     }
 
-    async fn authorize(&self, access: &Access) -> Value {
-        let Access {
+    async fn authorize(&self, access: &AccessCheck) -> Value {
+        let AccessCheck {
             service_account,
             verb,
             path,

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use admission::{Operation, Remarks, Review, Verdict, Webhook};
+use admission::{Diagnostics, Operation, Review, Verdict, Webhook};
 use machinery::ApiError;
 use rest::decode;
 use rest::read::BODY_LIMIT;
@@ -23,7 +23,7 @@ pub(super) struct WebhookClient {
 }
 
 /// A JSON patch, null for none, or the refusal; and what was said besides.
-type CallResult = (Result<Value, ApiError>, Remarks);
+type CallResult = (Result<Value, ApiError>, Diagnostics);
 
 impl WebhookClient {
     pub(super) fn new(webhook: Webhook) -> Self {
@@ -52,8 +52,8 @@ impl WebhookClient {
                     .admission
                     .failures
                     .warn("an admission webhook failed", &about);
-                let mut diagnostics = Remarks::default();
-                match webhook.failed(&why) {
+                let mut diagnostics = Diagnostics::default();
+                match webhook.apply_failure_policy(&why) {
                     Ok(()) => {
                         let phase = if webhook.mutates { "mutation" } else { "validating" };
                         let key = format!("failed-open.{phase}.webhook.admission.k8s.io/{turn}");
@@ -76,7 +76,7 @@ impl WebhookClient {
         let (remote, path) = remote
             .as_ref()
             .map_err(|error| format!("could not get REST client: {}", error.with_causes()))?;
-        let review_request = webhook.question(review, &server.env().uuid());
+        let review_request = webhook.review_request(review, &server.env().uuid());
         let path = format!("{path}?timeout={}s", webhook.timeout.as_secs());
         let response = remote
             .json(&path, Some(&review_request), webhook.timeout, RESPONSE_LIMIT)
@@ -84,7 +84,7 @@ impl WebhookClient {
         let response =
             response.map_err(|error| format!("failed to call webhook: {}", error.with_causes()))?;
         let (verdict, diagnostics) = webhook
-            .verdict(&review_request, &response)
+            .parse_response(&review_request, &response)
             .map_err(|why| format!("received invalid webhook response: {why}"))?;
         let outcome = match verdict {
             Verdict::Denied(error) => Err(*error),
