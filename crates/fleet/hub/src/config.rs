@@ -12,11 +12,9 @@ pub struct Config {
     pub socket_connection: bool,
     /// Whether the shadow API is on (Clusternet's gate `ShadowAPI`). Default on.
     pub shadow_api: bool,
-    /// Limits for each tunnel.
     pub tunnel: Limits,
 }
 
-/// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("invalid reserved namespace {name:?}: {problem}")]
@@ -47,10 +45,6 @@ impl Config {
         Ok(self)
     }
 
-    /// Validates the configuration.
-    ///
-    /// # Errors
-    /// Returns the first problem found.
     pub fn check(self) -> Result<Self, ConfigError> {
         match is_dns1123_label(&self.reserved_namespace) {
             Ok(()) => Ok(self),

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::SocketAddr;
 
-/// An error that stops the hub.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("invalid hub configuration")]

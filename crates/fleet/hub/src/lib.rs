@@ -107,19 +107,16 @@ impl Hub {
         peers::handle_request(&self.registry, request)
     }
 
-    /// Renders the metrics in the Prometheus text format.
     pub fn metrics(&self) -> String {
         self.registry.metrics().render()
     }
 
-    /// Closes all tunnels and stops the background tasks.
     pub fn close(&self) {
         self.shutdown.cancel();
         self.registry.close();
     }
 }
 
-/// Returns whether a user extra's key holds a member cluster credential.
 pub fn is_credential(key: &str) -> bool {
     key.to_ascii_lowercase().starts_with("clusternet-")
 }

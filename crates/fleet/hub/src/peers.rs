@@ -35,7 +35,6 @@ use tunnel::{BoxIo, Connector, DialFailure, Registry};
 
 use crate::respond;
 
-/// The prefix of Lease names, followed by a random suffix.
 const LEASE_PREFIX: &str = "clusternet-hub-peer-";
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,16 +47,13 @@ const LEASE_GC_AGE: SignedDuration = SignedDuration::from_mins(10);
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The path that lists the clusters connected to a replica.
 const CLUSTERS_PATH: &str = "/clusters";
 
 /// The size limit of that list, enough for about 400,000 clusters.
 const MAX_CLUSTERS_BYTES: usize = 16 << 20;
 
-/// The `Upgrade` protocol between replicas.
 const PROTOCOL: HeaderValue = HeaderValue::from_static("tombolo-stream");
 
-/// The address at which a hub replica serves its peers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PeerAddress {
     /// The name of the replica's Lease, which is unique.
@@ -67,7 +63,6 @@ pub struct PeerAddress {
     pub port: u16,
 }
 
-/// A Lease holder identity that is not a replica's address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid hub replica address {text:?}: missing {field}")]
 pub struct InvalidPeer {
@@ -76,10 +71,6 @@ pub struct InvalidPeer {
 }
 
 impl PeerAddress {
-    /// Parses a Lease's `holderIdentity`.
-    ///
-    /// # Errors
-    /// [`InvalidPeer`] names the missing field.
     pub fn parse(text: &str) -> Result<Self, InvalidPeer> {
         let missing = |field| InvalidPeer {
             text: text.to_owned(),
@@ -106,7 +97,6 @@ impl PeerAddress {
     }
 }
 
-/// A client for the other hub replicas.
 pub struct Peers {
     list_peers: Box<dyn Fn() -> Vec<PeerAddress> + Send + Sync>,
     connector: Arc<dyn Connector>,
@@ -119,7 +109,6 @@ impl fmt::Debug for Peers {
 }
 
 impl Peers {
-    /// `list_peers` returns the current replicas, and `connector` dials them.
     pub fn new(
         list_peers: impl Fn() -> Vec<PeerAddress> + Send + Sync + 'static,
         connector: Arc<dyn Connector>,
@@ -264,7 +253,6 @@ pub(crate) struct PeerLeases {
 }
 
 impl PeerLeases {
-    /// `host` and `port` are where this replica serves its peers.
     pub(crate) fn start(client: Client, host: String, port: u16, env: Env) -> Self {
         let mut options = CacheOptions::namespace(SYSTEM_NAMESPACE);
         options.label_selector = format!("{CREATED_BY}={CREATED_BY_HUB}");

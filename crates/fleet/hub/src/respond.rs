@@ -5,7 +5,6 @@ use machinery::{ApiError, Reason};
 use rest::Body;
 use rest::negotiate::Encoding;
 
-/// Encodes an error as a JSON `Status`.
 pub(crate) fn error(error: &ApiError) -> Response<Body> {
     rest::respond::error(error, Encoding::Json)
 }

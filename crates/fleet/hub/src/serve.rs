@@ -30,7 +30,6 @@ const SERVING_SECRET: &str = "clusternet-hub-serving";
 
 const API_SERVICES: [&str; 2] = ["v1alpha1.proxies.clusternet.io", "v1alpha1.shadow"];
 
-/// The configuration of [`serve`].
 #[derive(Debug, Clone, Default)]
 pub struct ServeConfig {
     pub hub: Config,
@@ -41,7 +40,6 @@ pub struct ServeConfig {
     pub peers: Option<PeerConfig>,
 }
 
-/// The configuration for traffic between hub replicas.
 #[derive(Debug, Clone)]
 pub struct PeerConfig {
     pub listen: SocketAddr,
@@ -136,7 +134,6 @@ pub async fn serve(
     Ok(())
 }
 
-/// The listener and Lease that serve other replicas.
 struct PeerServer {
     listener: TcpListener,
     tls: Arc<ServerConfig>,

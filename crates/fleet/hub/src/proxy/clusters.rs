@@ -19,7 +19,6 @@ use crate::respond;
 
 const CA_TTL: Duration = Duration::from_secs(30);
 
-/// How long a request waits for the first list of clusters.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 const MAX_CAS: usize = 4_096;
@@ -30,7 +29,6 @@ type CaCache = BTreeMap<String, (Instant, Arc<[u8]>)>;
 pub(crate) struct Clusters {
     client: Client,
     cache: Cache,
-    /// The cluster namespaces.
     namespaces: Cache,
     cas: Mutex<CaCache>,
 }
@@ -53,7 +51,6 @@ impl Clusters {
         }
     }
 
-    /// Returns the ManagedCluster with the given cluster ID.
     pub(crate) async fn find(&self, id: &str) -> Result<Option<Arc<Value>>, ApiError> {
         let ready = async { tokio::join!(self.cache.ready(), self.namespaces.ready()) };
         tokio::time::timeout(SYNC_TIMEOUT, ready).await.map_err(|_| {
@@ -124,7 +121,6 @@ fn find_trusted(
     clusters.find(|cluster| trusted_id(cluster, Some(cluster_namespace)).is_some())
 }
 
-/// Keeps only the namespace fields that the proxy reads.
 fn project_namespace(namespace: Value) -> Value {
     let metadata = &namespace["metadata"];
     json!({"metadata": {
@@ -133,7 +129,6 @@ fn project_namespace(namespace: Value) -> Value {
     }})
 }
 
-/// Keeps only the ManagedCluster fields that the proxy reads.
 fn project(cluster: Value) -> Value {
     json!({
         "metadata": {

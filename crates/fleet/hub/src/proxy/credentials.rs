@@ -23,7 +23,6 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// The credentials that a request presents to the cluster.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     pub(crate) identity: Option<Identity>,

@@ -30,10 +30,8 @@ use crate::respond;
 /// How long dialing and the TLS handshake may take together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long an idle connection may take to become ready for a request.
 const READY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The sources of connections into clusters.
 #[derive(Clone, Copy)]
 pub(crate) struct Transport<'a> {
     pub(crate) registry: &'a Registry,
@@ -42,8 +40,7 @@ pub(crate) struct Transport<'a> {
     pub(crate) pool: &'a Arc<Pool>,
 }
 
-/// The destination and credentials of one request.
-pub(crate) struct ProxyRequest<'a> {
+pub(crate) struct Call<'a> {
     pub(crate) cluster_id: &'a str,
     pub(crate) destination: &'a Destination,
     pub(crate) credentials: &'a Credentials,
@@ -51,7 +48,7 @@ pub(crate) struct ProxyRequest<'a> {
     pub(crate) ca: Option<Arc<[u8]>>,
 }
 
-impl ProxyRequest<'_> {
+impl Call<'_> {
     fn gateway_error(&self, what: &str, error: &dyn std::error::Error) -> ApiError {
         let Self {
             cluster_id,
@@ -66,7 +63,6 @@ impl ProxyRequest<'_> {
     }
 }
 
-/// Returns the innermost error's message, which comes from the agent or the server.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
@@ -78,27 +74,27 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 /// Sends a request into a cluster, streaming both bodies. An upgraded connection is relayed as raw bytes.
 pub(crate) async fn forward(
     transport: Transport<'_>,
-    proxied: &ProxyRequest<'_>,
+    call: &Call<'_>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrading = relay::requested_upgrade(request.headers()).is_some();
     let caller = upgrading.then(|| hyper::upgrade::on(&mut request));
-    let request = prepare(proxied, request)?;
+    let request = prepare(call, request)?;
     let key = Key {
-        cluster_id: proxied.cluster_id.to_owned(),
-        tls: proxied.destination.tls,
-        address: proxied.destination.address(),
-        ca: proxied.ca.clone(),
-        identity: proxied.credentials.identity.clone(),
+        cluster_id: call.cluster_id.to_owned(),
+        tls: call.destination.tls,
+        address: call.destination.address(),
+        ca: call.ca.clone(),
+        identity: call.credentials.identity.clone(),
     };
-    let (response, sender) = send(transport, proxied, &key, request).await?;
+    let (response, sender) = send(transport, call, &key, request).await?;
     // A client that followed the redirect would send its hub and cluster credentials to a host of the cluster's
     // choice.
     if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
         return Err(respond::bad_gateway(format!(
             "cluster {:?}: {} attempted to redirect this request, which is not permitted",
-            proxied.cluster_id,
-            proxied.destination.address()
+            call.cluster_id,
+            call.destination.address()
         )));
     }
     Ok(into_response(
@@ -110,19 +106,18 @@ pub(crate) async fn forward(
     ))
 }
 
-/// Rewrites the caller's request for the cluster.
-fn prepare(proxied: &ProxyRequest<'_>, request: Request<Body>) -> Result<Request<Body>, ApiError> {
+fn prepare(call: &Call<'_>, request: Request<Body>) -> Result<Request<Body>, ApiError> {
     let (mut parts, body) = request.into_parts();
     parts.version = Version::HTTP_11;
     parts.extensions.clear();
-    let path = PathAndQuery::try_from(proxied.destination.path_and_query.as_str())
+    let path = PathAndQuery::try_from(call.destination.path_and_query.as_str())
         .map_err(|error| ApiError::bad_request(format!("cannot forward the path: {error}")))?;
     parts.uri = Uri::from(path);
     relay::filter_request(&mut parts.headers, &["clusternet-"]);
-    let host = HeaderValue::try_from(proxied.destination.authority.as_str())
+    let host = HeaderValue::try_from(call.destination.authority.as_str())
         .map_err(|_| ApiError::bad_request("cannot forward the host"))?;
     parts.headers.insert(HOST, host);
-    for (name, value) in &proxied.credentials.headers {
+    for (name, value) in &call.credentials.headers {
         parts.headers.append(name.clone(), value.clone());
     }
     Ok(Request::from_parts(parts, body))
@@ -131,7 +126,7 @@ fn prepare(proxied: &ProxyRequest<'_>, request: Request<Body>) -> Result<Request
 /// Sends on an idle connection, or on a new one if there is none or it closed before the request was written.
 async fn send(
     transport: Transport<'_>,
-    proxied: &ProxyRequest<'_>,
+    call: &Call<'_>,
     key: &Key,
     mut request: Request<Body>,
 ) -> Result<(Response<Incoming>, SendRequest<Body>), ApiError> {
@@ -145,79 +140,73 @@ async fn send(
             Ok(response) => return Ok((response, sender)),
             Err(mut error) => match error.take_message() {
                 Some(unsent) => request = unsent,
-                None => return Err(proxied.gateway_error("no response from", error.error())),
+                None => return Err(call.gateway_error("no response from", error.error())),
             },
         }
     }
-    let mut sender = match tokio::time::timeout(CONNECT_TIMEOUT, connect(transport, proxied)).await {
+    let mut sender = match tokio::time::timeout(CONNECT_TIMEOUT, connect(transport, call)).await {
         Ok(sender) => sender?,
         Err(_) => {
-            return Err(proxied.gateway_error("cannot connect to", &io::Error::from(io::ErrorKind::TimedOut)));
+            return Err(call.gateway_error("cannot connect to", &io::Error::from(io::ErrorKind::TimedOut)));
         }
     };
     let response = sender
         .send_request(request)
         .await
-        .map_err(|error| proxied.gateway_error("no response from", &error))?;
+        .map_err(|error| call.gateway_error("no response from", &error))?;
     Ok((response, sender))
 }
 
-async fn connect(
-    transport: Transport<'_>,
-    proxied: &ProxyRequest<'_>,
-) -> Result<SendRequest<Body>, ApiError> {
-    let address = proxied.destination.address();
+async fn connect(transport: Transport<'_>, call: &Call<'_>) -> Result<SendRequest<Body>, ApiError> {
+    let address = call.destination.address();
     let stream: BoxIo = match (
-        transport.registry.dial(proxied.cluster_id, "tcp", &address),
+        transport.registry.dial(call.cluster_id, "tcp", &address),
         transport.peers,
     ) {
         (Ok(stream), _) => Box::new(stream),
         (Err(DialFailure::Session { source, .. }), _) => {
-            return Err(proxied.gateway_error("cannot reach", &source));
+            return Err(call.gateway_error("cannot reach", &source));
         }
-        (Err(DialFailure::NotConnected { .. }), None) => {
-            return Err(super::not_connected(proxied.cluster_id));
+        (Err(DialFailure::NotConnected { .. }), None) => return Err(super::not_connected(call.cluster_id)),
+        (Err(DialFailure::NotConnected { .. }), Some(peers)) => {
+            peers
+                .dial(call.cluster_id, &address)
+                .await
+                .ok_or_else(|| super::not_connected(call.cluster_id))?
         }
-        (Err(DialFailure::NotConnected { .. }), Some(peers)) => peers
-            .dial(proxied.cluster_id, &address)
-            .await
-            .ok_or_else(|| super::not_connected(proxied.cluster_id))?,
     };
-    match &proxied.ca {
-        None => handshake(proxied, stream).await,
+    match &call.ca {
+        None => handshake(call, stream).await,
         Some(ca) => {
-            let config = transport
-                .pool
-                .tls
-                .get(ca, proxied.credentials.identity.as_ref())?;
-            let stream = connect_tls(proxied, config, stream).await?;
-            handshake(proxied, stream).await
+            let config = transport.pool.tls.get(ca, call.credentials.identity.as_ref())?;
+            let stream = connect_tls(call, config, stream).await?;
+            handshake(call, stream).await
         }
     }
 }
 
 async fn connect_tls(
-    proxied: &ProxyRequest<'_>,
+    call: &Call<'_>,
     config: Arc<rustls::ClientConfig>,
     stream: BoxIo,
 ) -> Result<tokio_rustls::client::TlsStream<BoxIo>, ApiError> {
-    let name = ServerName::try_from(proxied.destination.host.clone()).map_err(|_| {
-        ApiError::bad_request(format!("{:?} is not a valid host name", proxied.destination.host))
+    let name = ServerName::try_from(call.destination.host.clone()).map_err(|_| {
+        ApiError::bad_request(format!("{:?} is not a valid host name", call.destination.host))
     })?;
     tokio_rustls::TlsConnector::from(config)
         .connect(name, stream)
         .await
-        .map_err(|error| proxied.gateway_error("no verified TLS connection to", &error))
+        .map_err(|error| call.gateway_error("no verified TLS connection to", &error))
 }
 
-async fn handshake<S>(proxied: &ProxyRequest<'_>, stream: S) -> Result<SendRequest<Body>, ApiError>
+async fn handshake<S>(call: &Call<'_>, stream: S) -> Result<SendRequest<Body>, ApiError>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (sender, connection) = http1::handshake(TokioIo::new(stream))
         .await
-        .map_err(|error| proxied.gateway_error("no HTTP with", &error))?;
-    let cluster_id = proxied.cluster_id.to_owned();
+        .map_err(|error| call.gateway_error("no HTTP with", &error))?;
+    let cluster_id = call.cluster_id.to_owned();
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(cluster = cluster_id, %error, "proxied connection failed");

@@ -40,12 +40,10 @@ use crate::peers::Peers;
 use crate::respond;
 use crate::shadow::{ENDPOINT, Shadow};
 
-/// How long an agent's HTTP connection may take to become a WebSocket.
 const UPGRADE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 const MAX_ID_LEN: usize = 253;
 
-/// The handler of `proxies.clusternet.io`.
 pub struct Proxy {
     config: Arc<Config>,
     registry: Registry,
@@ -250,13 +248,13 @@ impl Proxy {
             }
             (_, false) => None,
         };
-        let proxied = forward::ProxyRequest {
+        let call = forward::Call {
             cluster_id: id,
             destination: &destination,
             credentials: &credentials,
             ca,
         };
-        forward::forward(transport, &proxied, request).await
+        forward::forward(transport, &call, request).await
     }
 }
 

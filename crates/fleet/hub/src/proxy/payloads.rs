@@ -17,7 +17,6 @@ use super::Clusters;
 
 const MAX_PAYLOAD_BYTES: u64 = 8 << 20;
 
-/// Handles `GET sockets/{id}/payloads/{digest}?description=NAME`.
 pub(super) async fn get(
     client: &Client,
     clusters: &Clusters,

@@ -45,8 +45,8 @@ impl Pool {
     /// Takes an idle connection, which may turn out to be closed.
     pub(crate) fn take(&self, key: &Key) -> Option<SendRequest<Body>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let connections = idle.get_mut(key)?;
-        while let Some(Idle { sender, since }) = connections.pop() {
+        let conns = idle.get_mut(key)?;
+        while let Some(Idle { sender, since }) = conns.pop() {
             if !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT {
                 return Some(sender);
             }
@@ -63,19 +63,19 @@ impl Pool {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let total: usize = idle.values().map(Vec::len).sum();
         if total >= MAX_IDLE {
-            idle.retain(|_, connections| {
-                connections.retain(|idle| !idle.sender.is_closed() && idle.since.elapsed() < IDLE_TIMEOUT);
-                !connections.is_empty()
+            idle.retain(|_, conns| {
+                conns.retain(|idle| !idle.sender.is_closed() && idle.since.elapsed() < IDLE_TIMEOUT);
+                !conns.is_empty()
             });
             if idle.values().map(Vec::len).sum::<usize>() >= MAX_IDLE {
                 return;
             }
         }
-        let connections = idle.entry(key).or_default();
-        if connections.len() >= MAX_IDLE_PER_KEY {
-            connections.remove(0);
+        let conns = idle.entry(key).or_default();
+        if conns.len() >= MAX_IDLE_PER_KEY {
+            conns.remove(0);
         }
-        connections.push(Idle {
+        conns.push(Idle {
             sender,
             since: Instant::now(),
         });

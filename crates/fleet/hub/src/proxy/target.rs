@@ -4,7 +4,6 @@ use http::Uri;
 use machinery::ApiError;
 use serde_json::Value;
 
-/// The target named by a proxy URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
     /// The cluster's own API server.
@@ -17,7 +16,6 @@ pub(crate) enum Target {
     },
 }
 
-/// A resolved target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Destination {
     pub(crate) tls: bool,
@@ -31,7 +29,6 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    /// Returns the `host:port` that the agent dials.
     pub(crate) fn address(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)

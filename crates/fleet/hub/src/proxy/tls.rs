@@ -16,7 +16,6 @@ const MAX_CACHED: usize = 256;
 
 type Key = (Arc<[u8]>, Option<Identity>);
 
-/// Configurations by CA and identity.
 #[derive(Default)]
 pub(crate) struct Configs {
     cache: Mutex<BTreeMap<Key, Arc<ClientConfig>>>,

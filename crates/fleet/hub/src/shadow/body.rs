@@ -13,9 +13,7 @@ pub(crate) enum Patch {
     Json(Value),
     /// RFC 7386.
     Merge(Value),
-    /// A Kubernetes strategic merge patch.
     Strategic(Value),
-    /// A server-side apply configuration.
     Apply(Value),
 }
 

@@ -17,7 +17,6 @@ use super::template;
 pub(crate) struct Mirror {
     /// In its preferred version.
     pub(crate) resource: ApiResource,
-    /// All served versions.
     pub(crate) versions: Vec<String>,
     pub(crate) short_names: Vec<String>,
     pub(crate) categories: Vec<String>,
@@ -27,7 +26,6 @@ pub(crate) struct Mirror {
     pub(crate) owns_plural: bool,
 }
 
-/// The origin of a kind's definition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Source {
     /// The hub cluster's API server serves it.
@@ -82,7 +80,6 @@ impl Mirror {
 pub(crate) struct Catalog {
     /// Kinds by plural, with the owner of the bare plural first.
     kinds: BTreeMap<String, Vec<Mirror>>,
-    /// The kinds of [`Source::PassThrough`].
     pub(crate) pass_through: Vec<Mirror>,
     /// The UID and generation of each CRD template's Manifest, by its name.
     pub(crate) crds: BTreeMap<String, (String, i64)>,
@@ -183,7 +180,6 @@ impl Catalog {
         }
     }
 
-    /// Finds a kind of the templates endpoint.
     pub(crate) fn find_in_group(&self, group: &str, plural: &str) -> Option<&Mirror> {
         let mut candidates = self
             .kinds
@@ -256,7 +252,6 @@ fn is_pass_through(resource: &ApiResource) -> bool {
     }
 }
 
-/// Matches the groups that are not mirrored: Tombolo's own, and metrics.
 fn is_skipped(group: &str) -> bool {
     api::is_own_group(group) || matches!(group, "shadow" | "metrics.k8s.io" | "custom.metrics.k8s.io")
 }

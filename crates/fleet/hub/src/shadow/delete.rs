@@ -10,21 +10,21 @@ use serde_json::{Value, json};
 
 use super::hub_client::Parameters;
 use super::template::to_object;
-use super::{RequestContext, Shadow, body, conflict, feeds, read};
+use super::{Context, Shadow, body, conflict, feeds, read};
 
 /// The number and interval of the polls with which an endpoint delete waits for controllers to release the Manifest.
 const RELEASE_CHECKS: (usize, Duration) = (80, Duration::from_millis(25));
 
 /// A client's delete options, in the form that is forwarded to the API server.
-pub(super) struct DeleteRequest {
+pub(super) struct Deletion {
     body: Value,
     parameters: Parameters,
     options: DeleteOptions,
 }
 
-impl DeleteRequest {
+impl Deletion {
     /// Reads the options from the body, or from the query if there is no body.
-    pub(super) async fn read(ctx: &RequestContext<'_>, body: Body) -> Result<Self, ApiError> {
+    pub(super) async fn read(ctx: &Context<'_>, body: Body) -> Result<Self, ApiError> {
         let mut parameters = Parameters::default();
         let mut body = body::read_optional(&ctx.user.name, &ctx.headers, body).await?;
         let options;
@@ -58,8 +58,8 @@ impl Shadow {
     /// Deletes the Manifest. Its finalizers may keep it while a feed still uses it.
     pub(super) async fn delete(
         &self,
-        ctx: &RequestContext<'_>,
-        request: &DeleteRequest,
+        ctx: &Context<'_>,
+        request: &Deletion,
     ) -> Result<Response<Body>, ApiError> {
         let manifest = self.any_manifest(ctx).await?;
         if ctx.scope().is_some_and(|scope| !scope.owns(&manifest)) {
@@ -83,9 +83,9 @@ impl Shadow {
     /// Deletes the selected templates one by one and responds with their list.
     pub(super) async fn delete_collection(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         list_options: &ListOptions,
-        request: &DeleteRequest,
+        request: &Deletion,
     ) -> Result<Response<Body>, ApiError> {
         let list = self.read_all(ctx, list_options).await?;
         let mut deleted = Vec::new();
@@ -105,16 +105,16 @@ impl Shadow {
 
     async fn delete_manifest(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         manifest: &Value,
-        request: &DeleteRequest,
+        request: &Deletion,
         name: &str,
     ) -> Result<Value, ApiError> {
         let delete = || async {
             let deleted =
                 self.client
                     .delete_manifest(meta::name(manifest), &request.body, &request.parameters);
-            deleted.await.map_err(|error| ctx.translate_error(error, name))
+            deleted.await.map_err(|error| ctx.translate(error, name))
         };
         if !ctx.is_endpoint() {
             return delete().await;
@@ -148,7 +148,7 @@ impl Shadow {
     /// Removes a template from a scope, leaving it to the other Subscriptions that deliver it.
     async fn remove_scope_label(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         manifest: &Value,
         label: &str,
         options: &DeleteOptions,

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::hub_client::HubClient;
 use super::template::hash;
-use super::{RequestContext, Shadow};
+use super::{Context, Shadow};
 
 /// The number of attempts at a write that conflicts with another writer, such as the Subscription's controllers.
 pub(super) const ATTEMPTS: usize = 20;
@@ -106,7 +106,7 @@ impl Shadow {
     /// Checks, before any write, that a scoped endpoint may store `next`, and adds the scope's label.
     pub(super) async fn admit(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         old: Option<&Value>,
         next: &mut Value,
     ) -> Result<(), ApiError> {
@@ -152,8 +152,7 @@ impl Shadow {
         Ok(())
     }
 
-    /// Adds a stored template to the feeds of the request's scope.
-    pub(super) async fn subscribe(&self, ctx: &RequestContext<'_>, manifest: &Value) -> Result<(), ApiError> {
+    pub(super) async fn subscribe(&self, ctx: &Context<'_>, manifest: &Value) -> Result<(), ApiError> {
         let template = &manifest["template"];
         let scope = ctx.scope().filter(|scope| scope.needs_feed(template));
         let Some(subscription) = scope.and_then(|scope| scope.subscription.as_ref()) else {
@@ -176,7 +175,7 @@ impl Shadow {
     /// 403 if the caller may not change an affected Subscription.
     pub(super) async fn affected_subscriptions(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         manifest: &Value,
     ) -> Result<(Vec<Value>, bool), ApiError> {
         let is_affected = |it: &Value| ctx.scope().is_none_or(|scope| scope.key == key(it));
@@ -191,7 +190,6 @@ impl Shadow {
         Ok((affected, !others.is_empty()))
     }
 
-    /// Removes a template from a Subscription's feeds.
     pub(super) async fn unsubscribe(
         &self,
         user: &UserInfo,

@@ -27,23 +27,20 @@ const SELF_REVIEWS: ApiResource = ApiResource::cluster(
     "SelfSubjectAccessReview",
 );
 
-/// How long to cache whether the hub may impersonate a user extra's key.
 const EXTRAS_TTL: Duration = Duration::from_secs(60);
 
 pub(crate) struct HubClient {
     client: Client,
-    reserved_namespace: String,
+    reserved: String,
     /// Whether the hub may impersonate each key of the user extras, and when that expires.
     extras: Mutex<BTreeMap<String, (bool, Instant)>>,
 }
 
-/// A response body with the API server's warnings.
-pub(crate) struct ApiResponse {
+pub(crate) struct Reply {
     pub(crate) value: Value,
     pub(crate) warnings: Vec<HeaderValue>,
 }
 
-/// A query string under construction.
 #[derive(Debug, Default)]
 pub(crate) struct Parameters(String);
 
@@ -80,27 +77,27 @@ impl fmt::Display for Parameters {
 }
 
 impl HubClient {
-    pub(crate) fn new(client: Client, reserved_namespace: String) -> Self {
+    pub(crate) fn new(client: Client, reserved: String) -> Self {
         Self {
             client,
-            reserved_namespace,
+            reserved,
             extras: Mutex::default(),
         }
     }
 
-    pub(crate) fn reserved_namespace(&self) -> &str {
-        &self.reserved_namespace
+    pub(crate) fn reserved(&self) -> &str {
+        &self.reserved
     }
 
     pub(crate) async fn get_manifest(&self, name: &str) -> Result<Option<Value>, ApiError> {
         self.client
-            .get_opt(&MANIFESTS, Some(&self.reserved_namespace), name)
+            .get_opt(&MANIFESTS, Some(&self.reserved), name)
             .await
             .map_err(extension::from_parent)
     }
 
     pub(crate) async fn list_manifests(&self, parameters: Parameters) -> Result<Value, ApiError> {
-        let path = MANIFESTS.path(Some(&self.reserved_namespace), None);
+        let path = MANIFESTS.path(Some(&self.reserved), None);
         Ok(self
             .send(Method::GET, &path, &parameters, None, None)
             .await?
@@ -109,7 +106,7 @@ impl HubClient {
 
     pub(crate) async fn watch_manifests(&self, options: &WatchOptions) -> Result<WatchStream, ApiError> {
         self.client
-            .watch(&MANIFESTS, Some(&self.reserved_namespace), options)
+            .watch(&MANIFESTS, Some(&self.reserved), options)
             .await
             .map_err(extension::from_parent)
     }
@@ -119,7 +116,7 @@ impl HubClient {
         manifest: &Value,
         parameters: &Parameters,
     ) -> Result<Value, ApiError> {
-        let path = MANIFESTS.path(Some(&self.reserved_namespace), None);
+        let path = MANIFESTS.path(Some(&self.reserved), None);
         Ok(self
             .send(Method::POST, &path, parameters, Some(manifest), None)
             .await?
@@ -131,10 +128,7 @@ impl HubClient {
         manifest: &Value,
         parameters: &Parameters,
     ) -> Result<Value, ApiError> {
-        let path = MANIFESTS.path(
-            Some(&self.reserved_namespace),
-            Some(machinery::meta::name(manifest)),
-        );
+        let path = MANIFESTS.path(Some(&self.reserved), Some(machinery::meta::name(manifest)));
         Ok(self
             .send(Method::PUT, &path, parameters, Some(manifest), None)
             .await?
@@ -147,7 +141,7 @@ impl HubClient {
         options: &Value,
         parameters: &Parameters,
     ) -> Result<Value, ApiError> {
-        let path = MANIFESTS.path(Some(&self.reserved_namespace), Some(name));
+        let path = MANIFESTS.path(Some(&self.reserved), Some(name));
         let options = Some(options).filter(|options| !options.is_null());
         Ok(self
             .send(Method::DELETE, &path, parameters, options, None)
@@ -155,7 +149,6 @@ impl HubClient {
             .value)
     }
 
-    /// Returns whether the user is authorized, using a SubjectAccessReview.
     pub(crate) async fn allows(&self, user: &UserInfo, attributes: &Attributes) -> Result<bool, ApiError> {
         let reviews = crate::reviews(self.client.clone());
         Ok(reviews.review(user, attributes).await?.verdict == Verdict::Allowed)
@@ -188,7 +181,6 @@ impl HubClient {
         Ok(listed.map_err(extension::from_parent)?.items)
     }
 
-    /// Sends a merge patch as the user.
     pub(crate) async fn patch_subscription(
         &self,
         namespace: &str,
@@ -281,14 +273,13 @@ impl HubClient {
         Ok(allowed)
     }
 
-    /// Sends a dry-run create as the user.
     pub(crate) async fn dry_run(
         &self,
         path: &str,
         parameters: &Parameters,
         object: &Value,
         user: &UserInfo,
-    ) -> Result<ApiResponse, ApiError> {
+    ) -> Result<Reply, ApiError> {
         self.send(Method::POST, path, parameters, Some(object), Some(user))
             .await
     }
@@ -300,7 +291,7 @@ impl HubClient {
         parameters: &Parameters,
         body: Option<&Value>,
         user: Option<&UserInfo>,
-    ) -> Result<ApiResponse, ApiError> {
+    ) -> Result<Reply, ApiError> {
         let content_type = if method == Method::PATCH {
             "application/merge-patch+json"
         } else {
@@ -327,13 +318,13 @@ impl HubClient {
     }
 }
 
-fn parse_response(response: &Response<Bytes>) -> Result<ApiResponse, ApiError> {
+fn parse_response(response: &Response<Bytes>) -> Result<Reply, ApiError> {
     if !response.status().is_success() {
         return Err(ApiError::from_body(response.status().as_u16(), response.body()));
     }
     let value = serde_json::from_slice(response.body())
         .map_err(|error| respond::bad_gateway(format!("the API server's response is not JSON: {error}")))?;
-    Ok(ApiResponse {
+    Ok(Reply {
         value,
         warnings: response.headers().get_all(WARNING).iter().cloned().collect(),
     })

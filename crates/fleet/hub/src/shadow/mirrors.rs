@@ -23,23 +23,19 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The wait after a CRD changes, because the API server serves it a moment later.
 const CRD_SERVING_DELAY: Duration = Duration::from_millis(500);
 
-/// How long a request waits for a cache to catch up.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The number of custom kind schemas to cache.
 const MAX_KINDS: usize = 256;
 
 /// Custom kinds by CRD name and version, with the UID and generation of the CRD or of its Manifest.
 type Kinds = BTreeMap<(String, String), ((String, i64), Kind)>;
 
-/// The kinds that are served.
 pub(crate) struct Mirrors {
     client: Client,
-    reserved_namespace: String,
+    reserved: String,
     catalog: watch::Sender<Arc<Catalog>>,
     /// The discovered kinds. Locked while the catalog is rebuilt, so that an older catalog never replaces a newer one.
     discovered: Mutex<Vec<Mirror>>,
-    /// The metadata of the hub cluster's CRDs.
     crds: Cache,
     /// Summaries of the Manifests that may be of custom kinds, or define one.
     manifests: Cache,
@@ -49,12 +45,7 @@ pub(crate) struct Mirrors {
 }
 
 impl Mirrors {
-    /// Starts watching the hub cluster until `shutdown`.
-    pub(crate) fn start(
-        client: Client,
-        reserved_namespace: String,
-        shutdown: CancellationToken,
-    ) -> Arc<Self> {
+    pub(crate) fn start(client: Client, reserved: String, shutdown: CancellationToken) -> Arc<Self> {
         let crds = CacheOptions {
             project: |object: Value| {
                 let fields = [
@@ -74,11 +65,11 @@ impl Mirrors {
                 "{CONFIG_GROUP} notin (apps,batch,rbac.authorization.k8s.io),{CONFIG_GROUP}!="
             ),
             project: catalog::summary,
-            ..CacheOptions::namespace(&reserved_namespace)
+            ..CacheOptions::namespace(&reserved)
         };
         let mirrors = Arc::new(Self {
             client: client.clone(),
-            reserved_namespace,
+            reserved,
             catalog: watch::Sender::default(),
             discovered: Mutex::default(),
             crds: Cache::start(client.clone(), CUSTOM_RESOURCE_DEFINITIONS, crds),
@@ -235,7 +226,7 @@ impl Mirrors {
         let read = match &mirror.source {
             Source::Template(manifest) => {
                 self.client
-                    .get_opt(&MANIFESTS, Some(&self.reserved_namespace), manifest)
+                    .get_opt(&MANIFESTS, Some(&self.reserved), manifest)
                     .await
             }
             Source::Discovery | Source::Orphaned | Source::PassThrough => {

@@ -42,7 +42,7 @@ use serde_json::{Value, json};
 
 use self::body::Decoded;
 use self::catalog::Mirror;
-use self::delete::DeleteRequest;
+use self::delete::Deletion;
 pub(crate) use self::endpoint::RESOURCE as ENDPOINT;
 pub use self::endpoint::{endpoint_path, split_endpoint_url};
 use self::feeds::Scope;
@@ -68,7 +68,6 @@ const CONTROL_PLANE: [&str; 4] = [
     "system:kube-controller-manager",
 ];
 
-/// The handler of the group `shadow`.
 pub struct Shadow {
     config: Arc<Config>,
     client: HubClient,
@@ -79,20 +78,12 @@ pub struct Shadow {
     feed_locks: [tokio::sync::Mutex<()>; 32],
 }
 
-/// How a request addresses its template.
 enum Route {
-    /// In the group `shadow`.
     Shadow,
-    /// Through the templates endpoint.
-    Endpoint {
-        /// The API version in the URL.
-        version: String,
-        scope: Option<Scope>,
-    },
+    Endpoint { version: String, scope: Option<Scope> },
 }
 
-/// The state of one request.
-struct RequestContext<'a> {
+struct Context<'a> {
     route: Route,
     /// The name from the URL, or from the body for a create that adopts an existing template.
     name: String,
@@ -110,7 +101,7 @@ struct RequestContext<'a> {
     env: &'a Env,
 }
 
-impl RequestContext<'_> {
+impl Context<'_> {
     fn resource(&self) -> &ApiResource {
         &self.mirror.resource
     }
@@ -148,7 +139,7 @@ impl RequestContext<'_> {
     }
 
     /// Rewrites an error about a Manifest as one about its template.
-    fn translate_error(&self, error: ApiError, name: &str) -> ApiError {
+    fn translate(&self, error: ApiError, name: &str) -> ApiError {
         if error.kind != "manifests" {
             return error;
         }
@@ -191,7 +182,6 @@ impl RequestContext<'_> {
     }
 }
 
-/// Returns a 409 with kube-apiserver's message.
 fn conflict(resource: &ApiResource, name: &str) -> ApiError {
     let message =
         "the object has been modified; please apply your changes to the latest version and try again";
@@ -205,10 +195,10 @@ impl Shadow {
             config.reserved_namespace.clone(),
             shutdown.clone(),
         );
-        let hub_client = HubClient::new(client, config.reserved_namespace.clone());
+        let api = HubClient::new(client, config.reserved_namespace.clone());
         Self {
             config,
-            client: hub_client,
+            client: api,
             mirrors,
             env,
             shutdown,
@@ -273,7 +263,7 @@ impl Shadow {
             Some(writes) => WriteOptions::from_query(writes, &query)?,
             None => WriteOptions::default(),
         };
-        let mut ctx = RequestContext {
+        let mut ctx = Context {
             route,
             name: info.name.to_string(),
             env: &self.env,
@@ -298,7 +288,7 @@ impl Shadow {
         Ok(response)
     }
 
-    async fn dispatch(&self, ctx: &mut RequestContext<'_>, body: Body) -> Result<Response<Body>, ApiError> {
+    async fn dispatch(&self, ctx: &mut Context<'_>, body: Body) -> Result<Response<Body>, ApiError> {
         let sees_templates = !CONTROL_PLANE.contains(&ctx.user.name.as_str());
         match (ctx.info.verb.as_str(), ctx.info.subresource.as_str()) {
             ("list", "") => {
@@ -335,12 +325,12 @@ impl Shadow {
                 self.patch(ctx, patch).await
             }
             ("delete", "") => {
-                let options = DeleteRequest::read(ctx, body).await?;
+                let options = Deletion::read(ctx, body).await?;
                 self.delete(ctx, &options).await
             }
             ("deletecollection", "") => {
                 let list_options = ListOptions::from_query(false, &ctx.query)?;
-                let options = DeleteRequest::read(ctx, body).await?;
+                let options = Deletion::read(ctx, body).await?;
                 if sees_templates {
                     self.delete_collection(ctx, &list_options, &options).await
                 } else {
@@ -374,14 +364,14 @@ impl Shadow {
     }
 
     /// Returns the requested object's Manifest if it is visible in the request's scope.
-    async fn manifest(&self, ctx: &RequestContext<'_>) -> Result<Value, ApiError> {
+    async fn manifest(&self, ctx: &Context<'_>) -> Result<Value, ApiError> {
         let manifest = self.any_manifest(ctx).await?;
         let is_shown = ctx.scope().is_none_or(|scope| scope.is_visible(&manifest));
         is_shown.then_some(manifest).ok_or_else(|| ctx.not_found())
     }
 
     /// Returns the requested object's Manifest regardless of scope.
-    async fn any_manifest(&self, ctx: &RequestContext<'_>) -> Result<Value, ApiError> {
+    async fn any_manifest(&self, ctx: &Context<'_>) -> Result<Value, ApiError> {
         let found = self
             .find_manifest(ctx.resource(), ctx.namespace(), ctx.name())
             .await?;
@@ -407,7 +397,6 @@ impl Shadow {
     }
 }
 
-/// Returns the metadata of a list that is always empty.
 fn empty_list_meta() -> Value {
     json!({"resourceVersion": "1"})
 }

@@ -13,7 +13,7 @@ use rest::respond;
 use rest::table::Subject;
 use serde_json::{Value, json};
 
-use super::RequestContext;
+use super::Context;
 use super::catalog::is_crd;
 use super::template::to_object;
 
@@ -42,7 +42,6 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Returns the object stored in a Manifest.
     pub(super) fn object(&self, manifest: &Value) -> Value {
         let mut object = self.defaulted(to_object(manifest));
         // Helm and other tools wait for these conditions, and both hold for a template.
@@ -85,7 +84,7 @@ impl View {
     }
 }
 
-impl RequestContext<'_> {
+impl Context<'_> {
     /// client-go's typed clients rely on defaults: `kubectl describe` panics on a Deployment without `replicas`. They are
     /// known by their `Accept` header. Other clients see a template as it was written.
     pub(super) fn view(&self) -> View {
@@ -130,7 +129,6 @@ impl RequestContext<'_> {
         Ok(respond::large_bytes(content_type, body, &self.headers))
     }
 
-    /// Responds with `value` unchanged.
     pub(super) fn value(&self, status: StatusCode, value: &Value) -> Response<Body> {
         let (content_type, body) = self.encoded(value);
         respond::bytes(status, content_type, body)

@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use super::hub_client::Parameters;
 use super::template::label_value;
-use super::{RequestContext, Shadow};
+use super::{Context, Shadow};
 
 impl Shadow {
-    pub(super) async fn get(&self, ctx: &RequestContext<'_>) -> Result<Response<Body>, ApiError> {
+    pub(super) async fn get(&self, ctx: &Context<'_>) -> Result<Response<Body>, ApiError> {
         rest::options::get_revision(&ctx.query)?;
         let object = ctx.view().object(&self.manifest(ctx).await?);
         ctx.object(StatusCode::OK, object)
@@ -21,7 +21,7 @@ impl Shadow {
 
     pub(super) async fn list(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         options: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
         let list = self.read_list(ctx, options).await?;
@@ -33,7 +33,7 @@ impl Shadow {
     /// Lists Manifests with the client's pagination and resource version options.
     pub(super) async fn read_list(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         options: &ListOptions,
     ) -> Result<Value, ApiError> {
         let parameters = ["limit", "continue", "resourceVersion", "resourceVersionMatch"]
@@ -45,24 +45,18 @@ impl Shadow {
         self.client
             .list_manifests(parameters)
             .await
-            .map_err(|error| ctx.translate_error(error, ""))
+            .map_err(|error| ctx.translate(error, ""))
     }
 
-    /// Lists all current Manifests that the client selects.
-    pub(super) async fn read_all(
-        &self,
-        ctx: &RequestContext<'_>,
-        options: &ListOptions,
-    ) -> Result<Value, ApiError> {
+    pub(super) async fn read_all(&self, ctx: &Context<'_>, options: &ListOptions) -> Result<Value, ApiError> {
         let parameters = Parameters::default().add("labelSelector", &selector(ctx, options)?);
         self.client
             .list_manifests(parameters)
             .await
-            .map_err(|error| ctx.translate_error(error, ""))
+            .map_err(|error| ctx.translate(error, ""))
     }
 }
 
-/// Returns the Manifests of a list that match the field selector.
 pub(super) fn items<'a>(list: &'a Value, options: &'a ListOptions) -> impl Iterator<Item = &'a Value> {
     let all = machinery::json::list(&list["items"]).iter();
     all.filter(|manifest| matches_fields(manifest, &options.fields))
@@ -87,7 +81,7 @@ pub(super) fn matches_fields(manifest: &Value, fields: &FieldSelector) -> bool {
 }
 
 /// Translates the request's selectors into a label selector over Manifests.
-pub(super) fn selector(ctx: &RequestContext<'_>, options: &ListOptions) -> Result<String, ApiError> {
+pub(super) fn selector(ctx: &Context<'_>, options: &ListOptions) -> Result<String, ApiError> {
     let selectable = &ctx.kind.descriptor().selectable;
     let is_known = |path: &str| {
         matches!(path, "metadata.name" | "metadata.namespace") || selectable.iter().any(|it| it == path)

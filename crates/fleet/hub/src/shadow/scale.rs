@@ -7,17 +7,17 @@ use serde_json::Value;
 
 use super::body::Patch;
 use super::template::to_object;
-use super::{RequestContext, Shadow, write};
+use super::{Context, Shadow, write};
 
 impl Shadow {
-    pub(super) async fn get_scale(&self, ctx: &RequestContext<'_>) -> Result<Response<Body>, ApiError> {
+    pub(super) async fn get_scale(&self, ctx: &Context<'_>) -> Result<Response<Body>, ApiError> {
         let object = to_object(&self.manifest(ctx).await?);
         ctx.scale(scale_of(ctx, &object)?)
     }
 
     pub(super) async fn update_scale(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         scale: &Value,
     ) -> Result<Response<Body>, ApiError> {
         self.change_scale(ctx, |_| Ok(scale.clone())).await
@@ -25,7 +25,7 @@ impl Shadow {
 
     pub(super) async fn patch_scale(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         patch: &Patch,
     ) -> Result<Response<Body>, ApiError> {
         self.change_scale(ctx, |scale| write::apply_untyped_patch(patch, scale))
@@ -34,7 +34,7 @@ impl Shadow {
 
     async fn change_scale(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
     ) -> Result<Response<Body>, ApiError> {
         let stored = self
@@ -42,7 +42,7 @@ impl Shadow {
                 ctx,
                 self.manifest(ctx).await?,
                 write::Validation::Skip,
-                write::FieldTracking::Diff,
+                write::Tracking::Diff,
                 |object| {
                     let mut scale = change(&scale_of(ctx, object)?)?;
                     identity::check_type(&mut scale, "autoscaling/v1", "Scale")?;
@@ -59,8 +59,7 @@ impl Shadow {
     }
 }
 
-/// Returns an object's `Scale`, or 404 if its kind has no scale subresource.
-fn scale_of(ctx: &RequestContext<'_>, object: &Value) -> Result<Value, ApiError> {
+fn scale_of(ctx: &Context<'_>, object: &Value) -> Result<Value, ApiError> {
     let scale = ctx
         .kind
         .scale(&ctx.kind.defaulted(object))

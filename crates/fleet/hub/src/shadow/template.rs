@@ -61,7 +61,6 @@ pub(crate) fn candidate_names(resource: &ApiResource, namespace: &str, name: &st
     names
 }
 
-/// Returns `text` if it is a valid label value, and otherwise its digest.
 pub(crate) fn label_value(text: &str) -> String {
     match validate_label_value(text) {
         Ok(()) => text.to_owned(),
@@ -80,7 +79,6 @@ pub(super) fn hash(text: &str) -> u64 {
     })
 }
 
-/// Returns the labels that identify a Manifest's object.
 fn identity_labels(
     resource: &ApiResource,
     version: &str,
@@ -109,12 +107,7 @@ const MANIFEST_METADATA: [&str; 5] = [
 
 /// Builds an object's Manifest. Of the labels on the current Manifest `old`, those added by others are kept and those
 /// removed from the object are dropped.
-pub fn to_manifest(
-    resource: &ApiResource,
-    reserved_namespace: &str,
-    mut object: Value,
-    old: Option<&Value>,
-) -> Value {
+pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, old: Option<&Value>) -> Value {
     strategy::set_field(&mut object, "status", Value::Null);
     meta::ensure_metadata(&mut object).retain(|field, _| !MANIFEST_METADATA.contains(&field.as_str()));
     if let Some(annotations) = object
@@ -133,7 +126,7 @@ pub fn to_manifest(
     let mut manifest = old.cloned().unwrap_or_else(|| {
         json!({
             "apiVersion": api::apps::MANIFESTS.api_version(), "kind": "Manifest",
-            "metadata": {"name": manifest_name(&resource.plural, &namespace, &name), "namespace": reserved_namespace},
+            "metadata": {"name": manifest_name(&resource.plural, &namespace, &name), "namespace": reserved},
         })
     });
     let mut labels = meta::labels(&manifest).cloned().unwrap_or_default();

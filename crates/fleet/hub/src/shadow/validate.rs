@@ -17,8 +17,8 @@ use rest::respond::add_warnings;
 use serde_json::{Value, json};
 
 use super::catalog::Source;
-use super::hub_client::{ApiResponse, Parameters};
-use super::{RequestContext, Shadow};
+use super::hub_client::{Parameters, Reply};
+use super::{Context, Shadow};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const ROLES: ApiResource = ApiResource::namespaced(RBAC, "v1", "roles", "Role");
@@ -29,12 +29,8 @@ const MAX_UNKNOWN_FIELDS: usize = 50;
 
 impl Shadow {
     /// Returns the object without unknown fields and nulls, and the warnings for the caller.
-    pub(super) async fn validate(
-        &self,
-        ctx: &RequestContext<'_>,
-        object: Value,
-    ) -> Result<ApiResponse, ApiError> {
-        let as_written = |value, warnings| Ok(ApiResponse { value, warnings });
+    pub(super) async fn validate(&self, ctx: &Context<'_>, object: Value) -> Result<Reply, ApiError> {
+        let as_written = |value, warnings| Ok(Reply { value, warnings });
         if meta::annotation(&object, SKIP_VALIDATING) == Some("true") {
             return as_written(object, Vec::new());
         }
@@ -76,10 +72,10 @@ impl Shadow {
         }
     }
 
-    async fn authorize(&self, ctx: &RequestContext<'_>, object: &Value) -> Result<(), ApiError> {
+    async fn authorize(&self, ctx: &Context<'_>, object: &Value) -> Result<(), ApiError> {
         let resource = ctx.resource();
         let namespace = if resource.namespaced {
-            self.client.reserved_namespace()
+            self.client.reserved()
         } else {
             ""
         };
@@ -129,7 +125,7 @@ impl Shadow {
     /// Dry-runs a create as the caller in the reserved namespace and returns the warnings.
     async fn dry_run(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         resource: &ApiResource,
         object: &Value,
         validation: &str,
@@ -141,9 +137,9 @@ impl Shadow {
         let mut object = object.clone();
         meta::ensure_metadata(&mut object).remove("managedFields");
         if resource.namespaced {
-            meta::set_text(&mut object, "namespace", self.client.reserved_namespace());
+            meta::set_text(&mut object, "namespace", self.client.reserved());
         }
-        let path = resource.path(Some(self.client.reserved_namespace()), None);
+        let path = resource.path(Some(self.client.reserved()), None);
         let parameters = Parameters::default()
             .add("dryRun", "All")
             .add("fieldValidation", validation);
@@ -156,18 +152,12 @@ impl Shadow {
     }
 }
 
-/// Whether validation removed anything that the caller wrote.
 enum Pruned {
     Nothing,
     UnknownFields,
 }
 
-/// Validates an object by the rules of its kind.
-fn validate_locally(
-    ctx: &RequestContext<'_>,
-    kind: &Kind,
-    object: &Value,
-) -> Result<(ApiResponse, Pruned), ApiError> {
+fn validate_locally(ctx: &Context<'_>, kind: &Kind, object: &Value) -> Result<(Reply, Pruned), ApiError> {
     let mut value = object.clone();
     let mut unknown = Vec::new();
     if let Some(schema) = kind.schema() {
@@ -200,7 +190,7 @@ fn validate_locally(
     let mut response = Response::new(Body::empty());
     add_warnings(&mut response, &warnings);
     let warnings = response.headers().get_all(WARNING).iter().cloned().collect();
-    Ok((ApiResponse { value, warnings }, pruned))
+    Ok((Reply { value, warnings }, pruned))
 }
 
 /// In a custom object, a null in a field that is not nullable means that the field is absent.
@@ -218,7 +208,6 @@ fn drop_forbidden_nulls(schema: &Schema, value: &mut Value) {
     }
 }
 
-/// Adds to a 403 why a template needs this permission in the hub cluster.
 fn explain_forbidden(mut error: ApiError, resource: &ApiResource, name: &str) -> ApiError {
     if error.reason != Reason::Forbidden {
         return error;

@@ -16,7 +16,7 @@ use runtime::CancellationToken;
 use serde_json::Value;
 
 use super::output::View;
-use super::{RequestContext, Shadow, read};
+use super::{Context, Shadow, read};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
@@ -33,7 +33,7 @@ struct WatchState {
 impl Shadow {
     pub(super) async fn watch(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         request: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
         let (presenter, view) = (ctx.presenter()?, ctx.view());
@@ -63,7 +63,7 @@ impl Shadow {
             .client
             .watch_manifests(&options)
             .await
-            .map_err(|error| ctx.translate_error(error, ""))?;
+            .map_err(|error| ctx.translate(error, ""))?;
         let state = WatchState {
             presenter,
             view,
@@ -86,7 +86,7 @@ impl Shadow {
     /// Serves a watch with no events. A streaming list still gets the final bookmark that its informer waits for.
     pub(super) fn empty_watch(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         request: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
         let presenter = ctx.presenter()?;

@@ -13,11 +13,10 @@ use serde_json::{Value, json};
 
 use super::body::Patch;
 use super::catalog::Source;
-use super::hub_client::{ApiResponse, Parameters};
+use super::hub_client::{Parameters, Reply};
 use super::template::{is_manifest_of, qualified_name, to_manifest, to_object};
-use super::{GROUP, RequestContext, Shadow, client_apply, conflict, feeds};
+use super::{Context, GROUP, Shadow, client_apply, conflict, feeds};
 
-/// Whether a changed object is validated before it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Validation {
     Full,
@@ -26,7 +25,7 @@ pub(super) enum Validation {
 
 /// How a write updates `managedFields`, if the template has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FieldTracking {
+pub(super) enum Tracking {
     /// The writer takes ownership of the changed fields.
     Diff,
     /// Server-side apply has already updated them.
@@ -36,7 +35,7 @@ pub(super) enum FieldTracking {
 impl Shadow {
     pub(super) async fn create(
         &self,
-        ctx: &mut RequestContext<'_>,
+        ctx: &mut Context<'_>,
         mut object: Value,
     ) -> Result<Response<Body>, ApiError> {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -54,7 +53,7 @@ impl Shadow {
     }
 
     /// Adopts into the request's scope a template that exists outside it. Returns `None` if it is already in the scope.
-    async fn adopt(&self, ctx: &RequestContext<'_>, object: Value) -> Result<Option<ApiResponse>, ApiError> {
+    async fn adopt(&self, ctx: &Context<'_>, object: Value) -> Result<Option<Reply>, ApiError> {
         let manifest = self.any_manifest(ctx).await?;
         if ctx.scope().is_none_or(|scope| scope.is_visible(&manifest)) {
             return Ok(None);
@@ -63,14 +62,13 @@ impl Shadow {
         let update = Attributes::resource("update", GROUP, &info.resource, &info.namespace, ctx.name());
         self.client.require(ctx.user, &update).await?;
         let is_shared = feeds::is_namespace(ctx.resource());
-        let adopted = self.change(ctx, manifest, Validation::Full, FieldTracking::Diff, |current| {
+        let adopted = self.change(ctx, manifest, Validation::Full, Tracking::Diff, |current| {
             Ok(if is_shared { current } else { &object }.clone())
         });
         adopted.await.map(Some)
     }
 
-    /// Stores a new object.
-    async fn store(&self, ctx: &RequestContext<'_>, mut object: Value) -> Result<ApiResponse, ApiError> {
+    async fn store(&self, ctx: &Context<'_>, mut object: Value) -> Result<Reply, ApiError> {
         self.check_identity(ctx, &mut object, ctx.name())?;
         reject_helm_hook(ctx, &object)?;
         if meta::name(&object).is_empty() {
@@ -98,7 +96,7 @@ impl Shadow {
         if self.find_manifest(resource, namespace, &name).await?.is_some() {
             return Err(ApiError::already_exists(group, plural, &name));
         }
-        let mut manifest = to_manifest(resource, self.client.reserved_namespace(), validated.value, None);
+        let mut manifest = to_manifest(resource, self.client.reserved(), validated.value, None);
         manifest["template"]["metadata"]["uid"] = json!(self.env.uuid());
         // The plain name may be taken by a kind that owned the plural before.
         let is_free = ctx.mirror.owns_plural
@@ -116,32 +114,28 @@ impl Shadow {
             .client
             .create_manifest(&manifest, &write_parameters(ctx))
             .await;
-        Ok(ApiResponse {
-            value: stored.map_err(|error| ctx.translate_error(error, &name))?,
+        Ok(Reply {
+            value: stored.map_err(|error| ctx.translate(error, &name))?,
             warnings: validated.warnings,
         })
     }
 
     pub(super) async fn update(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         mut object: Value,
     ) -> Result<Response<Body>, ApiError> {
         default_type(ctx, &mut object);
         let (manifest, view) = (self.manifest(ctx).await?, ctx.view());
         let stored = self
-            .change(ctx, manifest, Validation::Full, FieldTracking::Diff, |current| {
+            .change(ctx, manifest, Validation::Full, Tracking::Diff, |current| {
                 Ok(view.without_shown_defaults(current, &object))
             })
             .await?;
         self.finish_write(ctx, StatusCode::OK, stored).await
     }
 
-    pub(super) async fn patch(
-        &self,
-        ctx: &RequestContext<'_>,
-        patch: Patch,
-    ) -> Result<Response<Body>, ApiError> {
+    pub(super) async fn patch(&self, ctx: &Context<'_>, patch: Patch) -> Result<Response<Body>, ApiError> {
         if let Patch::Apply(config) = &patch {
             return self.apply(ctx, config).await;
         }
@@ -150,15 +144,14 @@ impl Shadow {
                 ctx,
                 self.manifest(ctx).await?,
                 Validation::Full,
-                FieldTracking::Diff,
+                Tracking::Diff,
                 |object| apply_patch(ctx, &patch, object),
             )
             .await?;
         self.finish_write(ctx, StatusCode::OK, stored).await
     }
 
-    /// Server-side apply.
-    async fn apply(&self, ctx: &RequestContext<'_>, config: &Value) -> Result<Response<Body>, ApiError> {
+    async fn apply(&self, ctx: &Context<'_>, config: &Value) -> Result<Response<Body>, ApiError> {
         let ApiResource { group, kind, .. } = ctx.resource();
         identity::check_applied(config, |found| {
             found.group == **group && found.kind == **kind && !found.version.is_empty()
@@ -182,22 +175,18 @@ impl Shadow {
             Err(error) => return Err(error),
         };
         let stored = self
-            .change(
-                ctx,
-                manifest,
-                Validation::Full,
-                FieldTracking::Applied,
-                |object| apply_config(ctx, kind, object, config),
-            )
+            .change(ctx, manifest, Validation::Full, Tracking::Applied, |object| {
+                apply_config(ctx, kind, object, config)
+            })
             .await?;
         self.finish_write(ctx, StatusCode::OK, stored).await
     }
 
     async fn finish_write(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         status: StatusCode,
-        stored: ApiResponse,
+        stored: Reply,
     ) -> Result<Response<Body>, ApiError> {
         if !ctx.options.dry_run {
             self.subscribe(ctx, &stored.value).await?;
@@ -214,12 +203,12 @@ impl Shadow {
     /// retried on the newer object.
     pub(super) async fn change(
         &self,
-        ctx: &RequestContext<'_>,
+        ctx: &Context<'_>,
         mut manifest: Value,
         validation: Validation,
-        tracking: FieldTracking,
+        tracking: Tracking,
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
-    ) -> Result<ApiResponse, ApiError> {
+    ) -> Result<Reply, ApiError> {
         loop {
             let current = to_object(&manifest);
             let mut object = change(&current)?;
@@ -245,33 +234,28 @@ impl Shadow {
             let value = as_template(object);
             let validated = match validation {
                 Validation::Full => self.validate(ctx, value).await?,
-                Validation::Skip => ApiResponse {
+                Validation::Skip => Reply {
                     value,
                     warnings: Vec::new(),
                 },
             };
             let mut next = validated.value;
-            if tracking == FieldTracking::Diff {
+            if tracking == Tracking::Diff {
                 let kind = self.mirrors.kind(&ctx.mirror, &meta::gvk(&next).version).await?;
                 next = update_managed_fields(ctx, kind.as_ref(), &current, next);
             }
-            let mut next = to_manifest(
-                ctx.resource(),
-                self.client.reserved_namespace(),
-                next,
-                Some(&manifest),
-            );
+            let mut next = to_manifest(ctx.resource(), self.client.reserved(), next, Some(&manifest));
             self.admit(ctx, Some(&manifest), &mut next).await?;
             match self.client.replace_manifest(&next, &write_parameters(ctx)).await {
                 Ok(value) => {
-                    return Ok(ApiResponse {
+                    return Ok(Reply {
                         value,
                         warnings: validated.warnings,
                     });
                 }
                 // Read again. A resource version from the caller then fails the check above.
                 Err(error) if error.reason == Reason::Conflict => {}
-                Err(error) => return Err(ctx.translate_error(error, ctx.name())),
+                Err(error) => return Err(ctx.translate(error, ctx.name())),
             }
             let newer = self.any_manifest(ctx).await?;
             // No other writer intervened, so the conflict is an admission rejection.
@@ -283,12 +267,7 @@ impl Shadow {
     }
 
     /// Checks that an object has the kind, namespace and name in the URL.
-    fn check_identity(
-        &self,
-        ctx: &RequestContext<'_>,
-        object: &mut Value,
-        name: &str,
-    ) -> Result<(), ApiError> {
+    fn check_identity(&self, ctx: &Context<'_>, object: &mut Value, name: &str) -> Result<(), ApiError> {
         let resource = ctx.resource();
         if !object.is_object() || !(object["metadata"].is_object() || object["metadata"].is_null()) {
             return Err(ApiError::bad_request(
@@ -332,7 +311,7 @@ impl Shadow {
 }
 
 /// Defaults `apiVersion` and `kind` from a standard URL, because clients such as Python's omit them.
-fn default_type(ctx: &RequestContext<'_>, object: &mut Value) {
+fn default_type(ctx: &Context<'_>, object: &mut Value) {
     if let Some(fields) = object.as_object_mut().filter(|_| ctx.is_endpoint()) {
         let kind = ctx.kind.descriptor();
         fields
@@ -343,7 +322,7 @@ fn default_type(ctx: &RequestContext<'_>, object: &mut Value) {
 }
 
 /// Rejects a hook's Job or Pod, whose status Helm would await until it times out without naming the cause.
-fn reject_helm_hook(ctx: &RequestContext<'_>, object: &Value) -> Result<(), ApiError> {
+fn reject_helm_hook(ctx: &Context<'_>, object: &Value) -> Result<(), ApiError> {
     let agent = ctx.headers.get(USER_AGENT);
     let is_helm = agent.is_some_and(|agent| agent.as_bytes().to_ascii_lowercase().starts_with(b"helm"));
     let is_awaited = matches!(
@@ -373,7 +352,7 @@ fn as_template(mut object: Value) -> Value {
 }
 
 /// Returns the caller's options that also apply to the Manifest.
-fn write_parameters(ctx: &RequestContext<'_>) -> Parameters {
+fn write_parameters(ctx: &Context<'_>) -> Parameters {
     let dry_run = if ctx.options.dry_run { "All" } else { "" };
     Parameters::default()
         .add("dryRun", dry_run)
@@ -401,13 +380,7 @@ fn unmanaged_fields() -> FieldSet {
     FieldSet::from_paths(&["status"])
 }
 
-/// Updates the object's `managedFields`, if they are tracked.
-fn update_managed_fields(
-    ctx: &RequestContext<'_>,
-    kind: Option<&Kind>,
-    current: &Value,
-    object: Value,
-) -> Value {
+fn update_managed_fields(ctx: &Context<'_>, kind: Option<&Kind>, current: &Value, object: Value) -> Value {
     let api_version = meta::api_version(&object).to_owned();
     let writer = Writer {
         schema: schema(kind, &object),
@@ -422,9 +395,8 @@ fn update_managed_fields(
     managed::update(current, object, &writer)
 }
 
-/// Applies a configuration to a template.
 fn apply_config(
-    ctx: &RequestContext<'_>,
+    ctx: &Context<'_>,
     kind: Option<&Kind>,
     current: &Value,
     config: &Value,
@@ -456,8 +428,7 @@ fn apply_config(
     Ok(object)
 }
 
-/// Creates a new template from an apply configuration.
-fn apply_to_empty(ctx: &RequestContext<'_>, kind: Option<&Kind>, config: &Value) -> Result<Value, ApiError> {
+fn apply_to_empty(ctx: &Context<'_>, kind: Option<&Kind>, config: &Value) -> Result<Value, ApiError> {
     let uid = meta::uid(config);
     if !uid.is_empty() {
         let message = format!(
@@ -472,7 +443,7 @@ fn apply_to_empty(ctx: &RequestContext<'_>, kind: Option<&Kind>, config: &Value)
     apply_config(ctx, kind, &empty, config)
 }
 
-fn apply_patch(ctx: &RequestContext<'_>, patch: &Patch, object: &Value) -> Result<Value, ApiError> {
+fn apply_patch(ctx: &Context<'_>, patch: &Patch, object: &Value) -> Result<Value, ApiError> {
     if let Patch::Json(operations) = patch {
         let defaulted = || ctx.kind.defaulted(object);
         return strategy::json_patch_with_defaults(object, operations, defaulted).map_err(ApiError::from);

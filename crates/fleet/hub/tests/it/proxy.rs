@@ -28,7 +28,6 @@ use crate::support::{FakeApiServer, call, connect};
 const ID: &str = "00000000-0000-4000-8000-000000000001";
 const ROOT: &str = "/apis/proxies.clusternet.io/v1alpha1/sockets/00000000-0000-4000-8000-000000000001";
 
-/// A server's TLS configuration, with its CA as PEM.
 struct Tls {
     config: Arc<rustls::ServerConfig>,
     ca: String,
@@ -137,11 +136,11 @@ async fn serve(
         .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")))
         .collect();
     headers.sort();
-    let received = json!({
+    let echo = json!({
         "certified": has_certificate, "method": parts.method.as_str(), "uri": parts.uri.to_string(), "headers": headers,
         "body": String::from_utf8_lossy(&body),
     });
-    Ok(Response::new(Full::from(received.to_string())))
+    Ok(Response::new(Full::from(echo.to_string())))
 }
 
 async fn serve_http<S>(io: S, has_certificate: bool)
@@ -159,10 +158,10 @@ where
 impl Dialer for Servers {
     fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
         self.dials.fetch_add(1, Ordering::SeqCst);
-        let (client_end, server_end) = duplex(64 << 10);
+        let (near, far) = duplex(64 << 10);
         match address {
-            "web:80" => drop(tokio::spawn(serve_http(server_end, false))),
-            "flood:80" => drop(tokio::spawn(flood(server_end, Arc::clone(&self.flooded)))),
+            "web:80" => drop(tokio::spawn(serve_http(far, false))),
+            "flood:80" => drop(tokio::spawn(flood(far, Arc::clone(&self.flooded)))),
             "10.0.0.1:6443" | "10.0.0.2:443" => {
                 let config = if address == "10.0.0.1:6443" {
                     &self.trusted
@@ -171,7 +170,7 @@ impl Dialer for Servers {
                 };
                 let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(config));
                 tokio::spawn(async move {
-                    if let Ok(io) = acceptor.accept(server_end).await {
+                    if let Ok(io) = acceptor.accept(far).await {
                         let has_certificate = io.get_ref().1.peer_certificates().is_some();
                         serve_http(io, has_certificate).await;
                     }
@@ -182,42 +181,41 @@ impl Dialer for Servers {
                 return Box::pin(async move { Err(DialRefusal::Failed { address, source }) });
             }
         }
-        Box::pin(async move { Ok(Box::new(client_end) as BoxIo) })
+        Box::pin(async move { Ok(Box::new(near) as BoxIo) })
     }
 }
 
-struct HubConnector(Hub);
+struct ToHub(Hub);
 
-impl Connector for HubConnector {
+impl Connector for ToHub {
     fn connect(&self, _: &str, _: u16, _: bool) -> BoxFuture<'static, std::io::Result<BoxIo>> {
         let io = connect(&self.0);
         Box::pin(async move { Ok(Box::new(io) as BoxIo) })
     }
 }
 
-/// Connects one hub replica to another.
-struct PeerConnector(Hub);
+struct ToPeer(Hub);
 
-impl Connector for PeerConnector {
+impl Connector for ToPeer {
     fn connect(&self, _: &str, _: u16, _: bool) -> BoxFuture<'static, std::io::Result<BoxIo>> {
-        let (client_end, server_end) = duplex(64 << 10);
+        let (near, far) = duplex(64 << 10);
         let hub = self.0.clone();
         tokio::spawn(async move {
             let service = service_fn(move |request: Request<Incoming>| {
                 let response = hub.handle_peer(request.map(Body::new));
                 std::future::ready(Ok::<_, Infallible>(response))
             });
-            let connection = hyper::server::conn::http1::Builder::new()
-                .serve_connection(TokioIo::new(server_end), service);
+            let connection =
+                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
             // The client side reports broken connections.
             drop(connection.with_upgrades().await);
         });
-        Box::pin(async move { Ok(Box::new(client_end) as BoxIo) })
+        Box::pin(async move { Ok(Box::new(near) as BoxIo) })
     }
 }
 
 struct Fixture {
-    api_server: FakeApiServer,
+    api: FakeApiServer,
     hub: Hub,
     servers: Servers,
 }
@@ -232,34 +230,30 @@ async fn fixture() -> Fixture {
         dials: Arc::default(),
         flooded: Arc::default(),
     };
-    let api_server = FakeApiServer::new();
-    api_server.put(json!({
+    let api = FakeApiServer::new();
+    api.put(json!({
         "apiVersion": "v1", "kind": "Namespace",
         "metadata": {"name": "clusternet-x", "labels": {api::labels::CLUSTER_ID: ID}, "resourceVersion": "1"},
     }));
-    api_server.put(json!({
+    api.put(json!({
         "apiVersion": "clusters.clusternet.io/v1beta1", "kind": "ManagedCluster",
         "metadata": {"name": "edge-7", "namespace": "clusternet-x", "resourceVersion": "1"},
         "spec": {"clusterId": ID}, "status": {"apiserverURL": "https://10.0.0.1:6443"},
     }));
     use base64::Engine;
     let ca = base64::engine::general_purpose::STANDARD.encode(&servers.ca);
-    api_server.put(json!({
+    api.put(json!({
         "apiVersion": "v1", "kind": "Secret",
         "metadata": {"name": "child-cluster-deployer", "namespace": "clusternet-x", "resourceVersion": "2"},
         "data": {"ca.crt": ca},
     }));
     let hub = Hub::new(
-        api_server.client(),
+        api.client(),
         Env::system(),
         Config::default(),
         CancellationToken::new(),
     );
-    Fixture {
-        api_server,
-        hub,
-        servers,
-    }
+    Fixture { api, hub, servers }
 }
 
 impl Fixture {
@@ -267,13 +261,12 @@ impl Fixture {
         self.with_agent_at("///").await
     }
 
-    /// Connects an agent whose tunnel URL has `suffix` after the cluster's path.
     async fn with_agent_at(self, suffix: &str) -> Self {
         let config = ClientConfig::new(format!("https://hub:443{ROOT}{suffix}"), ID);
         let mut state = config.state.subscribe();
         let targets = ["10.0.0.1:6443", "10.0.0.2:443", "web:80", "closed:80", "flood:80"].map(str::to_owned);
         let dialer = Arc::new(AllowList::new(targets, self.servers.clone()));
-        let connector = Arc::new(HubConnector(self.hub.clone()));
+        let connector = Arc::new(ToHub(self.hub.clone()));
         let run = client::run(config, connector, dialer, Env::system(), CancellationToken::new());
         tokio::spawn(async move { run.await.expect("a good URL") });
         state
@@ -302,8 +295,8 @@ async fn forwards_only_the_member_credential() {
         ("accept", "application/json"),
     ];
     let path = format!("{ROOT}/proxy/direct/api/v1/pods?a=b%20c&dryRun=All");
-    let (status, received) = call(&fixture.hub, "POST", &path, &headers, "hello").await;
-    assert_eq!(status, StatusCode::OK, "{received}");
+    let (status, echo) = call(&fixture.hub, "POST", &path, &headers, "hello").await;
+    assert_eq!(status, StatusCode::OK, "{echo}");
     let expected = json!({
         "certified": false, "method": "POST", "uri": "/api/v1/pods?a=b%20c&dryRun=All", "body": "hello",
         "headers": [
@@ -311,7 +304,7 @@ async fn forwards_only_the_member_credential() {
             "impersonate-user: jane",
         ],
     });
-    assert_eq!(received, expected);
+    assert_eq!(echo, expected);
     for path in [
         "/proxy/http/web/x",
         "/proxy/direct/version",
@@ -340,17 +333,17 @@ async fn presents_the_client_certificate_to_the_member() {
         ];
         let headers = [("x-extra", extras[0].as_str()), ("x-extra", extras[1].as_str())];
         for form in ["direct", "https/10.0.0.1:6443"] {
-            let (status, received) = fixture.get(&format!("/proxy/{form}/version"), &headers).await;
+            let (status, echo) = fixture.get(&format!("/proxy/{form}/version"), &headers).await;
             assert_eq!(
-                (status, &received["certified"], &received["uri"]),
+                (status, &echo["certified"], &echo["uri"]),
                 (StatusCode::OK, &json!(true), &json!("/version")),
-                "{form}: {received}"
+                "{form}: {echo}"
             );
         }
     }
     // A connection with a client certificate is not reused for other callers.
-    let (_, received) = fixture.get("/proxy/direct/version", &[]).await;
-    assert_eq!(received["certified"], false);
+    let (_, echo) = fixture.get("/proxy/direct/version", &[]).await;
+    assert_eq!(echo["certified"], false);
 }
 
 /// A slow reader applies backpressure to the source without blocking other requests.
@@ -438,9 +431,9 @@ async fn assert_echoes(hub: &Hub) {
     let sent: Vec<u8> = (0..300_000_u32).map(|n| n as u8).collect();
     let (mut reader, mut writer) = tokio::io::split(&mut io);
     let mut read = vec![0; sent.len()];
-    let (written, received) = tokio::join!(writer.write_all(&sent), reader.read_exact(&mut read));
+    let (written, echo) = tokio::join!(writer.write_all(&sent), reader.read_exact(&mut read));
     written.expect("an open connection");
-    received.expect("an open connection");
+    echo.expect("an open connection");
     assert!(read == sent);
 }
 
@@ -448,7 +441,7 @@ async fn assert_echoes(hub: &Hub) {
 async fn forwards_through_the_replica_with_the_tunnel() {
     let fixture = fixture().await.with_agent().await;
     let other = Hub::new(
-        fixture.api_server.client(),
+        fixture.api.client(),
         Env::system(),
         Config::default(),
         CancellationToken::new(),
@@ -465,20 +458,20 @@ async fn forwards_through_the_replica_with_the_tunnel() {
     };
     // A replica with no tunnels is tried first.
     let empty = Hub::new(
-        fixture.api_server.client(),
+        fixture.api.client(),
         Env::system(),
         Config::default(),
         CancellationToken::new(),
     );
     let hubs = [("a", empty), ("b", fixture.hub.clone())];
-    let connector = PeersByName(hubs.map(|(name, hub)| (name, PeerConnector(hub))));
+    let connector = PeersByName(hubs.map(|(name, hub)| (name, ToPeer(hub))));
     let peers = Peers::new(move || vec![peer("a"), peer("b")], Arc::new(connector));
     other.set_peers(peers);
-    let (status, received) = call(&other, "GET", &path, &[("x-extra", "clusternet-token=child")], "").await;
+    let (status, echo) = call(&other, "GET", &path, &[("x-extra", "clusternet-token=child")], "").await;
     assert_eq!(
-        (status, &received["uri"]),
+        (status, &echo["uri"]),
         (StatusCode::OK, &json!("/version")),
-        "{received}"
+        "{echo}"
     );
     assert_echoes(&other).await;
     assert_rejects_redirects(&other).await;
@@ -490,15 +483,15 @@ async fn forwards_through_the_replica_with_the_tunnel() {
     for form in ["direct", "http/web:80", "https/10.0.0.1:6443"] {
         let path = format!("{ROOT}/proxy/{form}/version").replace("0001", "0002");
         for hub in [&other, &fixture.hub] {
-            let (status, received) = call(hub, "GET", &path, &[], "").await;
-            let message = received["message"].as_str().expect("text");
-            assert_eq!(status, StatusCode::BAD_REQUEST, "{form}: {received}");
-            assert!(message.contains("0002\" is not connected"), "{form}: {received}");
+            let (status, echo) = call(hub, "GET", &path, &[], "").await;
+            let message = echo["message"].as_str().expect("text");
+            assert_eq!(status, StatusCode::BAD_REQUEST, "{form}: {echo}");
+            assert!(message.contains("0002\" is not connected"), "{form}: {echo}");
         }
     }
 }
 
-struct PeersByName([(&'static str, PeerConnector); 2]);
+struct PeersByName([(&'static str, ToPeer); 2]);
 
 impl Connector for PeersByName {
     fn connect(&self, host: &str, port: u16, tls: bool) -> BoxFuture<'static, std::io::Result<BoxIo>> {
@@ -510,12 +503,9 @@ impl Connector for PeersByName {
 #[tokio::test(start_paused = true)]
 async fn reports_unreachable_targets_as_a_status() {
     let disconnected = fixture().await;
-    let (status, received) = disconnected.get("/proxy/direct/version", &[]).await;
+    let (status, echo) = disconnected.get("/proxy/direct/version", &[]).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
-    assert!(
-        received["message"].as_str().expect("text").contains(ID),
-        "{received}"
-    );
+    assert!(echo["message"].as_str().expect("text").contains(ID), "{echo}");
     let fixture = disconnected.with_agent().await;
     let table = [
         (
@@ -533,12 +523,12 @@ async fn reports_unreachable_targets_as_a_status() {
         ("/logs", 404, "sockets/logs"),
     ];
     for (path, code, text) in table {
-        let (status, received) = fixture.get(path, &[]).await;
-        assert_eq!(status.as_u16(), code, "{path}: {received}");
-        assert_eq!(received["code"], code);
+        let (status, echo) = fixture.get(path, &[]).await;
+        assert_eq!(status.as_u16(), code, "{path}: {echo}");
+        assert_eq!(echo["code"], code);
         assert!(
-            received["message"].as_str().expect("text").contains(text),
-            "{path}: {received}"
+            echo["message"].as_str().expect("text").contains(text),
+            "{path}: {echo}"
         );
     }
     let (status, _) = fixture
@@ -636,11 +626,11 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
             "metadata": {"name": "app-generic", "namespace": namespace, "resourceVersion": "1"},
             "spec": {"deployer": "Generic", "raw": [entry.to_raw()]}})
     };
-    fixture.api_server.put(description("clusternet-x", &digest));
+    fixture.api.put(description("clusternet-x", &digest));
     fixture
-        .api_server
+        .api
         .put(description("clusternet-y", &Digest::from_bytes(b"another's")));
-    fixture.api_server.put(chunks[0].clone());
+    fixture.api.put(chunks[0].clone());
     let path = |digest: &str, name: &str| format!("/payloads/{digest}?description={name}");
     let own_path = path(&digest.to_string(), "app-generic");
     let (status, body) = fixture.get(&own_path, &[]).await;
@@ -649,7 +639,7 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
         StatusCode::SERVICE_UNAVAILABLE,
         "a piece is missing: {body}"
     );
-    fixture.api_server.put(chunks[1].clone());
+    fixture.api.put(chunks[1].clone());
     let (status, body) = fixture.get(&own_path, &[]).await;
     assert_eq!(
         (status, body["data"]["x"].as_str().map(str::len)),

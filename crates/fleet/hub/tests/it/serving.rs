@@ -17,10 +17,9 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Waits until the hub has written its CA to the APIService.
-async fn published_ca(api_server: &FakeApiServer) -> String {
+async fn published_ca(api: &FakeApiServer) -> String {
     loop {
-        let service = api_server
+        let service = api
             .get("apiservices", "", "v1alpha1.shadow")
             .expect("it is installed");
         if let Some(bundle) = service["spec"]["caBundle"].as_str() {
@@ -70,7 +69,7 @@ async fn get(address: std::net::SocketAddr, ca: &str, token: &str, path: &str) -
 
 #[tokio::test]
 async fn advertises_the_bound_peer_port() {
-    let api_server = FakeApiServer::new();
+    let api = FakeApiServer::new();
     let shutdown = CancellationToken::new();
     let peers = hub::PeerConfig {
         listen: "127.0.0.1:0".parse().expect("an address"),
@@ -81,10 +80,10 @@ async fn advertises_the_bound_peer_port() {
         ..ServeConfig::default()
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let (client, token) = (api_server.client(), shutdown.clone());
+    let (client, token) = (api.client(), shutdown.clone());
     let serving = tokio::spawn(serve(config, client, listener, Env::system(), token));
     let holder = loop {
-        let leases = api_server.all("leases");
+        let leases = api.all("leases");
         if let Some(holder) = leases
             .first()
             .and_then(|lease| lease["spec"]["holderIdentity"].as_str())
@@ -102,14 +101,14 @@ async fn advertises_the_bound_peer_port() {
 
 #[tokio::test]
 async fn publishes_its_ca_and_delegates_auth() {
-    let api_server = FakeApiServer::new();
+    let api = FakeApiServer::new();
     for name in ["v1alpha1.shadow", "v1alpha1.proxies.clusternet.io"] {
-        api_server.put(json!({
+        api.put(json!({
             "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
             "metadata": {"name": name, "resourceVersion": "1"}, "spec": {"insecureSkipTLSVerify": true},
         }));
     }
-    api_server.put(json!({
+    api.put(json!({
         "apiVersion": "v1", "kind": "ConfigMap", "data": {},
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system", "resourceVersion": "1"},
     }));
@@ -118,13 +117,13 @@ async fn publishes_its_ca_and_delegates_auth() {
     let shutdown = CancellationToken::new();
     let mut serving = tokio::spawn(serve(
         ServeConfig::default(),
-        api_server.client(),
+        api.client(),
         listener,
         Env::system(),
         shutdown.clone(),
     ));
     let ca = tokio::select! {
-        ca = published_ca(&api_server) => ca,
+        ca = published_ca(&api) => ca,
         result = &mut serving => panic!("the hub ended: {result:?}"),
     };
     let sockets = "/apis/proxies.clusternet.io/v1alpha1/sockets";
@@ -153,8 +152,7 @@ async fn publishes_its_ca_and_delegates_auth() {
     shutdown.cancel();
     serving.await.expect("no panic").expect("a good configuration");
     assert!(
-        api_server
-            .get("secrets", "clusternet-system", "clusternet-hub-serving")
+        api.get("secrets", "clusternet-system", "clusternet-hub-serving")
             .is_some()
     );
 }

@@ -119,7 +119,6 @@ impl Shadow {
     }
 }
 
-/// Returns every kind of the endpoint in each of its versions.
 fn versions(catalog: &Catalog) -> impl Iterator<Item = (&Mirror, &str)> {
     let mirrors = catalog.all().chain(&catalog.pass_through);
     mirrors.flat_map(|mirror| {

@@ -50,7 +50,6 @@ pub fn split_endpoint_url(url: &str) -> Option<(&str, Option<(&str, &str)>)> {
 }
 
 impl Shadow {
-    /// Handles a request below an [`endpoint_path`].
     pub(crate) async fn endpoint(
         &self,
         outer: &RequestInfo,
@@ -180,7 +179,6 @@ impl Shadow {
     }
 }
 
-/// Returns the equivalent request to the shadow API.
 fn as_shadow(info: RequestInfo, mirror: &Mirror) -> RequestInfo {
     RequestInfo {
         group: GROUP.into(),

@@ -11,7 +11,6 @@ pub(crate) fn yaml(text: &str) -> Value {
     codec::yaml::parse_one(text).expect("valid YAML")
 }
 
-/// The path of a built-in object's collection.
 fn collection(object: &Value) -> String {
     let resource = builtin::resource_of_kind(&meta::gvk(object)).expect("a built-in kind");
     let scope = if resource.namespaced {
@@ -22,7 +21,6 @@ fn collection(object: &Value) -> String {
     format!("{scope}/{}", resource.plural)
 }
 
-/// Returns a template without the metadata that the hub adds.
 fn user_fields(mut template: Value) -> Value {
     let metadata = meta::ensure_metadata(&mut template);
     metadata.retain(|field, _| ["name", "labels", "annotations", "finalizers"].contains(&field.as_str()));
@@ -69,7 +67,6 @@ impl Fixture {
         stored
     }
 
-    /// Creates a real object on the hub.
     async fn create_on_hub(&self, text: &str) {
         let object = yaml(text);
         let built_in = builtin::resource_of_kind(&meta::gvk(&object)).expect("a built-in kind");

@@ -38,7 +38,6 @@ impl Fixture {
         Self::start_with_group(None).await
     }
 
-    /// Starts a hub whose API server also serves `group`.
     async fn start_with_group(group: Option<Arc<dyn GroupHandler>>) -> Self {
         Self::start_in(Env::system(), group).await
     }

@@ -37,7 +37,6 @@ impl GroupHandler for SubresourceGroup {
     }
 }
 
-/// Counts the log lines that name the group.
 #[derive(Clone, Default)]
 struct LogCounter(Arc<AtomicUsize>);
 

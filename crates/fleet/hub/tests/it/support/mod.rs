@@ -130,7 +130,7 @@ impl FakeApiServer {
 
 /// A connection to the hub. The caller's identity is `jane`; each header `x-extra: KEY=VALUE` is one of its extras.
 pub(crate) fn connect(hub: &Hub) -> DuplexStream {
-    let (client_end, server_end) = duplex(64 << 10);
+    let (near, far) = duplex(64 << 10);
     let hub = hub.clone();
     tokio::spawn(async move {
         let service = service_fn(move |request: Request<Incoming>| {
@@ -138,11 +138,11 @@ pub(crate) fn connect(hub: &Hub) -> DuplexStream {
             async move { Ok::<_, Infallible>(handle(&hub, request).await) }
         });
         let connection =
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server_end), service);
+            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
         // The client side reports broken connections.
         drop(connection.with_upgrades().await);
     });
-    client_end
+    near
 }
 
 async fn handle(hub: &Hub, mut request: Request<Incoming>) -> Response<Body> {
@@ -165,7 +165,6 @@ async fn handle(hub: &Hub, mut request: Request<Incoming>) -> Response<Body> {
     panic!("no group for {}", info.path);
 }
 
-/// Sends one request and returns the response as JSON.
 pub(crate) async fn call(
     hub: &Hub,
     method: &str,
