@@ -88,8 +88,8 @@ async fn serve_status(
     let identity = ca.issue_server(name, &["localhost".to_owned()], LIFETIME, &env)?;
     let delegated = Delegated::new(delegated::Config {
         groups: Vec::new(),
-        tokens: Arc::new(Reviews::of(client.clone())),
-        access: Arc::new(Reviews::of(client)),
+        tokens: Arc::new(Reviews::new(client.clone())),
+        access: Arc::new(Reviews::new(client)),
         env,
     });
     delegated.metrics().hook(move |text| text.push_str(&metrics()));

@@ -123,5 +123,5 @@ pub fn is_credential(key: &str) -> bool {
 
 /// Returns a client for token and access reviews that withholds member cluster credentials.
 pub fn reviews(client: Client) -> extension::Reviews {
-    extension::Reviews::of(client).withholding(is_credential)
+    extension::Reviews::new(client).redacting(is_credential)
 }

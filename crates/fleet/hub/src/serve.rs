@@ -73,7 +73,7 @@ pub async fn serve(
     let Some(certificates) = shutdown.run_until_cancelled(starting).await.transpose()? else {
         return Ok(());
     };
-    let (ca, certificate) = (certificates.authority(), certificates.certificate());
+    let (ca, certificate) = (certificates.ca(), certificates.certificate());
     let hub = Hub::new(client.clone(), env.clone(), hub_config, shutdown.clone());
     let delegated = Delegated::new(delegated::Config {
         groups: hub.groups(),

@@ -1,5 +1,5 @@
-//! What a server beside a kube-apiserver needs: delegated authentication and authorization ([`delegated`], [`Reviews`]),
-//! a serving certificate, and APIServices that trust it ([`Serving`]). It does not know which APIs are served.
+//! Support for aggregated API servers: delegated authentication and authorization ([`delegated`], [`Reviews`]), a
+//! serving certificate, and the APIServices that trust it ([`Serving`]). It does not know which APIs are served.
 
 pub mod delegated;
 mod reviews;
@@ -12,7 +12,7 @@ pub use reviews::Reviews;
 pub use serving::{Error, Registration, Serving};
 
 /// What a failed call to the kube-apiserver is to our own caller: that server's `Status`, or 503.
-pub fn from_parent(error: kubeio::Error) -> ApiError {
+pub fn to_api_error(error: kubeio::Error) -> ApiError {
     match error.api() {
         Some(error) => error.clone(),
         None => ApiError::new(

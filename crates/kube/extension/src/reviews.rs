@@ -1,4 +1,4 @@
-//! Who callers are and what they may do, asked of a kube-apiserver (TokenReview, SubjectAccessReview).
+//! Sends TokenReviews and SubjectAccessReviews to kube-apiserver.
 
 use futures::future::BoxFuture;
 use kubeio::Client;
@@ -27,7 +27,7 @@ pub struct Reviews {
 
 impl Reviews {
     /// Asks with this client, which needs permission to create both kinds of reviews.
-    pub fn of(client: Client) -> Self {
+    pub fn new(client: Client) -> Self {
         Self {
             client,
             is_secret: |_| false,
@@ -35,7 +35,7 @@ impl Reviews {
     }
 
     /// Leaves the user's extras with such keys out of reviews, which audit logs keep.
-    pub fn withholding(self, is_secret: fn(&str) -> bool) -> Self {
+    pub fn redacting(self, is_secret: fn(&str) -> bool) -> Self {
         Self { is_secret, ..self }
     }
 }
@@ -46,12 +46,12 @@ impl TokenReviewer for Reviews {
             let review = json!({
                 "apiVersion": TOKEN_REVIEWS.api_version(), "kind": "TokenReview", "spec": {"token": token},
             });
-            let answer = self
+            let response = self
                 .client
                 .create(&TOKEN_REVIEWS, None, &review)
                 .await
-                .map_err(crate::from_parent)?;
-            let status = &answer["status"];
+                .map_err(crate::to_api_error)?;
+            let status = &response["status"];
             Ok((status["authenticated"] == true).then(|| user(&status["user"])))
         })
     }
@@ -65,12 +65,12 @@ impl AccessReviewer for Reviews {
     ) -> BoxFuture<'a, Result<Decision, ApiError>> {
         Box::pin(async move {
             let review = access_review(user, attributes, self.is_secret);
-            let answer = self
+            let response = self
                 .client
                 .create(&ACCESS_REVIEWS, None, &review)
                 .await
-                .map_err(crate::from_parent)?;
-            let status = &answer["status"];
+                .map_err(crate::to_api_error)?;
+            let status = &response["status"];
             let verdict = match (status["allowed"] == true, status["denied"] == true) {
                 (true, _) => Verdict::Allowed,
                 (false, true) => Verdict::Denied,

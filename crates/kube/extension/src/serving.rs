@@ -23,7 +23,7 @@ const RESYNC: Duration = Duration::from_secs(60);
 /// The wait after a failure.
 const RETRY: Duration = Duration::from_secs(2);
 /// Reconciles between two serving certificates: about a month.
-const RESYNCS_A_CERTIFICATE: u32 = 30 * 24 * 60;
+const RESYNCS_PER_CERTIFICATE: u32 = 30 * 24 * 60;
 
 const API_SERVICES: ApiResource =
     ApiResource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
@@ -35,7 +35,7 @@ const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secre
 pub enum Error {
     /// The kube-apiserver does not answer, or refuses.
     #[error("the parent cluster cannot be read")]
-    Parent(#[from] kubeio::Error),
+    ApiServer(#[from] kubeio::Error),
     /// A certificate cannot be read or issued.
     #[error("the serving certificate is not usable")]
     Pki(#[from] PkiError),
@@ -59,7 +59,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    fn issue(&self, authority: &Authority, env: &Env) -> Result<Identity, PkiError> {
+    fn issue(&self, ca: &Authority, env: &Env) -> Result<Identity, PkiError> {
         let service = format!("{}.{}.svc", self.service, self.namespace);
         let mut names = vec![
             service.clone(),
@@ -71,11 +71,11 @@ impl Registration {
                 names.push(name.clone());
             }
         }
-        authority.issue_server(&self.service, &names, LIFETIME, env)
+        ca.issue_server(&self.service, &names, LIFETIME, env)
     }
 
     /// The CA in the Secret. A missing Secret is created with `current`, or with a new CA.
-    async fn authority(
+    async fn load_ca(
         &self,
         client: &Client,
         env: &Env,
@@ -85,20 +85,20 @@ impl Registration {
         if let Some(secret) = client.get_opt(&SECRETS, namespace, &self.secret).await? {
             return from_secret(&secret);
         }
-        let made;
-        let authority = match current {
+        let created;
+        let load_ca = match current {
             Some(current) => current,
             None => {
-                made = Authority::create(&self.service, env.now(), env)?;
-                &made
+                created = Authority::create(&self.service, env.now(), env)?;
+                &created
             }
         };
         let secret = json!({
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
             "metadata": {"name": self.secret, "namespace": self.namespace, "labels": self.labels},
             "data": {
-                "tls.crt": STANDARD.encode(authority.certificate_pem()),
-                "tls.key": STANDARD.encode(authority.key_pem().expose()),
+                "tls.crt": STANDARD.encode(load_ca.certificate_pem()),
+                "tls.key": STANDARD.encode(load_ca.key_pem().expose()),
             },
         });
         // Another replica may be quicker.
@@ -124,7 +124,7 @@ pub struct Serving {
     registration: Registration,
     client: Client,
     env: Env,
-    authority: Authority,
+    ca: Authority,
     certificate: Arc<ServingCertificate>,
 }
 
@@ -134,29 +134,29 @@ impl Serving {
     /// # Errors
     /// [`PkiError`] if the Secret holds no usable CA.
     pub async fn start(registration: Registration, client: Client, env: Env) -> Result<Self, PkiError> {
-        let authority = loop {
-            match registration.authority(&client, &env, None).await {
-                Ok(authority) => break authority,
+        let ca = loop {
+            match registration.load_ca(&client, &env, None).await {
+                Ok(ca) => break ca,
                 Err(Error::Pki(error)) => return Err(error),
-                Err(Error::Parent(error)) => {
+                Err(Error::ApiServer(error)) => {
                     tracing::warn!(error = %runtime::Chain(&error), "the serving CA cannot be read");
                     tokio::time::sleep(RETRY).await;
                 }
             }
         };
-        let certificate = ServingCertificate::new(&registration.issue(&authority, &env)?)?;
+        let certificate = ServingCertificate::new(&registration.issue(&ca, &env)?)?;
         Ok(Self {
             registration,
             client,
             env,
-            authority,
+            ca,
             certificate,
         })
     }
 
     /// The CA that all replicas share.
-    pub fn authority(&self) -> &Authority {
-        &self.authority
+    pub fn ca(&self) -> &Authority {
+        &self.ca
     }
 
     /// The certificate for the listener. [`Serving::run`] renews it in place.
@@ -169,13 +169,13 @@ impl Serving {
         let mut resyncs = 0_u32;
         loop {
             let authenticated = self.read_authentication(&server).await;
-            let registered = match self.follow_authority().await {
-                Ok(()) => self.publish_authority().await,
+            let registered = match self.adopt_ca().await {
+                Ok(()) => self.publish_ca().await,
                 Err(error) => Err(error),
             };
             resyncs += 1;
-            if resyncs.is_multiple_of(RESYNCS_A_CERTIFICATE)
-                && let Err(error) = self.renew(&self.authority)
+            if resyncs.is_multiple_of(RESYNCS_PER_CERTIFICATE)
+                && let Err(error) = self.renew(&self.ca)
             {
                 tracing::error!(error = %runtime::Chain(&error), "the serving certificate was not renewed");
             }
@@ -197,14 +197,14 @@ impl Serving {
     }
 
     /// Adopts the CA in the Secret, so that all replicas publish the same one.
-    async fn follow_authority(&mut self) -> Result<(), Error> {
+    async fn adopt_ca(&mut self) -> Result<(), Error> {
         let stored = self
             .registration
-            .authority(&self.client, &self.env, Some(&self.authority))
+            .load_ca(&self.client, &self.env, Some(&self.ca))
             .await?;
-        if stored.certificate_pem() != self.authority.certificate_pem() {
+        if stored.certificate_pem() != self.ca.certificate_pem() {
             self.renew(&stored)?;
-            self.authority = stored;
+            self.ca = stored;
             tracing::warn!(
                 secret = self.registration.secret,
                 "the serving CA changed; restart the replicas that ran before, so that they reach the others"
@@ -213,8 +213,8 @@ impl Serving {
         Ok(())
     }
 
-    async fn publish_authority(&self) -> Result<(), Error> {
-        let bundle = STANDARD.encode(self.authority.certificate_pem());
+    async fn publish_ca(&self) -> Result<(), Error> {
+        let bundle = STANDARD.encode(self.ca.certificate_pem());
         for name in &self.registration.api_services {
             let Some(service) = self.client.get_opt(&API_SERVICES, None, name).await? else {
                 tracing::debug!(name, "the APIService is not installed");
@@ -233,9 +233,8 @@ impl Serving {
         Ok(())
     }
 
-    fn renew(&self, authority: &Authority) -> Result<(), PkiError> {
-        self.certificate
-            .replace(&self.registration.issue(authority, &self.env)?)
+    fn renew(&self, ca: &Authority) -> Result<(), PkiError> {
+        self.certificate.replace(&self.registration.issue(ca, &self.env)?)
     }
 }
 
@@ -248,17 +247,17 @@ mod tests {
     use super::*;
 
     /// A parent that keeps one Secret.
-    fn parent(kept: &Arc<Mutex<Option<Value>>>) -> Client {
-        let kept = Arc::clone(kept);
+    fn fake_api_server(slot: &Arc<Mutex<Option<Value>>>) -> Client {
+        let slot = Arc::clone(slot);
         Client::from_service(tower::service_fn(
             move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
-                let kept = Arc::clone(&kept);
+                let slot = Arc::clone(&slot);
                 async move {
                     if request.method() == http::Method::POST {
                         let body = request.into_body().collect().await?.to_bytes();
-                        *kept.lock().unwrap() = serde_json::from_slice(&body).ok();
+                        *slot.lock().unwrap() = serde_json::from_slice(&body).ok();
                     }
-                    let secret = kept.lock().unwrap().clone();
+                    let secret = slot.lock().unwrap().clone();
                     let missing = || machinery::ApiError::not_found("", "secrets", "serving").to_value();
                     let status = if secret.is_some() { 200 } else { 404 };
                     let body = secret.unwrap_or_else(missing).to_string();
@@ -282,34 +281,34 @@ mod tests {
 
     #[tokio::test]
     async fn all_replicas_follow_the_ca_in_their_secret() {
-        let kept = Arc::new(Mutex::new(None));
+        let slot = Arc::new(Mutex::new(None));
         let start = async || {
-            Serving::start(registration(), parent(&kept), Env::system())
+            Serving::start(registration(), fake_api_server(&slot), Env::system())
                 .await
                 .unwrap()
         };
-        let pem = |replica: &Serving| replica.authority.certificate_pem().to_owned();
+        let pem = |replica: &Serving| replica.ca.certificate_pem().to_owned();
         let mut old = start().await;
         let first = pem(&old);
         // Deleted: whoever runs puts it back, and others that start find it.
-        *kept.lock().unwrap() = None;
-        old.follow_authority().await.unwrap();
+        *slot.lock().unwrap() = None;
+        old.adopt_ca().await.unwrap();
         assert_eq!((pem(&old), pem(&start().await)), (first.clone(), first.clone()));
         // Deleted, and another one is quicker.
-        *kept.lock().unwrap() = None;
+        *slot.lock().unwrap() = None;
         let mut new = start().await;
         assert_ne!(pem(&new), first);
         for replica in [&mut old, &mut new] {
-            replica.follow_authority().await.unwrap();
+            replica.adopt_ca().await.unwrap();
         }
         assert_eq!(pem(&old), pem(&new));
     }
 
     #[tokio::test]
     async fn a_secret_without_a_ca_is_an_error() {
-        let kept = Arc::new(Mutex::new(Some(json!({}))));
+        let slot = Arc::new(Mutex::new(Some(json!({}))));
         assert!(
-            Serving::start(registration(), parent(&kept), Env::system())
+            Serving::start(registration(), fake_api_server(&slot), Env::system())
                 .await
                 .is_err()
         );

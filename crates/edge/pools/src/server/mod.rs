@@ -131,7 +131,7 @@ impl Server {
         issue(
             Serving::start(registration, self.manager.client.clone(), env.clone())
                 .await?
-                .authority(),
+                .ca(),
         )
     }
 

@@ -36,7 +36,7 @@ impl Access {
     pub(super) fn new(client_ca: &str, client: Client, env: Env) -> Result<Self, PkiError> {
         Ok(Self {
             certificates: CertificateVerifier::new(client_ca)?,
-            reviews: Reviews::of(client),
+            reviews: Reviews::new(client),
             env,
             users: Remembered(Mutex::default()),
             allowed: Remembered(Mutex::default()),

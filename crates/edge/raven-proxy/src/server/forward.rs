@@ -93,7 +93,7 @@ impl Server {
                     .client
                     .get(&PODS, Some(&namespace), &name)
                     .await
-                    .map_err(extension::from_parent)?;
+                    .map_err(extension::to_api_error)?;
                 pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned()
             }
         };

@@ -77,7 +77,7 @@ impl Clusters {
             .client
             .get_opt(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
             .await
-            .map_err(extension::from_parent)?;
+            .map_err(extension::to_api_error)?;
         let ca = secret
             .as_ref()
             .and_then(|secret| secret["data"]["ca.crt"].as_str());

@@ -37,7 +37,7 @@ pub(super) async fn get(
     let description = client
         .get_opt(&DESCRIPTIONS, Some(namespace), name)
         .await
-        .map_err(extension::from_parent)?
+        .map_err(extension::to_api_error)?
         .ok_or_else(|| ApiError::not_found(DESCRIPTIONS.group.as_ref(), &DESCRIPTIONS.plural, name))?;
     let reference = find_reference(&description, &digest)
         .ok_or_else(|| ApiError::not_found(PAYLOADS.group.as_ref(), &PAYLOADS.plural, &digest.to_string()))?;
@@ -80,7 +80,7 @@ async fn read(client: &Client, reference: &Reference) -> Result<Vec<u8>, ApiErro
         let chunk = client
             .get_opt(&PAYLOADS, Some(NAMESPACE), &name)
             .await
-            .map_err(extension::from_parent)?;
+            .map_err(extension::to_api_error)?;
         let data = chunk.as_ref().and_then(payloads::data).ok_or_else(|| {
             ApiError::new(
                 Reason::ServiceUnavailable,

@@ -93,7 +93,7 @@ impl HubClient {
         self.client
             .get_opt(&MANIFESTS, Some(&self.reserved), name)
             .await
-            .map_err(extension::from_parent)
+            .map_err(extension::to_api_error)
     }
 
     pub(crate) async fn list_manifests(&self, parameters: Parameters) -> Result<Value, ApiError> {
@@ -108,7 +108,7 @@ impl HubClient {
         self.client
             .watch(&MANIFESTS, Some(&self.reserved), options)
             .await
-            .map_err(extension::from_parent)
+            .map_err(extension::to_api_error)
     }
 
     pub(crate) async fn create_manifest(
@@ -161,7 +161,7 @@ impl HubClient {
     }
 
     pub(crate) async fn get_path(&self, path: &str) -> Result<Value, ApiError> {
-        self.client.get_path(path).await.map_err(extension::from_parent)
+        self.client.get_path(path).await.map_err(extension::to_api_error)
     }
 
     pub(crate) async fn get_subscription(
@@ -170,7 +170,7 @@ impl HubClient {
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
         let found = self.client.get_opt(&SUBSCRIPTIONS, Some(namespace), name).await;
-        found.map_err(extension::from_parent)
+        found.map_err(extension::to_api_error)
     }
 
     pub(crate) async fn list_subscriptions(&self) -> Result<Vec<Value>, ApiError> {
@@ -178,7 +178,7 @@ impl HubClient {
             .client
             .list_all(&SUBSCRIPTIONS, None, &ListOptions::default())
             .await;
-        Ok(listed.map_err(extension::from_parent)?.items)
+        Ok(listed.map_err(extension::to_api_error)?.items)
     }
 
     pub(crate) async fn patch_subscription(
@@ -210,7 +210,7 @@ impl HubClient {
             self.impersonate(user, request.headers_mut()).await?;
         }
         let response = self.client.forward(request).await;
-        let mut response = response.map_err(extension::from_parent)?.map(Body::new);
+        let mut response = response.map_err(extension::to_api_error)?.map(Body::new);
         let headers = std::mem::take(response.headers_mut());
         for name in [CONTENT_ENCODING, CONTENT_TYPE, ETAG, RETRY_AFTER, VARY, WARNING] {
             for value in headers.get_all(&name) {
@@ -262,7 +262,7 @@ impl HubClient {
             }},
         });
         let review = self.client.create(&SELF_REVIEWS, None, &review).await;
-        let allowed = review.map_err(extension::from_parent)?["status"]["allowed"] == true;
+        let allowed = review.map_err(extension::to_api_error)?["status"]["allowed"] == true;
         if !allowed {
             tracing::info!(
                 key,
@@ -313,7 +313,7 @@ impl HubClient {
             .client
             .request(request)
             .await
-            .map_err(extension::from_parent)?;
+            .map_err(extension::to_api_error)?;
         parse_response(&response)
     }
 }

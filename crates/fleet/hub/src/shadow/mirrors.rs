@@ -235,7 +235,7 @@ impl Mirrors {
                     .await
             }
         };
-        let Some(object) = read.map_err(extension::from_parent)? else {
+        let Some(object) = read.map_err(extension::to_api_error)? else {
             return Ok(None);
         };
         let kind = match object.get("template") {

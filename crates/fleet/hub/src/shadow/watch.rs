@@ -154,7 +154,7 @@ impl WatchState {
                 Ok(WatchEvent::Added(_) | WatchEvent::Deleted(_) | WatchEvent::Bookmark(_)) => {}
                 Err(error) => {
                     self.events = None;
-                    return Some(self.presenter.error_event(&extension::from_parent(error)));
+                    return Some(self.presenter.error_event(&extension::to_api_error(error)));
                 }
             }
         }

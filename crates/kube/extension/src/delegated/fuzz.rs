@@ -1,4 +1,4 @@
-//! The fuzz body of whom a parent says to believe.
+//! The fuzz target body for `extension-apiserver-authentication`.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
@@ -17,7 +17,7 @@ use super::trust::Trust;
 pub fn fuzz_trust(bytes: &[u8]) {
     let mut config_map = json!({});
     edit(&mut config_map, &String::from_utf8_lossy(bytes));
-    let Ok(trust) = Trust::read(&config_map) else {
+    let Ok(trust) = Trust::from_config_map(&config_map) else {
         return;
     };
     let names = trust.front_proxy.as_ref().map(|proxy| proxy.headers().clone());

@@ -1,6 +1,6 @@
-//! Running as an aggregated API server under a real parent: front-proxy headers are believed as the parent's
-//! `extension-apiserver-authentication` says, tokens and rights are asked of the parent, virtual groups answer. Pure
-//! HTTP: how the parent is reached is the caller's ([`TokenReviewer`], [`AccessReviewer`]). Entry: [`Delegated`].
+//! An aggregated API server. It trusts front proxy headers as `extension-apiserver-authentication` specifies, delegates
+//! token and access reviews to kube-apiserver ([`TokenReviewer`], [`AccessReviewer`]), and dispatches to group
+//! handlers. Entry: [`Delegated`].
 
 mod cache;
 pub mod fuzz;
@@ -85,8 +85,8 @@ pub struct Delegated {
     access: Arc<dyn AccessReviewer>,
     env: Env,
     trust: RwLock<Arc<Trust>>,
-    known_tokens: Cache<UserInfo>,
-    known_access: Cache<Decision>,
+    token_cache: Cache<UserInfo>,
+    access_cache: Cache<Decision>,
     health: Health,
     metrics: Metrics,
 }
@@ -112,8 +112,8 @@ impl Delegated {
             access,
             env,
             trust: RwLock::default(),
-            known_tokens: Cache::default(),
-            known_access: Cache::default(),
+            token_cache: Cache::default(),
+            access_cache: Cache::default(),
             health: Health::default(),
             metrics: Metrics::new(),
         })
@@ -124,7 +124,7 @@ impl Delegated {
     /// # Errors
     /// [`PkiError`] if it is not usable; what was said before holds on.
     pub fn set_authentication(&self, config_map: &Value) -> Result<(), PkiError> {
-        let trust = Arc::new(Trust::read(config_map)?);
+        let trust = Arc::new(Trust::from_config_map(config_map)?);
         *self.trust.write().unwrap_or_else(PoisonError::into_inner) = trust;
         Ok(())
     }
@@ -140,20 +140,20 @@ impl Delegated {
     }
 
     /// Answers one request of a peer; never fails, every error is a `Status`.
-    pub async fn answer(&self, mut request: Request<Body>, peer: &Peer) -> Response<Body> {
+    pub async fn respond(&self, mut request: Request<Body>, peer: &Peer) -> Response<Body> {
         let is_pretty = pretty::prepare(&mut request, |_| false);
         let running = self.metrics.begin();
         let start = tokio::time::Instant::now();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
-        let known = match self.group_of(&info) {
+        let known = match self.find_group(&info) {
             Some(_) => ResourceLabeling::Served,
             None => ResourceLabeling::Unknown,
         };
-        let answer = AssertUnwindSafe(self.try_answer(&info, &query, request, peer))
+        let respond = AssertUnwindSafe(self.try_respond(&info, &query, request, peer))
             .catch_unwind()
             .await;
-        let response = match answer {
+        let response = match respond {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => respond::error(&error, Encoding::Json),
             Err(_) => {
@@ -172,7 +172,7 @@ impl Delegated {
         }
     }
 
-    async fn try_answer(
+    async fn try_respond(
         &self,
         info: &RequestInfo,
         query: &Query,
@@ -186,15 +186,15 @@ impl Delegated {
         let user = self.authenticate(peer, request.headers_mut()).await?;
         self.authorize(&user, info).await?;
         if !info.is_resource_request {
-            return self.path(info, request.headers()).await;
+            return self.non_resource(info, request.headers()).await;
         }
-        match self.group_of(info) {
+        match self.find_group(info) {
             Some(group) => Ok(group.handle(info.clone(), user, request).await),
             None => Err(error::no_such_path()),
         }
     }
 
-    fn group_of(&self, info: &RequestInfo) -> Option<&Arc<dyn GroupHandler>> {
+    fn find_group(&self, info: &RequestInfo) -> Option<&Arc<dyn GroupHandler>> {
         self.groups.iter().find(|group| {
             info.is_resource_request && group.group() == info.group && group.version() == info.version
         })
@@ -204,16 +204,16 @@ impl Delegated {
         let trust = self.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
         let token = take_token(headers);
         let now = self.env.now();
-        let refused = match trust.user(peer, headers, now) {
+        let reject = match trust.user(peer, headers, now) {
             Ok(Some(user)) => return Ok(user),
             Ok(None) => false,
-            Err(refusal) => {
-                tracing::debug!(error = %refusal, "a credential was refused");
+            Err(authn_error) => {
+                tracing::debug!(error = %authn_error, "a credential was refused");
                 true
             }
         };
         let Some(token) = token else {
-            return if refused {
+            return if reject {
                 Err(unauthorized())
             } else {
                 Ok(UserInfo::anonymous())
@@ -223,14 +223,14 @@ impl Delegated {
             return Err(unauthorized());
         }
         let key = cache::key(&[token.as_bytes()]);
-        if let Some(user) = self.known_tokens.get(&key) {
+        if let Some(user) = self.token_cache.get(&key) {
             return Ok(user);
         }
         let Some(user) = self.tokens.review(&token).await? else {
             return Err(unauthorized());
         };
         if token.len() <= rest::authn::MAX_TOKEN_BYTES {
-            self.known_tokens.put(key, user.clone());
+            self.token_cache.put(key, user.clone());
         }
         Ok(user)
     }
@@ -244,11 +244,11 @@ impl Delegated {
             format!("{attributes:?}").as_bytes(),
             format!("{user:?}").as_bytes(),
         ]);
-        let decision = match self.known_access.get(&key) {
+        let decision = match self.access_cache.get(&key) {
             Some(decision) => decision,
             None => {
                 let decision = self.access.review(user, &attributes).await?;
-                self.known_access.put(key, decision.clone());
+                self.access_cache.put(key, decision.clone());
                 decision
             }
         };
@@ -258,10 +258,14 @@ impl Delegated {
         Err(attributes.forbidden(user, &decision.reason))
     }
 
-    async fn path(&self, info: &RequestInfo, headers: &HeaderMap) -> Result<Response<Body>, ApiError> {
+    async fn non_resource(
+        &self,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+    ) -> Result<Response<Body>, ApiError> {
         let discovery = Discovery::new(Vec::new(), self.groups.clone());
-        let path = info.path.trim_matches('/');
-        let segments: Vec<&str> = path.split('/').collect();
+        let non_resource = info.path.trim_matches('/');
+        let segments: Vec<&str> = non_resource.split('/').collect();
         let document = match segments[..] {
             ["apis"] if discovery::wants_aggregated(headers) => {
                 return Ok(document::with_etag(
@@ -295,7 +299,7 @@ impl Delegated {
 
 impl Handle for Delegated {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
-        Box::pin(async move { self.answer(request, &peer).await })
+        Box::pin(async move { self.respond(request, &peer).await })
     }
 }
 

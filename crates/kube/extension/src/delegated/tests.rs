@@ -26,18 +26,18 @@ impl GroupHandler for Echo {
 }
 
 #[derive(Default)]
-struct Parent {
+struct FakeReviewer {
     reviews: AtomicUsize,
 }
 
-impl TokenReviewer for Parent {
+impl TokenReviewer for FakeReviewer {
     fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Option<UserInfo>, ApiError>> {
         self.reviews.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move { Ok(token.starts_with("good").then(|| UserInfo::new("tom", &[]))) })
     }
 }
 
-impl AccessReviewer for Parent {
+impl AccessReviewer for FakeReviewer {
     fn review<'a>(
         &'a self,
         user: &'a UserInfo,
@@ -58,14 +58,14 @@ impl AccessReviewer for Parent {
     }
 }
 
-fn world() -> (Arc<Delegated>, Arc<Parent>, Pki) {
+fn setup() -> (Arc<Delegated>, Arc<FakeReviewer>, Pki) {
     let env = Env::system();
     let pki = Pki::ephemeral(&[], &env).unwrap();
-    let parent = Arc::new(Parent::default());
+    let reviewer = Arc::new(FakeReviewer::default());
     let server = Delegated::new(Config {
         groups: vec![Arc::new(Echo)],
-        tokens: parent.clone(),
-        access: parent.clone(),
+        tokens: reviewer.clone(),
+        access: reviewer.clone(),
         env,
     });
     let data = json!({
@@ -77,7 +77,7 @@ fn world() -> (Arc<Delegated>, Arc<Parent>, Pki) {
         "requestheader-extra-headers-prefix": "[\"X-Remote-Extra-\"]",
     });
     server.set_authentication(&json!({ "data": data })).unwrap();
-    (server, parent, pki)
+    (server, reviewer, pki)
 }
 
 fn peer(identity: &Identity) -> Peer {
@@ -93,7 +93,7 @@ async fn get(server: &Delegated, peer: &Peer, path: &str, headers: &[(&str, &str
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let response = server.answer(request.body(Body::empty()).unwrap(), peer).await;
+    let response = server.respond(request.body(Body::empty()).unwrap(), peer).await;
     let code = response.status().as_u16();
     let body = response.into_body().read(1 << 20).await.unwrap();
     (code, String::from_utf8(body.to_vec()).unwrap())
@@ -102,25 +102,25 @@ async fn get(server: &Delegated, peer: &Peer, path: &str, headers: &[(&str, &str
 const PODS: &str = "/apis/shadow/v1alpha1/pods";
 
 #[tokio::test]
-async fn believes_the_parents_front_proxy() {
-    let (server, _, pki) = world();
-    let said = [("x-remote-user", "ann"), ("x-remote-extra-clusternet-token", "t")];
-    let (code, text) = get(&server, &peer(&pki.front_proxy), PODS, &said).await;
+async fn trusts_the_configured_front_proxy() {
+    let (server, _, pki) = setup();
+    let claimed = [("x-remote-user", "ann"), ("x-remote-extra-clusternet-token", "t")];
+    let (code, text) = get(&server, &peer(&pki.front_proxy), PODS, &claimed).await;
     assert_eq!(
         (code, text.as_str()),
         (200, r#"ann list pods {"clusternet-token": ["t"]}"#)
     );
-    let (code, text) = get(&server, &Peer::default(), PODS, &said).await;
+    let (code, text) = get(&server, &Peer::default(), PODS, &claimed).await;
     assert_eq!(code, 403, "{text}");
     assert!(text.contains("system:anonymous"));
-    let (code, text) = get(&server, &peer(&pki.admin), PODS, &said).await;
+    let (code, text) = get(&server, &peer(&pki.admin), PODS, &claimed).await;
     assert_eq!(code, 200);
     assert!(text.starts_with("kubernetes-admin list pods"), "{text}");
     let (code, _) = get(
         &server,
         &peer(&pki.front_proxy),
         "/apis/shadow/v1alpha1/secrets",
-        &said,
+        &claimed,
     )
     .await;
     assert_eq!(code, 403);
@@ -129,19 +129,19 @@ async fn believes_the_parents_front_proxy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn asks_the_parent_about_tokens_and_rights_and_remembers_for_a_while() {
-    let (server, parent, _) = world();
+async fn delegates_and_caches_reviews() {
+    let (server, reviewer, _) = setup();
     let good = [("authorization", "Bearer good")];
     assert_eq!(
         get(&server, &Peer::default(), PODS, &good).await.1,
         "tom list pods {}"
     );
-    assert_eq!(parent.reviews.load(Ordering::SeqCst), 2);
+    assert_eq!(reviewer.reviews.load(Ordering::SeqCst), 2);
     get(&server, &Peer::default(), PODS, &good).await;
-    assert_eq!(parent.reviews.load(Ordering::SeqCst), 2, "remembered");
+    assert_eq!(reviewer.reviews.load(Ordering::SeqCst), 2, "remembered");
     tokio::time::advance(std::time::Duration::from_secs(11)).await;
     get(&server, &Peer::default(), PODS, &good).await;
-    assert_eq!(parent.reviews.load(Ordering::SeqCst), 4, "asked again");
+    assert_eq!(reviewer.reviews.load(Ordering::SeqCst), 4, "asked again");
     assert_eq!(
         get(
             &server,
@@ -164,7 +164,7 @@ async fn asks_the_parent_about_tokens_and_rights_and_remembers_for_a_while() {
 
 #[tokio::test]
 async fn serves_discovery_and_health() {
-    let (server, _, pki) = world();
+    let (server, _, pki) = setup();
     let admin = peer(&pki.admin);
     let (code, text) = get(&server, &admin, "/apis", &[]).await;
     assert_eq!(code, 200);
@@ -187,13 +187,13 @@ async fn serves_discovery_and_health() {
 }
 
 #[test]
-fn refuses_a_configuration_that_is_not_usable() {
-    let (server, _, pki) = world();
-    let authorities = pki.front_proxy_ca.certificate_pem();
+fn rejects_an_invalid_configuration() {
+    let (server, _, pki) = setup();
+    let cas = pki.front_proxy_ca.certificate_pem();
     for data in [
         json!({"client-ca-file": "no pem"}),
-        json!({"requestheader-client-ca-file": authorities}),
-        json!({"requestheader-client-ca-file": authorities, "requestheader-username-headers": "X-Remote-User"}),
+        json!({"requestheader-client-ca-file": cas}),
+        json!({"requestheader-client-ca-file": cas, "requestheader-username-headers": "X-Remote-User"}),
     ] {
         assert!(
             server.set_authentication(&json!({ "data": data })).is_err(),
@@ -207,11 +207,11 @@ fn refuses_a_configuration_that_is_not_usable() {
 }
 
 #[tokio::test]
-async fn a_long_token_is_accepted_and_not_kept() {
-    let (server, _, _) = world();
+async fn a_long_token_is_accepted_but_not_cached() {
+    let (server, _, _) = setup();
     let token = "good".repeat(15_000);
     let header = format!("Bearer {token}");
     let (code, _) = get(&server, &Peer::default(), PODS, &[("authorization", &header)]).await;
     assert_eq!(code, 200);
-    assert_eq!(server.known_tokens.get(&cache::key(&[token.as_bytes()])), None);
+    assert_eq!(server.token_cache.get(&cache::key(&[token.as_bytes()])), None);
 }

@@ -1,4 +1,4 @@
-//! Whom a delegated server believes by certificate: what `extension-apiserver-authentication` says.
+//! The client and front proxy CAs from `extension-apiserver-authentication`.
 
 use http::HeaderMap;
 use jiff::Timestamp;
@@ -16,13 +16,13 @@ pub(super) struct Trust {
 
 impl Trust {
     /// Reads the ConfigMap.
-    pub(super) fn read(config_map: &Value) -> Result<Self, PkiError> {
+    pub(super) fn from_config_map(config_map: &Value) -> Result<Self, PkiError> {
         let data = &config_map["data"];
         let pem = |key: &str| data[key].as_str().filter(|text| !text.trim().is_empty());
         let clients = pem("client-ca-file").map(CertificateVerifier::new).transpose()?;
         let front_proxy = match pem("requestheader-client-ca-file") {
             None => None,
-            Some(authorities) => {
+            Some(ca_pem) => {
                 let headers = FrontProxyHeaders {
                     user: list(data, "requestheader-username-headers")?,
                     uid: list(data, "requestheader-uid-headers")?,
@@ -36,7 +36,7 @@ impl Trust {
                     });
                 }
                 let names = list(data, "requestheader-allowed-names")?;
-                Some(FrontProxy::new(authorities, names, headers)?)
+                Some(FrontProxy::new(ca_pem, names, headers)?)
             }
         };
         Ok(Self { clients, front_proxy })
@@ -51,9 +51,9 @@ impl Trust {
         now: Timestamp,
     ) -> Result<Option<UserInfo>, AuthnError> {
         if let Some(front_proxy) = &self.front_proxy {
-            let said = front_proxy.headers().take(headers);
+            let claimed = front_proxy.headers().take(headers);
             if front_proxy.is_trusted(peer, now) {
-                return said;
+                return claimed;
             }
         }
         match &self.clients {
