@@ -1,4 +1,4 @@
-//! The objects that every server has. `exempt` and `catch-all` are those that Kubernetes makes mandatory.
+//! The default flow control objects. Kubernetes makes `exempt` and `catch-all` mandatory.
 
 use serde_json::{Value, json};
 

@@ -1,9 +1,9 @@
-//! PriorityLevelConfigurations: how a server's seats are shared out.
+//! Divides a server's seats among its PriorityLevelConfigurations.
 
 use serde_json::Value;
 
 /// How many requests all limited levels answer at once; kube-apiserver's default.
-const SEATS: u64 = 600;
+const TOTAL_SEATS: u64 = 600;
 
 /// What a priority level may hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,9 @@ pub fn limits(levels: &[Value]) -> Vec<Option<Limits>> {
         let queuing = &level["spec"]["limited"]["limitResponse"]["queuing"];
         let length = number(&queuing["queueLengthLimit"]);
         (level["spec"]["type"] != "Exempt").then(|| Limits {
-            seats: (SEATS * shares(level, "limited")).div_ceil(total.max(1)).max(1),
+            seats: (TOTAL_SEATS * shares(level, "limited"))
+                .div_ceil(total.max(1))
+                .max(1),
             waiting: length * number(&queuing["queues"]),
             waiting_per_flow: length * number(&queuing["handSize"]),
         })
@@ -43,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seats_go_by_shares_and_no_level_is_without_one() {
+    fn divides_seats_by_shares_with_at_least_one_each() {
         let mut levels = crate::defaults::levels().to_vec();
         levels.push(json!({"spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 0}}}));
         let of = |seats, waiting, waiting_per_flow| {

@@ -1,7 +1,7 @@
-//! Whose request is answered next: Kubernetes' API Priority and Fairness, without HTTP, time or tasks.
+//! Kubernetes' API Priority and Fairness, without HTTP, time or tasks.
 //!
-//! A [`FlowSchema`] says to which priority level and flow a request belongs, [`limits`] how many seats each level has,
-//! and a level's [`Queues`] who gets one.
+//! A [`FlowSchema`] assigns a request to a priority level and a flow, [`limits`] computes each level's seats, and a
+//! level's [`Queues`] decide which request gets one.
 
 pub mod defaults;
 mod level;
@@ -9,5 +9,5 @@ mod queues;
 mod schema;
 
 pub use level::{Limits, limits};
-pub use queues::{Queues, Refusal, Ticket, Weight};
+pub use queues::{Queues, Rejection, Ticket, Weight};
 pub use schema::{FlowSchema, Request, Target};

@@ -1,17 +1,17 @@
-//! The seats of one priority level, and a queue for each flow that waits for one.
+//! The seats of one priority level, with a queue for each waiting flow.
 //!
 //! Two rules make it fair without knowing how long a request will take:
 //!
-//! - A flow gets more, of the seats as of the places to wait in, only while it holds less than is free (dynamic
-//!   thresholds; Choudhury and Hahne, 1998). So one flow never holds more than half, however slow its requests are.
-//! - A seat goes to the waiting flow that holds least; equals take turns.
+//! - A flow gets another seat or queue slot only while it holds fewer than are free (dynamic thresholds; Choudhury and
+//!   Hahne, 1998), so it never holds more than half, however slow its requests are.
+//! - A seat goes to the waiting flow with the least load; ties take turns.
 
 use std::collections::BTreeMap;
 
 use crate::level::Limits;
 
 /// A flow gets no more seats once its running requests weigh this much: enough writes to share a sync.
-const FLOW_LOAD: u64 = 64;
+const MAX_FLOW_LOAD: u64 = 64;
 
 /// How much a request counts against its flow. It takes one seat either way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum Weight {
 
 /// Why a request is not answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// There is no seat for its flow, and the level lets nobody wait.
     NoSeat,
     /// There is no place to wait for its flow.
@@ -46,7 +46,7 @@ pub struct Queues<F, W> {
     pub limits: Limits,
     flows: BTreeMap<F, Flow<W>>,
     /// The flows that wait, by [`Flow::rank`].
-    line: BTreeMap<(u64, u64), F>,
+    ranking: BTreeMap<(u64, u64), F>,
     running: u64,
     waiting: u64,
     /// Numbers requests and turns.
@@ -74,7 +74,7 @@ impl<F: Ord + Clone, W> Queues<F, W> {
         Self {
             limits,
             flows: BTreeMap::new(),
-            line: BTreeMap::new(),
+            ranking: BTreeMap::new(),
             running: 0,
             waiting: 0,
             counter: 0,
@@ -95,13 +95,13 @@ impl<F: Ord + Clone, W> Queues<F, W> {
     /// that back.
     ///
     /// # Errors
-    /// [`Refusal`]; nothing is kept of it then.
+    /// [`Rejection`]; nothing is kept of it then.
     pub fn arrive(
         &mut self,
         flow: F,
         weight: Weight,
         waiter: impl FnOnce() -> W,
-    ) -> Result<Ticket<F>, Refusal> {
+    ) -> Result<Ticket<F>, Rejection> {
         let (load, queued) = self
             .flows
             .get(&flow)
@@ -111,21 +111,21 @@ impl<F: Ord + Clone, W> Queues<F, W> {
         let number = self.counter;
         if queued == 0 && self.has_seat_for(load) {
             self.running += 1;
-            self.change(&flow, |it| it.load += weight as u64);
+            self.update_flow(&flow, |it| it.load += weight as u64);
         } else if queued < places.min(self.limits.waiting_per_flow) {
             self.waiting += 1;
-            self.change(&flow, |it| it.queue.insert(number, (weight, waiter())));
+            self.update_flow(&flow, |it| it.queue.insert(number, (weight, waiter())));
         } else if self.limits.waiting == 0 {
-            return Err(Refusal::NoSeat);
+            return Err(Rejection::NoSeat);
         } else {
-            return Err(Refusal::QueueFull);
+            return Err(Rejection::QueueFull);
         }
         Ok(Ticket { flow, number, weight })
     }
 
     /// Lets a request go, whether it runs or still waits.
     pub fn leave(&mut self, ticket: Ticket<F>) {
-        let waited = self.change(&ticket.flow, |it| {
+        let waited = self.update_flow(&ticket.flow, |it| {
             let waited = it.queue.remove(&ticket.number).is_some();
             if !waited {
                 it.load -= ticket.weight as u64;
@@ -141,13 +141,13 @@ impl<F: Ord + Clone, W> Queues<F, W> {
 
     /// Gives a waiting request its seat. Drain until `None` after [`Queues::leave`] and after a change of limits.
     pub fn seat_next(&mut self) -> Option<W> {
-        let ((load, _), flow) = self.line.first_key_value()?;
+        let ((load, _), flow) = self.ranking.first_key_value()?;
         let flow = self.has_seat_for(*load).then(|| flow.clone())?;
         self.counter += 1;
         self.waiting -= 1;
         self.running += 1;
         let turn = self.counter;
-        self.change(&flow, |it| {
+        self.update_flow(&flow, |it| {
             let (_, (weight, waiter)) = it.queue.pop_first()?;
             it.load += weight as u64;
             it.turn = turn;
@@ -156,20 +156,20 @@ impl<F: Ord + Clone, W> Queues<F, W> {
     }
 
     fn has_seat_for(&self, load: u64) -> bool {
-        load < self.limits.seats.saturating_sub(self.running).min(FLOW_LOAD)
+        load < self.limits.seats.saturating_sub(self.running).min(MAX_FLOW_LOAD)
     }
 
     /// Changes a flow, and its place in the line with it.
-    fn change<T>(&mut self, name: &F, change: impl FnOnce(&mut Flow<W>) -> T) -> T {
+    fn update_flow<T>(&mut self, name: &F, update_flow: impl FnOnce(&mut Flow<W>) -> T) -> T {
         let flow = self.flows.entry(name.clone()).or_insert_with(|| Flow {
             load: 0,
             turn: self.counter,
             queue: BTreeMap::new(),
         });
-        self.line.remove(&flow.rank());
-        let outcome = change(flow);
+        self.ranking.remove(&flow.rank());
+        let outcome = update_flow(flow);
         if !flow.queue.is_empty() {
-            self.line.insert(flow.rank(), name.clone());
+            self.ranking.insert(flow.rank(), name.clone());
         } else if flow.load == 0 {
             self.flows.remove(name);
         }
@@ -191,11 +191,11 @@ mod tests {
             waiting,
             waiting_per_flow: 3,
         });
-        let (mut tickets, mut said) = (Vec::new(), String::new());
+        let (mut tickets, mut outcomes) = (Vec::new(), String::new());
         for letter in script.chars() {
             if letter == '-' {
                 queues.leave(tickets.remove(0));
-                said.extend(std::iter::from_fn(|| queues.seat_next()));
+                outcomes.extend(std::iter::from_fn(|| queues.seat_next()));
                 continue;
             }
             let weight = if letter.is_uppercase() {
@@ -210,13 +210,13 @@ mod tests {
                 Ok(ticket) => tickets.push(ticket),
                 Err(_) => outcome = '!',
             }
-            said.push(outcome);
+            outcomes.push(outcome);
         }
-        said
+        outcomes
     }
 
     #[test]
-    fn no_flow_takes_what_another_needs() {
+    fn no_flow_starves_another() {
         for (seats, waiting, script, expected, why) in [
             (
                 4,
@@ -263,7 +263,7 @@ mod tests {
             for ticket in tickets {
                 queues.leave(ticket);
             }
-            prop_assert!(queues.flows.is_empty() && queues.line.is_empty());
+            prop_assert!(queues.flows.is_empty() && queues.ranking.is_empty());
         }
     }
 }

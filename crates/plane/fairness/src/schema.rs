@@ -1,4 +1,4 @@
-//! FlowSchemas: which requests one matches, and what tells their flows apart.
+//! Matches requests to FlowSchemas and distinguishes their flows.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -63,8 +63,8 @@ enum Distinguisher {
 #[serde(default, rename_all = "camelCase")]
 struct Rule {
     subjects: Vec<Subject>,
-    resource_rules: Vec<Requests>,
-    non_resource_rules: Vec<Requests>,
+    resource_rules: Vec<PolicyRule>,
+    non_resource_rules: Vec<PolicyRule>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -78,7 +78,7 @@ enum Subject {
 /// A rule about resources or one about paths: each leaves the other's fields empty.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Requests {
+struct PolicyRule {
     verbs: Vec<String>,
     api_groups: Vec<String>,
     resources: Vec<String>,
@@ -91,7 +91,7 @@ struct Requests {
 
 impl FlowSchema {
     /// Of a whole object. One that cannot be read matches nothing.
-    pub fn of(object: &Value) -> Self {
+    pub fn from_object(object: &Value) -> Self {
         Self::deserialize(&object["spec"]).unwrap_or_default()
     }
 
@@ -103,9 +103,9 @@ impl FlowSchema {
     /// Whether one of its rules has both the request's user and what it asks.
     pub fn matches(&self, request: &Request<'_>) -> bool {
         self.rules.iter().any(|rule| {
-            let mut asked = rule.resource_rules.iter().chain(&rule.non_resource_rules);
+            let mut policy_rule = rule.resource_rules.iter().chain(&rule.non_resource_rules);
             rule.subjects.iter().any(|subject| subject.matches(request))
-                && asked.any(|it| it.include(request))
+                && policy_rule.any(|it| it.matches(request))
         })
     }
 
@@ -122,31 +122,34 @@ impl FlowSchema {
 impl Subject {
     fn matches(&self, request: &Request<'_>) -> bool {
         match self {
-            Self::User { user } => fits(&user.name, request.user),
+            Self::User { user } => matches_pattern(&user.name, request.user),
             Self::Group { group } => group.name == "*" || request.groups.contains(&group.name),
             Self::ServiceAccount {
-                service_account: wanted,
+                service_account: expected,
             } => request
                 .user
                 .strip_prefix("system:serviceaccount:")
                 .and_then(|account| account.split_once(':'))
-                .is_some_and(|(namespace, name)| namespace == wanted.namespace && fits(&wanted.name, name)),
+                .is_some_and(|(namespace, name)| {
+                    namespace == expected.namespace && matches_pattern(&expected.name, name)
+                }),
         }
     }
 }
 
-impl Requests {
-    fn include(&self, request: &Request<'_>) -> bool {
-        let has = |patterns: &[String], text: &str| patterns.iter().any(|pattern| fits(pattern, text));
+impl PolicyRule {
+    fn matches(&self, request: &Request<'_>) -> bool {
+        let has =
+            |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches_pattern(pattern, text));
         let is_target = match request.target {
-            Target::Path(path) => self.paths.iter().any(|pattern| is_below(path, pattern)),
+            Target::Path(path) => self.paths.iter().any(|pattern| is_under_path(path, pattern)),
             Target::Resource {
                 group,
                 resource,
                 subresource,
                 namespace,
             } => {
-                let is_it = |it: &String| {
+                let is_match = |it: &String| {
                     it == "*" || it.split_once('/').unwrap_or((it, "")) == (resource, subresource)
                 };
                 let in_scope = if namespace.is_empty() {
@@ -154,19 +157,19 @@ impl Requests {
                 } else {
                     has(self.namespaces.as_deref().unwrap_or_default(), namespace)
                 };
-                in_scope && has(&self.api_groups, group) && self.resources.iter().any(is_it)
+                in_scope && has(&self.api_groups, group) && self.resources.iter().any(is_match)
             }
         };
         is_target && has(&self.verbs, request.verb)
     }
 }
 
-fn fits(pattern: &str, text: &str) -> bool {
+fn matches_pattern(pattern: &str, text: &str) -> bool {
     pattern == "*" || pattern == text
 }
 
 /// Whether a path is the pattern's, or lies below it.
-fn is_below(path: &str, pattern: &str) -> bool {
+fn is_under_path(path: &str, pattern: &str) -> bool {
     let rest = path.strip_prefix(pattern.trim_end_matches(['*', '/']));
     path == pattern || rest.is_some_and(|rest| rest.starts_with('/'))
 }
@@ -181,12 +184,12 @@ mod tests {
     fn a_rule_without_namespaces_is_read() {
         let rules = json!([{"resourceRules": [{"clusterScope": true, "namespaces": null}]}]);
         let schema = json!({"spec": {"priorityLevelConfiguration": {"name": "low"}, "rules": rules}});
-        assert_eq!(FlowSchema::of(&schema).level(), "low");
+        assert_eq!(FlowSchema::from_object(&schema).level(), "low");
     }
 
     #[test]
-    fn a_request_matches_by_who_asks_and_what() {
-        let schema = FlowSchema::of(
+    fn request_matches_by_subject_and_target() {
+        let schema = FlowSchema::from_object(
             &json!({"spec": {"distinguisherMethod": {"type": "ByNamespace"}, "rules": [{
                 "subjects": [
                     {"kind": "User", "user": {"name": "ann"}},
@@ -200,13 +203,13 @@ mod tests {
                 "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/version", "/apis/*"]}],
             }]}}),
         );
-        let of = |group, resource, subresource, namespace| Target::Resource {
+        let from_object = |group, resource, subresource, namespace| Target::Resource {
             group,
             resource,
             subresource,
             namespace,
         };
-        let pods = of("", "pods", "", "a");
+        let pods = from_object("", "pods", "", "a");
         for (user, verb, target, flow) in [
             ("ann", "get", pods, Some("a")),
             ("bob", "get", pods, Some("a")),
@@ -214,11 +217,11 @@ mod tests {
             ("system:serviceaccount:web:x", "get", pods, Some("a")),
             ("system:serviceaccount:webs:x", "get", pods, None),
             ("ann", "list", pods, None),
-            ("ann", "get", of("", "pods", "", ""), None),
-            ("ann", "get", of("", "pods", "log", "a"), None),
-            ("ann", "get", of("", "jobs", "status", "b"), Some("b")),
-            ("ann", "list", of("apps", "any", "", ""), Some("")),
-            ("ann", "list", of("apps", "any", "", "a"), None),
+            ("ann", "get", from_object("", "pods", "", ""), None),
+            ("ann", "get", from_object("", "pods", "log", "a"), None),
+            ("ann", "get", from_object("", "jobs", "status", "b"), Some("b")),
+            ("ann", "list", from_object("apps", "any", "", ""), Some("")),
+            ("ann", "list", from_object("apps", "any", "", "a"), None),
             ("ann", "get", Target::Path("/version"), Some("")),
             ("ann", "get", Target::Path("/versions"), None),
             ("ann", "get", Target::Path("/apis/apps"), Some("")),

@@ -74,7 +74,7 @@ impl FlowController {
     }
 
     async fn update_status(&self, schema: &Value, levels: &[Value]) -> Result<(), ApiError> {
-        let spec = FlowSchema::of(schema);
+        let spec = FlowSchema::from_object(schema);
         let level = spec.level();
         let (status, reason, end) = if has(levels, level) {
             ("False", "Found", "and it exists")

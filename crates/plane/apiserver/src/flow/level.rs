@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
-use fairness::{Limits, Refusal, Ticket, Weight};
+use fairness::{Limits, Rejection, Ticket, Weight};
 use machinery::ApiError;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -64,11 +64,11 @@ impl Level {
             too_many_requests(why)
         };
         let ticket = arrived.map_err(|rejection| match rejection {
-            Refusal::NoSeat => reject(
+            Rejection::NoSeat => reject(
                 "concurrency-limit",
                 "the priority level has no seat for this flow",
             ),
-            Refusal::QueueFull => reject("queue-full", "the queue of this flow is full"),
+            Rejection::QueueFull => reject("queue-full", "the queue of this flow is full"),
         })?;
         let acquire = Seat {
             level: self.clone(),

@@ -152,7 +152,7 @@ impl FlowControl {
         }
         let uid = |object: &Value| HeaderValue::from_str(object["metadata"]["uid"].as_str()?).ok();
         let class = |object: &Value| {
-            let schema = FlowSchema::of(object);
+            let schema = FlowSchema::from_object(object);
             let configuration = configurations
                 .iter()
                 .find(|it| meta::name(it) == schema.level())?;
