@@ -17,16 +17,13 @@ use crate::conditions;
 pub(crate) struct CachedSubscription {
     pub(crate) uid: String,
     pub(crate) generation: i64,
-    /// The resource version, if the object has no status yet.
     pub(crate) version_without_status: Option<String>,
     pub(crate) deleting: bool,
-    /// Selects the scheduler and its profile.
     pub(crate) scheduler_name: String,
     /// Whether an incomplete change set freezes it.
     pub(crate) is_frozen: bool,
     /// The debounce delay that the Subscription requests.
     pub(crate) settle: Option<Duration>,
-    /// The conditions that the scheduler owns.
     pub(crate) conditions: Vec<Value>,
     pub(crate) parsed: Result<Subscription, InvalidSubscription>,
 }
@@ -54,7 +51,6 @@ impl CachedSubscription {
         }
     }
 
-    /// Returns whether the spec is the same as in `other`.
     pub(crate) fn has_spec_of(&self, other: &Self) -> bool {
         let same = match (&self.parsed, &other.parsed) {
             (Ok(new), Ok(old)) => new.has_same_spec(old),
@@ -64,7 +60,6 @@ impl CachedSubscription {
         same && self.generation == other.generation && self.uid == other.uid
     }
 
-    /// Returns the object reference for an Event.
     pub(crate) fn reference(&self, key: &ObjectKey) -> Value {
         let ObjectKey { namespace, name } = key;
         json!({"apiVersion": apps::SUBSCRIPTIONS.api_version(), "kind": apps::SUBSCRIPTIONS.kind,

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 /// In bytes.
 const MESSAGE_LIMIT: usize = 2_000;
 
-/// Returns the scheduler's conditions of a Subscription.
 pub(crate) fn owned(object: &Value) -> Vec<Value> {
     let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     let owned = [reasons::SCHEDULED_CONDITION, reasons::FAIL_OVER];
@@ -20,7 +19,6 @@ pub(crate) fn owned(object: &Value) -> Vec<Value> {
         .collect()
 }
 
-/// Returns the conditions for a decision, given the current ones.
 pub(crate) fn desired(
     current: &[Value],
     decision: &Decision<'_>,
@@ -160,7 +158,6 @@ pub(crate) fn patch(object: &Value, desired: &[Value]) -> Option<Value> {
     })
 }
 
-/// A change of the fail-over state, to record as an Event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FailOverEvent {
     reason: &'static str,
@@ -168,7 +165,6 @@ pub(crate) struct FailOverEvent {
 }
 
 impl FailOverEvent {
-    /// Returns whether the change needs no operator attention.
     pub(crate) fn is_normal(&self) -> bool {
         ![FROZEN, "NoTarget", "Stateful", "Flapping"].contains(&self.reason)
     }

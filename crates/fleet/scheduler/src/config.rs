@@ -58,7 +58,6 @@ impl Config {
         Ok(self)
     }
 
-    /// Returns how many clusters' predictions may fail.
     pub(crate) fn tolerance(&self) -> Tolerance {
         if self.feasible_clusters_toleration {
             Tolerance::Percent(self.placement.percentage_to_tolerate)

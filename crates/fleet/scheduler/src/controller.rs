@@ -29,7 +29,6 @@ use crate::predictors::{Predictors, SharedPredictors};
 use crate::requeue::{CachedCluster, SelectorIndex};
 use crate::status_writer::{Bind, StatusWriter, Write, WriteResult};
 
-/// The retry interval for a Subscription whose replicas exceed the available capacity.
 const CAPACITY_RETRY: Duration = Duration::from_secs(30);
 
 /// Schedules until `shutdown`.
@@ -58,7 +57,6 @@ pub fn run(
     })
 }
 
-/// Schedules until the token is cancelled.
 async fn run_as_leader(config: &Config, client: &Client, env: &Env, stop: &CancellationToken) {
     let mut scheduler = Scheduler::start(config, client, env);
     tokio::select! {
@@ -74,7 +72,6 @@ struct Scheduler<'a> {
     started: Instant,
     queue: Queue<ObjectKey>,
     env: Env,
-    /// Debounces edits of bound Subscriptions.
     debouncer: Settling<ObjectKey>,
     /// The number of decisions made, used as the sampling offset.
     decisions: usize,
@@ -90,7 +87,6 @@ struct Scheduler<'a> {
     predictors: SharedPredictors,
 }
 
-/// A cache and its pending changes.
 struct Informer<T> {
     cache: Cache<T>,
     changes: Changes<T>,
@@ -167,7 +163,6 @@ impl<'a> Scheduler<'a> {
         self.started.elapsed()
     }
 
-    /// Waits for a change, a finished prediction or write, or the next due item.
     async fn wait(&mut self) {
         let due = self.queue.next_due().filter(|_| self.writes.has_capacity());
         let due = [due, self.debouncer.next_due()].into_iter().flatten().min();
@@ -265,7 +260,6 @@ impl<'a> Scheduler<'a> {
         self.debouncer.left(key, self.now()).is_some()
     }
 
-    /// Records a Subscription's new state.
     fn track(&mut self, key: ObjectKey, new: Arc<CachedSubscription>) {
         let Ok(subscription) = &new.parsed else {
             return;
@@ -430,12 +424,12 @@ impl<'a> Scheduler<'a> {
         let delay_until = |until: Timestamp| Duration::try_from(until.duration_since(now)).ok();
         if cached.is_frozen {
             let current = &cached.conditions;
-            let (report, requeue_after) = outage::frozen_report(&snapshot).unzip();
+            let (report, delay) = outage::frozen_report(&snapshot).unzip();
             let report = report.map(|report| conditions::while_frozen(current, report));
             let update = StatusUpdate {
                 conditions: Vec::from_iter(conditions::fail_over_condition(current, report.as_ref(), now)),
                 event: conditions::fail_over_event(current, report.as_ref()),
-                requeue_after: requeue_after.flatten().and_then(delay_until),
+                delay: delay.flatten().and_then(delay_until),
             };
             // A cluster that leaves the fleet is unbound even while the Subscription is frozen.
             let binding = prune_binding(&snapshot).as_ref().and_then(bind);
@@ -450,7 +444,7 @@ impl<'a> Scheduler<'a> {
         let Placement {
             decision,
             fail_over,
-            requeue_at: requeue_after,
+            requeue_at: delay,
             ..
         } = decide(&snapshot);
         tracing::debug!(
@@ -459,7 +453,7 @@ impl<'a> Scheduler<'a> {
         let update = StatusUpdate {
             conditions: conditions::desired(&cached.conditions, &decision, fail_over.as_ref(), now),
             event: conditions::fail_over_event(&cached.conditions, fail_over.as_ref()),
-            requeue_after: requeue_after.and_then(delay_until),
+            delay: delay.and_then(delay_until),
         };
         let action = Action::from_decision(decision, bind, subscription, &self.fleet);
         if let Action::Predict(clusters) = action {
@@ -489,7 +483,7 @@ impl<'a> Scheduler<'a> {
         let StatusUpdate {
             conditions,
             event,
-            mut requeue_after,
+            mut delay,
         } = update;
         if let Some(event) = event {
             let kind = if event.is_normal() {
@@ -516,10 +510,10 @@ impl<'a> Scheduler<'a> {
                     self.warn(&cycle.item.key, &cached, warning);
                 }
                 if is_short {
-                    requeue_after = requeue_after.into_iter().chain([CAPACITY_RETRY]).min();
+                    delay = delay.into_iter().chain([CAPACITY_RETRY]).min();
                 }
                 if binding.is_some() {
-                    self.requeue(&cycle, requeue_after);
+                    self.requeue(&cycle, delay);
                     write.binding = binding;
                     return self.writes.start(cycle, cached, write, Some(result));
                 }
@@ -537,7 +531,7 @@ impl<'a> Scheduler<'a> {
             }
             Action::Nothing | Action::Predict(_) => {}
         }
-        self.requeue(&cycle, requeue_after);
+        self.requeue(&cycle, delay);
         self.write_conditions(cycle, cached, write.conditions);
     }
 
@@ -643,11 +637,10 @@ impl<'a> Scheduler<'a> {
     }
 }
 
-/// The conditions, event and requeue delay that result from any decision.
 struct StatusUpdate {
     conditions: Vec<Value>,
     event: Option<conditions::FailOverEvent>,
-    requeue_after: Option<Duration>,
+    delay: Option<Duration>,
 }
 
 /// The action for a decision, detached from its snapshot.
@@ -656,7 +649,6 @@ enum Action {
     Bind {
         /// `None` if the binding is already current.
         binding: Option<Bind>,
-        /// The message of a warning Event.
         warning: Option<String>,
         /// Whether some replicas exceed the available capacity.
         is_short: bool,
@@ -727,7 +719,6 @@ impl Action {
 /// Longer Event messages are truncated anyway.
 const NOTE_LIMIT: usize = 1_024;
 
-/// Returns the message of a binding's Event, listing clusters up to the length limit.
 fn assigned_message(key: &ObjectKey, clusters: &[&ClusterKey]) -> String {
     let mut note = format!("Successfully assigned {key} to ");
     for (index, cluster) in clusters.iter().enumerate() {

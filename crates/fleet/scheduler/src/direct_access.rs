@@ -12,7 +12,6 @@ pub struct DirectAccess {
     networks: Vec<Network>,
 }
 
-/// A CIDR block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,

@@ -12,12 +12,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// The result of a scheduling attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// The binding was written or was already current.
     Scheduled,
-    /// No cluster fits.
     Unschedulable,
     /// The decision or its write failed.
     Error,
@@ -34,7 +32,6 @@ impl EncodeLabelValue for Outcome {
     }
 }
 
-/// A phase of scheduling that makes requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
     Predict,
@@ -135,7 +132,6 @@ impl Metrics {
             .observe(elapsed.as_secs_f64());
     }
 
-    /// Records the time from dequeuing to the decision.
     pub(crate) fn observe_algorithm(&self, elapsed: Duration) {
         self.algorithm.observe(elapsed.as_secs_f64());
     }

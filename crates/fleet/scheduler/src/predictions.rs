@@ -23,10 +23,8 @@ pub(crate) struct Cycle {
     pub(crate) sample_start: usize,
 }
 
-/// A scheduling cycle with the predictions collected for it.
 pub(crate) struct PredictionRound {
     pub(crate) cycle: Cycle,
-    /// The inventory that the predictions are for.
     pub(crate) inventory: Arc<Inventory>,
     pub(crate) predictions: BTreeMap<ClusterKey, Prediction>,
 }
@@ -49,7 +47,6 @@ impl PredictionTasks {
         }
     }
 
-    /// Starts querying `clusters`, adding their predictions to `round`.
     pub(crate) fn start(
         &mut self,
         mut round: PredictionRound,

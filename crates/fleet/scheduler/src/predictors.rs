@@ -15,7 +15,6 @@ use tokio::sync::Semaphore;
 
 use crate::direct_access::DirectAccess;
 
-/// The number of clusters queried concurrently.
 const MAX_CONCURRENT: usize = 128;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
@@ -31,7 +30,6 @@ pub async fn predict(
     predictors.predict_all(args, inventory, clusters).await
 }
 
-/// The clients for all predictors.
 pub(crate) struct Predictors {
     /// Sends requests through the tunnels.
     hub: Client,
@@ -53,7 +51,6 @@ impl Predictors {
         }
     }
 
-    /// Returns each cluster's capacity.
     pub(crate) async fn predict_all(
         &self,
         args: &PredictorArgs,
@@ -158,7 +155,6 @@ impl Predictors {
         }
     }
 
-    /// Drops the clients of addresses that no cluster or profile uses.
     pub(crate) fn retain_clients<'a>(
         &self,
         clusters: impl Iterator<Item = &'a Cluster>,

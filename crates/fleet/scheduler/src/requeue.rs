@@ -10,7 +10,6 @@ use placement::taints::Taint;
 use placement::{Cluster, FailOver, Subscription};
 use serde_json::Value;
 
-/// A ManagedCluster in the scheduler's cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CachedCluster {
     pub cluster: Arc<Cluster>,
@@ -131,7 +130,6 @@ fn labels_differ(old: &CachedCluster, new: &CachedCluster) -> bool {
     old.cluster.labels != new.cluster.labels
 }
 
-/// Returns whether all relevant fields other than labels are equal.
 fn is_same_except_labels(old: &CachedCluster, new: &CachedCluster, fail_over: FailOver) -> bool {
     let Cluster {
         key,

@@ -32,7 +32,6 @@ const PRUNED_TTL: Duration = Duration::from_mins(1);
 struct PruningDetector(Mutex<Option<Instant>>);
 
 impl PruningDetector {
-    /// Inspects the response to a write of conditions.
     fn observe(&self, response: &Value) {
         let is_pruned = response["status"]["conditions"].is_null();
         *self.0.lock().expect("no holder panics") = is_pruned.then(Instant::now);
@@ -44,7 +43,6 @@ impl PruningDetector {
     }
 }
 
-/// A status write.
 #[derive(Debug)]
 pub(crate) struct Write {
     /// `None` if the binding is already current.
@@ -56,9 +54,7 @@ pub(crate) struct Write {
 pub(crate) struct Bind {
     /// A merge patch of the status.
     pub(crate) patch: Value,
-    /// The number of bound clusters.
     pub(crate) count: usize,
-    /// The Event message.
     pub(crate) note: String,
 }
 

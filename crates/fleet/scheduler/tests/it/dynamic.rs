@@ -21,14 +21,10 @@ type Capacities = Arc<Mutex<BTreeMap<String, Option<u32>>>>;
 
 type BoxedResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
-/// Returns a client whose proxy requests reach fake predictors.
-fn with_predictors(plane: &Plane, capacities: &Capacities) -> Client {
-    let (server, capacities) = (plane.server.clone(), Arc::clone(capacities));
+fn with_predictors(plane: &Plane, capacity: &Capacities) -> Client {
+    let (server, capacity) = (plane.server.clone(), Arc::clone(capacity));
     let service = tower::service_fn(move |request: Request<Full<Bytes>>| {
-        let (inner, capacities) = (
-            server.client_service(UserInfo::loopback()),
-            Arc::clone(&capacities),
-        );
+        let (inner, capacity) = (server.client_service(UserInfo::loopback()), Arc::clone(&capacity));
         async move {
             let path = request.uri().path().to_owned();
             let Some(id) = path
@@ -45,11 +41,11 @@ fn with_predictors(plane: &Plane, capacities: &Capacities) -> Client {
             let body = request.into_body().collect().await?.to_bytes();
             let requirements: Value = serde_json::from_slice(&body)?;
             assert_eq!(requirements["resources"]["requests"]["cpu"], "1");
-            let capacity = capacities.lock().unwrap()[id];
-            let Some(capacity) = capacity else {
+            let replicas = capacity.lock().unwrap()[id];
+            let Some(replicas) = replicas else {
                 return std::future::pending().await;
             };
-            let text = json!({"replicas": {"default": capacity}}).to_string();
+            let text = json!({"replicas": {"default": replicas}}).to_string();
             let body = UnsyncBoxBody::new(Full::new(Bytes::from(text)).map_err(|never| match never {}));
             let mut response = Response::new(body);
             *response.status_mut() = StatusCode::OK;
@@ -63,9 +59,9 @@ fn cluster_id(name: &str) -> String {
     format!("00000000-0000-4000-8000-{name:0>12}")
 }
 
-async fn join(plane: &Plane, capacities: &Capacities, name: &str, capacity: Option<u32>) {
+async fn join(plane: &Plane, capacity: &Capacities, name: &str, replicas: Option<u32>) {
     let namespace = format!("ns-{name}");
-    capacities.lock().unwrap().insert(cluster_id(name), capacity);
+    capacity.lock().unwrap().insert(cluster_id(name), replicas);
     plane.create_namespaces(&[&namespace]).await;
     let cluster = json!({"metadata": {"name": name, "labels": {"area": "1"}},
         "spec": {"clusterId": cluster_id(name), "clusterType": "EdgeCluster", "syncMode": "Pull"}});
@@ -114,11 +110,11 @@ impl Running {
 }
 
 /// Starts a scheduler and has it divide six replicas by capacity.
-async fn divide(plane: &Plane, capacities: &Capacities, env: Env) -> Running {
+async fn divide(plane: &Plane, capacity: &Capacities, env: Env) -> Running {
     let config = scheduler::Config::default();
     let metrics = config.metrics.clone();
     let shutdown = CancellationToken::new();
-    let client = with_predictors(plane, capacities);
+    let client = with_predictors(plane, capacity);
     let run = scheduler::run(config, client, env, shutdown.clone());
     let task = tokio::spawn(async { run.await.unwrap() });
     let dynamic = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Dynamic"}});
@@ -150,14 +146,14 @@ async fn divides_by_predicted_capacity() {
     let env = testplane::paused_env();
     let plane = Plane::start_parent(&env).await;
     plane.create_namespaces(&["default"]).await;
-    let capacities = Capacities::default();
-    join(&plane, &capacities, "1", Some(2)).await;
-    join(&plane, &capacities, "2", Some(4)).await;
-    let running = divide(&plane, &capacities, env).await;
+    let capacity = Capacities::default();
+    join(&plane, &capacity, "1", Some(2)).await;
+    join(&plane, &capacity, "2", Some(4)).await;
+    let running = divide(&plane, &capacity, env).await;
     await_replicas(&plane, &[2, 4]).await;
 
     // Scale up while one predictor hangs. Other Subscriptions are still scheduled.
-    *capacities.lock().unwrap().get_mut(&cluster_id("1")).unwrap() = None;
+    *capacity.lock().unwrap().get_mut(&cluster_id("1")).unwrap() = None;
     plane
         .change(&apps::FEED_INVENTORIES, Some("default"), "app", &inventory(9))
         .await;
@@ -176,8 +172,8 @@ async fn divides_by_predicted_capacity() {
     await_event(&plane, note).await;
 
     // The predictor recovers. Replicas that do not fit are reported and placed later.
-    for (name, capacity) in [("1", 1), ("2", 1)] {
-        *capacities.lock().unwrap().get_mut(&cluster_id(name)).unwrap() = Some(capacity);
+    for (name, replicas) in [("1", 1), ("2", 1)] {
+        *capacity.lock().unwrap().get_mut(&cluster_id(name)).unwrap() = Some(replicas);
     }
     await_replicas(&plane, &[3, 5]).await;
     await_event(
@@ -188,7 +184,7 @@ async fn divides_by_predicted_capacity() {
     await_replicas(&plane, &[4, 5]).await;
 
     // Scaling down queries no predictor.
-    capacities.lock().unwrap().clear();
+    capacity.lock().unwrap().clear();
     plane
         .change(&apps::FEED_INVENTORIES, Some("default"), "app", &inventory(3))
         .await;
@@ -204,13 +200,13 @@ async fn keeps_the_cluster_sample_while_predicting() {
     let env = testplane::paused_env();
     let plane = Plane::start_parent(&env).await;
     plane.create_namespaces(&["default"]).await;
-    let capacities = Capacities::default();
+    let capacity = Capacities::default();
     // Only 100 of these clusters are sampled, and one of those hangs.
     for number in 0..150 {
-        let capacity = (number != 10).then_some(1);
-        join(&plane, &capacities, &format!("{number:03}"), capacity).await;
+        let replicas = (number != 10).then_some(1);
+        join(&plane, &capacity, &format!("{number:03}"), replicas).await;
     }
-    let running = divide(&plane, &capacities, env).await;
+    let running = divide(&plane, &capacity, env).await;
     while !(running.metrics)().contains("goroutines{work=\"predict\"} 1") {
         tokio::task::yield_now().await;
     }

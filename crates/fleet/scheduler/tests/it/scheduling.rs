@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tower::ServiceExt as _;
 
-struct Fixture {
+struct TestHub {
     client: Client,
     stop: CancellationToken,
     task: JoinHandle<()>,
@@ -67,7 +67,7 @@ impl Gate {
     }
 }
 
-impl Fixture {
+impl TestHub {
     async fn start() -> Self {
         Self::start_with_gate(Gate::new("nobody")).await
     }
@@ -142,7 +142,6 @@ impl Fixture {
         self.task.await.unwrap();
     }
 
-    /// Creates an object; its `apiVersion` and kind are filled in.
     async fn create(&self, resource: &ApiResource, namespace: &str, object: &Value) {
         let mut object = object.clone();
         object["apiVersion"] = json!(resource.api_version());
@@ -165,14 +164,14 @@ impl Fixture {
         self.create(&apps::SUBSCRIPTIONS, "default", &subscription).await;
     }
 
-    async fn add_cluster(&self, name: &str, area: &str) {
-        let add_cluster = json!({"metadata": {"name": name, "labels": {"area": area}},
+    async fn cluster(&self, name: &str, area: &str) {
+        let cluster = json!({"metadata": {"name": name, "labels": {"area": area}},
             "spec": {"clusterId": Env::system().uuid(), "clusterType": "EdgeCluster", "syncMode": "Pull"}});
-        self.create(&clusters::MANAGED_CLUSTERS, &format!("ns-{name}"), &add_cluster)
+        self.create(&clusters::MANAGED_CLUSTERS, &format!("ns-{name}"), &cluster)
             .await;
     }
 
-    async fn patch_cluster(&self, cluster: &str, patch: &Value) {
+    async fn change(&self, cluster: &str, patch: &Value) {
         let namespace = format!("ns-{cluster}");
         self.client
             .patch(
@@ -187,7 +186,7 @@ impl Fixture {
             .unwrap();
     }
 
-    async fn patch_subscription(&self, name: &str, patch: &Value) {
+    async fn edit(&self, name: &str, patch: &Value) {
         let resource = &apps::SUBSCRIPTIONS;
         self.client
             .patch(resource, Some("default"), name, None, Patch::Merge, patch)
@@ -253,169 +252,156 @@ impl Fixture {
 
 #[tokio::test(start_paused = true)]
 async fn binds_and_follows_the_clusters() {
-    let fixture = Fixture::start().await;
-    fixture.subscribe("1").await;
-    fixture.add_cluster("b", "1").await;
-    fixture.add_cluster("a", "2").await;
-    let bound = fixture.await_bound(&["ns-b/b"]).await;
+    let hub = TestHub::start().await;
+    hub.subscribe("1").await;
+    hub.cluster("b", "1").await;
+    hub.cluster("a", "2").await;
+    let bound = hub.await_bound(&["ns-b/b"]).await;
     assert_eq!(bound["status"]["desiredReleases"], 1);
     assert!(bound["status"]["specHash"].is_u64());
     assert_eq!(
-        fixture.await_event("Scheduled").await,
+        hub.await_event("Scheduled").await,
         "Successfully assigned default/app to ns-b/b"
     );
-    fixture
-        .patch_cluster("a", &json!({"metadata": {"labels": {"area": "1"}}}))
+    hub.change("a", &json!({"metadata": {"labels": {"area": "1"}}}))
         .await;
-    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    hub.await_bound(&["ns-a/a", "ns-b/b"]).await;
     let taint = json!([{"key": "k", "value": "v", "effect": "NoSchedule"}]);
-    fixture
-        .patch_cluster("b", &json!({"spec": {"taints": taint}}))
-        .await;
-    fixture.await_bound(&["ns-a/a"]).await;
-    fixture.patch_cluster("b", &json!({"spec": {"taints": []}})).await;
-    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    hub.change("b", &json!({"spec": {"taints": taint}})).await;
+    hub.await_bound(&["ns-a/a"]).await;
+    hub.change("b", &json!({"spec": {"taints": []}})).await;
+    hub.await_bound(&["ns-a/a", "ns-b/b"]).await;
     let options = DeleteOptions::background();
-    fixture
-        .client
+    hub.client
         .delete(&clusters::MANAGED_CLUSTERS, Some("ns-b"), "b", &options)
         .await
         .unwrap();
-    fixture.await_bound(&["ns-a/a"]).await;
-    fixture.stop().await;
+    hub.await_bound(&["ns-a/a"]).await;
+    hub.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_unbinds_nothing() {
-    let fixture = Fixture::start().await;
-    fixture.add_cluster("a", "1").await;
-    fixture.subscribe("1").await;
-    fixture.await_bound(&["ns-a/a"]).await;
+    let hub = TestHub::start().await;
+    hub.cluster("a", "1").await;
+    hub.subscribe("1").await;
+    hub.await_bound(&["ns-a/a"]).await;
     let unready = json!({"key": api::reasons::TAINT_UNSCHEDULABLE, "value": "ClusterStatusUnknown", "effect": "NoSchedule"});
-    fixture
-        .patch_cluster("a", &json!({"spec": {"taints": [unready]}}))
-        .await;
+    hub.change("a", &json!({"spec": {"taints": [unready]}})).await;
     // The next decision sees both: the taint of `a` and a cluster to compare with.
-    fixture.add_cluster("b", "1").await;
-    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    hub.cluster("b", "1").await;
+    hub.await_bound(&["ns-a/a", "ns-b/b"]).await;
     let user_taint = json!({"key": "k", "value": "v", "effect": "NoSchedule"});
-    fixture
-        .patch_cluster("a", &json!({"spec": {"taints": [unready, user_taint]}}))
+    hub.change("a", &json!({"spec": {"taints": [unready, user_taint]}}))
         .await;
-    fixture.await_bound(&["ns-b/b"]).await;
+    hub.await_bound(&["ns-b/b"]).await;
     // A binding that a user's taint removed is not restored until the cluster is ready.
-    fixture
-        .patch_cluster("a", &json!({"spec": {"taints": [unready]}}))
-        .await;
+    hub.change("a", &json!({"spec": {"taints": [unready]}})).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
-    fixture.await_bound(&["ns-b/b"]).await;
-    fixture.patch_cluster("a", &json!({"spec": {"taints": []}})).await;
-    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
-    fixture.stop().await;
+    hub.await_bound(&["ns-b/b"]).await;
+    hub.change("a", &json!({"spec": {"taints": []}})).await;
+    hub.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    hub.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn keeps_the_last_binding_and_warns_when_nothing_fits() {
-    let fixture = Fixture::start().await;
-    fixture.add_cluster("a", "1").await;
-    fixture.subscribe("1").await;
-    fixture.await_bound(&["ns-a/a"]).await;
+    let hub = TestHub::start().await;
+    hub.cluster("a", "1").await;
+    hub.subscribe("1").await;
+    hub.await_bound(&["ns-a/a"]).await;
     let taint = json!([{"key": "k", "value": "v", "effect": "NoSchedule"}]);
-    fixture
-        .patch_cluster("a", &json!({"spec": {"taints": taint}}))
-        .await;
+    hub.change("a", &json!({"spec": {"taints": taint}})).await;
     assert_eq!(
-        fixture.await_event("FailedScheduling").await,
+        hub.await_event("FailedScheduling").await,
         "0/1 clusters are available: 1 cluster(s) had taint {k: v}, that the subscription didn't tolerate. \
          The current binding to 1 cluster(s) is kept."
     );
-    fixture.await_bound(&["ns-a/a"]).await;
+    hub.await_bound(&["ns-a/a"]).await;
     let options = DeleteOptions::background();
-    fixture
-        .client
+    hub.client
         .delete(&clusters::MANAGED_CLUSTERS, Some("ns-a"), "a", &options)
         .await
         .unwrap();
     // The binding to a deleted cluster is not kept.
-    fixture.await_bound(&[]).await;
-    fixture.stop().await;
+    hub.await_bound(&[]).await;
+    hub.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn invalid_edit_keeps_the_binding_and_is_reported() {
-    let fixture = Fixture::start().await;
-    fixture.add_cluster("a", "1").await;
-    fixture.subscribe("1").await;
-    fixture.await_bound(&["ns-a/a"]).await;
-    fixture.await_scheduled("True", "Scheduled").await;
+    let hub = TestHub::start().await;
+    hub.cluster("a", "1").await;
+    hub.subscribe("1").await;
+    hub.await_bound(&["ns-a/a"]).await;
+    hub.await_scheduled("True", "Scheduled").await;
     let subscribers = |operator: &str| {
         let expression = json!({"key": "area", "operator": operator, "values": ["1"]});
         json!({"spec": {"subscribers": [{"clusterAffinity": {"matchExpressions": [expression]}}]}})
     };
     for _ in 0..2 {
-        fixture.patch_subscription("app", &subscribers("Foo")).await;
-        let message = fixture.await_scheduled("False", "InvalidSpec").await;
+        hub.edit("app", &subscribers("Foo")).await;
+        let message = hub.await_scheduled("False", "InvalidSpec").await;
         assert!(
             message.contains("Foo") && message.ends_with("; the current binding is kept"),
             "{message}"
         );
-        fixture.await_bound(&["ns-a/a"]).await;
-        fixture.patch_subscription("app", &subscribers("In")).await;
-        let message = fixture.await_scheduled("True", "Scheduled").await;
+        hub.await_bound(&["ns-a/a"]).await;
+        hub.edit("app", &subscribers("In")).await;
+        let message = hub.await_scheduled("True", "Scheduled").await;
         assert_eq!(message, "bound to 1 cluster(s)");
     }
     // Cluster changes are tracked again.
-    fixture.add_cluster("b", "1").await;
-    fixture.await_bound(&["ns-a/a", "ns-b/b"]).await;
-    fixture.stop().await;
+    hub.cluster("b", "1").await;
+    hub.await_bound(&["ns-a/a", "ns-b/b"]).await;
+    hub.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn leaves_other_schedulers_work_alone() {
-    let fixture = Fixture::start().await;
-    fixture.add_cluster("a", "1").await;
+    let hub = TestHub::start().await;
+    hub.cluster("a", "1").await;
     let foreign = json!({"metadata": {"name": "theirs"}, "spec": {"schedulerName": "mine",
         "subscribers": [{"clusterAffinity": {}}], "feeds": []}});
-    fixture.create(&apps::SUBSCRIPTIONS, "default", &foreign).await;
-    fixture.subscribe("1").await;
-    fixture.await_bound(&["ns-a/a"]).await;
-    let foreign = fixture
+    hub.create(&apps::SUBSCRIPTIONS, "default", &foreign).await;
+    hub.subscribe("1").await;
+    hub.await_bound(&["ns-a/a"]).await;
+    let foreign = hub
         .client
         .get(&apps::SUBSCRIPTIONS, Some("default"), "theirs")
         .await
         .unwrap();
     assert!(foreign["status"]["bindingClusters"].is_null());
-    fixture.stop().await;
+    hub.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_write_does_not_block_other_subscriptions() {
     let gate = Gate::new("slow");
-    let fixture = Fixture::start_with_gate(Arc::clone(&gate)).await;
-    fixture.add_cluster("a", "1").await;
+    let hub = TestHub::start_with_gate(Arc::clone(&gate)).await;
+    hub.cluster("a", "1").await;
     for name in ["slow-1", "slow-2", "slow-3", "fast"] {
-        fixture.subscribe_as(name, "1").await;
+        hub.subscribe_as(name, "1").await;
     }
-    fixture.await_bound_as("fast", &["ns-a/a"]).await;
+    hub.await_bound_as("fast", &["ns-a/a"]).await;
     gate.await_waiting(3).await;
     gate.permits.add_permits(3);
     for name in ["slow-1", "slow-2", "slow-3"] {
-        fixture.await_bound_as(name, &["ns-a/a"]).await;
+        hub.await_bound_as(name, &["ns-a/a"]).await;
     }
-    fixture.stop().await;
+    hub.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reschedules_after_a_write_in_flight_returns() {
     let gate = Gate::new("slow");
-    let fixture = Fixture::start_with_gate(Arc::clone(&gate)).await;
-    fixture.add_cluster("a", "1").await;
-    fixture.subscribe_as("slow", "1").await;
+    let hub = TestHub::start_with_gate(Arc::clone(&gate)).await;
+    hub.cluster("a", "1").await;
+    hub.subscribe_as("slow", "1").await;
     gate.await_waiting(1).await;
     // Another writer updates the status first.
     let foreign_status = json!({"status": {"completedReleases": 1}});
-    fixture
-        .client
+    hub.client
         .patch(
             &apps::SUBSCRIPTIONS,
             Some("default"),
@@ -426,16 +412,16 @@ async fn reschedules_after_a_write_in_flight_returns() {
         )
         .await
         .unwrap();
-    fixture.subscribe_as("fast", "1").await;
-    fixture.add_cluster("b", "1").await;
+    hub.subscribe_as("fast", "1").await;
+    hub.cluster("b", "1").await;
     // The scheduler has then seen both clusters.
-    fixture.await_bound_as("fast", &["ns-a/a", "ns-b/b"]).await;
+    hub.await_bound_as("fast", &["ns-a/a", "ns-b/b"]).await;
     // Allow the first status, which is now stale, and then two bindings with their conditions.
     gate.permits.add_permits(5);
-    let bound = fixture.await_bound_as("slow", &["ns-a/a", "ns-b/b"]).await;
+    let bound = hub.await_bound_as("slow", &["ns-a/a", "ns-b/b"]).await;
     assert_eq!(bound["status"]["completedReleases"], 1);
     assert_eq!(gate.max_waiting.load(Ordering::Relaxed), 1, "never two at once");
-    fixture.stop().await;
+    hub.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -444,14 +430,14 @@ async fn retries_failed_condition_writes() {
         let gate = Gate::new("app");
         gate.permits.add_permits(100);
         gate.failures.lock().unwrap().clone_from(&failures);
-        let fixture = Fixture::start_with_gate(Arc::clone(&gate)).await;
-        fixture.add_cluster("a", "2").await;
+        let hub = TestHub::start_with_gate(Arc::clone(&gate)).await;
+        hub.cluster("a", "2").await;
         // No cluster fits, and no further change occurs.
-        fixture.subscribe("1").await;
+        hub.subscribe("1").await;
         let reported = async {
             loop {
                 let (resource, namespace) = (&apps::SUBSCRIPTIONS, Some("default"));
-                let object = fixture.client.get(resource, namespace, "app").await.unwrap();
+                let object = hub.client.get(resource, namespace, "app").await.unwrap();
                 if object["status"]["conditions"][0]["reason"] == "Unschedulable" {
                     return;
                 }
@@ -461,19 +447,18 @@ async fn retries_failed_condition_writes() {
         let reported = tokio::time::timeout(Duration::from_mins(2), reported).await;
         assert!(reported.is_ok(), "{failures:?}");
         assert!(gate.failures.lock().unwrap().is_empty());
-        fixture.stop().await;
+        hub.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn preserves_foreign_status_fields() {
-    let fixture = Fixture::start().await;
-    fixture.add_cluster("a", "1").await;
-    fixture.subscribe("1").await;
-    let bound = fixture.await_bound(&["ns-a/a"]).await;
+    let hub = TestHub::start().await;
+    hub.cluster("a", "1").await;
+    hub.subscribe("1").await;
+    let bound = hub.await_bound(&["ns-a/a"]).await;
     let foreign_status = json!({"status": {"completedReleases": 1, "aggregatedStatuses": []}});
-    fixture
-        .client
+    hub.client
         .patch(
             &apps::SUBSCRIPTIONS,
             Some("default"),
@@ -484,14 +469,13 @@ async fn preserves_foreign_status_fields() {
         )
         .await
         .unwrap();
-    fixture
-        .patch_cluster("a", &json!({"metadata": {"labels": {"area": "2"}}}))
+    hub.change("a", &json!({"metadata": {"labels": {"area": "2"}}}))
         .await;
-    fixture.add_cluster("b", "1").await;
-    let now = fixture.await_bound(&["ns-b/b"]).await;
+    hub.cluster("b", "1").await;
+    let now = hub.await_bound(&["ns-b/b"]).await;
     assert_eq!(now["status"]["completedReleases"], 1);
     assert_eq!(now["status"]["specHash"], bound["status"]["specHash"]);
-    fixture.stop().await;
+    hub.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -512,31 +496,29 @@ async fn a_crd_without_conditions_costs_one_patch_a_binding_until_it_is_upgraded
     let gate = Gate::new("app");
     gate.permits.add_permits(100);
     let patches = || 100 - gate.permits.available_permits();
-    let fixture = Fixture::start_with(Arc::clone(&gate), crds).await;
-    fixture.add_cluster("a", "1").await;
+    let hub = TestHub::start_with(Arc::clone(&gate), crds).await;
+    hub.cluster("a", "1").await;
     let apps = ["app", "app-1", "app-2"];
     for app in apps {
-        fixture.subscribe_as(app, "1").await;
-        let bound = fixture.await_bound_as(app, &["ns-a/a"]).await;
+        hub.subscribe_as(app, "1").await;
+        let bound = hub.await_bound_as(app, &["ns-a/a"]).await;
         assert!(bound["status"]["conditions"].is_null());
     }
     assert_eq!(patches(), 3);
-    fixture.add_cluster("b", "1").await;
+    hub.cluster("b", "1").await;
     for app in apps {
-        fixture.await_bound_as(app, &["ns-a/a", "ns-b/b"]).await;
+        hub.await_bound_as(app, &["ns-a/a", "ns-b/b"]).await;
     }
     tokio::time::advance(Duration::from_mins(1)).await;
     assert_eq!(patches(), 6);
 
     let crds = &kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
-    fixture
-        .client
+    hub.client
         .patch(crds, None, name, None, Patch::Merge, &upgrade)
         .await
         .unwrap();
-    fixture
-        .patch_cluster("b", &json!({"metadata": {"labels": {"area": "2"}}}))
+    hub.change("b", &json!({"metadata": {"labels": {"area": "2"}}}))
         .await;
-    fixture.await_scheduled("True", "Scheduled").await;
-    fixture.stop().await;
+    hub.await_scheduled("True", "Scheduled").await;
+    hub.stop().await;
 }

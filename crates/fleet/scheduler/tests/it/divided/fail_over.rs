@@ -3,16 +3,16 @@
 use api::{annotations, apps, clusters, reasons};
 use serde_json::{Value, json};
 
-use super::{Fixture, sleep_ms};
+use super::{World, sleep_ms};
 
 /// Writes what the controllers write when a cluster's readiness changes.
-async fn set_ready(fixture: &Fixture, name: &str, ready: bool) {
+async fn set_ready(world: &World, name: &str, ready: bool) {
     let (namespace, resource) = (format!("ns-{name}"), &clusters::MANAGED_CLUSTERS);
-    let now = fixture.env.now().to_string();
-    let cluster = fixture.plane.get(resource, Some(&namespace), name).await;
+    let now = world.env.now().to_string();
+    let cluster = world.plane.get(resource, Some(&namespace), name).await;
     let status = json!({"conditions": [{"type": "Ready", "status": if ready { "True" } else { "Unknown" },
         "reason": "Test", "message": "", "lastTransitionTime": now}]});
-    fixture
+    world
         .plane
         .change_status(resource, Some(&namespace), name, &status)
         .await;
@@ -20,15 +20,11 @@ async fn set_ready(fixture: &Fixture, name: &str, ready: bool) {
     let taints = if ready { json!([]) } else { json!([taint]) };
     let history = api::transitions::updated_annotation(&cluster, ready, &now);
     let patch = json!({"spec": {"taints": taints}, "metadata": {"annotations": {annotations::READY_TRANSITIONS: history}}});
-    fixture
-        .plane
-        .change(resource, Some(&namespace), name, &patch)
-        .await;
+    world.plane.change(resource, Some(&namespace), name, &patch).await;
 }
 
-/// Returns the status and reason of the `FailOver` condition.
-async fn fail_over_condition(fixture: &Fixture) -> (String, String) {
-    let object = fixture
+async fn fail_over(world: &World) -> (String, String) {
+    let object = world
         .plane
         .get(&apps::SUBSCRIPTIONS, Some("default"), "app")
         .await;
@@ -44,14 +40,14 @@ fn pair(status: &str, reason: &str) -> (String, String) {
 
 #[tokio::test(start_paused = true)]
 async fn replicas_leave_an_unready_cluster_and_return() {
-    let fixture = Fixture::start().await;
+    let world = World::start().await;
     for name in ["a", "b"] {
-        set_ready(&fixture, name, true).await;
+        set_ready(&world, name, true).await;
     }
     // Conditions from other writers are preserved.
     let foreign = json!({"type": "Applied", "status": "True", "reason": "All", "message": "",
-        "lastTransitionTime": fixture.env.now().to_string()});
-    let object = fixture
+        "lastTransitionTime": world.env.now().to_string()});
+    let object = world
         .plane
         .get(&apps::SUBSCRIPTIONS, Some("default"), "app")
         .await;
@@ -59,26 +55,26 @@ async fn replicas_leave_an_unready_cluster_and_return() {
     assert_eq!(all.len(), 1, "only Scheduled while all is well: {all:?}");
     all.push(foreign);
     let subscriptions = &apps::SUBSCRIPTIONS;
-    fixture
+    world
         .plane
         .change_status(subscriptions, Some("default"), "app", &json!({"conditions": all}))
         .await;
 
     sleep_ms(120_000).await;
-    set_ready(&fixture, "b", false).await;
+    set_ready(&world, "b", false).await;
     sleep_ms(299_000).await;
-    assert_eq!(fixture.split().await, json!([5, 5]));
-    assert_eq!(fail_over_condition(&fixture).await, pair("False", "Waiting"));
+    assert_eq!(world.split().await, json!([5, 5]));
+    assert_eq!(fail_over(&world).await, pair("False", "Waiting"));
     sleep_ms(2_000).await;
-    assert_eq!(fixture.split().await, json!([10]));
-    assert_eq!(fail_over_condition(&fixture).await, pair("True", "Moved"));
-    set_ready(&fixture, "b", true).await;
+    assert_eq!(world.split().await, json!([10]));
+    assert_eq!(fail_over(&world).await, pair("True", "Moved"));
+    set_ready(&world, "b", true).await;
     sleep_ms(58_000).await;
-    assert_eq!(fixture.split().await, json!([10]));
+    assert_eq!(world.split().await, json!([10]));
     sleep_ms(4_000).await;
-    assert_eq!(fixture.split().await, json!([5, 5]));
-    assert_eq!(fail_over_condition(&fixture).await, pair("False", "AllReady"));
-    let object = fixture.plane.get(subscriptions, Some("default"), "app").await;
+    assert_eq!(world.split().await, json!([5, 5]));
+    assert_eq!(fail_over(&world).await, pair("False", "AllReady"));
+    let object = world.plane.get(subscriptions, Some("default"), "app").await;
     let types: Vec<&Value> = object["status"]["conditions"]
         .as_array()
         .unwrap()
@@ -86,7 +82,7 @@ async fn replicas_leave_an_unready_cluster_and_return() {
         .map(|it| &it["type"])
         .collect();
     assert_eq!(types, ["Scheduled", "Applied", "FailOver"]);
-    let events = fixture.plane.events().await;
+    let events = world.plane.events().await;
     for reason in ["Waiting: ", "Moved: ", "AllReady: "] {
         assert!(
             events
@@ -95,58 +91,58 @@ async fn replicas_leave_an_unready_cluster_and_return() {
             "{reason} {events:#?}"
         );
     }
-    fixture.stop().await;
+    world.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_moves_for_a_cluster_that_flaps() {
-    let fixture = Fixture::start().await;
-    set_ready(&fixture, "b", true).await;
+    let world = World::start().await;
+    set_ready(&world, "b", true).await;
     for _ in 0..4 {
         for ready in [false, true] {
             sleep_ms(100_000).await;
-            set_ready(&fixture, "b", ready).await;
+            set_ready(&world, "b", ready).await;
             sleep_ms(1_000).await;
-            assert_eq!(fixture.split().await, json!([5, 5]));
+            assert_eq!(world.split().await, json!([5, 5]));
         }
     }
-    set_ready(&fixture, "b", false).await;
+    set_ready(&world, "b", false).await;
     sleep_ms(590_000).await;
-    assert_eq!(fixture.split().await, json!([5, 5]));
-    assert_eq!(fail_over_condition(&fixture).await, pair("False", "Flapping"));
+    assert_eq!(world.split().await, json!([5, 5]));
+    assert_eq!(fail_over(&world).await, pair("False", "Flapping"));
     sleep_ms(20_000).await;
-    assert_eq!(fixture.split().await, json!([10]));
-    set_ready(&fixture, "b", true).await;
-    fixture.stop().await;
+    assert_eq!(world.split().await, json!([10]));
+    set_ready(&world, "b", true).await;
+    world.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn stateful_feeds_wait_for_fencing() {
-    let fixture = Fixture::start().await;
+    let world = World::start().await;
     let stateful = json!({"metadata": {"annotations": {annotations::STATEFUL: super::WEB}}});
-    fixture
+    world
         .plane
         .change(&apps::FEED_INVENTORIES, Some("default"), "app", &stateful)
         .await;
-    set_ready(&fixture, "b", true).await;
-    set_ready(&fixture, "b", false).await;
+    set_ready(&world, "b", true).await;
+    set_ready(&world, "b", false).await;
     sleep_ms(3_600_000).await;
-    assert_eq!(fixture.split().await, json!([5, 5]));
-    assert_eq!(fail_over_condition(&fixture).await, pair("False", "Stateful"));
+    assert_eq!(world.split().await, json!([5, 5]));
+    assert_eq!(fail_over(&world).await, pair("False", "Stateful"));
     let fenced = json!({"metadata": {"labels": {annotations::FENCED: "true"}}});
-    fixture
+    world
         .plane
         .change(&clusters::MANAGED_CLUSTERS, Some("ns-b"), "b", &fenced)
         .await;
-    fixture.await_split(&[10]).await;
-    fixture.stop().await;
+    world.await_split(&[10]).await;
+    world.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_another_cluster_replicas_stay() {
-    let fixture = Fixture::start().await;
+    let world = World::start().await;
     let taints = json!([{"key": "k", "value": "v", "effect": "NoSchedule"}]);
-    fixture
+    world
         .plane
         .change(
             &clusters::MANAGED_CLUSTERS,
@@ -155,41 +151,41 @@ async fn without_another_cluster_replicas_stay() {
             &json!({"spec": {"taints": taints}}),
         )
         .await;
-    fixture.await_split(&[10]).await;
-    set_ready(&fixture, "b", false).await;
+    world.await_split(&[10]).await;
+    set_ready(&world, "b", false).await;
     sleep_ms(3_600_000).await;
-    assert_eq!(fixture.split().await, json!([10]));
-    assert_eq!(fail_over_condition(&fixture).await, pair("False", "NoTarget"));
-    fixture.stop().await;
+    assert_eq!(world.split().await, json!([10]));
+    assert_eq!(fail_over(&world).await, pair("False", "NoTarget"));
+    world.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reports_when_a_change_set_blocks_fail_over() {
-    let fixture = Fixture::start().await;
+    let world = World::start().await;
     let frozen_by = |set: Option<&str>| json!({"metadata": {"annotations": {annotations::FROZEN_BY: set}}});
     for (ready, [status, first_reason], before, after) in [
         (false, ["False", "Waiting"], &[5, 5][..], &[10][..]),
         (true, ["True", "Moved"], &[10], &[5, 5]),
     ] {
-        fixture.patch_subscription(frozen_by(Some("r/2"))).await;
-        set_ready(&fixture, "b", ready).await;
+        world.subscription(frozen_by(Some("r/2"))).await;
+        set_ready(&world, "b", ready).await;
         sleep_ms(10_000).await;
-        assert_eq!(fail_over_condition(&fixture).await, pair(status, first_reason));
+        assert_eq!(fail_over(&world).await, pair(status, first_reason));
         sleep_ms(300_000).await;
-        assert_eq!(fail_over_condition(&fixture).await, pair(status, "Frozen"));
-        assert_eq!(fixture.split().await, json!(before));
-        fixture.patch_subscription(frozen_by(None)).await;
-        fixture.await_split(after).await;
+        assert_eq!(fail_over(&world).await, pair(status, "Frozen"));
+        assert_eq!(world.split().await, json!(before));
+        world.subscription(frozen_by(None)).await;
+        world.await_split(after).await;
         sleep_ms(1_000).await;
     }
-    assert_eq!(fail_over_condition(&fixture).await, pair("False", "AllReady"));
-    fixture.stop().await;
+    assert_eq!(fail_over(&world).await, pair("False", "AllReady"));
+    world.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn conditions_have_observed_generation() {
-    let fixture = Fixture::start().await;
-    set_ready(&fixture, "b", false).await;
+    let world = World::start().await;
+    set_ready(&world, "b", false).await;
     sleep_ms(1_000).await;
     let selects = |operator: &str| {
         let affinity = json!({"matchExpressions": [{"key": "none", "operator": operator}]});
@@ -203,14 +199,14 @@ async fn conditions_have_observed_generation() {
         (selects("Exists"), 4, 4),
         (frozen, 4, 5),
     ] {
-        fixture.patch_subscription(edit).await;
+        world.subscription(edit).await;
         sleep_ms(3_000).await;
-        let object = fixture
+        let object = world
             .plane
             .get(&apps::SUBSCRIPTIONS, Some("default"), "app")
             .await;
         let observed = [0, 1].map(|n| object["status"]["conditions"][n]["observedGeneration"].as_i64());
         assert_eq!(observed, [Some(scheduled), Some(fail_over)], "{object}");
     }
-    fixture.stop().await;
+    world.stop().await;
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 const WEB: &str = "apps/v1/Deployment/shop/web";
 
-struct Fixture {
+struct World {
     env: Env,
     plane: Plane,
     stop: CancellationToken,
@@ -37,7 +37,7 @@ fn weights(second: u32) -> Value {
     json!([subscriber("a", 1), subscriber("b", second)])
 }
 
-impl Fixture {
+impl World {
     /// Starts with two clusters that share ten replicas.
     async fn start() -> Self {
         let env = testplane::paused_env();
@@ -68,23 +68,23 @@ impl Fixture {
             stop.clone(),
         );
         let task = tokio::spawn(async move { run.await.unwrap() });
-        let fixture = Self {
+        let world = Self {
             env,
             plane,
             stop,
             task,
         };
-        fixture.await_split(&[5, 5]).await;
-        fixture
+        world.await_split(&[5, 5]).await;
+        world
     }
 
-    async fn patch_subscription(&self, patch: Value) {
+    async fn subscription(&self, patch: Value) {
         self.plane
             .change(&apps::SUBSCRIPTIONS, Some("default"), "app", &patch)
             .await;
     }
 
-    async fn set_replicas(&self, replicas: u32) {
+    async fn inventory(&self, replicas: u32) {
         let patch = json!({"spec": inventory_spec(replicas)});
         self.plane
             .change(&apps::FEED_INVENTORIES, Some("default"), "app", &patch)
