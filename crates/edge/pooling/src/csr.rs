@@ -126,7 +126,7 @@ pub fn plan(csr: &Value, snapshot: &Snapshot<'_>) -> Plan {
     let all: Vec<&Value> = items(&csr["status"]["conditions"]).chain([&approved]).collect();
     Plan::from_iter([Action::Patch {
         resource: CSRS,
-        target: Target::of(csr),
+        target: Target::from_object(csr),
         subresource: Some("approval"),
         patch: json!({"metadata": {"resourceVersion": meta::resource_version(csr)}, "status": {"conditions": all}}),
     }])

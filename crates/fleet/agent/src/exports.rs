@@ -312,7 +312,7 @@ impl Exports {
                 copies: &copies,
                 now: self.env.now(),
             });
-            done &= !plan.writes();
+            done &= !plan.has_writes();
             self.execute(plan, |_, _| {}).await?;
         }
         Ok(done)

@@ -189,7 +189,7 @@ impl Imports<'_> {
             }),
         };
         if matches!(plan.next, Next::Blocked(_)) {
-            plan.next = Next::Again(BLOCKED_RETRY);
+            plan.next = Next::RequeueAfter(BLOCKED_RETRY);
         }
         Ok(plan)
     }

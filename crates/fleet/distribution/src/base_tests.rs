@@ -97,7 +97,7 @@ fn renders_manifests_in_feed_order() {
     add_manifest(&mut world, "Deployment", "web");
     set_base(&mut world, &[feed("Service", "web"), feed("Deployment", "web")]);
     world.apply(&reconcile(&world));
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
     let base_uid = meta::uid(world.get(&apps::BASES, NAMESPACE, BASE).unwrap()).to_owned();
     let description = world
         .get(&apps::DESCRIPTIONS, NAMESPACE, "app-x7k2p-generic")
@@ -151,7 +151,7 @@ fn delivers_all_or_nothing() {
         blocked(&world).as_deref(),
         Some("Deployment foo/web in apps/v1 does not exist")
     );
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
     add_manifest(&mut world, "Deployment", "web");
     world.apply(&reconcile(&world));
     assert_eq!(blocked(&world), None);
@@ -168,7 +168,7 @@ fn updates_and_deletes_descriptions() {
     set_base(&mut world, &[feed("Service", "web")]);
     world.apply(&reconcile(&world));
     assert_eq!(raw(&world.list(&apps::DESCRIPTIONS)[0]).len(), 1);
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
     set_base(&mut world, &[]);
     world.apply(&reconcile(&world));
     assert!(
@@ -209,7 +209,7 @@ fn delivers_a_chart_that_was_not_found() {
         json!(["IA=="]),
         "a blank: Kubernetes takes no empty bytes"
     );
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn delivers_an_unverified_chart() {
     assert_eq!(first.next, Next::Done);
     world.apply(&first);
     assert_eq!(world.events, ["DescriptionCreated", "DescriptionCreated"]);
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn divides_replicas_before_delivering() {
             raw(&world.list(&apps::DESCRIPTIONS)[0])[0]["spec"]["replicas"],
             replicas
         );
-        assert!(!reconcile_divided(&world, &divided(replicas)).writes());
+        assert!(!reconcile_divided(&world, &divided(replicas)).has_writes());
         let localization = &world.list(&apps::LOCALIZATIONS)[0];
         let value = localization["spec"]["overrides"][0]["value"].as_str().unwrap();
         assert_eq!(
@@ -298,7 +298,7 @@ fn stores_payloads_before_referencing_them() {
     let first = reconcile(&world);
     assert_eq!(kinds(&first), ["Payload", "Payload", "Description"]);
     world.apply(&first);
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
     let description = Value::clone(&world.list(&apps::DESCRIPTIONS)[0]);
     assert!(description.to_string().len() < 4_096);
     let digests: Vec<entry::Digest> = entry::digests(&description).collect();
@@ -312,7 +312,7 @@ fn stores_payloads_before_referencing_them() {
     set_features(&mut world, json!([]));
     world.apply(&reconcile(&world));
     assert_eq!(raw(&world.list(&apps::DESCRIPTIONS)[0])[0]["kind"], "ConfigMap");
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn is_deleted_after_its_descriptions() {
         waiting.next,
         Next::Blocked("waiting for 1 Description(s) to be deleted".to_owned())
     );
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
     world.release(
         &apps::DESCRIPTIONS,
         NAMESPACE,
@@ -396,7 +396,7 @@ proptest! {
                 _ => {}
             }
             world.apply(&reconcile(&world));
-            prop_assert!(!reconcile(&world).writes());
+            prop_assert!(!reconcile(&world).has_writes());
         }
     }
 }

@@ -268,7 +268,7 @@ mod tests {
         machinery::patch::merge_patch(&mut subscription, patch);
         let mut again = Plan::default();
         state.plan(&subscription, &mut again);
-        assert!(!again.writes());
+        assert!(!again.has_writes());
         let mut unfrozen = Plan::default();
         ChangeSetState::default().plan(&subscription, &mut unfrozen);
         let Action::Patch { patch, .. } = &unfrozen.actions[0] else {

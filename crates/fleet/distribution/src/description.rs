@@ -90,7 +90,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     }
     let Some(lost) = lost else {
         let waiting = || Next::Blocked("waiting for the agent to delete the objects".to_owned());
-        plan.next = delay.map_or_else(waiting, Next::Again);
+        plan.next = delay.map_or_else(waiting, Next::RequeueAfter);
         return plan;
     };
     if !view.releases.is_empty() {
@@ -255,7 +255,7 @@ mod tests {
         match plan.next {
             Next::Done => {}
             Next::Blocked(reason) => steps.push(reason),
-            Next::Again(delay) => steps.push(format!("again in {} s", delay.as_secs())),
+            Next::RequeueAfter(delay) => steps.push(format!("again in {} s", delay.as_secs())),
         }
         steps.join("; ")
     }
@@ -337,7 +337,7 @@ mod tests {
             stateful_feed: None,
         });
         assert!(
-            !plan.writes() && matches!(plan.next, Next::Blocked(_)),
+            !plan.has_writes() && matches!(plan.next, Next::Blocked(_)),
             "{plan:?}"
         );
     }

@@ -39,7 +39,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         if age >= GRACE {
             plan.push(Action::delete(&payloads::PAYLOADS, chunk));
         } else {
-            plan.next = Next::Again(GRACE - age);
+            plan.next = Next::RequeueAfter(GRACE - age);
         }
     }
     plan
@@ -65,16 +65,16 @@ mod tests {
                 "2026-01-01T00:59:00Z",
                 false,
                 0,
-                Next::Again(Duration::from_mins(9)),
+                Next::RequeueAfter(Duration::from_mins(9)),
             ),
             (
                 "of another clock",
                 "2026-01-01T02:00:00Z",
                 false,
                 0,
-                Next::Again(GRACE),
+                Next::RequeueAfter(GRACE),
             ),
-            ("without a time", "", false, 0, Next::Again(GRACE)),
+            ("without a time", "", false, 0, Next::RequeueAfter(GRACE)),
         ] {
             let plan = plan(&View {
                 chunks: &[chunk(created)],

@@ -351,7 +351,7 @@ mod tests {
             bases: &[],
             in_use: InUse::Protect,
         });
-        assert!(!again.writes(), "said once");
+        assert!(!again.has_writes(), "said once");
         let unused = plan(&View {
             template: &template,
             subscriptions: &subscriptions[2..],

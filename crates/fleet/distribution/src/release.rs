@@ -291,7 +291,7 @@ mod tests {
         );
         put_description(&mut world, &[(mysql(), " {\"a\":1}\n"), (plain, "")]);
         world.apply(&reconcile(&world));
-        assert!(!reconcile(&world).writes());
+        assert!(!reconcile(&world).has_writes());
         assert_eq!(world.events, ["HelmReleasesCreated"]);
         let sql = release(&world, "mysql");
         assert_eq!(
@@ -328,7 +328,7 @@ mod tests {
         world.apply(&reconcile(&world));
         put_description(&mut world, &[(mysql(), "a: 2")]);
         world.apply(&reconcile(&world));
-        assert!(!reconcile(&world).writes());
+        assert!(!reconcile(&world).has_writes());
         assert_eq!(world.events, ["HelmReleasesCreated", "HelmReleaseUpdated"]);
         let spec = release(&world, "mysql")["spec"].clone();
         assert_eq!(spec["overrides"], BASE64.encode("a: 2"));
@@ -373,7 +373,7 @@ mod tests {
         let old = json!({"metadata": {"namespace": NAMESPACE, "name": name}, "spec": {"chart": "mysql"}});
         world.put(&apps::HELM_RELEASES, old);
         world.apply(&reconcile(&world));
-        assert!(!reconcile(&world).writes());
+        assert!(!reconcile(&world).has_writes());
         let sql = release(&world, "mysql");
         assert_eq!(sql["spec"]["releaseName"], Value::Null);
         assert_eq!(meta::controller(&sql).unwrap().uid, "d");
@@ -417,7 +417,7 @@ mod tests {
             json!([{"namespace": "a-b", "name": "c"}, {"namespace": "a", "name": "b-c"}]);
         world.put(&apps::DESCRIPTIONS, description);
         let plan = reconcile(&world);
-        assert!(!plan.writes());
+        assert!(!plan.has_writes());
         let Next::Blocked(message) = plan.next else {
             panic!("it is refused")
         };
@@ -436,7 +436,7 @@ mod tests {
             description["spec"][field] = list;
             world.put(&apps::DESCRIPTIONS, description);
             let plan = reconcile(&world);
-            assert!(!plan.writes());
+            assert!(!plan.has_writes());
             world.apply(&plan);
             let Next::Blocked(message) = plan.next else {
                 panic!("{field} is taken")

@@ -192,7 +192,7 @@ fn status_patch(subscription: &Value, fields: &Value) -> Action {
     }
     Action::Patch {
         resource: apps::SUBSCRIPTIONS,
-        target: Target::of(subscription),
+        target: Target::from_object(subscription),
         subresource: Some("status"),
         patch,
     }

@@ -101,7 +101,7 @@ fn warns_about_missing_feeds() {
     world.events.clear();
     for expected in [&["NonexistentNamespace"][..], &[]] {
         let plan = reconcile(&world);
-        assert!(!plan.writes(), "an event is nothing to write");
+        assert!(!plan.has_writes(), "an event is nothing to write");
         world.apply(&plan);
         assert_eq!(std::mem::take(&mut world.events), expected);
         add_template(&mut world, "Namespace", "missing");
@@ -118,7 +118,7 @@ fn creates_one_base_per_cluster() {
         world.events,
         ["FinalizerInjected", "BaseCreated", "BaseCreated", "Synced"]
     );
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
     let base = &world.list(&apps::BASES)[0];
     let uid = meta::uid(world.get(&apps::SUBSCRIPTIONS, "default", NAME).unwrap());
     assert_eq!(
@@ -165,7 +165,7 @@ fn follows_changes_of_the_subscription() {
         Some("true")
     );
     assert!(world.events.contains(&reasons::BASE_UPDATED.to_owned()));
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn waits_for_a_terminating_base_before_creating_another() {
     world.apply(&reconcile(&world));
     subscribe(&mut world, &["a"]);
     assert!(
-        !reconcile(&world).writes(),
+        !reconcile(&world).has_writes(),
         "the old one still holds objects in the cluster"
     );
     let name = meta::name(&world.list(&apps::BASES)[0]).to_owned();
@@ -256,7 +256,7 @@ fn takes_another_name_when_one_is_taken() {
     );
     world.apply(&reconcile(&world));
     assert_eq!(base_namespaces(&world), ["ns-a", "ns-a"]);
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn is_deleted_after_its_bases() {
     world.delete(&apps::SUBSCRIPTIONS, "default", NAME);
     world.apply(&reconcile(&world));
     assert_eq!(base_namespaces(&world).len(), 2, "held by their finalizers");
-    assert!(!reconcile(&world).writes());
+    assert!(!reconcile(&world).has_writes());
     for base in world.list(&apps::BASES) {
         world.release(
             &apps::BASES,
@@ -307,7 +307,7 @@ proptest! {
                 _ => {}
             }
             world.apply(&reconcile(&world));
-            prop_assert!(!reconcile(&world).writes());
+            prop_assert!(!reconcile(&world).has_writes());
             let live: Vec<String> = world
                 .list(&apps::BASES).iter().filter(|base| !meta::is_deleting(base))
                 .map(|base| meta::namespace(base).to_owned()).collect();

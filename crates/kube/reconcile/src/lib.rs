@@ -19,7 +19,7 @@ pub struct Target {
 
 impl Target {
     /// The object itself.
-    pub fn of(object: &Value) -> Self {
+    pub fn from_object(object: &Value) -> Self {
         Self {
             namespace: meta::namespace(object).to_owned(),
             name: meta::name(object).to_owned(),
@@ -86,7 +86,7 @@ pub enum Action {
     /// Tell people.
     Event {
         /// What it is about: an object, or at least its kind and metadata.
-        about: Value,
+        regarding: Value,
         /// How serious it is.
         kind: EventKind,
         /// In CamelCase.
@@ -101,7 +101,7 @@ impl Action {
     pub fn patch(resource: &ApiResource, object: &Value, patch: Value) -> Self {
         Self::Patch {
             resource: resource.clone(),
-            target: Target::of(object),
+            target: Target::from_object(object),
             subresource: None,
             patch,
         }
@@ -113,7 +113,7 @@ impl Action {
         patch["status"] = status;
         Self::Patch {
             resource: resource.clone(),
-            target: Target::of(object),
+            target: Target::from_object(object),
             subresource: Some("status"),
             patch,
         }
@@ -133,30 +133,30 @@ impl Action {
     pub fn delete(resource: &ApiResource, object: &Value) -> Self {
         Self::Delete {
             resource: resource.clone(),
-            target: Target::of(object),
+            target: Target::from_object(object),
         }
     }
 
     /// A normal event.
-    pub fn normal(about: &Value, reason: &str, note: impl Into<String>) -> Self {
-        Self::event(about, EventKind::Normal, reason, note.into())
+    pub fn normal(regarding: &Value, reason: &str, note: impl Into<String>) -> Self {
+        Self::event(regarding, EventKind::Normal, reason, note.into())
     }
 
     /// A warning.
-    pub fn warning(about: &Value, reason: &str, note: impl Into<String>) -> Self {
-        Self::event(about, EventKind::Warning, reason, note.into())
+    pub fn warning(regarding: &Value, reason: &str, note: impl Into<String>) -> Self {
+        Self::event(regarding, EventKind::Warning, reason, note.into())
     }
 
-    fn event(about: &Value, kind: EventKind, reason: &str, note: String) -> Self {
-        let about = json!({
-            "apiVersion": meta::api_version(about), "kind": meta::kind(about),
+    fn event(regarding: &Value, kind: EventKind, reason: &str, note: String) -> Self {
+        let regarding = json!({
+            "apiVersion": meta::api_version(regarding), "kind": meta::kind(regarding),
             "metadata": {
-                "namespace": meta::namespace(about), "name": meta::name(about), "uid": meta::uid(about),
-                "resourceVersion": meta::resource_version(about),
+                "namespace": meta::namespace(regarding), "name": meta::name(regarding), "uid": meta::uid(regarding),
+                "resourceVersion": meta::resource_version(regarding),
             },
         });
         Self::Event {
-            about,
+            regarding,
             kind,
             reason: reason.to_owned(),
             note,
@@ -173,7 +173,7 @@ pub enum Next {
     /// Nothing can be done until something changes; why, for people.
     Blocked(String),
     /// Plan again after this time, even if nothing changes.
-    Again(Duration),
+    RequeueAfter(Duration),
 }
 
 /// What to do about one object.
@@ -197,7 +197,7 @@ impl FromIterator<Action> for Plan {
 
 impl Plan {
     /// Whether there is something to write. Events alone are nothing to write.
-    pub fn writes(&self) -> bool {
+    pub fn has_writes(&self) -> bool {
         self.actions
             .iter()
             .any(|action| !matches!(action, Action::Event { .. }))
@@ -216,9 +216,9 @@ pub fn add_finalizer(object: &Value, finalizer: &str) -> Option<Value> {
 }
 
 /// The patch that removes finalizers, if any of them is there.
-pub fn remove_finalizers(object: &Value, gone: &[&str]) -> Option<Value> {
+pub fn remove_finalizers(object: &Value, names: &[&str]) -> Option<Value> {
     let mut changed = object.clone();
-    let removed = gone
+    let removed = names
         .iter()
         .filter(|finalizer| meta::remove_finalizer(&mut changed, finalizer))
         .count();

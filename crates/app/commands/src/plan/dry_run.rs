@@ -235,7 +235,9 @@ pub(super) fn apply_actions(
     resource: &ApiResource,
     actions: Vec<Action>,
 ) -> Vec<Arc<Value>> {
-    let current = current.into_iter().map(|object| (Target::of(&object), object));
+    let current = current
+        .into_iter()
+        .map(|object| (Target::from_object(&object), object));
     let mut objects: BTreeMap<Target, Arc<Value>> = current.collect();
     for action in actions {
         match action {
@@ -244,7 +246,7 @@ pub(super) fn apply_actions(
                 mut object,
             } if action_resource == *resource => {
                 object["metadata"]["uid"] = json!(PLACEHOLDER_UID);
-                objects.insert(Target::of(&object), Arc::new(object));
+                objects.insert(Target::from_object(&object), Arc::new(object));
             }
             Action::Patch {
                 resource: action_resource,

@@ -399,7 +399,7 @@ impl Decision<'_> {
         );
         conditions.extend(self.rollout.clone());
         let mut plan = save(set, status, conditions);
-        plan.next = self.again.map_or(Next::Done, Next::Again);
+        plan.next = self.again.map_or(Next::Done, Next::RequeueAfter);
         plan
     }
 

@@ -77,7 +77,7 @@ pub fn plan<'a>(node: &Value, pods: impl IntoIterator<Item = &'a Value>, now: Ti
             );
         }
         if let Some(left) = left {
-            plan.next = Next::Again(left);
+            plan.next = Next::RequeueAfter(left);
         }
         if tolerations != list(&pod["spec"]["tolerations"]) || !annotations.is_empty() {
             let metadata =

@@ -212,7 +212,9 @@ fn roll<'a>(
             format!("Deleted pod: {}", meta::name(pod)),
         ));
     }
-    plan.next = soonest.map_or(Next::Done, |seconds| Next::Again(Duration::from_secs(seconds)));
+    plan.next = soonest.map_or(Next::Done, |seconds| {
+        Next::RequeueAfter(Duration::from_secs(seconds))
+    });
     plan
 }
 

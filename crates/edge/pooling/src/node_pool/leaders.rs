@@ -59,7 +59,7 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], now: Timestamp) -> Plan {
         if elected.iter().any(|it| !it.is_ready)
             && let Some(wait) = eligible.iter().filter_map(|it| it.settles_in).min()
         {
-            plan.next = Next::Again(wait.unsigned_abs());
+            plan.next = Next::RequeueAfter(wait.unsigned_abs());
         }
         leaders.extend(
             elected

@@ -38,7 +38,7 @@ pub fn status(pool: &Value, nodes: &[Arc<Value>]) -> Plan {
     // Nobody else writes these fields, so the patch need not conflict with the leader election's.
     Plan::from_iter([Action::Patch {
         resource: NODE_POOLS,
-        target: Target::of(pool),
+        target: Target::from_object(pool),
         subresource: Some("status"),
         patch: json!({"status": {"nodes": names, "readyNodeNum": ready, "unreadyNodeNum": unready}}),
     }])

@@ -130,7 +130,7 @@ impl Cluster {
             if decision.steps.is_empty() {
                 plan.actions.extend(decision.report(&[]).actions);
             }
-            if !plan.writes() {
+            if !plan.has_writes() {
                 return done;
             }
             self.objects.apply(plan);

@@ -141,7 +141,7 @@ fn binding_sets_the_tolerations_and_saves_the_pods_own() {
 #[test]
 fn a_pod_that_tolerates_for_ever_is_left_alone() {
     let own = pod(&TAINTS.map(|key| toleration(key, None)));
-    assert!(!plan_now(&lasting("100s"), [&binding::project(own)]).writes());
+    assert!(!plan_now(&lasting("100s"), [&binding::project(own)]).has_writes());
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn a_limit_that_changes_during_an_outage_is_lifted_first_so_that_kubernetes_sche
                 let next = if again == 0 {
                     Next::Done
                 } else {
-                    Next::Again(Duration::from_secs(again))
+                    Next::RequeueAfter(Duration::from_secs(again))
                 };
                 assert_eq!(plan.next, next);
                 pod = after(&PODS, &pod, plan);
@@ -279,13 +279,13 @@ proptest! {
             pod = bound(&node, &pod);
             let expected = own.map(|own| own.and((minutes > 0).then_some(minutes * 60)));
             prop_assert_eq!(evicted_after(&pod), expected);
-            prop_assert!(!plan_now(&node, [&binding::project(pod.clone())]).writes());
+            prop_assert!(!plan_now(&node, [&binding::project(pod.clone())]).has_writes());
         }
         let plain = edge_node(json!({}));
         pod = bound(&plain, &pod);
         prop_assert_eq!(evicted_after(&pod), own);
         prop_assert_eq!(SAVED.map(|key| meta::annotation(&pod, key)), [None; 2]);
-        prop_assert!(!plan_now(&plain, [&binding::project(pod)]).writes());
+        prop_assert!(!plan_now(&plain, [&binding::project(pod)]).has_writes());
     }
 }
 
@@ -437,7 +437,7 @@ impl Cluster {
                 let verdict = self.monitor.verdict(meta::name(node));
                 for step in 0.. {
                     let plan = lifecycle::plan(node, &verdict, Timestamp::UNIX_EPOCH);
-                    if !plan.writes() {
+                    if !plan.has_writes() {
                         break;
                     }
                     assert!(step < 2, "planning after applying asks for {plan:?}");

@@ -383,7 +383,7 @@ fn sync(objects: &mut Objects, config: &Value, plan: impl Fn(&services::Snapshot
             endpoints: &endpoints,
             namespace: "ns",
         });
-        assert_eq!(plan.writes(), !is_settled, "{plan:?}");
+        assert_eq!(plan.has_writes(), !is_settled, "{plan:?}");
         objects.apply(plan);
     }
 }

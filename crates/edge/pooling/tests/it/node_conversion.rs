@@ -65,7 +65,7 @@ impl World {
         for _ in 0..4 {
             self.objects.apply(self.plan());
         }
-        assert!(!self.plan().writes(), "{:?}", self.plan());
+        assert!(!self.plan().has_writes(), "{:?}", self.plan());
         self.state()
     }
 

@@ -55,7 +55,7 @@ fn member(annotations: Value, taints: &[Value]) -> Value {
 
 fn synced(node: &Value, pool: Option<&Value>) -> Value {
     let node = after(&NODES, node, attributes::plan(node, pool));
-    assert!(!attributes::plan(&node, pool).writes(), "{node}");
+    assert!(!attributes::plan(&node, pool).has_writes(), "{node}");
     node
 }
 

@@ -53,7 +53,7 @@ fn led_by(strategy: &str, replicas: usize, leaders: &str) -> Value {
 
 fn elected(pool: &Value, nodes: &[Arc<Value>]) -> Value {
     let pool = after(&NODE_POOLS, pool, leaders::plan(pool, nodes, NOW));
-    assert!(!leaders::plan(&pool, nodes, NOW).writes(), "{pool}");
+    assert!(!leaders::plan(&pool, nodes, NOW).has_writes(), "{pool}");
     assert_eq!(pool["status"]["leaderNum"], leader_names(&pool).len());
     pool
 }
@@ -116,7 +116,7 @@ fn a_leader_that_stays_away_is_replaced_once_another_node_has_settled() {
     let (pool, nodes) = (led_by("random", 1, "1"), nodes("1- 2+"));
     assert_eq!(
         leaders::plan(&pool, &nodes, NOW).next,
-        Next::Again(Duration::from_secs(20))
+        Next::RequeueAfter(Duration::from_secs(20))
     );
     let later = leaders::plan(&pool, &nodes, NOW + SignedDuration::from_secs(20));
     assert_eq!(leader_names(&after(&NODE_POOLS, &pool, later)), ["2"]);
@@ -247,7 +247,7 @@ fn the_cluster_role_has_one_rule_for_each_group_and_no_wildcard() {
         ),
     ] {
         assert_eq!(
-            leader_config::cluster_role(&pools, Some(&json!({"rules": rules}))).writes(),
+            leader_config::cluster_role(&pools, Some(&json!({"rules": rules}))).has_writes(),
             writes,
             "{rules:?}"
         );

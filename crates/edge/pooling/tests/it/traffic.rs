@@ -41,7 +41,7 @@ fn each_change_of_topology_writes_once_even_within_a_second() {
             &service,
             Timestamp::from_second(7).unwrap(),
         );
-        assert_eq!(plan.writes(), writes, "{keys:?}");
+        assert_eq!(plan.has_writes(), writes, "{keys:?}");
         slice = after(&ENDPOINT_SLICES, &slice, plan);
     }
     assert_eq!(
@@ -91,7 +91,7 @@ impl World {
         self.0.apply(first.clone());
         // The finalizer goes in a second step.
         self.0.apply(self.plan());
-        assert!(!self.plan().writes(), "{:?}", self.plan());
+        assert!(!self.plan().has_writes(), "{:?}", self.plan());
         let reason = |action| {
             if let Action::Event { reason, .. } = action {
                 Some(reason)

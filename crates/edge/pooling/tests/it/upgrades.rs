@@ -135,7 +135,7 @@ impl Statics {
                 image: Some(Image::Own("tombolo")),
                 now: now(),
             });
-            if !plan.writes() {
+            if !plan.has_writes() {
                 return self
                     .workers()
                     .iter()
@@ -508,7 +508,7 @@ fn a_rolling_update_waits_for_its_deletions_and_for_min_ready_seconds() {
     daemons
         .objects
         .insert(&PODS, merged(pod("a", "off", true), owned(&daemons.set, "old")));
-    assert_eq!(daemons.plan().next, Next::Again(Duration::from_secs(15)));
+    assert_eq!(daemons.plan().next, Next::RequeueAfter(Duration::from_secs(15)));
 }
 
 #[test]
@@ -536,7 +536,7 @@ fn ota_marks_old_pods_and_preheat_reports_the_pull() {
             &[("a", "old", true), ("off", "old", false), ("c", "new", true)],
         );
         daemons.objects.apply(daemons.plan());
-        assert!(!daemons.plan().writes());
+        assert!(!daemons.plan().has_writes());
         assert_eq!(
             ["a", "off", "c"].map(|pod| &daemons.condition(pod, "PodNeedUpgrade")["status"]),
             ["True", "True", "False"]
@@ -602,7 +602,7 @@ proptest! {
         prop_assert!(down(&deleted) <= limit.max(down(&[])));
         prop_assert!(deleted.iter().all(|node| is_node_ready(node)));
         daemons.objects.apply(daemons.plan());
-        prop_assert!(!daemons.plan().writes());
+        prop_assert!(!daemons.plan().has_writes());
     }
 
     #[test]

@@ -53,7 +53,7 @@ async fn expire_verdicts(host: Host) {
     let nodes = host.nodes();
     let plan = |node: &Value| offline_ready::plan(node, host.context.env().now());
     let reconcile = async |key: ObjectKey| -> Result<Plan, Error> {
-        if !nodes.get_key(&key).is_some_and(|node| plan(&node).writes()) {
+        if !nodes.get_key(&key).is_some_and(|node| plan(&node).has_writes()) {
             return Ok(Plan::default());
         }
         // The informer lacks most conditions, and a patch replaces their whole list.

@@ -65,7 +65,7 @@ async fn run(host: Host) {
             now: host.context.env().now(),
         };
         let plan = node_conversion::plan(&snapshot);
-        if !plan.writes() {
+        if !plan.has_writes() {
             return Ok(plan);
         }
         // The informer lacks most conditions, and a patch replaces their whole list.

@@ -503,7 +503,7 @@ impl Deployer {
         }
         match next {
             Next::Done => Outcome::Done,
-            Next::Again(delay) => Outcome::After(delay),
+            Next::RequeueAfter(delay) => Outcome::After(delay),
             Next::Blocked(reason) => {
                 tracing::debug!(
                     kind = %meta::kind(object), namespace = %meta::namespace(object), name = %meta::name(object), why = reason,

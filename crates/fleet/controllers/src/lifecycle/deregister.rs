@@ -68,8 +68,8 @@ pub fn plan(view: &View) -> Plan {
     let mut plan = Plan::default();
     if is_expelled(&view.cluster) || (keeps_objects(&view.cluster) && view.is_only_cluster) {
         expel(view, &mut plan);
-        if plan.writes() {
-            plan.next = Next::Again(POLL_PERIOD);
+        if plan.has_writes() {
+            plan.next = Next::RequeueAfter(POLL_PERIOD);
             return plan;
         }
     } else if !view.is_only_cluster {
@@ -174,7 +174,7 @@ fn detach(view: &View, plan: &mut Plan) {
             plan.push(Action::patch(resource, object, patch));
         }
     }
-    if !plan.writes() && !is_detached(&view.cluster) {
+    if !plan.has_writes() && !is_detached(&view.cluster) {
         let message = "the cluster is being removed and keeps its objects";
         let markers = json!({annotations::DETACHED: "true", annotations::HOLD_ORPHANS: message});
         let patch = json!({"metadata": {"annotations": markers}});
@@ -193,10 +193,10 @@ fn expel(view: &View, plan: &mut Plan) {
     };
     delete(&view.access, plan);
     let keeps = keeps_objects(&view.cluster);
-    if keeps && !plan.writes() {
+    if keeps && !plan.has_writes() {
         detach(view, plan);
     }
-    if plan.writes() {
+    if plan.has_writes() {
         return;
     }
     delete(&view.remaining, plan);
@@ -307,7 +307,7 @@ mod tests {
         (expelled.binding, expelled.role, expelled.request) = (None, None, None);
         expelled.access.clear();
         assert_eq!(steps(&expelled), ["delete description", "delete secret"]);
-        assert_eq!(plan(&expelled).next, Next::Again(POLL_PERIOD));
+        assert_eq!(plan(&expelled).next, Next::RequeueAfter(POLL_PERIOD));
         expelled.remaining.pop();
         expelled.remaining[0].1["metadata"]["deletionTimestamp"] = json!("now");
         assert_eq!(steps(&expelled), ["description []"]);

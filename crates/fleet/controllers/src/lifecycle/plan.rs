@@ -43,7 +43,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     if let Some(patch) = status_patch(cluster, &liveness, &conditions) {
         plan.push(Action::Patch {
             resource: clusters::MANAGED_CLUSTERS,
-            target: distribution::Target::of(cluster),
+            target: distribution::Target::from_object(cluster),
             subresource: Some("status"),
             patch,
         });
@@ -52,7 +52,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::patch(&clusters::MANAGED_CLUSTERS, cluster, patch));
     }
     plan.next = match liveness {
-        Liveness::Alive { remaining } => Next::Again(remaining),
+        Liveness::Alive { remaining } => Next::RequeueAfter(remaining),
         Liveness::Silent { .. } => Next::Done,
     };
     plan
@@ -381,7 +381,7 @@ mod tests {
             after["metadata"]["labels"],
             json!({labels::CLUSTER_NAME: "c", labels::CLUSTER_ID: "id-c", "region": "north"})
         );
-        assert!(!plan_at(&after, NOW).writes());
+        assert!(!plan_at(&after, NOW).has_writes());
     }
 
     #[test]
@@ -390,11 +390,11 @@ mod tests {
         let again = plan_at(&silent, NOW);
         assert_eq!(again, Plan::default());
         let later = plan_at(&silent, "2026-01-01T13:00:00Z");
-        assert!(!later.writes(), "time alone changes nothing");
+        assert!(!later.has_writes(), "time alone changes nothing");
         let alive = after(&cluster(9_000, Some(30), Some(60)), NOW);
         let again = plan_at(&alive, NOW);
-        assert!(!again.writes());
-        assert_eq!(again.next, Next::Again(Duration::from_secs(151)));
+        assert!(!again.has_writes());
+        assert_eq!(again.next, Next::RequeueAfter(Duration::from_secs(151)));
     }
 
     #[test]
@@ -408,7 +408,7 @@ mod tests {
         ]);
         assert_eq!(after(&object, NOW)["spec"]["taints"], json!([theirs]), "K3");
         assert!(
-            !plan_at(&after(&object, NOW), NOW).writes(),
+            !plan_at(&after(&object, NOW), NOW).has_writes(),
             "K3: what is absent is not taken off"
         );
     }

@@ -152,7 +152,7 @@ fn plan(description: &Value, message: String, now: Timestamp) -> Plan {
     }
     plan.push(Action::Patch {
         resource: apps::DESCRIPTIONS,
-        target: Target::of(description),
+        target: Target::from_object(description),
         subresource: Some("status"),
         patch,
     });
@@ -241,6 +241,6 @@ mod tests {
         }
         let mut charts = applied;
         charts["spec"]["deployer"] = json!("Helm");
-        assert!(plan(&charts, "no token".to_owned(), now).writes());
+        assert!(plan(&charts, "no token".to_owned(), now).has_writes());
     }
 }

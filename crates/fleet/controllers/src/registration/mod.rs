@@ -86,7 +86,7 @@ async fn reconcile_request(shared: &Shared, request: &Value, name: &str, retries
     let has_name = |request: &Value| plan::cluster_name(request) == name;
     match converge(shared, request, plan::plan, has_name).await {
         // A token either arrives soon or needs an operator's attention.
-        Ok(Next::Again(_)) => {
+        Ok(Next::RequeueAfter(_)) => {
             if retries >= TOKEN_WARNING_RETRIES {
                 report_blocked(shared, request, NO_TOKEN).await;
             }
@@ -137,7 +137,7 @@ async fn converge(
         let view = snapshot(shared, &request, cluster_namespace.as_deref()).await?;
         cluster_namespace = view.namespace.as_ref().map(|it| meta::name(it).to_owned());
         let plan = plan(&view);
-        let (writes, next) = (plan.writes(), plan.next.clone());
+        let (writes, next) = (plan.has_writes(), plan.next.clone());
         shared.execute(plan).await?;
         if !writes || next != Next::Done {
             return Ok(next);

@@ -119,7 +119,7 @@ pub fn plan(view: &View) -> Plan {
     }
     if let Some(account) = ensure_account(view, id, namespace, &mut plan)
         && let Some(secret) = ensure_token(view, account, &mut plan)
-        && !plan.writes()
+        && !plan.has_writes()
     {
         approve(view, secret, &mut plan);
     }
@@ -184,7 +184,7 @@ fn ensure_token<'a>(view: &'a View, account: &Value, plan: &mut Plan) -> Option<
     }
     // The member may write Secrets. Any other Secret with the token's name would never be populated, so delete it.
     if meta::is_deleting(token) {
-        plan.next = Next::Again(TOKEN_POLL);
+        plan.next = Next::RequeueAfter(TOKEN_POLL);
     } else {
         plan.push(Action::delete(&kubernetes::SECRETS, token));
     }
@@ -219,7 +219,7 @@ fn is_token_of(secret: &Value, account: &Value) -> bool {
 /// Updates the credential in a request's status if it differs from the Secret's.
 fn publish_token(request: &Value, secret: &Value, plan: &mut Plan) {
     let Some((token, ca)) = credential(secret) else {
-        plan.next = Next::Again(TOKEN_POLL);
+        plan.next = Next::RequeueAfter(TOKEN_POLL);
         return;
     };
     let status = &request["status"];
@@ -266,7 +266,7 @@ fn name_taken_message(request: &Value) -> String {
 /// Approves the request once the credential is populated.
 fn approve(view: &View, secret: &Value, plan: &mut Plan) {
     let Some((token, ca)) = credential(secret) else {
-        plan.next = Next::Again(TOKEN_POLL);
+        plan.next = Next::RequeueAfter(TOKEN_POLL);
         return;
     };
     let (Some(namespace), Some(cluster)) = (&view.namespace, &view.cluster) else {
@@ -285,7 +285,7 @@ fn approve(view: &View, secret: &Value, plan: &mut Plan) {
 pub(crate) fn status_patch(request: &Value, status: Value) -> Action {
     Action::Patch {
         resource: clusters::REGISTRATION_REQUESTS,
-        target: Target::of(request),
+        target: Target::from_object(request),
         subresource: Some("status"),
         patch: json!({"status": status}),
     }
@@ -484,7 +484,7 @@ mod tests {
         view.suffix = "x7k2p".to_owned();
         for _ in 0..10 {
             let plan = plan(view);
-            if !plan.writes() {
+            if !plan.has_writes() {
                 return plan.next;
             }
             apply(view, &plan);
@@ -578,7 +578,7 @@ mod tests {
             let mut view = complete.clone();
             lose(&mut view);
             let mut next = converge_with(maintain, &mut view);
-            if next == Next::Again(TOKEN_POLL) {
+            if next == Next::RequeueAfter(TOKEN_POLL) {
                 view.token.as_mut().unwrap()["data"] = credential_of("bmV3");
                 next = converge_with(maintain, &mut view);
                 assert_eq!(view.request["status"]["token"], "bmV3", "{case}");
@@ -631,7 +631,7 @@ mod tests {
             assert_eq!(view.request["status"]["caCertificate"], "bmV4dA==", "{case}");
             // Once the cluster is no longer ready, it gets a token again.
             view.cluster.as_mut().unwrap()["status"]["conditions"] = json!([]);
-            if converge_with(maintain, &mut view) == Next::Again(TOKEN_POLL) {
+            if converge_with(maintain, &mut view) == Next::RequeueAfter(TOKEN_POLL) {
                 view.token.as_mut().unwrap()["data"] = credential_of("bmV3");
                 assert_eq!(converge_with(maintain, &mut view), Next::Done, "{case}");
             }
@@ -644,7 +644,10 @@ mod tests {
         let mut view = approved();
         view.token = Some(json!({"type": "Opaque", "metadata": {"deletionTimestamp": "x"}}));
         let plan = maintain(&view);
-        assert_eq!((plan.writes(), plan.next), (false, Next::Again(TOKEN_POLL)));
+        assert_eq!(
+            (plan.has_writes(), plan.next),
+            (false, Next::RequeueAfter(TOKEN_POLL))
+        );
     }
 
     #[test]
@@ -682,12 +685,12 @@ mod tests {
             request: request(),
             ..View::default()
         };
-        assert_eq!(converge(&mut view), Next::Again(TOKEN_POLL));
+        assert_eq!(converge(&mut view), Next::RequeueAfter(TOKEN_POLL));
         assert!(is_open(&view.request));
         view.token.as_mut().unwrap()["data"] = json!({"token": "dG9r"});
         assert_eq!(
             converge(&mut view),
-            Next::Again(TOKEN_POLL),
+            Next::RequeueAfter(TOKEN_POLL),
             "the authority is missing"
         );
         view.token.as_mut().unwrap()["data"] = json!({"token": "dG9r", "ca.crt": "Y2E="});

@@ -201,7 +201,7 @@ async fn reconcile(shared: &Shared, grants: &Grants, queue: &Queue<ObjectKey>, k
         return Outcome::Done;
     }
     match converge(shared, &request, plan::maintain, |_| true).await {
-        Ok(Next::Again(_)) => {
+        Ok(Next::RequeueAfter(_)) => {
             if queue.failures(&key) == TOKEN_WARNING_RETRIES {
                 shared
                     .context

@@ -467,7 +467,7 @@ impl Reconciler<'_> {
         }
         if let Some(requeue_at) = requeue_at {
             let delay = requeue_at.duration_since(view.now);
-            plan.next = Next::Again(Duration::try_from(delay).unwrap_or_default());
+            plan.next = Next::RequeueAfter(Duration::try_from(delay).unwrap_or_default());
         } else if let Err(cause) = &current {
             plan.next = Next::Blocked(cause.clone());
         }

@@ -205,7 +205,7 @@ impl Fleet {
         let plan = self.plan();
         self.world.apply(&plan);
         let again = self.plan();
-        assert!(!again.writes(), "{}", writes_of(&again));
+        assert!(!again.has_writes(), "{}", writes_of(&again));
     }
 
     /// Executes every Base's plan.
@@ -300,7 +300,7 @@ impl Fleet {
         for _ in 0..100 {
             let before = self.summary();
             self.step();
-            if self.summary() == before && !self.plan().writes() {
+            if self.summary() == before && !self.plan().has_writes() {
                 return;
             }
         }

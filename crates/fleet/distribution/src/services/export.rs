@@ -220,7 +220,7 @@ fn status_patch(view: &View<'_>, export: &Value, valid: Condition) -> Option<Act
     }
     Some(Action::Patch {
         resource: mcs::SERVICE_EXPORTS,
-        target: Target::of(export),
+        target: Target::from_object(export),
         subresource: Some("status"),
         patch,
     })

@@ -347,7 +347,7 @@ fn status_patch(import: &Value, clusters: &BTreeSet<String>) -> Option<Action> {
     }
     Some(Action::Patch {
         resource: mcs::SERVICE_IMPORTS,
-        target: Target::of(import),
+        target: Target::from_object(import),
         subresource: Some("status"),
         patch,
     })

@@ -94,7 +94,7 @@ impl Hub {
         let plan = self.plan();
         self.0.apply(&plan);
         let again = self.plan();
-        assert!(!again.writes(), "{again:?}");
+        assert!(!again.has_writes(), "{again:?}");
         self
     }
 

@@ -526,7 +526,7 @@ fn a_status_that_cannot_be_stored_leaves_the_old_one() {
     let (mut subscription, reports) = fleet(20, 1, |_, _| 3);
     subscription["spec"]["pad"] = json!("x".repeat(MAX_OBJECT_BYTES));
     let plan = run(&subscription, &reports);
-    assert!(!plan.writes());
+    assert!(!plan.has_writes());
     let Next::Blocked(message) = &plan.next else {
         panic!()
     };

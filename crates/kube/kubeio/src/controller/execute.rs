@@ -116,7 +116,7 @@ impl Context {
                 }
             }
             Action::Event {
-                about: object,
+                regarding: object,
                 kind,
                 reason,
                 note,

@@ -185,7 +185,7 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
         let reconcile = |key: K| async move {
             match async { context.execute(plan(key.clone()).await?).await }.await {
                 Ok(Next::Done) => Outcome::Done,
-                Ok(Next::Again(delay)) => Outcome::After(delay),
+                Ok(Next::RequeueAfter(delay)) => Outcome::After(delay),
                 Ok(Next::Blocked(why)) => {
                     tracing::debug!(controller, ?key, why, "reconcile is blocked");
                     Outcome::Done

@@ -138,7 +138,7 @@ async fn retries_with_back_off_requeues_and_counts() {
             times.lock().unwrap().push(start.elapsed().as_millis());
             if times.lock().unwrap().len() < 4 {
                 let actions = vec![Action::delete(&PODS, pod)];
-                let next = Next::Again(Duration::from_secs(1));
+                let next = Next::RequeueAfter(Duration::from_secs(1));
                 return Ok(Plan { actions, next });
             }
             context.stop().cancel();

@@ -123,7 +123,7 @@ impl Lifecycles<'_> {
             let status = LifecyclePlan::stopped(problem).status(&object, cluster, now);
             Ok(Plan {
                 actions: Vec::from_iter(status),
-                next: Next::Again(delay),
+                next: Next::RequeueAfter(delay),
             })
         };
         if controller_key(&object, &IMPORT_POLICIES)
@@ -151,7 +151,7 @@ impl Lifecycles<'_> {
             if waiting.started_at.elapsed() < RETRY {
                 return Ok(Plan {
                     actions: Vec::new(),
-                    next: Next::Again(SYNC_POLL),
+                    next: Next::RequeueAfter(SYNC_POLL),
                 });
             }
             let resource = waiting.watch.informer().resource();
@@ -298,7 +298,7 @@ impl Lifecycles<'_> {
         let due = cluster
             .and_then(account::renew_at)
             .and_then(|at| Duration::try_from(at.duration_since(now)).ok());
-        let next = Next::Again(due.map_or(RESYNC, |due| due.clamp(SYNC_POLL, RESYNC)));
+        let next = Next::RequeueAfter(due.map_or(RESYNC, |due| due.clamp(SYNC_POLL, RESYNC)));
         Ok(Plan {
             actions: Vec::from_iter(plan.status(object, cluster, now)),
             next,

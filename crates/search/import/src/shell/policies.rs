@@ -98,7 +98,7 @@ impl Policies<'_> {
             Outcome::Later(delay) => {
                 return Ok(Plan {
                     actions: Vec::new(),
-                    next: Next::Again(delay),
+                    next: Next::RequeueAfter(delay),
                 });
             }
             Outcome::Invalid(problem) => {
@@ -125,7 +125,7 @@ impl Policies<'_> {
         );
         Ok(Plan {
             actions: Vec::from_iter(patch),
-            next: Next::Again(again),
+            next: Next::RequeueAfter(again),
         })
     }
 

@@ -183,7 +183,7 @@ impl Manager {
                     );
                     Plan {
                         actions: Vec::new(),
-                        next: Next::Again(Duration::from_secs(5)),
+                        next: Next::RequeueAfter(Duration::from_secs(5)),
                     }
                 }
             };

@@ -156,7 +156,7 @@ proptest! {
                     let plan = fleet.plan();
                     fleet.execute(plan, usize::MAX);
                     let again = fleet.plan();
-                    prop_assert!(!again.writes(), "{}", writes_of(&again));
+                    prop_assert!(!again.has_writes(), "{}", writes_of(&again));
                     fleet.reconcile_bases();
                     fleet.report();
                 }
