@@ -159,7 +159,7 @@ fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use testplane::Plane;
+    use testplane::TestPlane;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
@@ -177,7 +177,7 @@ mod tests {
 
     /// Starts a member with nodes of 8 and 15 CPUs, and a pod on the first that requests 2.
     async fn member() -> Client {
-        let plane = Plane::start(&testplane::paused_env()).await;
+        let plane = TestPlane::start(&testplane::paused_env()).await;
         let nodes = &kubernetes::NODES;
         for (name, cpus) in [("n", "8"), ("m", "15")] {
             let amounts = json!({"cpu": cpus, "memory": "16Gi", "pods": "110"});
@@ -185,7 +185,7 @@ mod tests {
                 .create(nodes, None, &json!({"metadata": {"name": name}}))
                 .await;
             let status = json!({"allocatable": amounts, "capacity": amounts});
-            plane.change_status(nodes, None, name, &status).await;
+            plane.patch_status(nodes, None, name, &status).await;
         }
         plane.create_namespaces(&["foo"]).await;
         let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [

@@ -176,7 +176,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn allows_the_api_server_and_configured_targets_only() {
-        let plane = testplane::Plane::start(&testplane::paused_env()).await;
+        let plane = testplane::TestPlane::start(&testplane::paused_env()).await;
         let service = json!({"metadata": {"name": "kubernetes"}, "spec": {"clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"],
             "ports": [{"name": "https", "port": 443, "targetPort": 6443}]}});
         let slice = json!({"metadata": {"name": "kubernetes"}, "addressType": "IPv4",

@@ -1,7 +1,7 @@
-//! A control plane for the tests of roles: an API server over a store on a simulated disk, all in this process, with
-//! hands that make, change and await objects. A development dependency only.
+//! An in-process control plane for tests of roles: an API server on a simulated disk, with helpers that create, patch
+//! and await objects. A development dependency only.
 //!
-//! Time is the paused runtime's; waiting ends with the condition, or in a panic that tells what was seen last.
+//! It runs on paused time. A wait that times out panics with the last observed state.
 
 #![allow(
     clippy::unwrap_used,
@@ -23,11 +23,11 @@ use rest::UserInfo;
 use serde_json::{Value, json};
 
 /// When tests begin.
-const BEGINNING: i64 = 1_800_000_000;
+const START_TIME: i64 = 1_800_000_000;
 /// Between two looks while waiting.
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Looks before waiting fails: 400 s of the paused clock.
-const LOOKS: u32 = 4_000;
+const MAX_POLLS: u32 = 4_000;
 
 /// System randomness, and wall time that goes with the paused runtime's.
 pub fn paused_env() -> Env {
@@ -38,12 +38,12 @@ pub fn paused_env() -> Env {
 }
 
 /// Looks again and again until there is something to see; `None` if there never is.
-async fn look_until<T>(mut look: impl AsyncFnMut() -> Option<T>) -> Option<T> {
-    for _ in 0..LOOKS {
-        if let Some(seen) = look().await {
+async fn poll_until<T>(mut poll: impl AsyncFnMut() -> Option<T>) -> Option<T> {
+    for _ in 0..MAX_POLLS {
+        if let Some(seen) = poll().await {
             return Some(seen);
         }
-        tokio::time::sleep(LOOK_PERIOD).await;
+        tokio::time::sleep(POLL_PERIOD).await;
     }
     None
 }
@@ -54,29 +54,29 @@ struct PausedClock(tokio::time::Instant);
 
 impl Clock for PausedClock {
     fn now(&self) -> Timestamp {
-        let beginning = Timestamp::from_second(BEGINNING).unwrap();
-        beginning + SignedDuration::try_from(self.0.elapsed()).unwrap()
+        let start = Timestamp::from_second(START_TIME).unwrap();
+        start + SignedDuration::try_from(self.0.elapsed()).unwrap()
     }
 }
 
 /// Wall time that stands unless it is moved.
 #[derive(Debug)]
-pub struct StandingClock(AtomicI64);
+pub struct ManualClock(AtomicI64);
 
-impl Default for StandingClock {
+impl Default for ManualClock {
     fn default() -> Self {
-        Self(AtomicI64::new(BEGINNING))
+        Self(AtomicI64::new(START_TIME))
     }
 }
 
-impl StandingClock {
+impl ManualClock {
     /// Moves it.
     pub fn advance(&self, seconds: i64) {
         self.0.fetch_add(seconds, Ordering::SeqCst);
     }
 }
 
-impl Clock for StandingClock {
+impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
         Timestamp::from_second(self.0.load(Ordering::SeqCst)).unwrap()
     }
@@ -84,14 +84,14 @@ impl Clock for StandingClock {
 
 /// A control plane where everybody may do everything.
 #[derive(Debug, Clone)]
-pub struct Plane {
+pub struct TestPlane {
     /// Its server.
     pub server: Arc<ApiServer>,
     /// A client of it.
     pub client: Client,
 }
 
-impl Plane {
+impl TestPlane {
     /// An empty one, as a child has it.
     pub async fn start(env: &Env) -> Self {
         let disk = Arc::new(clock::disk::SimDisk::new(1));
@@ -103,7 +103,7 @@ impl Plane {
     }
 
     /// One that knows our kinds, as a parent does.
-    pub async fn start_parent(env: &Env) -> Self {
+    pub async fn start_hub(env: &Env) -> Self {
         let plane = Self::start(env).await;
         for crd in api::crds() {
             plane
@@ -114,11 +114,11 @@ impl Plane {
     }
 
     /// Runs garbage collection and the deletion of namespaces until the token is cancelled.
-    pub async fn govern(&self, stop: &CancellationToken) {
-        let facts = apiserver::bootstrap_policy::Bootstrap::default();
+    pub async fn start_controllers(&self, stop: &CancellationToken) {
+        let setup = apiserver::bootstrap_policy::Bootstrap::default();
         // They end with the token; nobody waits for them.
         drop(
-            apiserver::controllers::start_all(&self.server, facts, stop)
+            apiserver::controllers::start_all(&self.server, setup, stop)
                 .await
                 .unwrap(),
         );
@@ -150,7 +150,7 @@ impl Plane {
     }
 
     /// Merges a patch into an object.
-    pub async fn change(&self, resource: &ApiResource, namespace: Option<&str>, name: &str, patch: &Value) {
+    pub async fn patch(&self, resource: &ApiResource, namespace: Option<&str>, name: &str, patch: &Value) {
         self.client
             .patch(resource, namespace, name, None, Patch::Merge, patch)
             .await
@@ -158,7 +158,7 @@ impl Plane {
     }
 
     /// Merges a patch into an object's status.
-    pub async fn change_status(
+    pub async fn patch_status(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -199,7 +199,7 @@ impl Plane {
         expected: impl Fn(&Value) -> bool,
     ) -> Value {
         let mut last = None;
-        let found = look_until(async || {
+        let found = poll_until(async || {
             last = self.client.get_opt(resource, namespace, name).await.unwrap();
             last.clone().filter(|object| expected(object))
         });
@@ -220,7 +220,7 @@ impl Plane {
         namespace: Option<&str>,
         expected: impl Fn(&Value) -> bool,
     ) -> Value {
-        let found = look_until(async || {
+        let found = poll_until(async || {
             let all = self.list(resource, namespace).await;
             all.into_iter().find(|object| expected(object))
         });
@@ -232,9 +232,9 @@ impl Plane {
     }
 
     /// Waits until an object is gone.
-    pub async fn await_gone(&self, resource: &ApiResource, namespace: Option<&str>, name: &str) {
+    pub async fn await_deleted(&self, resource: &ApiResource, namespace: Option<&str>, name: &str) {
         let mut last = None;
-        let gone = look_until(async || {
+        let gone = poll_until(async || {
             last = self.client.get_opt(resource, namespace, name).await.unwrap();
             last.is_none().then_some(())
         });

@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use rest::UserInfo;
 use serde_json::{Value, json};
-use testplane::Plane;
+use testplane::TestPlane;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -31,7 +31,7 @@ struct Cli {
 
 pub(crate) struct Machine {
     directory: tempfile::TempDir,
-    pub(crate) plane: Plane,
+    pub(crate) plane: TestPlane,
     health_port: u16,
     is_healthy: Arc<AtomicBool>,
     _turn: MutexGuard<'static, ()>,
@@ -53,7 +53,7 @@ async fn listen<F: Future<Output: Send> + Send + 'static>(
 
 impl Machine {
     pub(crate) async fn start() -> Self {
-        let plane = Plane::start(&testplane::paused_env()).await;
+        let plane = TestPlane::start(&testplane::paused_env()).await;
         plane.create_namespaces(&["default"]).await;
         plane
             .create(&NODES, None, &json!({"metadata": {"name": "n1"}}))

@@ -184,7 +184,7 @@ async fn leaving_removes_yurthub() {
     let labels = json!({NODE_POOL_LABEL: "site"});
     machine
         .plane
-        .change(&NODES, None, "n1", &json!({"metadata": {"labels": labels}}))
+        .patch(&NODES, None, "n1", &json!({"metadata": {"labels": labels}}))
         .await;
     machine.leave(&["--keep-labels"]).await.unwrap();
     assert!(

@@ -223,7 +223,7 @@ async fn a_new_edgex_name_loses_neither_the_object_nor_the_old_device() {
     let rename = json!({"metadata": {"labels": {NAME_LABEL: "Renamed"}, "finalizers": ["example.io/other", Device.finalizer()]}});
     world
         .plane
-        .change(&Device.resource(), NAMESPACE, "hz-thermostat-1", &rename)
+        .patch(&Device.resource(), NAMESPACE, "hz-thermostat-1", &rename)
         .await;
     let object = world
         .object(Device, "hz-thermostat-1", |it| {
@@ -291,7 +291,7 @@ async fn discovers_the_pool_of_its_node() {
     assert!(matches!(discover().await, Err(DiscoveryError::NoPool(_))));
     world
         .plane
-        .change(
+        .patch(
             &NODES,
             None,
             "n1",

@@ -124,7 +124,7 @@ async fn a_second_dock_on_one_edgex_deletes_no_device() {
         let (name, resource) = (meta::name(&object), Device.resource());
         world.synced(Device, name).await;
         let patch = json!({"metadata": {"finalizers": null}, "spec": {"nodePool": null}});
-        world.plane.change(&resource, NAMESPACE, name, &patch).await;
+        world.plane.patch(&resource, NAMESPACE, name, &patch).await;
         world.plane.delete(&resource, NAMESPACE, name).await;
     };
     forget().await;

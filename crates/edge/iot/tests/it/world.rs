@@ -16,7 +16,7 @@ use kubeio::controller::Manager;
 use kubeio::{BoxError, CancellationToken, Client, Connection, ListOptions, Trust};
 use machinery::json::list;
 use serde_json::{Value, json};
-use testplane::Plane;
+use testplane::TestPlane;
 use tokio::time::{Instant, sleep};
 use twin::Kind;
 
@@ -212,7 +212,7 @@ pub(crate) fn condition<'a>(object: &'a Value, suffix: &str) -> &'a Value {
 }
 
 pub(crate) struct World {
-    pub(crate) plane: Plane,
+    pub(crate) plane: TestPlane,
     pub(crate) site: Site,
     /// How long a wait may take.
     patience: Duration,
@@ -286,7 +286,7 @@ pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
 
 impl World {
     pub(crate) async fn start(site: Site) -> Self {
-        let plane = Plane::start(&testplane::paused_env()).await;
+        let plane = TestPlane::start(&testplane::paused_env()).await;
         plane.create_namespaces(&["default"]).await;
         for crd in edge_api::crds()
             .iter()
@@ -337,7 +337,7 @@ impl World {
 
     pub(crate) async fn edit(&self, kind: Kind, name: &str, spec: Value) {
         self.plane
-            .change(&kind.resource(), NAMESPACE, name, &json!({"spec": spec}))
+            .patch(&kind.resource(), NAMESPACE, name, &json!({"spec": spec}))
             .await;
     }
 

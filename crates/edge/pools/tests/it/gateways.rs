@@ -14,7 +14,7 @@ const SYSTEM: Option<&str> = Some("kube-system");
 async fn add_member(world: &World, name: &str, gateway: &str, number: u8) {
     world.add_node(name, "", &format!("192.168.0.{number}")).await;
     let member = json!({"metadata": {"labels": {GATEWAY_LABEL: gateway}}, "spec": {"podCIDR": format!("10.244.{number}.0/24")}});
-    world.change(&NODES, None, name, &member).await;
+    world.patch(&NODES, None, name, &member).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -59,11 +59,11 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     assert_eq!(hosts["data"]["tunnel-nodes"], expected);
 
     let ready = |status: &str| json!({"conditions": [{"type": "Ready", "status": status}]});
-    world.change_status(&NODES, None, "c1", &ready("Unknown")).await;
+    world.patch_status(&NODES, None, "c1", &ready("Unknown")).await;
     world
         .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, leads_to("c2"))
         .await;
-    world.change_status(&NODES, None, "c1", &ready("True")).await;
+    world.patch_status(&NODES, None, "c1", &ready("True")).await;
     world.assert_quiet().await;
     let services = world.list(&SERVICES, SYSTEM).await;
     let [_, public] = &services[..] else {
@@ -74,7 +74,7 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     ));
     let ingress = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
     world
-        .change_status(&SERVICES, SYSTEM, meta::name(public), &ingress)
+        .patch_status(&SERVICES, SYSTEM, meta::name(public), &ingress)
         .await;
     world
         .await_object(&GATEWAYS, None, "cloud", |it| {
@@ -88,7 +88,7 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     ] {
         let annotated =
             json!({"metadata": {"annotations": {edge_api::raven::EXTRA_CIDRS_ANNOTATION: extra}}});
-        world.change(&GATEWAYS, None, "edge", &annotated).await;
+        world.patch(&GATEWAYS, None, "edge", &annotated).await;
         for name in ["cloud", "edge"] {
             world
                 .await_object(&GATEWAYS, None, name, |it| {
@@ -134,7 +134,7 @@ async fn a_dead_agent_is_replaced_within_30_seconds_and_one_of_an_older_release_
             for name in running {
                 let spec =
                     json!({"renewTime": format!("{:.6}", world.env.now()), "leaseDurationSeconds": 20});
-                world.change(&LEASES, reports, name, &json!({"spec": spec})).await;
+                world.patch(&LEASES, reports, name, &json!({"spec": spec})).await;
             }
             tokio::time::sleep(Duration::from_secs(8)).await;
         }

@@ -20,7 +20,7 @@ async fn set_ready(world: &World, node: &str, status: &str) {
     let ready =
         json!({"type": "Ready", "status": status, "lastTransitionTime": conditions::time(world.env.now())});
     world
-        .change_status(&NODES, None, node, &json!({"conditions": [ready]}))
+        .patch_status(&NODES, None, node, &json!({"conditions": [ready]}))
         .await;
 }
 
@@ -44,7 +44,7 @@ async fn a_node_that_moves_changes_both_pools_their_buckets_and_its_attributes()
     assert!(node["spec"]["taints"].as_array().unwrap().contains(&taints[0]));
 
     let label = |pool: Value| json!({"metadata": {"labels": {NODE_POOL_LABEL: pool}}});
-    world.change(&NODES, None, "n1", &label(json!("b"))).await;
+    world.patch(&NODES, None, "n1", &label(json!("b"))).await;
     members(&world, "a", &[]).await;
     members(&world, "b", &["n1"]).await;
     let node = world
@@ -67,7 +67,7 @@ async fn a_node_that_moves_changes_both_pools_their_buckets_and_its_attributes()
     assert_eq!(listed, [(Some("b"), &json!([{"name": "n1"}]))]);
 
     world
-        .change(
+        .patch(
             &NODE_POOLS,
             None,
             "b",
@@ -77,14 +77,14 @@ async fn a_node_that_moves_changes_both_pools_their_buckets_and_its_attributes()
     world
         .await_object(&NODES, None, "n1", |it| meta::label(it, "site") == Some("c"))
         .await;
-    world.change(&NODES, None, "n1", &label(Value::Null)).await;
+    world.patch(&NODES, None, "n1", &label(Value::Null)).await;
     members(&world, "b", &[]).await;
     let node = world
         .await_object(&NODES, None, "n1", |it| meta::label(it, "site").is_none())
         .await;
     assert!(meta::annotations(&node).is_none_or(|it| it.is_empty()), "{node}");
     world
-        .await_gone(&NODE_BUCKETS, None, meta::name(&buckets[0]))
+        .await_deleted(&NODE_BUCKETS, None, meta::name(&buckets[0]))
         .await;
 }
 
@@ -149,7 +149,7 @@ async fn the_leader_outlasts_an_outage_of_its_pool_and_is_replaced_after_its_own
         })
         .await;
     world
-        .change(
+        .patch(
             &NODE_POOLS,
             None,
             "a",
@@ -160,7 +160,7 @@ async fn the_leader_outlasts_an_outage_of_its_pool_and_is_replaced_after_its_own
     config("leaders", "").await;
     world.delete(&NODE_POOLS, None, "a").await;
     world
-        .await_gone(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a")
+        .await_deleted(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a")
         .await;
     world
         .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |it| {

@@ -24,7 +24,7 @@ async fn add_ready_pod(world: &World, node: &str) {
         .create(&PODS, DEFAULT, &json!({"metadata": {"name": node}, "spec": spec}))
         .await;
     world
-        .change_status(
+        .patch_status(
             &PODS,
             DEFAULT,
             node,
@@ -54,15 +54,15 @@ async fn a_pools_annotation_binds_the_pods_of_its_nodes() {
     world.await_object(&PODS, DEFAULT, "n", tolerates(7200)).await;
 
     let down = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
-    world.change_status(&NODES, None, "n", &down).await;
+    world.patch_status(&NODES, None, "n", &down).await;
     let raised = json!({"spec": {"annotations": {AUTONOMY_DURATION_ANNOTATION: "7d"}}});
-    world.change(&NODE_POOLS, None, "site", &raised).await;
+    world.patch(&NODE_POOLS, None, "site", &raised).await;
     let is_unlimited = |pod: &Value| pod["spec"]["tolerations"][1]["tolerationSeconds"].is_null();
     world.await_object(&PODS, DEFAULT, "n", is_unlimited).await;
     world.await_object(&PODS, DEFAULT, "n", tolerates(604_800)).await;
 
     world
-        .change(&NODE_POOLS, None, "site", &json!({"spec": {"annotations": null}}))
+        .patch(&NODE_POOLS, None, "site", &json!({"spec": {"annotations": null}}))
         .await;
     world.await_object(&PODS, DEFAULT, "n", tolerates(300)).await;
     world.assert_quiet().await;
@@ -77,13 +77,13 @@ async fn only_the_pods_of_an_autonomous_node_stay_ready_when_it_goes_silent() {
         add_ready_pod(&world, name).await;
     }
     let autonomy = json!({"metadata": {"annotations": {AUTONOMY_DURATION_ANNOTATION: "0"}}});
-    world.change(&NODES, None, "autonomous", &autonomy).await;
+    world.patch(&NODES, None, "autonomous", &autonomy).await;
     world
         .create(&LEASES, leases, &json!({"metadata": {"name": "alive"}}))
         .await;
     for _ in 0..9 {
         let renewed = json!({"spec": {"renewTime": format!("{:.6}", world.env.now())}});
-        world.change(&LEASES, leases, "alive", &renewed).await;
+        world.patch(&LEASES, leases, "alive", &renewed).await;
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
     for (name, is_tainted, ready) in [
@@ -124,7 +124,7 @@ async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
     let name = "node-servant-conversion-n";
     for (pool, command, done) in [(Some("site"), "join", "Converted"), (None, "leave", "Reverted")] {
         world
-            .change(
+            .patch(
                 &NODES,
                 None,
                 "n",
@@ -142,7 +142,7 @@ async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
             "conditions": (["SuccessCriteriaMet", "Complete"].map(|it| json!({"type": it, "status": "True"}))),
             "startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:01:00Z",
         });
-        world.change_status(&JOBS, Some(NAMESPACE), name, &complete).await;
+        world.patch_status(&JOBS, Some(NAMESPACE), name, &complete).await;
         let node = world
             .await_object(&NODES, None, "n", |node| {
                 reason(node, "YurtNodeConversionFailed") == Some(done)

@@ -46,7 +46,7 @@ impl World {
     }
 
     async fn edit_admin(&self, spec: Value) -> Value {
-        self.change(&PLATFORM_ADMINS, NS, "edgex", &json!({"spec": spec}))
+        self.patch(&PLATFORM_ADMINS, NS, "edgex", &json!({"spec": spec}))
             .await;
         self.settled().await
     }
@@ -59,7 +59,7 @@ impl World {
             .filter(|it| meta::label(it, POOL_NAME_LABEL) == Some(pool))
         {
             let status = json!({"observedGeneration": meta::generation(deployment), "replicas": 1, "updatedReplicas": 1, "readyReplicas": 1});
-            self.change_status(&DEPLOYMENTS, NS, meta::name(deployment), &status)
+            self.patch_status(&DEPLOYMENTS, NS, meta::name(deployment), &status)
                 .await;
         }
         self.settled().await
@@ -79,7 +79,7 @@ impl World {
     async fn edit_framework(&self, edit: impl FnOnce(&str) -> String) -> Value {
         let stored = self.get(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
         let patch = json!({"data": {"framework": edit(stored["data"]["framework"].as_str().unwrap())}});
-        self.change(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP, &patch).await;
+        self.patch(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP, &patch).await;
         self.settled().await
     }
 }
@@ -152,7 +152,7 @@ async fn deploys_to_each_pool_and_follows_the_spec() {
         ),
         (&json!(true), 6)
     );
-    world.await_gone(&SERVICES, NS, "edgex-device-virtual").await;
+    world.await_deleted(&SERVICES, NS, "edgex-device-virtual").await;
     let admin = world
         .edit_admin(json!({"version": "minnesota", "imageRegistry": "mirror.example:5000/"}))
         .await;
@@ -322,7 +322,7 @@ async fn takes_over_what_yurt_manager_has_left() {
     assert_eq!(world.container("yurt-iot-dock", "harbor").await["args"][0], "iot");
     world.assert_quiet().await;
     world.delete(&PLATFORM_ADMINS, NS, "edgex").await;
-    world.await_gone(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
+    world.await_deleted(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -37,7 +37,7 @@ async fn a_new_topology_is_written_to_the_endpoints_and_all_slices_of_its_servic
     }
     world.assert_quiet().await;
     let topology = json!({"metadata": {"annotations": {TOPOLOGY_KEYS_ANNOTATION: "openyurt.io/nodepool"}}});
-    world.change(&SERVICES, DEFAULT, "web", &topology).await;
+    world.patch(&SERVICES, DEFAULT, "web", &topology).await;
     let is_triggered = |object: &Value| meta::annotation(object, UPDATE_TRIGGER_ANNOTATION).is_some();
     for (resource, name) in [
         (ENDPOINTS, "web"),
@@ -63,7 +63,7 @@ async fn a_load_balancer_follows_the_pools_and_is_deleted_with_its_service() {
     world.create(&SERVICES, DEFAULT, &service).await;
     world.assert_quiet().await;
     world
-        .change(
+        .patch(
             &NODE_POOLS,
             None,
             "a",
@@ -78,13 +78,13 @@ async fn a_load_balancer_follows_the_pools_and_is_deleted_with_its_service() {
     let status =
         json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}, "aggregateToAnnotations": {"id": "1"}});
     world
-        .change_status(&POOL_SERVICES, DEFAULT, "web-a", &status)
+        .patch_status(&POOL_SERVICES, DEFAULT, "web-a", &status)
         .await;
     let has_address = |it: &Value| it["status"]["loadBalancer"]["ingress"][0]["ip"] == "192.0.2.1";
     let service = world.await_object(&SERVICES, DEFAULT, "web", has_address).await;
     assert_eq!(meta::annotation(&service, "aggregated.id"), Some("1"));
     world.assert_quiet().await;
     world.delete(&SERVICES, DEFAULT, "web").await;
-    world.await_gone(&SERVICES, DEFAULT, "web").await;
+    world.await_deleted(&SERVICES, DEFAULT, "web").await;
     assert_eq!(world.list(&POOL_SERVICES, DEFAULT).await, [Value::Null; 0]);
 }

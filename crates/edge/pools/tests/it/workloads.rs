@@ -65,7 +65,7 @@ impl World {
     /// Reports all pods of a StatefulSet as updated and available.
     async fn finish(&self, workload: &Value) {
         let status = json!({"observedGeneration": meta::generation(workload), "replicas": 1, "updatedReplicas": 1, "readyReplicas": 1, "availableReplicas": 1});
-        self.change_status(&STATEFUL_SETS, NS, meta::name(workload), &status)
+        self.patch_status(&STATEFUL_SETS, NS, meta::name(workload), &status)
             .await;
     }
 }
@@ -91,14 +91,14 @@ async fn the_example_gives_each_pool_its_deployment() {
         .workload(&DEPLOYMENTS, "airport", |it| meta::uid(it) != meta::uid(&airport))
         .await;
     world
-        .change(
+        .patch(
             &NODE_POOLS,
             None,
             "airport",
             &json!({"metadata": {"labels": {"example.com/site": "office"}}}),
         )
         .await;
-    world.await_gone(&DEPLOYMENTS, NS, meta::name(&airport)).await;
+    world.await_deleted(&DEPLOYMENTS, NS, meta::name(&airport)).await;
     world.assert_quiet().await;
 
     let harbor = world.workload(&DEPLOYMENTS, "harbor", |_| true).await;
@@ -111,7 +111,7 @@ async fn the_example_gives_each_pool_its_deployment() {
         .delete(&YURT_APP_SETS, NS, "web", &orphan)
         .await
         .unwrap();
-    world.await_gone(&YURT_APP_SETS, NS, "web").await;
+    world.await_deleted(&YURT_APP_SETS, NS, "web").await;
     let set = world.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
     let adopted = world
         .workload(&DEPLOYMENTS, "harbor", |it| {
@@ -133,7 +133,7 @@ async fn a_refused_write_is_saved_in_a_condition_until_it_is_undone() {
         let spec = json!({"selector": {"matchLabels": {"app": app}}, "template": {"metadata": {"labels": {"app": app}}}});
         let patch =
             json!({"spec": {"workload": {"workloadTemplate": {"deploymentTemplate": {"spec": spec}}}}});
-        world.change(&YURT_APP_SETS, NS, "web", &patch).await;
+        world.patch(&YURT_APP_SETS, NS, "web", &patch).await;
     };
     relabel("shop").await;
     let failed = world.await_reason("AppUpdated", "UpdateWorkloadError").await;
@@ -154,7 +154,7 @@ async fn a_refused_write_is_saved_in_a_condition_until_it_is_undone() {
 
     let harbor = world.workload(&DEPLOYMENTS, "harbor", |_| true).await;
     world
-        .change(
+        .patch(
             &DEPLOYMENTS,
             NS,
             meta::name(&harbor),
@@ -191,7 +191,7 @@ async fn a_rollout_of_stateful_sets_fails_at_its_deadline_and_goes_on_when_the_p
             .await;
     }
     world.await_reason("AppReady", "AllWorkloadsReady").await;
-    world.change(&YURT_APP_SETS, NS, "web", &spec("web:2")).await;
+    world.patch(&YURT_APP_SETS, NS, "web", &spec("web:2")).await;
     world.await_reason("RolloutComplete", "PoolFailed").await;
     world.assert_quiet().await;
     world.workload(&STATEFUL_SETS, "airport", runs("web:1")).await;
@@ -215,7 +215,7 @@ async fn add_pod(world: &World, node: &str, metadata: Value) {
     );
     let pod = world.create(&PODS, NS, &pod).await;
     world
-        .change_status(&PODS, NS, meta::name(&pod), &ready("True"))
+        .patch_status(&PODS, NS, meta::name(&pod), &ready("True"))
         .await;
 }
 
@@ -228,7 +228,7 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
     };
     let world = World::start_with(config).await;
     world.add_node("n1", "harbor", "10.0.0.1").await;
-    world.change_status(&NODES, None, "n1", &ready("Unknown")).await;
+    world.patch_status(&NODES, None, "n1", &ready("Unknown")).await;
     add_pod(
         &world,
         "n1",
@@ -245,7 +245,7 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
     world.assert_quiet().await;
     assert_eq!(world.list(&PODS, NS).await.len(), 1);
 
-    world.change_status(&NODES, None, "n1", &ready("True")).await;
+    world.patch_status(&NODES, None, "n1", &ready("True")).await;
     let worker = world
         .await_any(&PODS, NS, |pod| {
             meta::name(pod).starts_with("yss-upgrade-worker-web-n1-")
@@ -253,7 +253,7 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
         .await;
     let hash = meta::annotation(&worker, STATIC_POD_HASH_ANNOTATION);
     world
-        .change(
+        .patch(
             &PODS,
             NS,
             "web-n1",
@@ -266,7 +266,7 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
         })
         .await;
     world
-        .change_status(&PODS, NS, meta::name(&worker), &json!({"phase": "Succeeded"}))
+        .patch_status(&PODS, NS, meta::name(&worker), &json!({"phase": "Succeeded"}))
         .await;
     world
         .await_object(&YURT_STATIC_SETS, NS, "web", |set| {
@@ -274,7 +274,7 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
         })
         .await;
     world.delete(&YURT_STATIC_SETS, NS, "web").await;
-    world.await_gone(&CONFIG_MAPS, NS, "yurt-static-set-web").await;
+    world.await_deleted(&CONFIG_MAPS, NS, "yurt-static-set-web").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -312,11 +312,11 @@ async fn only_nodes_that_are_offered_an_ota_upgrade_may_read_its_manifest() {
 
     let hash = world.get(&CONFIG_MAPS, NS, manifest).await["metadata"]["annotations"].take();
     world
-        .change(&PODS, NS, "web-n1", &json!({"metadata": {"annotations": hash}}))
+        .patch(&PODS, NS, "web-n1", &json!({"metadata": {"annotations": hash}}))
         .await;
     assert_eq!(readers(manifest).await, "n2");
     let rolling = json!({"spec": {"upgradeStrategy": {"type": "AdvancedRollingUpdate"}}});
-    world.change(&YURT_STATIC_SETS, NS, "web", &rolling).await;
+    world.patch(&YURT_STATIC_SETS, NS, "web", &rolling).await;
     assert_eq!(readers(manifest).await, "");
 }
 
@@ -349,7 +349,7 @@ async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
         .await;
     let request = json!({"type": "PodImageReady", "status": "False", "message": "controllerrevision: new"});
     pod["status"]["conditions"].as_array_mut().unwrap().push(request);
-    world.change_status(&PODS, NS, "n1", &pod["status"]).await;
+    world.patch_status(&PODS, NS, "n1", &pod["status"]).await;
     let job = world
         .await_object(&JOBS, NS, "image-pre-pull-n1-new", |_| true)
         .await;
@@ -359,17 +359,17 @@ async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
     world.create(&PODS, NS, &puller).await;
     let pulled = json!({"name": "prepull-0", "image": "web:2", "imageID": "sha256:1", "ready": false, "restartCount": 0});
     world
-        .change_status(&PODS, NS, "puller", &json!({"containerStatuses": [pulled]}))
+        .patch_status(&PODS, NS, "puller", &json!({"containerStatuses": [pulled]}))
         .await;
     world
         .await_object(&PODS, NS, "n1", |pod| {
             condition(pod, "PodImageReady")["status"] == "True"
         })
         .await;
-    world.await_gone(&JOBS, NS, meta::name(&job)).await;
+    world.await_deleted(&JOBS, NS, meta::name(&job)).await;
 
     world
-        .change(
+        .patch(
             &DAEMON_SETS,
             NS,
             "web",
@@ -379,7 +379,7 @@ async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
     world.await_object(&PODS, NS, "n1", meta::is_deleting).await;
     world.assert_quiet().await;
     assert!(!meta::is_deleting(&world.get(&PODS, NS, "n2").await));
-    world.change_status(&NODES, None, "n1", &ready("Unknown")).await;
+    world.patch_status(&NODES, None, "n1", &ready("Unknown")).await;
     world.await_object(&PODS, NS, "n2", meta::is_deleting).await;
 }
 

@@ -16,7 +16,7 @@ use machinery::{ApiResource, meta};
 use pools::Config;
 use rest::UserInfo;
 use serde_json::{Value, json};
-use testplane::Plane;
+use testplane::TestPlane;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const INSTALLED: [ApiResource; 5] = [
@@ -28,14 +28,14 @@ const INSTALLED: [ApiResource; 5] = [
 ];
 
 pub(crate) struct World {
-    plane: Plane,
+    plane: TestPlane,
     pub(crate) env: Env,
 }
 
 impl Deref for World {
-    type Target = Plane;
+    type Target = TestPlane;
 
-    fn deref(&self) -> &Plane {
+    fn deref(&self) -> &TestPlane {
         &self.plane
     }
 }
@@ -80,8 +80,8 @@ impl World {
         .await
         .unwrap();
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
-        let plane = Plane { server, client };
-        plane.govern(&CancellationToken::new()).await;
+        let plane = TestPlane { server, client };
+        plane.start_controllers(&CancellationToken::new()).await;
         for crd in edge_api::crds() {
             plane.create(&CRDS, None, &crd).await;
         }

@@ -18,7 +18,7 @@ use kubeio::{CancellationToken, Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiError, ApiResource, Reason};
 use rest::{GroupHandler, RequestInfo, UserInfo};
 use serde_json::{Value, json};
-use testplane::Plane;
+use testplane::TestPlane;
 use tokio::task::JoinHandle;
 use tower::ServiceExt;
 
@@ -197,9 +197,9 @@ impl Fixture {
     pub(crate) async fn start() -> Self {
         let stop = CancellationToken::new();
         let env = testplane::paused_env();
-        let (hub, member) = (Plane::start_parent(&env).await, Plane::start(&env).await);
-        hub.govern(&stop).await;
-        member.govern(&stop).await;
+        let (hub, member) = (TestPlane::start_hub(&env).await, TestPlane::start(&env).await);
+        hub.start_controllers(&stop).await;
+        member.start_controllers(&stop).await;
         hub.create_namespaces(&[NAMESPACE]).await;
         let tokens = Arc::new(Mutex::new(BTreeSet::from([BOOTSTRAP.to_owned()])));
         let (forbidden, unavailable, denied) =

@@ -8,7 +8,7 @@ use controllers::{Clients, Config};
 use machinery::ApiResource;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
-use testplane::{Plane, StandingClock, paused_env};
+use testplane::{ManualClock, TestPlane, paused_env};
 
 const CLUSTERS: ApiResource = ApiResource::namespaced("cluster.x-k8s.io", "v1beta1", "clusters", "Cluster");
 const SETS: ApiResource = ApiResource::namespaced(
@@ -46,22 +46,22 @@ fn settings(image: &str) -> Value {
     })
 }
 
-async fn provision(plane: &Plane, namespace: &str, name: &str) {
+async fn provision(plane: &TestPlane, namespace: &str, name: &str) {
     let cluster = json!({"metadata": {"name": name, "namespace": namespace}});
     plane.create(&CLUSTERS, Some(namespace), &cluster).await;
     plane
-        .change_status(&CLUSTERS, Some(namespace), name, &json!({"phase": "Provisioned"}))
+        .patch_status(&CLUSTERS, Some(namespace), name, &json!({"phase": "Provisioned"}))
         .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
     let env = Env {
-        clock: Arc::new(StandingClock::default()),
+        clock: Arc::new(ManualClock::default()),
         ..paused_env()
     };
-    let hub = Plane::start_parent(&env).await;
-    let management = Plane::start(&env).await;
+    let hub = TestPlane::start_hub(&env).await;
+    let management = TestPlane::start(&env).await;
     for resource in [&CLUSTERS, &SETS] {
         management
             .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd_for(resource))
@@ -97,7 +97,7 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
     let name = "clusternet-cluster-api";
     let complete = settings("tombolo:1");
     management
-        .change(&kubernetes::SECRETS, namespace, name, &complete)
+        .patch(&kubernetes::SECRETS, namespace, name, &complete)
         .await;
     let set = management.await_object(&SETS, Some("old"), name, |_| true).await;
     for reference in set["spec"]["resources"].as_array().unwrap() {
@@ -118,7 +118,7 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
     provision(&management, "new", "second").await;
     management.await_object(&SETS, Some("new"), name, |_| true).await;
     management
-        .change(&kubernetes::SECRETS, namespace, name, &settings("tombolo:2"))
+        .patch(&kubernetes::SECRETS, namespace, name, &settings("tombolo:2"))
         .await;
     for namespace in ["old", "new"] {
         management
@@ -144,7 +144,7 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
         crd["spec"]["versions"] = json!([old, new]);
         let crds = &kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
         management
-            .change(crds, None, machinery::meta::name(&crd), &crd)
+            .patch(crds, None, machinery::meta::name(&crd), &crd)
             .await;
     }
     tokio::time::sleep(std::time::Duration::from_mins(2)).await;
@@ -152,7 +152,7 @@ async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
     let third = json!({"metadata": {"name": "third"}});
     management.create(&clusters, Some("later"), &third).await;
     management
-        .change_status(
+        .patch_status(
             &clusters,
             Some("later"),
             "third",

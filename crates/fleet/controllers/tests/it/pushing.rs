@@ -15,7 +15,7 @@ use machinery::{ApiError, Reason, meta};
 use rest::{Body, Caller, GroupHandler, RequestInfo, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
-use testplane::Plane;
+use testplane::TestPlane;
 use tokio::task::JoinHandle;
 
 const NAMESPACE: &str = "clusternet-abcde";
@@ -76,8 +76,8 @@ impl GroupHandler for Proxy {
 }
 
 struct Fixture {
-    hub: Plane,
-    member: Plane,
+    hub: TestPlane,
+    member: TestPlane,
     tokens: Arc<Mutex<BTreeSet<String>>>,
     /// Whether the member accepts requests and never responds.
     hangs: Arc<AtomicBool>,
@@ -89,17 +89,17 @@ impl Fixture {
     /// Waits until the Description and its objects are gone.
     async fn await_withdrawn(&self) {
         self.hub
-            .await_gone(&apps::DESCRIPTIONS, Some(NAMESPACE), "app")
+            .await_deleted(&apps::DESCRIPTIONS, Some(NAMESPACE), "app")
             .await;
         self.member
-            .await_gone(&kubernetes::NAMESPACES, None, "shop")
+            .await_deleted(&kubernetes::NAMESPACES, None, "shop")
             .await;
     }
 
     /// Starts a cluster in a sync mode. `app_pusher` is the agent's `appPusher` status: true, false or null.
     async fn start(mode: &str, app_pusher: Value) -> Self {
         let env = testplane::paused_env();
-        let (hub, member) = (Plane::start_parent(&env).await, Plane::start(&env).await);
+        let (hub, member) = (TestPlane::start_hub(&env).await, TestPlane::start(&env).await);
         let tokens = Arc::new(Mutex::new(BTreeSet::new()));
         let hangs = Arc::new(AtomicBool::new(false));
         hub.server.add_group(Arc::new(Proxy {
@@ -108,8 +108,8 @@ impl Fixture {
             hangs: hangs.clone(),
         }));
         let stop = CancellationToken::new();
-        hub.govern(&stop).await;
-        member.govern(&stop).await;
+        hub.start_controllers(&stop).await;
+        member.start_controllers(&stop).await;
         hub.create_namespaces(&["clusternet-system"]).await;
         let namespace = json!({"metadata": {"name": NAMESPACE, "labels":
             {api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: ID}}});
@@ -119,7 +119,7 @@ impl Fixture {
         hub.create(&clusters::MANAGED_CLUSTERS, Some(NAMESPACE), &cluster)
             .await;
         let report = json!({"appPusher": app_pusher, "useSocket": true});
-        hub.change_status(&clusters::MANAGED_CLUSTERS, Some(NAMESPACE), "edge-7", &report)
+        hub.patch_status(&clusters::MANAGED_CLUSTERS, Some(NAMESPACE), "edge-7", &report)
             .await;
         let running = controllers::run(
             controllers::Config::default(),
@@ -149,7 +149,7 @@ impl Fixture {
             .await
             .unwrap();
         if existing.is_some() {
-            return self.hub.change(secrets, Some(NAMESPACE), name, &data).await;
+            return self.hub.patch(secrets, Some(NAMESPACE), name, &data).await;
         }
         let mut published = data;
         published["metadata"] = json!({"name": name});
@@ -171,7 +171,7 @@ impl Fixture {
             let patch = json!({"spec": {"raw": raw}});
             return self
                 .hub
-                .change(&apps::DESCRIPTIONS, Some(NAMESPACE), "app", &patch)
+                .patch(&apps::DESCRIPTIONS, Some(NAMESPACE), "app", &patch)
                 .await;
         }
         let description = json!({"metadata": {"name": "app", "finalizers": [finalizers::APP]},
@@ -238,7 +238,7 @@ async fn the_hub_applies_repairs_prunes_and_removes() {
         let maps = &kubernetes::CONFIG_MAPS;
         fixture
             .member
-            .change(maps, Some("shop"), "c", &json!({"data": {"key": "2"}}))
+            .patch(maps, Some("shop"), "c", &json!({"data": {"key": "2"}}))
             .await;
         fixture.await_value("c", "1").await;
         fixture.member.delete(maps, Some("shop"), "c").await;
@@ -247,7 +247,7 @@ async fn the_hub_applies_repairs_prunes_and_removes() {
 
         fixture.set_description(&[shop(), config_map("c", "3")]).await;
         fixture.await_value("c", "3").await;
-        fixture.member.await_gone(maps, Some("shop"), "d").await;
+        fixture.member.await_deleted(maps, Some("shop"), "d").await;
 
         fixture
             .hub
@@ -330,7 +330,7 @@ async fn a_namespace_of_another_cluster_is_not_pushed_from() {
         json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "00000000-0000-4000-8000-000000000002"}}});
     fixture
         .hub
-        .change(&kubernetes::NAMESPACES, None, NAMESPACE, &other)
+        .patch(&kubernetes::NAMESPACES, None, NAMESPACE, &other)
         .await;
     fixture.publish("one").await;
     fixture.set_description(&[shop()]).await;
@@ -343,7 +343,7 @@ async fn a_namespace_of_another_cluster_is_not_pushed_from() {
     let own = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: ID}}});
     fixture
         .hub
-        .change(&kubernetes::NAMESPACES, None, NAMESPACE, &own)
+        .patch(&kubernetes::NAMESPACES, None, NAMESPACE, &own)
         .await;
     fixture.await_phase("Success").await;
     fixture.stop().await;
@@ -385,12 +385,12 @@ async fn the_sync_mode_selects_the_deployer() {
     let managed = &clusters::MANAGED_CLUSTERS;
     fixture
         .hub
-        .change(managed, Some(NAMESPACE), "edge-7", &mode("Push"))
+        .patch(managed, Some(NAMESPACE), "edge-7", &mode("Push"))
         .await;
     fixture.await_value("c", "1").await;
     fixture
         .hub
-        .change(managed, Some(NAMESPACE), "edge-7", &mode("Pull"))
+        .patch(managed, Some(NAMESPACE), "edge-7", &mode("Pull"))
         .await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     fixture.set_description(&[shop(), config_map("c", "2")]).await;
@@ -422,7 +422,7 @@ async fn reports_when_no_deployer_may_apply() {
     assert_eq!(shops.unwrap(), None);
     fixture
         .hub
-        .change_status(
+        .patch_status(
             &clusters::MANAGED_CLUSTERS,
             Some(NAMESPACE),
             "edge-7",
@@ -451,7 +451,7 @@ async fn the_hub_applies_referenced_objects() {
     let raw = json!({"spec": {"raw": [Entry::Object(shop()).to_raw(), reference.to_raw()]}});
     fixture
         .hub
-        .change(&apps::DESCRIPTIONS, Some(NAMESPACE), "app", &raw)
+        .patch(&apps::DESCRIPTIONS, Some(NAMESPACE), "app", &raw)
         .await;
     let description = fixture.await_phase("Failure").await;
     let reason = description["status"]["reason"].as_str().unwrap();
@@ -518,7 +518,7 @@ async fn the_hub_prunes_for_an_agent_that_does_not() {
         let managed = &clusters::MANAGED_CLUSTERS;
         fixture
             .hub
-            .change_status(managed, Some(NAMESPACE), "edge-7", &report)
+            .patch_status(managed, Some(NAMESPACE), "edge-7", &report)
             .await;
         fixture.publish("one").await;
         // Objects that the agent has applied, one of them for another Description.
@@ -545,7 +545,7 @@ async fn the_hub_prunes_for_an_agent_that_does_not() {
         tokio::time::sleep(Duration::from_secs(30)).await;
         let maps = &kubernetes::CONFIG_MAPS;
         if prunes {
-            fixture.member.await_gone(maps, Some("shop"), "d").await;
+            fixture.member.await_deleted(maps, Some("shop"), "d").await;
             let events = fixture.hub.events().await;
             let is_prune_event = |event: &String| event.contains("SuccessfullyPruningFeed");
             assert!(events.iter().any(is_prune_event), "{events:#?}");

@@ -13,7 +13,7 @@ use kubeio::{BoxError, Client};
 use rest::UserInfo;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
-use testplane::Plane;
+use testplane::TestPlane;
 use tower::ServiceExt as _;
 
 /// Each cluster's predicted capacity, or `None` if its predictor hangs.
@@ -21,7 +21,7 @@ type Capacities = Arc<Mutex<BTreeMap<String, Option<u32>>>>;
 
 type BoxedResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
-fn with_predictors(plane: &Plane, capacity: &Capacities) -> Client {
+fn with_predictors(plane: &TestPlane, capacity: &Capacities) -> Client {
     let (server, capacity) = (plane.server.clone(), Arc::clone(capacity));
     let service = tower::service_fn(move |request: Request<Full<Bytes>>| {
         let (inner, capacity) = (server.client_service(UserInfo::loopback()), Arc::clone(&capacity));
@@ -59,7 +59,7 @@ fn cluster_id(name: &str) -> String {
     format!("00000000-0000-4000-8000-{name:0>12}")
 }
 
-async fn join(plane: &Plane, capacity: &Capacities, name: &str, replicas: Option<u32>) {
+async fn join(plane: &TestPlane, capacity: &Capacities, name: &str, replicas: Option<u32>) {
     let namespace = format!("ns-{name}");
     capacity.lock().unwrap().insert(cluster_id(name), replicas);
     plane.create_namespaces(&[&namespace]).await;
@@ -71,7 +71,7 @@ async fn join(plane: &Plane, capacity: &Capacities, name: &str, replicas: Option
     let status =
         json!({"predictorEnabled": true, "predictorAddress": "http://localhost:8080", "useSocket": true});
     plane
-        .change_status(&clusters::MANAGED_CLUSTERS, Some(&namespace), name, &status)
+        .patch_status(&clusters::MANAGED_CLUSTERS, Some(&namespace), name, &status)
         .await;
 }
 
@@ -87,7 +87,7 @@ fn inventory(desired: u32) -> Value {
     json!({"metadata": {"name": "app"}, "spec": {"feeds": feeds}})
 }
 
-async fn subscribe(plane: &Plane, name: &str, mut spec: Value) {
+async fn subscribe(plane: &TestPlane, name: &str, mut spec: Value) {
     spec["subscribers"] = json!([{"clusterAffinity": {"matchLabels": {"area": "1"}}}]);
     spec["feeds"] = feeds();
     let subscription = json!({"metadata": {"name": name}, "spec": spec});
@@ -110,7 +110,7 @@ impl Running {
 }
 
 /// Starts a scheduler and has it divide six replicas by capacity.
-async fn divide(plane: &Plane, capacity: &Capacities, env: Env) -> Running {
+async fn divide(plane: &TestPlane, capacity: &Capacities, env: Env) -> Running {
     let config = scheduler::Config::default();
     let metrics = config.metrics.clone();
     let shutdown = CancellationToken::new();
@@ -129,14 +129,14 @@ async fn divide(plane: &Plane, capacity: &Capacities, env: Env) -> Running {
     }
 }
 
-async fn await_replicas(plane: &Plane, expected: &[u32]) {
+async fn await_replicas(plane: &TestPlane, expected: &[u32]) {
     let has_replicas = |it: &Value| it["status"]["replicas"]["apps/v1/Deployment/foo/web"] == json!(expected);
     plane
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", has_replicas)
         .await;
 }
 
-async fn await_event(plane: &Plane, note: &str) {
+async fn await_event(plane: &TestPlane, note: &str) {
     let has_message = |it: &Value| it["reason"] == "FailedScheduling" && it["message"] == note;
     plane.await_any(&kubernetes::EVENTS, None, has_message).await;
 }
@@ -144,7 +144,7 @@ async fn await_event(plane: &Plane, note: &str) {
 #[tokio::test(start_paused = true)]
 async fn divides_by_predicted_capacity() {
     let env = testplane::paused_env();
-    let plane = Plane::start_parent(&env).await;
+    let plane = TestPlane::start_hub(&env).await;
     plane.create_namespaces(&["default"]).await;
     let capacity = Capacities::default();
     join(&plane, &capacity, "1", Some(2)).await;
@@ -155,7 +155,7 @@ async fn divides_by_predicted_capacity() {
     // Scale up while one predictor hangs. Other Subscriptions are still scheduled.
     *capacity.lock().unwrap().get_mut(&cluster_id("1")).unwrap() = None;
     plane
-        .change(&apps::FEED_INVENTORIES, Some("default"), "app", &inventory(9))
+        .patch(&apps::FEED_INVENTORIES, Some("default"), "app", &inventory(9))
         .await;
     let started = tokio::time::Instant::now();
     subscribe(&plane, "other", json!({})).await;
@@ -186,7 +186,7 @@ async fn divides_by_predicted_capacity() {
     // Scaling down queries no predictor.
     capacity.lock().unwrap().clear();
     plane
-        .change(&apps::FEED_INVENTORIES, Some("default"), "app", &inventory(3))
+        .patch(&apps::FEED_INVENTORIES, Some("default"), "app", &inventory(3))
         .await;
     await_replicas(&plane, &[1, 2]).await;
     let metrics = (running.metrics)();
@@ -198,7 +198,7 @@ async fn divides_by_predicted_capacity() {
 #[tokio::test(start_paused = true)]
 async fn keeps_the_cluster_sample_while_predicting() {
     let env = testplane::paused_env();
-    let plane = Plane::start_parent(&env).await;
+    let plane = TestPlane::start_hub(&env).await;
     plane.create_namespaces(&["default"]).await;
     let capacity = Capacities::default();
     // Only 100 of these clusters are sampled, and one of those hangs.

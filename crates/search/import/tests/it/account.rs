@@ -10,7 +10,7 @@ use machinery::ApiResource;
 use rest::pki::{Pki, ServingCertificate, server_config};
 use search_api::{CLUSTER_SYNC_RESOURCES, PEDIA_CLUSTERS};
 use serde_json::{Value, json};
-use testplane::{Plane, StandingClock};
+use testplane::{ManualClock, TestPlane};
 
 use crate::world::{ROLES, SECRETS, World, base64, define, grant, plane, policy};
 
@@ -19,7 +19,7 @@ const NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
 const ACCOUNTS: ApiResource = ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
 
 /// Starts a member, and returns it with its administrator's kubeconfig.
-async fn member(env: &Env) -> (Plane, Value) {
+async fn member(env: &Env) -> (TestPlane, Value) {
     let member = plane(env).await;
     member
         .create(
@@ -89,7 +89,7 @@ async fn may_list(cluster: &Value, resource: &ApiResource) -> bool {
 
 #[tokio::test]
 async fn an_admin_kubeconfig_yields_a_read_only_token_that_is_renewed() {
-    let clock = Arc::new(StandingClock::default());
+    let clock = Arc::new(ManualClock::default());
     let env = Env {
         clock: clock.clone(),
         ..Env::system()

@@ -34,7 +34,7 @@ async fn a_member_is_imported_until_it_opts_out_or_leaves() {
     );
 
     world
-        .change(
+        .patch(
             &PEDIA_CLUSTERS,
             None,
             "edge",
@@ -45,15 +45,15 @@ async fn a_member_is_imported_until_it_opts_out_or_leaves() {
 
     let label = |value: &str| json!({"metadata": {"labels": {IMPORT_LABEL: value}}});
     world
-        .change(&MANAGED_CLUSTERS, Some("n"), "edge", &label("false"))
+        .patch(&MANAGED_CLUSTERS, Some("n"), "edge", &label("false"))
         .await;
     assert!(world.names(&PEDIA_CLUSTERS).await.is_empty());
     world
-        .change(&MANAGED_CLUSTERS, Some("n"), "edge", &label("true"))
+        .patch(&MANAGED_CLUSTERS, Some("n"), "edge", &label("true"))
         .await;
     world.cluster("edge").await;
     world.delete(&MANAGED_CLUSTERS, Some("n"), "edge").await;
-    world.await_gone(&PEDIA_CLUSTERS, None, "edge").await;
+    world.await_deleted(&PEDIA_CLUSTERS, None, "edge").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,7 +97,7 @@ async fn nothing_is_deleted_until_the_members_are_listed() {
     world.create(&PEDIA_CLUSTERS, None, &left_behind).await;
     assert_eq!(world.names(&PEDIA_CLUSTERS).await, ["edge"]);
     world.define(&MANAGED_CLUSTERS).await;
-    world.await_gone(&PEDIA_CLUSTERS, None, "edge").await;
+    world.await_deleted(&PEDIA_CLUSTERS, None, "edge").await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -50,7 +50,7 @@ async fn cluster_api_waits_for_its_secret_and_its_control_plane() {
         .lifecycle_says(name, "Created=False/WaitCreationCondition")
         .await;
     world
-        .change(
+        .patch(
             &CAPI,
             Some("default"),
             "quick",
@@ -111,7 +111,7 @@ async fn karmada_members_are_created_updated_and_deleted() {
         .lifecycle_says(name, "Created=False/WaitCreationCondition")
         .await;
     world
-        .change(
+        .patch(
             &KARMADA,
             None,
             "member1",
@@ -119,12 +119,12 @@ async fn karmada_members_are_created_updated_and_deleted() {
         )
         .await;
     world
-        .change(&KARMADA, None, "member1", &with_condition("Ready", "False"))
+        .patch(&KARMADA, None, "member1", &with_condition("Ready", "False"))
         .await;
     assert!(world.names(&PEDIA_CLUSTERS).await.is_empty());
 
     world
-        .change(&KARMADA, None, "member1", &with_condition("Ready", "True"))
+        .patch(&KARMADA, None, "member1", &with_condition("Ready", "True"))
         .await;
     let cluster = world
         .cluster_has(name, "apiserver", "https://10.0.0.1:6443")
@@ -139,7 +139,7 @@ async fn karmada_members_are_created_updated_and_deleted() {
     );
 
     world
-        .change(&KARMADA, None, "member1", &with_condition("Ready", "False"))
+        .patch(&KARMADA, None, "member1", &with_condition("Ready", "False"))
         .await;
     world
         .edit_secret("member1", json!({"stringData": {"token": "new"}}))
@@ -148,7 +148,7 @@ async fn karmada_members_are_created_updated_and_deleted() {
     assert_eq!(meta::uid(&updated), meta::uid(&cluster));
 
     world.delete(&KARMADA, None, "member1").await;
-    world.await_gone(&PEDIA_CLUSTERS, None, name).await;
+    world.await_deleted(&PEDIA_CLUSTERS, None, name).await;
     assert_eq!(world.names(&LIFECYCLES).await, ["karmada-pull"]);
 }
 
@@ -215,7 +215,7 @@ async fn clusternet_members_are_imported_once_ready() {
         .lifecycle_says("clusternet-a", "Created=False/WaitCreationCondition")
         .await;
     world
-        .change(
+        .patch(
             &MANAGED_CLUSTERS,
             Some("default"),
             "a",

@@ -37,7 +37,7 @@ async fn a_cluster_follows_the_fields_whose_rendering_changes() {
         "metadata": {"labels": {"kept": "mine", "added": "mine"}},
         "spec": {"syncResources": own, "tokenData": base64("mine"), "keyData": base64("mine")},
     });
-    world.change(&PEDIA_CLUSTERS, None, "p-a", &edit).await;
+    world.patch(&PEDIA_CLUSTERS, None, "p-a", &edit).await;
     world.cluster_has("p-a", "tokenData", &base64("one")).await;
 
     world.edit_secret("a", labels(json!({"tier": "1"}))).await;
@@ -92,7 +92,7 @@ async fn an_upgrade_alone_changes_no_cluster() {
         .await
         .unwrap();
     world
-        .change(
+        .patch(
             &PEDIA_CLUSTERS,
             None,
             "p-a",
@@ -238,7 +238,7 @@ async fn an_existing_cluster_gets_credentials_and_is_deleted_only_by_opt_in() {
 
     world.add_secret("a", json!({"token": "one"})).await;
     world.edit_policy("p", json!({"deleteUnowned": true})).await;
-    world.await_gone(&PEDIA_CLUSTERS, None, "p-a").await;
+    world.await_deleted(&PEDIA_CLUSTERS, None, "p-a").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -322,7 +322,7 @@ async fn labels_select_sources_and_gate_creation() {
     world.edit_secret("a", labels(json!({"search": "yes"}))).await;
     world.cluster("p-a").await;
     world.edit_secret("a", labels(json!({"import": "no"}))).await;
-    world.await_gone(&PEDIA_CLUSTERS, None, "p-a").await;
+    world.await_deleted(&PEDIA_CLUSTERS, None, "p-a").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -401,14 +401,14 @@ async fn deleting_a_policy_cascades_unless_it_orphans() {
     world
         .lifecycle_says("p-a", "Updating=False/OrphanLifecycle")
         .await;
-    world.await_gone(&IMPORT_POLICIES, None, "p").await;
+    world.await_deleted(&IMPORT_POLICIES, None, "p").await;
 
     // As Clusterpedia leaves them.
     let mut adopter = policy("p", json!({}));
     adopter["metadata"]["finalizers"] = json!(["clusterpedia.io/cluster-import-policy-controller"]);
     let finalizer =
         json!({"metadata": {"finalizers": ["clusterpedia.io/pediacluster-lifecycle-controller"]}});
-    world.change(&LIFECYCLES, None, "p-a", &finalizer).await;
+    world.patch(&LIFECYCLES, None, "p-a", &finalizer).await;
     world.add_policy(&adopter).await;
     world
         .lifecycle_says("p-a", "Updating=True/PediaClusterUpdated")

@@ -18,7 +18,7 @@ use machinery::{ApiResource, meta};
 use rest::UserInfo;
 use search_api::{IMPORT_POLICIES, LIFECYCLES, PEDIA_CLUSTERS};
 use serde_json::{Value, json};
-use testplane::Plane;
+use testplane::TestPlane;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const CRDS: ApiResource = ApiResource::cluster(
@@ -33,7 +33,7 @@ pub(crate) const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secre
 pub(crate) const USER: &str = "system:serviceaccount:search:import";
 
 /// A control plane with tokens, RBAC and garbage collection.
-pub(crate) async fn plane(env: &Env) -> Plane {
+pub(crate) async fn plane(env: &Env) -> TestPlane {
     let disk = Arc::new(clock::disk::SimDisk::new(1));
     let store = store::Store::open(disk, store::Options::new(env.clone()), store::Mode::Inline).unwrap();
     let authenticator = Authenticator::new(authn::Config {
@@ -50,12 +50,12 @@ pub(crate) async fn plane(env: &Env) -> Plane {
     };
     let server = ApiServer::start(config).await.unwrap();
     let client = Client::from_service(server.client_service(UserInfo::loopback()));
-    let plane = Plane { server, client };
-    plane.govern(&CancellationToken::new()).await;
+    let plane = TestPlane { server, client };
+    plane.start_controllers(&CancellationToken::new()).await;
     plane
 }
 
-pub(crate) async fn grant(plane: &Plane, user: &str, role: &str, rules: Value) {
+pub(crate) async fn grant(plane: &TestPlane, user: &str, role: &str, rules: Value) {
     plane
         .create(&ROLES, None, &json!({"metadata": {"name": role}, "rules": rules}))
         .await;
@@ -67,7 +67,7 @@ pub(crate) async fn grant(plane: &Plane, user: &str, role: &str, rules: Value) {
 }
 
 /// Installs a CRD that keeps any field, without a status subresource.
-pub(crate) async fn define(plane: &Plane, resource: &ApiResource) {
+pub(crate) async fn define(plane: &TestPlane, resource: &ApiResource) {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let crd = json!({
         "metadata": {
@@ -84,15 +84,15 @@ pub(crate) async fn define(plane: &Plane, resource: &ApiResource) {
 }
 
 pub(crate) struct World {
-    plane: Plane,
+    plane: TestPlane,
     env: Env,
     stop: CancellationToken,
 }
 
 impl Deref for World {
-    type Target = Plane;
+    type Target = TestPlane;
 
-    fn deref(&self) -> &Plane {
+    fn deref(&self) -> &TestPlane {
         &self.plane
     }
 }
@@ -155,7 +155,7 @@ impl World {
     }
 
     pub(crate) async fn edit_policy(&self, name: &str, spec: Value) {
-        self.change(&IMPORT_POLICIES, None, name, &json!({"spec": spec}))
+        self.patch(&IMPORT_POLICIES, None, name, &json!({"spec": spec}))
             .await;
     }
 
@@ -166,7 +166,7 @@ impl World {
     }
 
     pub(crate) async fn edit_secret(&self, name: &str, patch: Value) {
-        self.change(&SECRETS, Some("default"), name, &patch).await;
+        self.patch(&SECRETS, Some("default"), name, &patch).await;
     }
 
     /// Waits for `TYPE=STATUS/REASON` on a policy, and returns the message.

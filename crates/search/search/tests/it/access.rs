@@ -54,7 +54,7 @@ async fn a_member_of_the_fleet_is_hidden_from_users_who_may_not_reach_it() {
     let (mut host, ..) = two_members().await;
     host.stop_sync().await;
     let member = json!({"spec": {"managedCluster": {"namespace": "n", "name": "b"}}});
-    host.plane.change(&PEDIA_CLUSTERS, None, "b", &member).await;
+    host.plane.patch(&PEDIA_CLUSTERS, None, "b", &member).await;
     let status = json!({"status": {"clusterId": "id-b"}});
     host.plane
         .client

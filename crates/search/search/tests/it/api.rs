@@ -206,7 +206,7 @@ async fn events_are_injected_on_request() {
         .await;
     let entry = json!({"group": "", "resources": ["configmaps"], "eventsInvolvedResources": ["configmaps"]});
     host.plane
-        .change(
+        .patch(
             &PEDIA_CLUSTERS,
             None,
             "a",

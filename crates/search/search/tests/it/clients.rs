@@ -124,7 +124,7 @@ async fn a_custom_resource_looks_as_on_the_member() {
     host.import("a", &member).await;
     let entries = json!([{"group": "example.io", "resources": ["widgets"]}, {"group": "", "resources": ["configmaps"]}]);
     host.plane
-        .change(
+        .patch(
             &PEDIA_CLUSTERS,
             None,
             "a",

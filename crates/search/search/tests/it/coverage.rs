@@ -12,7 +12,7 @@ const ALL: &str = "resources/api/v1/configmaps";
 
 async fn select(host: &Host, cluster: &str, entries: Value) {
     let patch = json!({"spec": {"syncResources": entries}});
-    host.plane.change(&PEDIA_CLUSTERS, None, cluster, &patch).await;
+    host.plane.patch(&PEDIA_CLUSTERS, None, cluster, &patch).await;
 }
 
 fn widgets(version: &'static str) -> ApiResource {
@@ -205,7 +205,7 @@ async fn an_object_that_cannot_be_stored_is_named_until_it_can_or_is_gone() {
     let mark = async |name: &str, mark: &str| {
         member
             .plane()
-            .change(&widgets("v1"), None, name, &json!({"spec": mark}))
+            .patch(&widgets("v1"), None, name, &json!({"spec": mark}))
             .await
     };
     mark("w", crate::fleet::TOO_DEEP).await;

@@ -25,7 +25,7 @@ use search::{Api, CLUSTER_ANNOTATION, Config};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 use testdb::{DatabaseServer, Engine};
-use testplane::Plane;
+use testplane::TestPlane;
 use tokio::task::JoinHandle;
 
 pub(crate) const CONFIG_MAPS: ApiResource = ApiResource::namespaced("", "v1", "configmaps", "ConfigMap");
@@ -67,7 +67,7 @@ pub(crate) enum Fault {
 pub(crate) struct Member {
     url: String,
     ca: String,
-    state: Mutex<(Plane, Fault, CancellationToken)>,
+    state: Mutex<(TestPlane, Fault, CancellationToken)>,
     /// The URI of every request.
     pub(crate) requests: Mutex<Vec<String>>,
     /// The `Authorization` header of the last request.
@@ -96,12 +96,12 @@ impl Member {
         member
     }
 
-    pub(crate) fn plane(&self) -> Plane {
+    pub(crate) fn plane(&self) -> TestPlane {
         self.state.lock().unwrap().0.clone()
     }
 
     /// Changes what answers, and breaks every open response.
-    pub(crate) fn switch_to(&self, plane: Plane, fault: Fault) {
+    pub(crate) fn switch_to(&self, plane: TestPlane, fault: Fault) {
         let old = std::mem::replace(
             &mut *self.state.lock().unwrap(),
             (plane, fault, CancellationToken::new()),
@@ -121,13 +121,13 @@ impl Member {
             .await
             .is_err()
         {
-            plane.change(&CONFIG_MAPS, Some(namespace), name, &object).await;
+            plane.patch(&CONFIG_MAPS, Some(namespace), name, &object).await;
         }
     }
 }
 
-pub(crate) async fn empty_plane() -> Plane {
-    let plane = Plane::start(&Env::system()).await;
+pub(crate) async fn empty_plane() -> TestPlane {
+    let plane = TestPlane::start(&Env::system()).await;
     plane.create_namespaces(&["web", "db"]).await;
     plane
 }
@@ -275,7 +275,7 @@ fn all_pass_on_mysql() {
 }
 
 pub(crate) struct Host {
-    pub(crate) plane: Plane,
+    pub(crate) plane: TestPlane,
     pub(crate) config: Config,
     pub(crate) catalog: Arc<dyn Catalog>,
     running: Option<(CancellationToken, JoinHandle<()>)>,
@@ -284,7 +284,10 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) async fn start() -> Self {
-        let (plane, folder) = (Plane::start(&Env::system()).await, tempfile::tempdir().unwrap());
+        let (plane, folder) = (
+            TestPlane::start(&Env::system()).await,
+            tempfile::tempdir().unwrap(),
+        );
         for crd in search_api::crds() {
             plane.create(&CRDS, None, &crd).await;
         }

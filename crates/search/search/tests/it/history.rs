@@ -119,7 +119,7 @@ async fn history_that_is_gone_is_named_in_a_warning() {
     // What a new filter leaves out was not deleted, and is no longer shown.
     let entry = json!({"group": "", "resources": ["configmaps"], "excludeNamespaces": ["db"]});
     host.plane
-        .change(
+        .patch(
             &PEDIA_CLUSTERS,
             None,
             "a",

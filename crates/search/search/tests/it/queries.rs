@@ -9,7 +9,7 @@ use crate::fleet::{CRDS, eventually, two_members};
 async fn fields_are_checked_and_clusters_are_selected_by_label() {
     let (host, ..) = two_members().await;
     let labels = json!({"metadata": {"labels": {"env": "prod"}}});
-    host.plane.change(&PEDIA_CLUSTERS, None, "b", &labels).await;
+    host.plane.patch(&PEDIA_CLUSTERS, None, "b", &labels).await;
     let find = async |terms: &str| {
         host.get(&format!("collectionresources/any?groups=*&q={terms}"))
             .await
@@ -89,7 +89,7 @@ async fn a_custom_field_is_known_from_the_crd_of_any_cluster() {
         let widget = json!({"metadata": {"name": "w"}, "spec": {"values": {"stored": 1}}});
         member.plane().create(&widgets, None, &widget).await;
         let patch = json!({"spec": {"syncResources": [{"group": "example.io", "resources": ["widgets"]}]}});
-        host.plane.change(&PEDIA_CLUSTERS, None, name, &patch).await;
+        host.plane.patch(&PEDIA_CLUSTERS, None, name, &patch).await;
     }
     let path = "collectionresources/any?groups=*&q=kind:widget";
     host.await_names(path, "a//w b//w").await;

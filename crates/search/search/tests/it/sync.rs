@@ -174,7 +174,7 @@ async fn what_is_no_longer_wanted_is_purged() {
     });
     host.plane.create(&CLUSTER_SYNC_RESOURCES, None, &shared).await;
     host.plane
-        .change(
+        .patch(
             &PEDIA_CLUSTERS,
             None,
             "a",
@@ -200,7 +200,7 @@ async fn a_crd_is_picked_up_later_kept_while_discovery_fails_and_purged_when_it_
     let (host, member) = (Host::start().await, Member::start().await);
     host.import("a", &member).await;
     host.plane
-        .change(
+        .patch(
             &PEDIA_CLUSTERS,
             None,
             "a",
@@ -254,7 +254,7 @@ async fn a_crd_is_picked_up_later_kept_while_discovery_fails_and_purged_when_it_
 async fn a_cluster_is_handed_over_to_another_shard() {
     let (host, a, _) = two_members().await;
     host.plane
-        .change(
+        .patch(
             &PEDIA_CLUSTERS,
             None,
             "a",

@@ -44,7 +44,7 @@ async fn follows_equal_names_in_two_clusters_and_resumes_after_a_restart() {
 
     host.stop_sync().await;
     b.plane()
-        .change(
+        .patch(
             &CONFIG_MAPS,
             Some("web"),
             "same",

@@ -140,7 +140,9 @@ impl Fleet {
     /// Runs garbage collection and the deletion of namespaces until [`stop`](Self::stop).
     pub(crate) async fn start_gc(&self) {
         let (server, client) = (self.server.clone(), self.client.clone());
-        testplane::Plane { server, client }.govern(&self.stop).await;
+        testplane::TestPlane { server, client }
+            .start_controllers(&self.stop)
+            .await;
     }
 
     /// Advances the paused clock by a second, which it does only while no task has anything to do.

@@ -67,7 +67,7 @@ async fn debounce_is_bounded_and_configurable() {
     let clusters = &clusters::MANAGED_CLUSTERS;
     world
         .plane
-        .change(clusters, Some("ns-b"), "b", &json!({"spec": {"taints": taint}}))
+        .patch(clusters, Some("ns-b"), "b", &json!({"spec": {"taints": taint}}))
         .await;
     sleep_ms(50).await;
     assert_eq!(world.split().await, json!([20]));

@@ -14,13 +14,13 @@ async fn set_ready(world: &World, name: &str, ready: bool) {
         "reason": "Test", "message": "", "lastTransitionTime": now}]});
     world
         .plane
-        .change_status(resource, Some(&namespace), name, &status)
+        .patch_status(resource, Some(&namespace), name, &status)
         .await;
     let taint = json!({"key": reasons::TAINT_UNSCHEDULABLE, "value": "Test", "effect": "NoSchedule"});
     let taints = if ready { json!([]) } else { json!([taint]) };
     let history = api::transitions::updated_annotation(&cluster, ready, &now);
     let patch = json!({"spec": {"taints": taints}, "metadata": {"annotations": {annotations::READY_TRANSITIONS: history}}});
-    world.plane.change(resource, Some(&namespace), name, &patch).await;
+    world.plane.patch(resource, Some(&namespace), name, &patch).await;
 }
 
 async fn fail_over(world: &World) -> (String, String) {
@@ -57,7 +57,7 @@ async fn replicas_leave_an_unready_cluster_and_return() {
     let subscriptions = &apps::SUBSCRIPTIONS;
     world
         .plane
-        .change_status(subscriptions, Some("default"), "app", &json!({"conditions": all}))
+        .patch_status(subscriptions, Some("default"), "app", &json!({"conditions": all}))
         .await;
 
     sleep_ms(120_000).await;
@@ -122,7 +122,7 @@ async fn stateful_feeds_wait_for_fencing() {
     let stateful = json!({"metadata": {"annotations": {annotations::STATEFUL: super::WEB}}});
     world
         .plane
-        .change(&apps::FEED_INVENTORIES, Some("default"), "app", &stateful)
+        .patch(&apps::FEED_INVENTORIES, Some("default"), "app", &stateful)
         .await;
     set_ready(&world, "b", true).await;
     set_ready(&world, "b", false).await;
@@ -132,7 +132,7 @@ async fn stateful_feeds_wait_for_fencing() {
     let fenced = json!({"metadata": {"labels": {annotations::FENCED: "true"}}});
     world
         .plane
-        .change(&clusters::MANAGED_CLUSTERS, Some("ns-b"), "b", &fenced)
+        .patch(&clusters::MANAGED_CLUSTERS, Some("ns-b"), "b", &fenced)
         .await;
     world.await_split(&[10]).await;
     world.stop().await;
@@ -144,7 +144,7 @@ async fn without_another_cluster_replicas_stay() {
     let taints = json!([{"key": "k", "value": "v", "effect": "NoSchedule"}]);
     world
         .plane
-        .change(
+        .patch(
             &clusters::MANAGED_CLUSTERS,
             Some("ns-a"),
             "a",

@@ -9,14 +9,14 @@ use api::{apps, clusters};
 use clock::Env;
 use kubeio::CancellationToken;
 use serde_json::{Value, json};
-use testplane::Plane;
+use testplane::TestPlane;
 use tokio::task::JoinHandle;
 
 const WEB: &str = "apps/v1/Deployment/shop/web";
 
 struct World {
     env: Env,
-    plane: Plane,
+    plane: TestPlane,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
@@ -41,7 +41,7 @@ impl World {
     /// Starts with two clusters that share ten replicas.
     async fn start() -> Self {
         let env = testplane::paused_env();
-        let plane = Plane::start_parent(&env).await;
+        let plane = TestPlane::start_hub(&env).await;
         plane.create_namespaces(&["default", "ns-a", "ns-b"]).await;
         for name in ["a", "b"] {
             let cluster = json!({"metadata": {"name": name, "labels": {"name": name}}, "spec":
@@ -80,14 +80,14 @@ impl World {
 
     async fn subscription(&self, patch: Value) {
         self.plane
-            .change(&apps::SUBSCRIPTIONS, Some("default"), "app", &patch)
+            .patch(&apps::SUBSCRIPTIONS, Some("default"), "app", &patch)
             .await;
     }
 
     async fn inventory(&self, replicas: u32) {
         let patch = json!({"spec": inventory_spec(replicas)});
         self.plane
-            .change(&apps::FEED_INVENTORIES, Some("default"), "app", &patch)
+            .patch(&apps::FEED_INVENTORIES, Some("default"), "app", &patch)
             .await;
     }
 
