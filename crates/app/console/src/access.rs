@@ -49,7 +49,6 @@ impl Sessions {
         issue(&mut self.logins, LOGIN_LIFETIME, env)
     }
 
-    /// Exchanges a login for a session.
     pub(crate) fn log_in(&mut self, login: &str, env: &Env) -> Option<String> {
         let expires = self.logins.remove(&digest(login))?;
         (expires > env.now()).then(|| issue(&mut self.sessions, SESSION_LIFETIME, env))

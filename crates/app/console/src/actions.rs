@@ -59,7 +59,6 @@ pub(crate) fn undo(subscription: &Value, revision: u64) -> Action {
     }
 }
 
-/// The page that an action belongs to.
 pub(crate) fn page_of(uri: &Uri) -> &str {
     let page = uri.path().rsplit_once('/').map(|(page, _)| page);
     page.filter(|it| it.starts_with("/applications/")).unwrap_or("/")

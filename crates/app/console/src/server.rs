@@ -284,7 +284,6 @@ impl Console {
         (has_session || cookie.is_some()).then(|| redirect("/", cookie))
     }
 
-    /// A page, with its status code and the hub's URL.
     async fn page(&self, uri: &Uri) -> (StatusCode, Page, String) {
         let (page, server) = match self.source().await {
             Ok(source) => (
@@ -381,13 +380,13 @@ fn message(status: StatusCode, page: &Page) -> Response<Body> {
 fn forbidden(reason: &str) -> Response<Body> {
     message(
         StatusCode::FORBIDDEN,
-        &Page::message("Not allowed", [Block::Notice(Health::Error.with_text(reason))]),
+        &Page::message("Not allowed", [Block::Notice(Health::Error.status(reason))]),
     )
 }
 
 fn unauthorized(has_tried: bool) -> Response<Body> {
-    let used = has_tried
-        .then(|| Block::Notice(Health::Warning.with_text("This link has been used or has expired.")));
+    let used =
+        has_tried.then(|| Block::Notice(Health::Warning.status("This link has been used or has expired.")));
     let hint = Block::hint("Open the link that this command prints:", "tombolo console");
     message(
         StatusCode::UNAUTHORIZED,

@@ -32,7 +32,7 @@ impl Health {
         }
     }
 
-    pub(crate) fn with_text(self, text: impl Into<String>) -> Status {
+    pub(crate) fn status(self, text: impl Into<String>) -> Status {
         Status {
             health: self,
             text: text.into(),
@@ -58,14 +58,14 @@ pub(crate) struct Status {
 impl HtmlSafe for Status {}
 
 impl Status {
-    pub(crate) fn with_note(self, note: impl Into<String>) -> Self {
+    pub(crate) fn note(self, note: impl Into<String>) -> Self {
         Self {
             note: note.into(),
             ..self
         }
     }
 
-    pub(crate) fn with_href(self, href: String) -> Self {
+    pub(crate) fn link(self, href: String) -> Self {
         Self { href, ..self }
     }
 }
@@ -129,7 +129,6 @@ pub(crate) struct Problem {
     pub(crate) status: Status,
     pub(crate) since: Option<Cell>,
     pub(crate) causes: Vec<Cell>,
-    /// The purpose and the command line.
     pub(crate) hints: Vec<(&'static str, String)>,
 }
 
@@ -221,7 +220,6 @@ impl Block {
         )
     }
 
-    /// The same table without the columns in which no cell has any text.
     pub(crate) fn without_empty_columns(mut self) -> Self {
         if let Self::Table(head, rows) = &mut self {
             for column in (0..head.len()).rev() {
@@ -237,13 +235,13 @@ impl Block {
     pub(crate) fn failure(what: &str, error: &ApiError) -> Self {
         Self::Notice(
             Health::Warning
-                .with_text(format!("Cannot read {what}"))
-                .with_note(&error.message),
+                .status(format!("Cannot read {what}"))
+                .note(&error.message),
         )
     }
 
     pub(crate) fn loading() -> Self {
-        Self::Notice(Health::Busy.with_text("Loading…"))
+        Self::Notice(Health::Busy.status("Loading…"))
     }
 }
 
@@ -266,7 +264,7 @@ impl Section {
         }
     }
 
-    pub(crate) fn with_subtitle(self, subtitle: impl Into<String>) -> Self {
+    pub(crate) fn subtitled(self, subtitle: impl Into<String>) -> Self {
         Self {
             subtitle: subtitle.into(),
             ..self
@@ -311,7 +309,7 @@ impl Page {
             400..500 => "That did not work",
             _ => "The hub cannot be read",
         };
-        Self::message(title, [Block::Notice(Health::Error.with_text(&error.message))])
+        Self::message(title, [Block::Notice(Health::Error.status(&error.message))])
     }
 
     /// The title of the browser's tab.
@@ -338,7 +336,6 @@ pub(crate) struct Document<'a> {
     pub(crate) main: Main<'a>,
     /// The path of a page that updates itself; empty for a message.
     pub(crate) path: &'a str,
-    /// The hub's URL.
     pub(crate) server: &'a str,
 }
 
@@ -350,7 +347,7 @@ mod tests {
     fn markup_in_any_string_stays_text() {
         const BAD: &str = "\"'><img src=x>";
         let bad = || BAD.to_owned();
-        let status = || Health::Error.with_text(BAD).with_note(BAD).with_href(bad());
+        let status = || Health::Error.status(BAD).note(BAD).link(bad());
         let tiles = || {
             vec![Tile {
                 link: link(BAD, bad()),
@@ -429,7 +426,7 @@ mod tests {
                 "{name}: {html}"
             );
         }
-        let sections = vec![Section::new(BAD, [Block::loading()]).with_subtitle(BAD)];
+        let sections = vec![Section::new(BAD, [Block::loading()]).subtitled(BAD)];
         let page = Page {
             context: cells(),
             title: bad(),

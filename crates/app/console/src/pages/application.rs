@@ -19,7 +19,7 @@ use crate::actions;
 use crate::source::{Source, api_error};
 use crate::view::{Block, Health, Page, Section, link};
 
-const MIN_CLUSTERS_FOR_FILTER: usize = 10;
+const FILTER_FROM: usize = 10;
 
 pub(super) async fn load(
     source: &Arc<Source>,
@@ -36,7 +36,7 @@ pub(super) async fn load(
         subscription.ok_or_else(|| not_found(format!("Subscription {namespace}/{name} not found")))?;
     let snapshot = source.snapshot(Some(subscription.clone())).await?;
     let report = overview::report(&snapshot);
-    let status = problems::application_status(&report.subscriptions[0], &report, snapshot.now);
+    let status = problems::app_status(&report.subscriptions[0], &report, snapshot.now);
     let unavailable = if status.health == Health::Busy {
         Health::Busy
     } else {
@@ -49,7 +49,7 @@ pub(super) async fn load(
     );
     let mut clusters = fleet::all(snapshot.clusters.as_deref().unwrap_or_default(), &pedia_clusters);
     clusters.retain(|it| it.member().is_some());
-    let field = (clusters.len() >= MIN_CLUSTERS_FOR_FILTER || !filter.is_empty()).then(|| filter.field());
+    let field = (clusters.len() >= FILTER_FROM || !filter.is_empty()).then(|| filter.field());
     clusters.retain(|it| filter.matches(it.object));
     let keys: BTreeSet<_> = items(&subscription["status"]["bindingClusters"])
         .filter_map(|it| text(it).split_once('/'))
@@ -95,7 +95,7 @@ pub(super) async fn load(
                     placement(&it, &clusters, location)
                 }),
             )
-            .with_subtitle(strategy),
+            .subtitled(strategy),
             Section::new(
                 "Overrides",
                 overrides::blocks(&subscription, &bound, &snapshot, location),
@@ -159,7 +159,7 @@ fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Loc
         let share = explanation.share(&row.cluster);
         vec![
             link(cluster.name(), href::cluster(cluster.object)).into(),
-            health.with_text(row.verdict).into(),
+            health.status(row.verdict).into(),
             why.into(),
             row.total.map(|it| it.to_string()).unwrap_or_default().into(),
             if share == "-" { "".into() } else { share.into() },

@@ -45,7 +45,7 @@ pub(super) async fn load(
     };
     let tunnels = commands::tunnels(source).await.ok();
     let mut sections = vec![Section::new("Connection", [connection(cluster, tunnels.as_ref())]).half()];
-    let (status, mut edge) = (cluster.status(tunnels.as_ref()).with_note(""), Vec::new());
+    let (status, mut edge) = (cluster.status(tunnels.as_ref()).note(""), Vec::new());
     if let Some(member) = cluster.member() {
         let descriptions = source
             .objects(&DESCRIPTIONS, Some(meta::namespace(member)), "")
@@ -103,7 +103,7 @@ pub(super) async fn hub(source: &Source, location: &Location) -> Page {
 
 fn search(cluster: Cluster<'_>) -> Vec<(&'static str, Cell)> {
     let Some(pedia_cluster) = cluster.pedia_cluster else {
-        return vec![("Search", Health::Neutral.with_text("Not searched").into())];
+        return vec![("Search", Health::Neutral.status("Not searched").into())];
     };
     let objects = (
         "Objects",
@@ -114,12 +114,9 @@ fn search(cluster: Cluster<'_>) -> Vec<(&'static str, Cell)> {
         .into(),
     );
     match search_lag(pedia_cluster) {
-        None => vec![("Search", Health::Ok.with_text("In sync").into()), objects],
+        None => vec![("Search", Health::Ok.status("In sync").into()), objects],
         Some((reason, since)) => vec![
-            (
-                "Search",
-                Health::Warning.with_text("Stale").with_note(reason).into(),
-            ),
+            ("Search", Health::Warning.status("Stale").note(reason).into()),
             (
                 "Stale since",
                 Cell::Time(since.map(|it| it.to_string()).unwrap_or_default()),
@@ -138,23 +135,20 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Block
         ],
         Some(member) => {
             let tunnel = match tunnels {
-                _ if status["useSocket"] != true => Health::Neutral.with_text("Not used"),
+                _ if status["useSocket"] != true => Health::Neutral.status("Not used"),
                 None => Health::Neutral
-                    .with_text("Unknown")
-                    .with_note("the hub's sockets cannot be listed"),
+                    .status("Unknown")
+                    .note("the hub's sockets cannot be listed"),
                 Some(_) if has_lost_tunnel(member, tunnels) => Health::Error
-                    .with_text("Lost")
-                    .with_note("the agent is down or cannot reach the hub"),
-                Some(_) => Health::Ok.with_text("Connected"),
+                    .status("Lost")
+                    .note("the agent is down or cannot reach the hub"),
+                Some(_) => Health::Ok.status("Connected"),
             };
             let ready = condition(member, READY);
             let not_ready = (ready["status"] != "True").then(|| {
                 (
                     "Ready",
-                    Health::Error
-                        .with_text("No")
-                        .with_note(text(&ready["message"]))
-                        .into(),
+                    Health::Error.status("No").note(text(&ready["message"])).into(),
                 )
             });
             let facts = [
@@ -250,8 +244,8 @@ fn applications(
             .filter_map(|(feed, it)| Some(format!("{feed}: {}", it.cause?)))
             .collect();
         let status = causes.first().map_or_else(
-            || Health::Ok.with_text("Available"),
-            |it| Health::Error.with_text("Not available").with_note(it),
+            || Health::Ok.status("Available"),
+            |it| Health::Error.status("Not available").note(it),
         );
         (status, feeds.len() - causes.len(), feeds.len())
     };

@@ -20,7 +20,6 @@ use super::{Location, ROWS, href, network, number};
 use crate::source::{Loaded, Server, Source, api_error};
 use crate::view::{Block, Cell, Health, Section, link};
 
-/// The properties of a device that its row shows.
 const MAX_PROPERTIES: usize = 6;
 
 /// Lists a resource, treating a missing CRD as an empty list.
@@ -195,19 +194,15 @@ fn pool_table(
         let leaders: Vec<&str> = items(&status["leaderEndpoints"])
             .map(|it| text(&it["nodeName"]))
             .collect();
-        let ready_condition = condition(pool, "LeaderReady");
+        let state = condition(pool, "LeaderReady");
         let leader = if pool["spec"]["enableLeaderElection"] != true {
-            Health::Neutral.with_text("Not enabled")
+            Health::Neutral.status("Not enabled")
         } else if leaders.is_empty() {
-            Health::Warning
-                .with_text("None")
-                .with_note(text(&ready_condition["message"]))
-        } else if ready_condition["status"] == "False" {
-            Health::Warning
-                .with_text(leaders.join(", "))
-                .with_note("not ready")
+            Health::Warning.status("None").note(text(&state["message"]))
+        } else if state["status"] == "False" {
+            Health::Warning.status(leaders.join(", ")).note("not ready")
         } else {
-            Health::Ok.with_text(leaders.join(", "))
+            Health::Ok.status(leaders.join(", "))
         };
         let names = offline
             .get(meta::name(pool))
@@ -230,16 +225,13 @@ fn pool_table(
             if unready == 0 {
                 "".into()
             } else {
-                health
-                    .with_text(format!("{unready} offline"))
-                    .with_note(names)
-                    .into()
+                health.status(format!("{unready} offline")).note(names).into()
             },
             match at_risk(nodes, meta::name(pool)) {
                 names if names.is_empty() => "".into(),
                 names => Health::Warning
-                    .with_text(format!("{} at risk", names.len()))
-                    .with_note(examples(&names))
+                    .status(format!("{} at risk", names.len()))
+                    .note(examples(&names))
                     .into(),
             },
         ]
@@ -267,13 +259,11 @@ fn set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) ->
             number(&set["status"]["readyWorkloads"]),
             number(&set["status"]["totalWorkloads"]),
         );
-        let ready_condition = condition(set, "AppReady");
-        let status = if ready_condition["status"] == "True" {
-            Health::Ok.with_text("Ready")
+        let state = condition(set, "AppReady");
+        let status = if state["status"] == "True" {
+            Health::Ok.status("Ready")
         } else {
-            Health::Warning
-                .with_text("Not ready")
-                .with_note(text(&ready_condition["message"]))
+            Health::Warning.status("Not ready").note(text(&state["message"]))
         };
         [
             name_cell(set, cluster),
@@ -287,7 +277,6 @@ fn set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) ->
         .collect()
 }
 
-/// The first condition of a device that is not met.
 fn failed_condition(device: &Value) -> Option<&Value> {
     let conditions = ["DeviceSynced", "DevicePropertiesSynced"].map(|kind| condition(device, kind));
     conditions
@@ -303,13 +292,13 @@ fn device_table(devices: &[Arc<Value>], cluster: Option<&str>, location: &Locati
         let (spec, status) = (&device["spec"], &device["status"]);
         let state = match failed_condition(device) {
             Some(failed) => Health::Warning
-                .with_text(text(&failed["reason"]))
-                .with_note(text(&failed["message"])),
+                .status(text(&failed["reason"]))
+                .note(text(&failed["message"])),
             None if status["synced"] != true => Health::Neutral
-                .with_text("Not synced")
-                .with_note("no dock runs for its pool"),
-            None if status["operatingState"] == "DOWN" => Health::Error.with_text("Down"),
-            None => Health::Ok.with_text("Synced"),
+                .status("Not synced")
+                .note("no dock runs for its pool"),
+            None if status["operatingState"] == "DOWN" => Health::Error.status("Down"),
+            None => Health::Ok.status("Synced"),
         };
         let properties = status["deviceProperties"]
             .as_object()

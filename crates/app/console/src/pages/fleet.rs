@@ -89,7 +89,6 @@ impl<'a> Cluster<'a> {
         meta::name(self.pedia_cluster.unwrap_or(self.object))
     }
 
-    /// Returns the ready and total node counts.
     pub(super) fn nodes(self) -> (i128, i128) {
         let count = |field: &str| number(&self.object["status"]["nodeStatistics"][field]);
         let ready = count("readyNodes");
@@ -103,31 +102,31 @@ impl<'a> Cluster<'a> {
         let is_stale = self.pedia_cluster.is_some_and(|it| search_lag(it).is_some());
         let Some(member) = self.member() else {
             let status = if is_stale {
-                Health::Warning.with_text("Not in sync")
+                Health::Warning.status("Not in sync")
             } else {
-                Health::Ok.with_text("In sync")
+                Health::Ok.status("In sync")
             };
-            return status.with_note("search only");
+            return status.note("search only");
         };
         let (ready, nodes) = self.nodes();
         let status = if condition(member, READY)["status"] != "True" {
-            Health::Error.with_text("Not ready")
+            Health::Error.status("Not ready")
         } else if has_lost_tunnel(member, tunnels) {
-            Health::Error.with_text("Tunnel lost")
+            Health::Error.status("Tunnel lost")
         } else if ready < nodes {
-            Health::Warning.with_text(pluralize(
+            Health::Warning.status(pluralize(
                 usize::try_from(nodes - ready).unwrap_or(0),
                 "node not ready",
                 "nodes not ready",
             ))
         } else if is_stale {
-            Health::Warning.with_text("Search is stale")
+            Health::Warning.status("Search is stale")
         } else {
-            Health::Ok.with_text("Ready")
+            Health::Ok.status("Ready")
         };
         let nodes = pluralize(usize::try_from(nodes).unwrap_or(0), "node", "nodes");
         let facts = [text(&member["status"]["k8sVersion"]), &nodes];
-        status.with_note(
+        status.note(
             facts
                 .into_iter()
                 .filter(|it| !it.is_empty())

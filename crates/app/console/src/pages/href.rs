@@ -17,7 +17,6 @@ pub(crate) fn search(query: &str) -> String {
     format!("/search{}", query_string(&[("q", query)]))
 }
 
-/// An object in a cluster.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Object<'a> {
     pub(crate) cluster: &'a str,

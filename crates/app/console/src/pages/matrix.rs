@@ -17,7 +17,6 @@ const COLUMNS: usize = 8;
 /// The longest cause in a cell, in characters. The Problems section shows it in full.
 const MAX_CAUSE: usize = 90;
 
-/// The state of each feed in a cluster, each with its own short cause.
 pub(super) fn states(
     subscription: &Value,
     feeds: &[Feed],
@@ -54,8 +53,8 @@ fn status(state: &FeedState, unavailable: Health) -> Status {
     };
     unavailable
         .ok_or(state.cause.is_none())
-        .with_text(text)
-        .with_note(state.cause.clone().unwrap_or_default())
+        .status(text)
+        .note(state.cause.clone().unwrap_or_default())
 }
 
 fn cell(cluster: Cluster<'_>, feed: &Feed, status: Status) -> Cell {
@@ -68,7 +67,7 @@ fn cell(cluster: Cluster<'_>, feed: &Feed, status: Status) -> Cell {
     };
     // A chart is not an object in the member, so it has no page.
     status
-        .with_href(if feed.is_chart() {
+        .link(if feed.is_chart() {
             String::new()
         } else {
             object.href()

@@ -26,7 +26,6 @@ use serde_json::Value;
 use crate::source::{Loaded, Source};
 use crate::view::{Block, Cell, Page, link};
 
-/// The rows of a table on one page.
 const ROWS: usize = 50;
 
 pub(crate) async fn load(source: &Arc<Source>, uri: &Uri) -> Result<Page, ApiError> {
@@ -55,7 +54,6 @@ pub(crate) fn is_name(text: &str) -> bool {
     text.chars().all(is_plain) && !text.trim_matches('.').is_empty()
 }
 
-/// The URL of a page.
 pub(crate) struct Location {
     path: String,
     segments: Vec<String>,
@@ -81,8 +79,8 @@ impl Location {
         self.query.get(key).unwrap_or_default().trim()
     }
 
-    /// Returns the same URL with one parameter replaced.
-    fn with_parameter(&self, key: &str, value: &str) -> String {
+    /// The same URL with another value of one parameter.
+    fn with(&self, key: &str, value: &str) -> String {
         let others = self.query.pairs().iter().map(|(key, value)| (&**key, &**value));
         let pairs: Vec<(&str, &str)> = others.filter(|it| it.0 != key).chain([(key, value)]).collect();
         format!("{}{}", self.path, query_string(&pairs))
@@ -98,7 +96,7 @@ impl Location {
             .saturating_sub(1)
             .min(last);
         let (start, end) = (number * size, items.len().min(number * size + size));
-        let page_link = |text, number: usize| link(text, self.with_parameter(key, &(number + 1).to_string()));
+        let page_link = |text, number: usize| link(text, self.with(key, &(number + 1).to_string()));
         let links = [
             number.checked_sub(1).map(|it| page_link("Previous", it)),
             (number < last).then(|| page_link("Next", number + 1)),
@@ -136,7 +134,6 @@ fn number(value: &Value) -> i128 {
     value.as_i64().unwrap_or(0).into()
 }
 
-/// An object's labels as `KEY=VALUE`.
 fn labels(object: &Value) -> impl Iterator<Item = String> {
     let labels = meta::labels(object).into_iter().flatten();
     labels.map(|(key, value)| format!("{key}={}", overview::text(value)))

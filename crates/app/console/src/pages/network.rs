@@ -28,12 +28,12 @@ type Tunnels = BTreeMap<(String, String), Status>;
 
 fn status(path: &Path) -> Status {
     let status = match (path.kind, &path.relay) {
-        (PathKind::Down, _) => Health::Error.with_text("down"),
-        (PathKind::Unknown, _) => Health::Neutral.with_text("unknown"),
-        (_, Some(relay)) => Health::Warning.with_text(format!("relayed by {relay}")),
-        (kind, None) => Health::Ok.with_text(kind.name()),
+        (PathKind::Down, _) => Health::Error.status("down"),
+        (PathKind::Unknown, _) => Health::Neutral.status("unknown"),
+        (_, Some(relay)) => Health::Warning.status(format!("relayed by {relay}")),
+        (kind, None) => Health::Ok.status(kind.name()),
     };
-    status.with_note(path.cause.clone().unwrap_or_default())
+    status.note(path.cause.clone().unwrap_or_default())
 }
 
 fn elected(gateway: &Gateway) -> Option<&str> {
@@ -75,9 +75,9 @@ fn state(gateway: &Gateway) -> Status {
     let mut conditions = gateway.status.iter().flat_map(|it| &it.conditions);
     let failed = conditions.find(|it| it.status == "False" && it.reason != "Disabled");
     match (failed, elected(gateway)) {
-        (Some(failed), _) => Health::Error.with_text(&failed.reason).with_note(&failed.message),
-        (None, Some(_)) => Health::Ok.with_text("Elected"),
-        (None, None) => Health::Neutral.with_text("No tunnel"),
+        (Some(failed), _) => Health::Error.status(&failed.reason).note(&failed.message),
+        (None, Some(_)) => Health::Ok.status("Elected"),
+        (None, None) => Health::Neutral.status("No tunnel"),
     }
 }
 
@@ -119,17 +119,14 @@ fn drawing(gateways: &[&Gateway], tunnels: &Tunnels) -> Drawing {
             let along = |a: i32, b: i32| a + (b - a) * if is_diagonal { 32 } else { 50 } / 100;
             (along(from.0, to.0), along(from.1, to.1))
         }),
-        status: status.clone().with_note(title),
+        status: status.clone().note(title),
     });
     let boxes = gateways.iter().map(|it| {
         let state = state(it);
         let note = elected(it)
             .filter(|_| state.health == Health::Ok)
             .map_or(state.text, str::to_owned);
-        (
-            positions[it.name()],
-            state.health.with_text(it.name()).with_note(note),
-        )
+        (positions[it.name()], state.health.status(it.name()).note(note))
     });
     Drawing {
         height: positions.values().map(|it| it.1).max().unwrap_or(0) + 30,

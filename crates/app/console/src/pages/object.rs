@@ -24,8 +24,7 @@ use crate::source::{Loaded, Server, Source, api_error};
 use crate::view::{Block, Cell, Health, Page, Section, link};
 
 const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
-/// How often an object or a log is fetched from a member.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(500);
 const LOG_LINES: &str = "500";
 const LOG_BYTES: usize = 1 << 20;
 const MAX_OWNERS: usize = 4;
@@ -87,7 +86,7 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
             "",
             warnings
                 .iter()
-                .map(|it| Block::Notice(Health::Warning.with_text(it))),
+                .map(|it| Block::Notice(Health::Warning.status(it))),
         ),
         Section::new("Owners", owners).half(),
         Section::new("Labels", (!chips.is_empty()).then_some(Block::Chips(chips))).half(),
@@ -168,13 +167,12 @@ async fn read(source: &Source, member: &Member, target: Object<'_>) -> Loaded<(V
     };
     Some(
         source
-            .poll(&server, &target.href(), POLL_INTERVAL, get)
+            .poll(&server, &target.href(), POLL, get)
             .await?
             .map(|object| (object, Vec::new())),
     )
 }
 
-/// The owners of an object, and the chain of controllers above them.
 async fn owners(source: &Source, target: Object<'_>, object: &Value) -> Option<Block> {
     let (mut rows, mut references) = (Vec::new(), meta::owner_references(object));
     while rows.len() < MAX_OWNERS && !references.is_empty() {
@@ -294,7 +292,7 @@ async fn events(source: &Source, member: &Member, cluster: &str, object: &Value)
                 Health::Neutral
             };
             [
-                health.with_text(text(&it["reason"])).into(),
+                health.status(text(&it["reason"])).into(),
                 text(&it["message"]).into(),
                 time(last_seen(it)),
             ]
@@ -373,9 +371,7 @@ async fn logs(
     let log = match member.clone().unwrap_or_else(|| Some(Ok(source.hub_server()))) {
         Some(Ok(server)) => {
             source
-                .poll(&server, &path, POLL_INTERVAL, |client| {
-                    read_log(client, path.clone())
-                })
+                .poll(&server, &path, POLL, |client| read_log(client, path.clone()))
                 .await
         }
         loaded => loaded.map(|it| it.map(|_| Value::Null)),
@@ -383,10 +379,10 @@ async fn logs(
     let others = names
         .iter()
         .filter(|it| **it != container)
-        .map(|it| link(*it, location.with_parameter("container", it)));
+        .map(|it| link(*it, location.with("container", it)));
     let run = match previous {
-        "" => link("Previous run", location.with_parameter("previous", "true")),
-        _ => link("Current run", location.with_parameter("previous", "")),
+        "" => link("Previous run", location.with("previous", "true")),
+        _ => link("Current run", location.with("previous", "")),
     };
     let needs_gate = member.is_none() && matches!(log, Some(Err(_)));
     let hint = needs_gate.then(|| Block::text("This cluster is not a member of the fleet, so its logs need search's forwarding (docs/search.md)."));
@@ -406,5 +402,5 @@ async fn logs(
     } else {
         " of the previous run"
     };
-    Section::new("Logs", all).with_subtitle(format!("container {container}, last {LOG_LINES} lines{which}"))
+    Section::new("Logs", all).subtitled(format!("container {container}, last {LOG_LINES} lines{which}"))
 }

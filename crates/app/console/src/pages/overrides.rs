@@ -27,7 +27,6 @@ struct AppliedOverride<'a> {
     clusters: Vec<Cluster<'a>>,
 }
 
-/// Renders a template with the overrides in `stack`.
 fn render(
     feed: &Feed,
     template: &Value,
@@ -55,15 +54,15 @@ fn render(
 fn changes(it: &AppliedOverride<'_>, template: Option<&Value>) -> Cell {
     let Some(template) = template else {
         return Health::Warning
-            .with_text("No template")
-            .with_note("it does not exist, or you may not list Manifests")
+            .status("No template")
+            .note("it does not exist, or you may not list Manifests")
             .into();
     };
     // The message of a patch may quote its values.
     let error_cell = |title: &str, reason: &str| {
         Health::Error
-            .with_text(title)
-            .with_note(if it.feed.kind == "Secret" { "" } else { reason })
+            .status(title)
+            .note(if it.feed.kind == "Secret" { "" } else { reason })
             .into()
     };
     let [before, after] = [1, 0].map(|omitted| {

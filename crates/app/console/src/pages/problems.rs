@@ -46,29 +46,25 @@ pub(super) fn overall(report: &Report, now: Timestamp) -> Status {
         .filter(|it| Some(health(it, report, now)) == worst)
         .count();
     match worst {
-        Some(Health::Error) => Health::Error.with_text(pluralize(number, "error", "errors")),
-        Some(Health::Warning) => Health::Warning.with_text(pluralize(number, "warning", "warnings")),
-        Some(_) => Health::Busy.with_text("Changes in progress"),
-        None if report.skipped.is_empty() => Health::Ok.with_text("No problems"),
-        None => Health::Ok.with_text("No problems in what you may see"),
+        Some(Health::Error) => Health::Error.status(pluralize(number, "error", "errors")),
+        Some(Health::Warning) => Health::Warning.status(pluralize(number, "warning", "warnings")),
+        Some(_) => Health::Busy.status("Changes in progress"),
+        None if report.skipped.is_empty() => Health::Ok.status("No problems"),
+        None => Health::Ok.status("No problems in what you may see"),
     }
 }
 
-pub(super) fn application_status(
-    application: &SubscriptionStatus,
-    report: &Report,
-    now: Timestamp,
-) -> Status {
+pub(super) fn app_status(application: &SubscriptionStatus, report: &Report, now: Timestamp) -> Status {
     if application.healthy {
-        return Health::Ok.with_text("Available");
+        return Health::Ok.status("Available");
     }
     let name = format!("{}/{}", application.namespace, application.name);
     let mut problems = report.problems.iter();
     let matching = problems.find(|it| it.reason == application.state && it.objects.contains(&name));
     match matching.map_or(Health::Error, |it| health(it, report, now)) {
-        Health::Busy => Health::Busy.with_text("Updating"),
+        Health::Busy => Health::Busy.status("Updating"),
         health @ (Health::Error | Health::Warning | Health::Neutral | Health::Ok) => {
-            health.with_text(humanize(application.state))
+            health.status(humanize(application.state))
         }
     }
 }
@@ -144,8 +140,8 @@ pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location)
         let other_page = page_of(it, snapshot).filter(|href| *href != location.path);
         Problem {
             status: health(it, report, snapshot.now)
-                .with_text(&it.summary)
-                .with_href(other_page.unwrap_or_default()),
+                .status(&it.summary)
+                .link(other_page.unwrap_or_default()),
             since: it.since.map(|it| Cell::Time(it.to_string())),
             causes: it
                 .causes
@@ -164,8 +160,8 @@ pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location)
     let skipped = (!report.skipped.is_empty()).then(|| {
         Block::Notice(
             Health::Neutral
-                .with_text("Not checked")
-                .with_note(report.skipped.join(", ")),
+                .status("Not checked")
+                .note(report.skipped.join(", ")),
         )
     });
     Section::new("Problems", [problems, pager, skipped].into_iter().flatten())
@@ -209,7 +205,7 @@ mod tests {
             };
             let report = overview::report(&snapshot);
             assert_eq!(
-                application_status(&report.subscriptions[0], &report, snapshot.now).text,
+                app_status(&report.subscriptions[0], &report, snapshot.now).text,
                 expected,
                 "{phase} {message}"
             );

@@ -17,9 +17,9 @@ pub(super) fn phase(phase: &str) -> Status {
         Some(RolloutPhase::Progressing) => Health::Busy,
         Some(RolloutPhase::Paused | RolloutPhase::RolledBack) => Health::Warning,
         Some(RolloutPhase::Failed | RolloutPhase::RollingBack) => Health::Error,
-        None => return Health::Neutral.with_text("Pending"),
+        None => return Health::Neutral.status("Pending"),
     };
-    health.with_text(problems::humanize(phase))
+    health.status(problems::humanize(phase))
 }
 
 fn wave(wave: &Value, phase: Option<RolloutPhase>) -> Wave {
@@ -27,14 +27,14 @@ fn wave(wave: &Value, phase: Option<RolloutPhase>) -> Wave {
         ["clusters", "updated", "available", "failed", "unreachable"].map(|field| number(&wave[field]));
     let has_started = wave["startedAt"].is_string();
     let status = match phase {
-        _ if failed > 0 => Health::Error.with_text(format!("{failed} failed")),
-        Some(RolloutPhase::RollingBack) if has_started => Health::Warning.with_text("Rolling back"),
-        Some(RolloutPhase::RolledBack) if has_started => Health::Neutral.with_text("Rolled back"),
-        Some(RolloutPhase::Complete) => Health::Ok.with_text("Complete"),
-        _ if wave["completedAt"].is_string() => Health::Ok.with_text("Complete"),
-        Some(RolloutPhase::Paused) if has_started => Health::Warning.with_text("Paused"),
-        _ if has_started => Health::Busy.with_text("Progressing"),
-        _ => Health::Neutral.with_text("Not started"),
+        _ if failed > 0 => Health::Error.status(format!("{failed} failed")),
+        Some(RolloutPhase::RollingBack) if has_started => Health::Warning.status("Rolling back"),
+        Some(RolloutPhase::RolledBack) if has_started => Health::Neutral.status("Rolled back"),
+        Some(RolloutPhase::Complete) => Health::Ok.status("Complete"),
+        _ if wave["completedAt"].is_string() => Health::Ok.status("Complete"),
+        Some(RolloutPhase::Paused) if has_started => Health::Warning.status("Paused"),
+        _ if has_started => Health::Busy.status("Progressing"),
+        _ => Health::Neutral.status("Not started"),
     };
     let unreachable = if unreachable > 0 {
         format!("{unreachable} unreachable")
@@ -43,7 +43,7 @@ fn wave(wave: &Value, phase: Option<RolloutPhase>) -> Wave {
     };
     Wave {
         name: text(&wave["name"]).to_owned(),
-        status: status.with_note(unreachable),
+        status: status.note(unreachable),
         progress: Cell::Meter(
             available,
             clusters,
@@ -71,7 +71,7 @@ pub(super) fn section(subscription: &Value, rollout: &Value) -> Section {
             (
                 "Phase",
                 phase(name)
-                    .with_note(text(&condition(rollout, PROGRESSING)["message"]))
+                    .note(text(&condition(rollout, PROGRESSING)["message"]))
                     .into(),
             ),
             ("Versions", versions.collect::<Vec<_>>().join(", ").into()),
@@ -85,10 +85,10 @@ pub(super) fn section(subscription: &Value, rollout: &Value) -> Section {
         .map(|it| ["cluster", "reason"].map(|field| text(&it[field]).into()));
     blocks.extend((!failures.is_empty()).then(|| Block::table(["Failed in", "Reason"], rows)));
     if rollout["spec"]["paused"] == true && name != "Paused" {
-        blocks.push(Block::Notice(Health::Warning.with_text(
+        blocks.push(Block::Notice(Health::Warning.status(
             "Paused: nothing new is delivered or retried until you resume it",
         )));
     }
     blocks.push(Block::Actions(actions::for_rollout(subscription, rollout)));
-    Section::new("Rollout", blocks).with_subtitle(meta::name(rollout))
+    Section::new("Rollout", blocks).subtitled(meta::name(rollout))
 }

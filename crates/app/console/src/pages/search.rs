@@ -54,7 +54,7 @@ pub(super) fn status(object: &Value) -> Option<Status> {
         _ => Health::Neutral,
     };
     let is_unready = text == "Running" && health == Health::Warning;
-    Some(health.with_text(if is_unready {
+    Some(health.status(if is_unready {
         "Running, not ready".to_owned()
     } else {
         text
@@ -107,16 +107,14 @@ pub(super) async fn load(source: &Source, location: &Location) -> Page {
                 "Results",
                 [Block::Notice(
                     Health::Warning
-                        .with_text("The query is not valid")
-                        .with_note(error.message),
+                        .status("The query is not valid")
+                        .note(error.message),
                 )],
             ),
             Err(error) => Section::new(
                 "Results",
                 [Block::Notice(
-                    Health::Error
-                        .with_text("The search failed")
-                        .with_note(error.message),
+                    Health::Error.status("The search failed").note(error.message),
                 )],
             ),
         },
@@ -132,7 +130,7 @@ fn results(matches: &SearchResults, location: &Location) -> Section {
     let mut blocks: Vec<Block> = matches
         .warnings
         .iter()
-        .map(|it| Block::Notice(Health::Warning.with_text(it)))
+        .map(|it| Block::Notice(Health::Warning.status(it)))
         .collect();
     if matches.objects.is_empty() {
         blocks.push(Block::hint(
@@ -142,15 +140,12 @@ fn results(matches: &SearchResults, location: &Location) -> Section {
         return Section::new("Results", blocks);
     }
     blocks.push(table(&matches.objects));
-    let first = (!location.get("continue").is_empty())
-        .then(|| link("First", location.with_parameter("continue", "")));
-    let next =
-        (!matches.next.is_empty()).then(|| link("Next", location.with_parameter("continue", &matches.next)));
+    let first = (!location.get("continue").is_empty()).then(|| link("First", location.with("continue", "")));
+    let next = (!matches.next.is_empty()).then(|| link("Next", location.with("continue", &matches.next)));
     let more = if next.is_some() { ", and more" } else { "" };
     let links: Vec<_> = first.into_iter().chain(next).collect();
     blocks.extend((!links.is_empty()).then(|| Block::Pager(String::new(), links)));
-    Section::new("Results", blocks)
-        .with_subtitle(pluralize(matches.objects.len(), "object", "objects") + more)
+    Section::new("Results", blocks).subtitled(pluralize(matches.objects.len(), "object", "objects") + more)
 }
 
 fn help() -> Section {
@@ -177,5 +172,5 @@ fn help() -> Section {
             Block::table(["Term", "Selects"], rows),
         ],
     )
-    .with_subtitle("the same as for tombolo find")
+    .subtitled("the same as for tombolo find")
 }

@@ -44,12 +44,12 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
                   what: &str| Tile {
         link: link(title, href.to_owned()),
         status: match all {
-            0 if is_hidden(snapshot, resource) => Health::Neutral.with_text("No access"),
-            0 => Health::Neutral.with_text("None"),
+            0 if is_hidden(snapshot, resource) => Health::Neutral.status("No access"),
+            0 => Health::Neutral.status("None"),
             _ => bad
                 .ok_or(good == all)
-                .with_text(format!("{good} of {all}"))
-                .with_note(what),
+                .status(format!("{good} of {all}"))
+                .note(what),
         },
     };
     let (clusters, applications) = (
@@ -58,7 +58,7 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
     );
     let worst = applications
         .iter()
-        .map(|it| problems::application_status(it, report, snapshot.now).health)
+        .map(|it| problems::app_status(it, report, snapshot.now).health)
         .min();
     let available = (
         applications.iter().filter(|it| it.healthy).count(),
@@ -145,7 +145,7 @@ fn clusters(snapshot: &Snapshot, filter: &Filter<'_>) -> Vec<Block> {
     ];
     let legend = legend.into_iter().filter_map(|(health, what)| {
         let number = named.iter().filter(|it| it.status.health == health).count();
-        (number > 0).then(|| health.with_text(format!("{number} {what}")))
+        (number > 0).then(|| health.status(format!("{number} {what}")))
     });
     let legend = legend.collect();
     let worst = named
@@ -178,7 +178,7 @@ fn applications(report: &Report, snapshot: &Snapshot, location: &Location) -> Ve
         let meter = Cell::Meter(available as i128, all as i128, format!("{available} of {all}"));
         [
             name(it),
-            problems::application_status(it, report, snapshot.now).into(),
+            problems::app_status(it, report, snapshot.now).into(),
             meter,
         ]
     });
@@ -257,8 +257,8 @@ mod tests {
         assert_eq!(
             *legend,
             [
-                Health::Error.with_text("20 not ready"),
-                Health::Ok.with_text("4980 healthy")
+                Health::Error.status("20 not ready"),
+                Health::Ok.status("4980 healthy")
             ]
         );
         for (filter, count) in [("row=7", 10), ("c-4999", 1)] {
