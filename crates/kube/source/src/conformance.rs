@@ -1,6 +1,6 @@
-//! The suite that every object source passes: run [`check`] from its tests.
+//! The conformance suite for object sources: call [`check`] from a test.
 //!
-//! It panics on the first broken promise, as tests do.
+//! It panics on the first violation.
 
 mod objects;
 mod watches;
@@ -24,7 +24,7 @@ pub struct Setup {
 }
 
 /// Longer than any correct answer takes, even on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs every case, each against a new and empty source from `factory`.
 ///
@@ -38,20 +38,20 @@ where
     let wide = Setup {
         window_events: 10_000,
     };
-    objects::writes_meet_their_expectations(&*factory(wide).await).await;
+    objects::writes_check_preconditions(&*factory(wide).await).await;
     objects::objects_carry_their_revision(&*factory(wide).await).await;
-    objects::revisions_grow_by_every_change_and_by_nothing_else(&*factory(wide).await).await;
+    objects::only_changes_advance_the_revision(&*factory(wide).await).await;
     objects::lists_are_ordered_filtered_and_scoped(&*factory(wide).await).await;
     objects::pages_read_at_the_first_pages_revision(&*factory(wide).await).await;
-    watches::watches_tell_every_change_once_in_order(&*factory(wide).await).await;
+    watches::watches_deliver_every_change_once_in_order(&*factory(wide).await).await;
     watches::watches_resume_from_any_revision(&*factory(wide).await).await;
     watches::watches_wake_up(factory(wide).await).await;
     watches::watches_see_quiet_resources_advance(&*factory(wide).await).await;
-    objects::the_future_is_refused(&*factory(wide).await).await;
+    objects::rejects_future_revisions(&*factory(wide).await).await;
     watches::a_list_then_a_watch_misses_nothing(factory(wide).await).await;
     objects::concurrent_writers_agree(factory(wide).await).await;
     let narrow = Setup { window_events: 8 };
-    watches::what_is_too_old_is_expired(&*factory(narrow).await).await;
+    watches::old_revisions_expire(&*factory(narrow).await).await;
     watches::other_namespaces_neither_wake_nor_expire_a_watch(&*factory(narrow).await).await;
 }
 
@@ -154,7 +154,7 @@ async fn watch(
 }
 
 async fn next(watch: &mut Box<dyn Watch>) -> Vec<Arc<Event>> {
-    tokio::time::timeout(PATIENCE, watch.next())
+    tokio::time::timeout(TIMEOUT, watch.next())
         .await
         .expect("the watch answers")
         .expect("the watch goes on")
@@ -172,7 +172,7 @@ async fn collect(watch: &mut Box<dyn Watch>, count: usize) -> Vec<Arc<Event>> {
     events
 }
 
-fn tell(event: &Event) -> String {
+fn describe(event: &Event) -> String {
     let key = &event.object.key;
     format!(
         "{:?} {}/{} {}",

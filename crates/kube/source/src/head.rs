@@ -1,4 +1,4 @@
-//! What is known of an object without parsing it: loose in a draft, packed in a stored version.
+//! The metadata that is available without parsing an object: as fields in a draft, and packed in a stored version.
 
 use std::fmt;
 
@@ -102,17 +102,17 @@ impl PackedHead {
 
     /// `metadata.labels`, sorted by key.
     pub fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        Pairs::of(self.behind_uid())
+        Pairs::new(self.after_uid())
     }
 
     /// The kind's selectable fields, sorted by path.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> + Clone {
-        Pairs::of(Pairs::behind(self.behind_uid()))
+        Pairs::new(Pairs::skip_all(self.after_uid()))
     }
 
     /// The uids of `metadata.ownerReferences`.
     pub fn owners(&self) -> impl Iterator<Item = &str> {
-        let mut reader = Pairs::behind(Pairs::behind(self.behind_uid()));
+        let mut reader = Pairs::skip_all(Pairs::skip_all(self.after_uid()));
         let count = reader.count().unwrap_or_default();
         (0..count).map_while(move |_| reader.text().ok())
     }
@@ -143,7 +143,7 @@ impl PackedHead {
         }
     }
 
-    fn behind_uid(&self) -> Reader<'_> {
+    fn after_uid(&self) -> Reader<'_> {
         let mut reader = Reader::new(&self.bytes);
         // A head is whole: what cannot be read here could not be made.
         reader.text().ok();
@@ -171,14 +171,14 @@ struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    fn of(mut reader: Reader<'a>) -> Self {
+    fn new(mut reader: Reader<'a>) -> Self {
         let left = reader.count().unwrap_or_default();
         Self { reader, left }
     }
 
     /// Where the next thing begins.
-    fn behind(reader: Reader<'a>) -> Reader<'a> {
-        let mut pairs = Self::of(reader);
+    fn skip_all(reader: Reader<'a>) -> Reader<'a> {
+        let mut pairs = Self::new(reader);
         while pairs.next().is_some() {}
         pairs.reader
     }
@@ -208,14 +208,14 @@ mod tests {
     }
 
     #[test]
-    fn heads_unpack_to_what_was_packed() {
+    fn heads_round_trip() {
         for head in [sample(), Head::default()] {
             assert_eq!(PackedHead::from(&head).unpack(), head);
         }
     }
 
     #[test]
-    fn answers_without_being_unpacked() {
+    fn reads_fields_without_unpacking() {
         let head = PackedHead::from(&sample());
         assert_eq!(head.uid(), "u");
         assert_eq!(
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_measured_among_other_bytes_and_a_cut_one_is_malformed() {
+    fn measures_a_head_and_rejects_a_truncated_one() {
         let mut bytes = sample().pack();
         let size = bytes.len();
         bytes.extend_from_slice(b"behind");

@@ -1,6 +1,5 @@
-//! The one contract behind hub, edge cache, pool leader and fleet search: objects that anything can list and
-//! watch. [`ObjectSource`] is implemented by the log store (and later by mirrors and SQL); `apiserver` serves any
-//! of them to any Kubernetes client. It knows nothing of HTTP, users or schemas.
+//! The [`ObjectSource`] contract: objects that can be listed and watched by revision. `store` implements it, and
+//! `apiserver` serves any implementation to Kubernetes clients. It knows nothing of HTTP, users or schemas.
 
 pub mod conformance;
 mod head;
@@ -13,7 +12,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 
 pub use head::{Head, PackedHead};
-pub use object::{Draft, Event, EventKind, Forms, Key, Object, Resource, Revision};
+pub use object::{Draft, EncodingCache, Event, EventKind, Key, Object, Resource, Revision};
 
 /// Objects with a revision: get, list at a revision, watch from a revision, write.
 pub trait ObjectSource: Send + Sync + fmt::Debug {
@@ -136,18 +135,18 @@ pub enum Error {
         found: Revision,
     },
     /// The revision is older than what is kept, or of another incarnation: list again.
-    #[error("revision {asked} is no longer kept, the oldest is {oldest}")]
+    #[error("revision {requested} is no longer kept, the oldest is {oldest}")]
     Expired {
         /// What was asked for.
-        asked: Revision,
+        requested: Revision,
         /// The oldest that can be asked for.
         oldest: Revision,
     },
     /// The revision lies in the future.
-    #[error("revision {asked} is not reached yet, the newest is {newest}")]
+    #[error("revision {requested} is not reached yet, the newest is {newest}")]
     Future {
         /// What was asked for.
-        asked: Revision,
+        requested: Revision,
         /// The newest.
         newest: Revision,
     },

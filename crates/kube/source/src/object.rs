@@ -124,7 +124,7 @@ pub struct Object {
     /// What is known of it without parsing.
     pub head: PackedHead,
     /// Encodings made on demand and shared by all readers, by form (the reader numbers the forms).
-    pub forms: Forms,
+    pub encodings: EncodingCache,
 }
 
 impl Object {
@@ -165,7 +165,7 @@ impl Object {
             splice: front.len(),
             head: PackedHead::new(bytes.slice(length..)),
             json: bytes.slice(..length),
-            forms: Forms::default(),
+            encodings: EncodingCache::default(),
         }
     }
 }
@@ -191,7 +191,7 @@ pub struct Event {
     /// The version before, `None` for [`EventKind::Added`].
     pub previous: Option<Arc<Object>>,
     /// Watch frames made on demand and shared by all watchers, by form.
-    pub forms: Forms,
+    pub encodings: EncodingCache,
 }
 
 impl Event {
@@ -204,13 +204,13 @@ impl Event {
 /// A few encodings of one immutable thing, each made at most once. Most things are never asked for in another form:
 /// those cost two words.
 #[derive(Debug, Default)]
-pub struct Forms(OnceLock<Box<[OnceLock<Bytes>; Forms::COUNT]>>);
+pub struct EncodingCache(OnceLock<Box<[OnceLock<Bytes>; EncodingCache::COUNT]>>);
 
-impl Forms {
+impl EncodingCache {
     /// How many forms there is room for.
     pub const COUNT: usize = 4;
 
-    /// The encoding numbered `form` (below [`Forms::COUNT`]), made by `encode` on first use.
+    /// The encoding numbered `form` (below [`EncodingCache::COUNT`]), made by `encode` on first use.
     pub fn get_or_encode(&self, form: usize, encode: impl FnOnce() -> Bytes) -> Bytes {
         self.0.get_or_init(Box::default)[form].get_or_init(encode).clone()
     }

@@ -1,4 +1,4 @@
-//! Values as bytes, one behind the other: integers are LEB128, texts carry their length in front.
+//! A compact binary encoding: LEB128 integers and length-prefixed strings.
 
 /// The bytes are not what was asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_read_back() {
+    fn values_round_trip() {
         let mut bytes = Vec::new();
         for value in [0, 1, 127, 128, 300, u64::MAX] {
             number(&mut bytes, value);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn lies_are_malformed() {
+    fn rejects_invalid_lengths() {
         assert_eq!(Reader::new(&[0xff; 10]).number(), Err(Malformed), "65 bits");
         assert_eq!(
             Reader::new(&[9, 1]).count(),

@@ -55,7 +55,7 @@ fn put_content(out: &mut Vec<u8>, object: &Object) {
         json,
         splice,
         head,
-        forms: _,
+        encodings: _,
     } = object;
     out.extend_from_slice(head.as_bytes());
     packed::number(out, *splice as u64);
@@ -75,7 +75,7 @@ pub(crate) fn put_size(object: &Object) -> u64 {
         json,
         splice: _,
         head,
-        forms: _,
+        encodings: _,
     } = object;
     let text = |text: &str| text.len() + LENGTH;
     let key = text(key.resource.as_str()) + text(&key.namespace) + text(&key.name);

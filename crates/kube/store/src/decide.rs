@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use source::{Change, Error, Event, EventKind, Expect, Forms, Key, Object, Revision, Write};
+use source::{Change, EncodingCache, Error, Event, EventKind, Expect, Key, Object, Revision, Write};
 
 /// Returns the event that a write produces at `revision`, given the object's current version.
 pub(crate) fn decide(
@@ -28,7 +28,7 @@ pub(crate) fn decide(
         kind,
         object: Arc::new(object),
         previous,
-        forms: Forms::default(),
+        encodings: EncodingCache::default(),
     })
 }
 

@@ -72,7 +72,10 @@ impl EventQueue {
     pub(crate) fn after(&self, after: Revision, bytes: usize) -> Result<Vec<Arc<Event>>, Error> {
         let oldest = self.evicted;
         if after < oldest {
-            return Err(Error::Expired { asked: after, oldest });
+            return Err(Error::Expired {
+                requested: after,
+                oldest,
+            });
         }
         let first = self.events.partition_point(|event| event.revision() <= after);
         let mut taken = 0;

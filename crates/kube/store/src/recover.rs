@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use clock::disk::Disk;
 use source::packed::Reader;
-use source::{Event, EventKind, Forms, Key, Object, Revision};
+use source::{EncodingCache, Event, EventKind, Key, Object, Revision};
 
 use crate::codec::{DecodeError, Decoder, Record};
 use crate::error::OpenError;
@@ -388,7 +388,7 @@ impl Replay {
             },
             object: Arc::new(object),
             previous,
-            forms: Forms::default(),
+            encodings: EncodingCache::default(),
         }
     }
 
@@ -401,7 +401,7 @@ impl Replay {
             kind: EventKind::Deleted,
             object: Arc::new(previous.at(revision)),
             previous: Some(previous.clone()),
-            forms: Forms::default(),
+            encodings: EncodingCache::default(),
         })
     }
 }

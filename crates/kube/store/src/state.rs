@@ -344,17 +344,14 @@ impl State {
     ) -> Result<(), Error> {
         if requested > self.revision {
             return Err(Error::Future {
-                asked: requested,
+                requested,
                 newest: self.revision,
             });
         }
         let table = self.tables.get(resource);
         let oldest = table.map_or(self.base, |table| table.history.evicted(namespace));
         if requested < oldest {
-            return Err(Error::Expired {
-                asked: requested,
-                oldest,
-            });
+            return Err(Error::Expired { requested, oldest });
         }
         Ok(())
     }

@@ -29,17 +29,11 @@ pub(crate) fn for_object(served: &Served, name: &str, error: Error) -> ApiError 
 /// A source's error that is about no object that the client named.
 pub(crate) fn from_source(error: Error) -> ApiError {
     match error {
-        Error::Expired {
-            asked: requested,
-            oldest,
-        } => ApiError::new(
+        Error::Expired { requested, oldest } => ApiError::new(
             Reason::Expired,
             format!("too old resource version: {requested} ({oldest})"),
         ),
-        Error::Future {
-            asked: requested,
-            newest,
-        } => {
+        Error::Future { requested, newest } => {
             let mut error = ApiError::new(
                 Reason::Timeout,
                 format!("Timeout: Too large resource version: {requested}, current: {newest}"),

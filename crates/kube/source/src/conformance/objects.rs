@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(super) async fn writes_meet_their_expectations(source: &dyn ObjectSource) {
+pub(super) async fn writes_check_preconditions(source: &dyn ObjectSource) {
     let key = pod("a", "x");
     let missing =
         |result: Result<Arc<Object>, Error>| matches!(result, Err(Error::NotFound(found)) if found == key);
@@ -50,7 +50,7 @@ pub(super) async fn objects_carry_their_revision(source: &dyn ObjectSource) {
     }
 }
 
-pub(super) async fn revisions_grow_by_every_change_and_by_nothing_else(source: &dyn ObjectSource) {
+pub(super) async fn only_changes_advance_the_revision(source: &dyn ObjectSource) {
     let start = source.revision();
     assert!(start > Revision(0), "0 means \"any\" to clients");
     let key = pod("a", "x");
@@ -179,7 +179,7 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
     assert!(now.contains(&"a/x55".to_owned()) && !now.contains(&"a/x5".to_owned()));
 }
 
-pub(super) async fn the_future_is_refused(source: &dyn ObjectSource) {
+pub(super) async fn rejects_future_revisions(source: &dyn ObjectSource) {
     let newest = source.revision();
     let future = Revision(newest.0 + 1);
     let resource = pods();
@@ -187,7 +187,7 @@ pub(super) async fn the_future_is_refused(source: &dyn ObjectSource) {
         at: Some(future),
         ..everything(&resource)
     };
-    let is_future = |error: &Error| matches!(error, Error::Future { asked, newest: found } if *asked == future && *found == newest);
+    let is_future = |error: &Error| matches!(error, Error::Future { requested, newest: found } if *requested == future && *found == newest);
     let error = source.list(&request).await.expect_err("it is not reached");
     assert!(is_future(&error), "{error}");
     match watch(source, None, future).await {

@@ -6,7 +6,7 @@ use std::task::{Context, Wake, Waker};
 
 use super::*;
 
-pub(super) async fn watches_tell_every_change_once_in_order(source: &dyn ObjectSource) {
+pub(super) async fn watches_deliver_every_change_once_in_order(source: &dyn ObjectSource) {
     let start = source.revision();
     let mut all = watch(source, None, start).await.expect("now can be watched from");
     let mut scoped = watch(source, Some("b"), start)
@@ -19,14 +19,14 @@ pub(super) async fn watches_tell_every_change_once_in_order(source: &dyn ObjectS
     let third = update(source, &a, "2").await;
     let fourth = delete(source, &b, Expect::Any).await.expect("it is there");
     let events = collect(&mut all, 4).await;
-    let told: Vec<_> = events.iter().map(|event| tell(event)).collect();
+    let described: Vec<_> = events.iter().map(|event| describe(event)).collect();
     let expected = [
         format!("Added a/x {}", first.revision),
         format!("Added b/x {}", second.revision),
         format!("Modified a/x {}", third.revision),
         format!("Deleted b/x {}", fourth.revision),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(described, expected);
     assert!(events[0].previous.is_none());
     assert_eq!(
         events[2].previous.as_ref().map(|object| object.revision),
@@ -37,12 +37,12 @@ pub(super) async fn watches_tell_every_change_once_in_order(source: &dyn ObjectS
         Some(second.revision)
     );
     assert_spliced(&events[3].object, &draft("x", "1", "1"));
-    let told: Vec<_> = collect(&mut scoped, 2)
+    let described: Vec<_> = collect(&mut scoped, 2)
         .await
         .iter()
-        .map(|event| tell(event))
+        .map(|event| describe(event))
         .collect();
-    assert_eq!(told, [&*expected[1], &*expected[3]]);
+    assert_eq!(described, [&*expected[1], &*expected[3]]);
     assert_eq!(all.seen(), source.revision());
 }
 
@@ -150,7 +150,7 @@ pub(super) async fn a_list_then_a_watch_misses_nothing(source: Arc<dyn ObjectSou
     writer.await.expect("the writer goes on");
 }
 
-pub(super) async fn what_is_too_old_is_expired(source: &dyn ObjectSource) {
+pub(super) async fn old_revisions_expire(source: &dyn ObjectSource) {
     let resource = pods();
     let key = pod("a", "x");
     let start = source.revision();
@@ -160,7 +160,8 @@ pub(super) async fn what_is_too_old_is_expired(source: &dyn ObjectSource) {
     for index in 0..20 {
         revisions.push(update(source, &key, &index.to_string()).await.revision);
     }
-    let is_expired = |error: &Error| matches!(error, Error::Expired { asked, oldest } if *asked < *oldest);
+    let is_expired =
+        |error: &Error| matches!(error, Error::Expired { requested, oldest } if *requested < *oldest);
     let error = slow.next().await.expect_err("its events are gone");
     assert!(is_expired(&error), "{error}");
     match watch(source, None, start).await {

@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use smol_str::SmolStr;
 use source::{
-    Change, Draft, Error, Event, EventKind, Expect, Forms, Head, Key, ListRequest, Object, ObjectSource,
-    Page, Resource, Revision, Watch, WatchRequest, Write,
+    Change, Draft, EncodingCache, Error, Event, EventKind, Expect, Head, Key, ListRequest, Object,
+    ObjectSource, Page, Resource, Revision, Watch, WatchRequest, Write,
 };
 use tokio::sync::Notify;
 
@@ -130,7 +130,7 @@ impl FakeSource {
             kind,
             object: object.clone(),
             previous,
-            forms: Forms::default(),
+            encodings: EncodingCache::default(),
         }));
         drop(state);
         self.notify.notify_waiters();
@@ -209,7 +209,7 @@ impl Watch for FakeWatch {
                     let state = source.state.lock().unwrap();
                     if self.next < state.oldest {
                         return Err(Error::Expired {
-                            asked: Revision(self.next as u64),
+                            requested: Revision(self.next as u64),
                             oldest: Revision(state.oldest as u64),
                         });
                     }

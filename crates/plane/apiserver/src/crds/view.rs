@@ -12,8 +12,8 @@ use machinery::meta;
 use serde_json::Value;
 use smol_str::{SmolStr, ToSmolStr as _};
 use source::{
-    Change, Draft, Error, Event, Forms, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch,
-    WatchRequest, Write,
+    Change, Draft, EncodingCache, Error, Event, Key, ListRequest, Object, ObjectSource, Page, Revision,
+    Watch, WatchRequest, Write,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -334,7 +334,7 @@ impl View {
             kind: event.kind,
             object: event.object.clone(),
             previous: event.previous.clone(),
-            forms: Forms::default(),
+            encodings: EncodingCache::default(),
         };
         let mut events: Vec<Event> = stored.iter().map(copy).collect();
         let mut objects = Vec::new();

@@ -78,10 +78,7 @@ pub(super) fn check_revision_reached(call: &Call<'_>, requested: &str) -> Result
     let requested = parse_revision(requested)?;
     let newest = call.server.source().revision();
     if requested > newest {
-        return Err(error::from_source(Error::Future {
-            asked: requested,
-            newest,
-        }));
+        return Err(error::from_source(Error::Future { requested, newest }));
     }
     Ok(())
 }

@@ -206,7 +206,7 @@ pub(super) fn protobuf(served: &Served, object: &Object) -> Result<Bytes, ApiErr
         return encode();
     }
     let mut failure = None;
-    let bytes = object.forms.get_or_encode(PROTOBUF_FORM, || match encode() {
+    let bytes = object.encodings.get_or_encode(PROTOBUF_FORM, || match encode() {
         Ok(bytes) => bytes,
         Err(error) => {
             failure = Some(error);
@@ -223,7 +223,7 @@ pub(super) fn protobuf(served: &Served, object: &Object) -> Result<Bytes, ApiErr
 /// A stored object's metadata, made once.
 pub(super) fn metadata(object: &Object) -> Bytes {
     object
-        .forms
+        .encodings
         .get_or_encode(METADATA_FORM, || metadata_of(&object.json))
 }
 

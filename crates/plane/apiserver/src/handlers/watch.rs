@@ -69,7 +69,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             && after > source.revision()
         {
             return Err(error::from_source(Error::Future {
-                asked: after,
+                requested: after,
                 newest: source.revision(),
             }));
         }
@@ -305,7 +305,7 @@ impl Framer {
             return self.object(event_type, &event.object);
         }
         event
-            .forms
+            .encodings
             .get_or_encode(form, || self.object(event_type, &event.object))
     }
 
