@@ -232,7 +232,6 @@ async fn member_client(args: &AgentArgs) -> anyhow::Result<Client> {
         .client)
 }
 
-/// Builds and validates the agent's configuration from its flags.
 pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Config> {
     if !args.leader_elect {
         bail!(

@@ -26,23 +26,22 @@ pub enum Arity {
 use Arity::{Switch, Value};
 
 /// A group of flags that have no effect for the same reason.
-pub struct IgnoredFlags {
-    /// The flag names, without dashes.
+pub struct FlagGroup {
     pub flags: &'static [(&'static str, Arity)],
     /// The roles that ignore them. Empty means all roles.
     pub roles: &'static [&'static str],
     pub reason: &'static str,
 }
 
-const fn for_all_roles(flags: &'static [(&'static str, Arity)], reason: &'static str) -> IgnoredFlags {
-    IgnoredFlags {
+const fn for_all_roles(flags: &'static [(&'static str, Arity)], reason: &'static str) -> FlagGroup {
+    FlagGroup {
         flags,
         roles: &[],
         reason,
     }
 }
 
-pub const IGNORED: &[IgnoredFlags] = &[
+pub const IGNORED: &[FlagGroup] = &[
     for_all_roles(
         &[
             ("cert-dir", Value),
@@ -93,12 +92,12 @@ pub const IGNORED: &[IgnoredFlags] = &[
         &[("leader-elect-resource-lock", Value)],
         "the lock is always a Lease",
     ),
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("kube-api-burst", Value), ("kube-api-qps", Value)],
         roles: &["controllers", "hub", "scheduler", "search"],
         reason: "the API server limits its request rate (API Priority and Fairness)",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[
             ("leader-elect", Switch),
             ("leader-elect-lease-duration", Value),
@@ -110,12 +109,12 @@ pub const IGNORED: &[IgnoredFlags] = &[
         roles: &["hub"],
         reason: "all hub replicas serve requests, without leader election",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("peer-token", Value)],
         roles: &["hub"],
         reason: "hub replicas authenticate each other with certificates",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[
             ("authentication-kubeconfig", Value),
             ("authentication-skip-lookup", Switch),
@@ -136,7 +135,7 @@ pub const IGNORED: &[IgnoredFlags] = &[
         roles: &["hub", "search"],
         reason: "authentication and authorization are delegated to the API server of --kubeconfig",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[
             ("audit-log-compress", Switch),
             ("audit-log-format", Value),
@@ -151,27 +150,27 @@ pub const IGNORED: &[IgnoredFlags] = &[
         roles: &["hub", "search"],
         reason: "it has no audit log; that of the hub cluster's API server records every request",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("enable-tunnel-logging", Switch)],
         roles: &["agent", "hub"],
         reason: "use --log info,tunnel=debug for tunnel logs",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("anonymous-auth-supported", Switch)],
         roles: &["controllers"],
         reason: "clients authenticate to the hub's proxy with their own service account",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("enable-iptables", Switch), ("max-requests-in-flight", Value)],
         roles: &["edge"],
         reason: "they do nothing in YurtHub either",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("host-control-plane-address", Value)],
         roles: &["edge"],
         reason: "there is no --working-mode local",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[
             ("add-dir-header", Switch),
             ("alsologtostderr", Switch),
@@ -188,32 +187,32 @@ pub const IGNORED: &[IgnoredFlags] = &[
         roles: &["edge", "iot", "pools", "raven"],
         reason: "log lines are written to standard error",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("rest-config-burst", Value), ("rest-config-qps", Value)],
         roles: &["pools"],
         reason: "the workers bound its requests, and the API server's Priority and Fairness their rate",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("feature-gates", Value)],
         roles: &["pools", "raven"],
         reason: "it has no feature gates",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("sync-raven-rules", Switch), ("sync-raven-rules-period", Value)],
         roles: &["raven"],
         reason: "links, routes and rules are checked every 10 s",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("core-data-address", Value)],
         roles: &["iot"],
         reason: "values are read through core-command",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[("storage-name", Value)],
         roles: &["search"],
         reason: "storage is always SQL, and serves watches too",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[
             ("kube-api-content-type", Value),
             ("max-mutating-requests-inflight", Value),
@@ -223,7 +222,7 @@ pub const IGNORED: &[IgnoredFlags] = &[
         roles: &["search"],
         reason: "concurrency and encoding are fixed",
     },
-    IgnoredFlags {
+    FlagGroup {
         flags: &[
             ("metrics-disable-gzip-encoding", Switch),
             ("metrics-host", Value),
@@ -239,7 +238,6 @@ pub const IGNORED: &[IgnoredFlags] = &[
 /// A flag that was given and has no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IgnoredFlag {
-    /// The flag name, without dashes.
     pub flag: &'static str,
     pub reason: &'static str,
 }
@@ -286,7 +284,6 @@ pub fn filter_args(args: Vec<OsString>) -> (Vec<OsString>, Vec<IgnoredFlag>) {
     (args, ignored_flags)
 }
 
-/// Looks up a flag that `role` ignores.
 pub fn find(role: &str, name: &str) -> Option<(Arity, IgnoredFlag)> {
     IGNORED.iter().find_map(|ignored| {
         let applies = ignored.roles.is_empty() || ignored.roles.contains(&role);
@@ -313,7 +310,6 @@ fn insert_role(mut args: Vec<OsString>) -> Vec<OsString> {
     args
 }
 
-/// Returns the position and name of the role in a command line.
 fn find_role(args: &[OsString]) -> Option<(usize, &'static str)> {
     let mut args = args.iter().enumerate().skip(1);
     while let Some((index, arg)) = args.next() {

@@ -10,7 +10,6 @@ pub async fn join(args: &convert::JoinArgs, out: &mut (dyn Write + Send)) -> any
     Ok(Box::pin(convert::join(args, &program, out)).await?)
 }
 
-/// Reverts the conversion.
 pub async fn leave(args: &convert::HostArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
     Ok(Box::pin(convert::leave(args, out)).await?)
 }

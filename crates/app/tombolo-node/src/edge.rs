@@ -243,7 +243,6 @@ pub async fn run(args: EdgeArgs, shutdown: CancellationToken) -> Result<(), Fail
         .map_err(anyhow::Error::from)?)
 }
 
-/// Builds and validates the proxy's configuration from its flags.
 fn config(args: EdgeArgs) -> anyhow::Result<Config> {
     let EdgeArgs {
         servers,
@@ -289,9 +288,9 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
                 &servers.kubelet_health_grace_period,
             )?,
         },
-        organizations: non_empty(&credential.hub_cert_organizations).collect(),
+        organizations: given(&credential.hub_cert_organizations).collect(),
         client_ca_pem: credential.client_ca_file.as_deref().map(client_ca).transpose()?,
-        offline_leases: non_empty(&args.offline_leases).collect(),
+        offline_leases: given(&args.offline_leases).collect(),
         bootstrap: bootstrap(credential),
         root_dir: args.root_dir,
         cache_dir: args.disk_cache_path,
@@ -312,7 +311,7 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
                 args.gc_frequency
             }),
         disabled_filters: match filters.enable_resource_filter {
-            true => non_empty(&filters.disabled_resource_filters).collect(),
+            true => given(&filters.disabled_resource_filters).collect(),
             false => vec!["*".to_owned()],
         },
         node_pool_topology: filters.enable_node_pool,
@@ -335,16 +334,16 @@ fn bootstrap(args: CredentialArgs) -> Bootstrap {
             certificate_file: args.kubelet_certificate_file,
         },
         (None, BootstrapMode::Token) => Bootstrap::Token(TokenBootstrap {
-            file: non_empty(&args.bootstrap_file).next().map(PathBuf::from),
-            join_token: non_empty(&args.join_token).next().map(Secret::new),
-            ca_hashes: non_empty(&args.discovery_token_ca_cert_hash).collect(),
+            file: given(&args.bootstrap_file).next().map(PathBuf::from),
+            join_token: given(&args.join_token).next().map(Secret::new),
+            ca_hashes: given(&args.discovery_token_ca_cert_hash).collect(),
             skip_ca_verification: args.discovery_token_unsafe_skip_ca_verification,
         }),
     }
 }
 
 /// Skips empty values, which templates of systemd units and static pods leave behind as `--flag=`.
-fn non_empty<'a>(values: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = String> {
+fn given<'a>(values: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = String> {
     let trimmed = values.into_iter().map(|value| value.trim().to_owned());
     trimmed.filter(|value| !value.is_empty())
 }
@@ -354,7 +353,7 @@ fn address(flag: &str, text: Option<String>) -> anyhow::Result<Option<IpAddr>> {
         text.parse()
             .map_err(|_| anyhow!("{flag} {text:?} is not an IP address"))
     };
-    non_empty(&text).next().map(parse).transpose()
+    given(&text).next().map(parse).transpose()
 }
 
 #[cfg(test)]
@@ -370,7 +369,7 @@ mod tests {
     }
 
     const NODE: &str = "--node-name foo --nodepool-name a";
-    const VALID: &str =
+    const GOOD: &str =
         "--node-name foo --nodepool-name a --server-addr api:6443 --bootstrap-mode kubeletcertificate";
 
     fn parse(line: &str) -> Result<Config, String> {
@@ -413,42 +412,38 @@ mod tests {
             ),
             (&token, "--discovery-token-unsafe-skip-ca-verification", ""),
             (&token, &hash, ""),
-            (VALID, "--working-mode cloud", ""),
+            (GOOD, "--working-mode cloud", ""),
             (
-                VALID,
+                GOOD,
                 "--working-mode local --host-control-plane-address a:1",
                 "local is not supported",
             ),
-            (VALID, "--lb-mode round-robin", "--lb-mode"),
-            (VALID, "--dummy-if-ip 169.250.0.0", "--dummy-if-ip"),
-            (VALID, "--dummy-if-ip 169.254.31.1", "--dummy-if-ip"),
-            (VALID, "--dummy-if-ip 169.254.1.1", "--dummy-if-ip"),
-            (VALID, "--dummy-if-ip invalid", "--dummy-if-ip"),
-            (VALID, "--dummy-if-ip fd00::2:1", ""),
-            (VALID, "--dummy-if-name 0123456789abcdef", "--dummy-if-name"),
+            (GOOD, "--lb-mode round-robin", "--lb-mode"),
+            (GOOD, "--dummy-if-ip 169.250.0.0", "--dummy-if-ip"),
+            (GOOD, "--dummy-if-ip 169.254.31.1", "--dummy-if-ip"),
+            (GOOD, "--dummy-if-ip 169.254.1.1", "--dummy-if-ip"),
+            (GOOD, "--dummy-if-ip invalid", "--dummy-if-ip"),
+            (GOOD, "--dummy-if-ip fd00::2:1", ""),
+            (GOOD, "--dummy-if-name 0123456789abcdef", "--dummy-if-name"),
+            (GOOD, "--pool-scope-resources group1/v1", "--pool-scope-resources"),
+            (GOOD, "--pool-scope-resources=", "--pool-scope-resources"),
             (
-                VALID,
-                "--pool-scope-resources group1/v1",
-                "--pool-scope-resources",
-            ),
-            (VALID, "--pool-scope-resources=", "--pool-scope-resources"),
-            (
-                VALID,
+                GOOD,
                 "--disabled-resource-filters nonsense",
                 "--disabled-resource-filters",
             ),
             (
-                VALID,
+                GOOD,
                 "--heartbeat-interval-seconds 0",
                 "--heartbeat-interval-seconds",
             ),
             (
-                VALID,
+                GOOD,
                 "--node-ip= --dummy-if-ip= --hub-cert-organizations= --join-token= --bootstrap-file=",
                 "",
             ),
             (
-                VALID,
+                GOOD,
                 "--v=2 --profiling=false --max-requests-in-flight 9 --enable-iptables --add_dir_header",
                 "",
             ),
@@ -463,7 +458,7 @@ mod tests {
 
     #[test]
     fn flag_defaults_match_config_defaults() {
-        let mut parsed = parse(VALID).unwrap();
+        let mut parsed = parse(GOOD).unwrap();
         assert_eq!(std::mem::take(&mut parsed.servers), ["https://api:6443"]);
         let defaults = Config::for_node("foo", "a");
         assert_eq!(parsed.cache_dir, defaults.cache_dir);
@@ -488,7 +483,7 @@ mod tests {
     #[test]
     fn pool_scope_resources_add_to_the_defaults() {
         let config = parse(&format!(
-            "{VALID} --pool-scope-resources g/v2/r,/v1/services,/v1/nodes"
+            "{GOOD} --pool-scope-resources g/v2/r,/v1/services,/v1/nodes"
         ))
         .unwrap();
         let names = config

@@ -119,7 +119,7 @@ fn describe(status: &Status, now: Timestamp) -> String {
         "Ready:",
         not_ready
             .as_ref()
-            .map_or("yes".to_owned(), |reason| format!("no: {reason}")),
+            .map_or("yes".to_owned(), |why| format!("no: {why}")),
     ));
     facts.extend(proxy.storage_error.clone().map(|error| ("Disk:", error)));
     facts.push(("Queued writes:", proxy.queued_writes.to_string()));

@@ -113,7 +113,6 @@ pub struct StatusArgs {
     pub bind_address: IpAddr,
 }
 
-/// Returns a client for the role's cluster.
 pub async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {
     let files = cluster.files();
     if files.is_empty() {

@@ -39,7 +39,6 @@ pub struct HelmArgs {
 }
 
 impl HelmArgs {
-    /// Helm in a member cluster.
     pub fn in_member(&self) -> Helm {
         self.helm(Schema::Validate)
     }

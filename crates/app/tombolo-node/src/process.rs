@@ -8,7 +8,6 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::compat::IgnoredFlag;
 
-/// A fatal error of a role.
 #[derive(Debug)]
 pub enum Failure {
     /// Invalid flags; exit code 2.
@@ -45,7 +44,6 @@ fn raise_open_file_limit() {
     }
 }
 
-/// Prints an error with its causes and returns the exit code.
 pub fn report_error(error: &anyhow::Error, code: u8) -> ExitCode {
     // A failure to write to standard error cannot be reported.
     let _ignored = writeln!(std::io::stderr(), "error: {error:#}");

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::edge_status::{Format, age, columns, write_stdout};
 use crate::flags::{ClusterArgs, client};
-use crate::raven::{metrics_address, non_empty};
+use crate::raven::{given, metrics_address};
 
 #[derive(Debug, Args)]
 pub(crate) struct DiagnoseArgs {
@@ -64,7 +64,7 @@ pub(crate) async fn print(args: &DiagnoseArgs) -> anyhow::Result<()> {
 }
 
 async fn local_report(args: &DiagnoseArgs) -> anyhow::Result<Report> {
-    let address = metrics_address(non_empty(&args.metric_bind_addr))?;
+    let address = metrics_address(given(&args.metric_bind_addr))?;
     let client = Client::from_token(&Connection {
         server: format!("http://{address}"),
         trust: Trust::System,

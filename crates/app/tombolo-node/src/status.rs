@@ -21,7 +21,6 @@ use crate::flags::StatusArgs;
 const LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
 
 pub struct StatusServer {
-    /// The role's name.
     pub name: &'static str,
     pub default_port: u16,
     /// Sends the token and access reviews.
@@ -64,7 +63,6 @@ impl StatusServer {
     }
 }
 
-/// Binds the address of --bind-address and --secure-port.
 pub async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     rest::listen::bind(address)
         .await

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use clap::{CommandFactory as _, Parser as _};
-use tombolo_node::compat::{IGNORED, IgnoredFlags};
+use tombolo_node::compat::{FlagGroup, IGNORED};
 
 use super::{Cli, ClientCommand, Command};
 
@@ -38,7 +38,7 @@ fn page() -> String {
         "\n## Flags of the daemons that the roles replace\n\nThe roles take these too, so that a command line goes on working; they do \
          nothing, and the log says so.\n\n| flags | of | because |\n|---|---|---|\n",
     );
-    for IgnoredFlags {
+    for FlagGroup {
         flags,
         roles,
         reason: why,
