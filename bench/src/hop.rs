@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tunnel::client::{self, ClientConfig, ClientState};
-use tunnel::{BoxIo, Connector as _, DialRefusal, Dialer, Limits, Registry, TlsConnector};
+use tunnel::{BoxIo, Connector as _, Dialer, DialerError, Limits, Registry, TlsConnector};
 
 use crate::figures::{Figures, Goal, quantile};
 use crate::servers::{self, Process};
@@ -189,7 +189,7 @@ async fn serve_tunnels(
 struct Source;
 
 impl Dialer for Source {
-    fn dial(&self, _: &str, _: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, _: &str, _: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         let endless = tokio::io::join(tokio::io::repeat(7), tokio::io::sink());
         Box::pin(async move { Ok(Box::new(endless) as BoxIo) })
     }

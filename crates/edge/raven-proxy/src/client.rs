@@ -12,7 +12,7 @@ use kubeio::CancellationToken;
 use rest::pki::client_config;
 use rustls::pki_types::ServerName;
 use tunnel::client::ClientConfig;
-use tunnel::{BoxIo, Connector, DialRefusal, Dialer, TcpDialer};
+use tunnel::{BoxIo, Connector, Dialer, DialerError, TcpDialer};
 
 use crate::certificates::{self, Current, Wanted};
 use crate::{Agent, server_name};
@@ -86,7 +86,7 @@ impl Connector for Ends {
 }
 
 impl Dialer for Ends {
-    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         if address
             .parse()
             .is_ok_and(|address| self.agent.roles.borrow().may_dial(address))
@@ -94,6 +94,6 @@ impl Dialer for Ends {
             return TcpDialer.dial(proto, address);
         }
         let address = address.to_owned();
-        Box::pin(async { Err(DialRefusal::NotAllowed { address }) })
+        Box::pin(async { Err(DialerError::NotAllowed { address }) })
     }
 }

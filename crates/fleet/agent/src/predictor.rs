@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::tunnel::{BoxIo, DialRefusal, Dialer};
+use ::tunnel::{BoxIo, Dialer, DialerError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header};
@@ -58,7 +58,7 @@ impl Predictor {
 }
 
 impl Dialer for Predictor {
-    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         if proto != "tcp" || !address.eq_ignore_ascii_case(&self.address) {
             return self.fallback.dial(proto, address);
         }
@@ -169,9 +169,9 @@ mod tests {
     struct DenyAll;
 
     impl Dialer for DenyAll {
-        fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+        fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
             let address = address.to_owned();
-            Box::pin(async move { Err(DialRefusal::NotAllowed { address }) })
+            Box::pin(async move { Err(DialerError::NotAllowed { address }) })
         }
     }
 
@@ -245,7 +245,7 @@ mod tests {
         }
         assert!(matches!(
             predictor.dial("tcp", "localhost:8081").await,
-            Err(DialRefusal::NotAllowed { .. })
+            Err(DialerError::NotAllowed { .. })
         ));
     }
 }

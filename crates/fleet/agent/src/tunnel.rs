@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ::tunnel::client::{ClientConfig, run as run_client};
-use ::tunnel::{AllowList, BoxIo, DialRefusal, Dialer};
+use ::tunnel::{AllowList, BoxIo, Dialer, DialerError};
 use api::kubernetes;
 use clock::Env;
 use futures::future::BoxFuture;
@@ -21,7 +21,7 @@ use crate::run::MemberCluster;
 struct Shared(Arc<dyn Dialer>);
 
 impl Dialer for Shared {
-    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         self.0.dial(proto, address)
     }
 }
@@ -73,7 +73,7 @@ impl Targets {
 }
 
 impl Dialer for Targets {
-    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         if self.allow_list.allows(address) {
             return self.allow_list.dial(proto, address);
         }
@@ -168,9 +168,9 @@ mod tests {
     struct RecordingDialer;
 
     impl Dialer for RecordingDialer {
-        fn dial(&self, proto: &str, _: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+        fn dial(&self, proto: &str, _: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
             let proto = format!("{proto}, reached");
-            Box::pin(async move { Err(DialRefusal::Protocol { proto }) })
+            Box::pin(async move { Err(DialerError::Protocol { proto }) })
         }
     }
 
@@ -198,9 +198,9 @@ mod tests {
         let reaches = async |config: &Config, address: &str| {
             let targets = Targets::new(config, plane.client.clone(), Arc::new(RecordingDialer));
             match targets.dial("tcp", address).await {
-                Err(DialRefusal::Protocol { .. }) => true,
-                Err(DialRefusal::NotAllowed { .. }) => false,
-                Ok(_) | Err(DialRefusal::Failed { .. }) => panic!("{address} was dialed"),
+                Err(DialerError::Protocol { .. }) => true,
+                Err(DialerError::NotAllowed { .. }) => false,
+                Ok(_) | Err(DialerError::Failed { .. }) => panic!("{address} was dialed"),
             }
         };
         for (targets, address, expected) in [

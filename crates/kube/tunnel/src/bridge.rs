@@ -1,4 +1,4 @@
-//! Carries bytes between a tunnel's stream and what the agent dialed for it.
+//! Copies bytes between a tunnel stream and the connection that the agent dialed for it.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::link::Opened;
 use crate::stream::TunnelStream;
 
 /// Dials for one stream and carries it to its end.
-pub(crate) async fn carry(opened: Opened, dialer: Arc<dyn Dialer>) {
+pub(crate) async fn forward(opened: Opened, dialer: Arc<dyn Dialer>) {
     let Opened {
         stream,
         proto,
@@ -25,9 +25,9 @@ pub(crate) async fn carry(opened: Opened, dialer: Arc<dyn Dialer>) {
                 stream.fail(&error.to_string());
             }
         }
-        Err(refusal) => {
-            tracing::warn!(proto, address, error = %refusal, "dial refused");
-            stream.fail(&refusal.to_string());
+        Err(dial_error) => {
+            tracing::warn!(proto, address, error = %dial_error, "dial refused");
+            stream.fail(&dial_error.to_string());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The agent's side: a tunnel to the hub that comes back whenever it breaks.
+//! The agent's side: a tunnel to the hub that reconnects whenever it breaks.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::bridge;
 use crate::connector::Connector;
 use crate::dialer::Dialer;
 use crate::link::{self, Link};
-use crate::moving::Moving;
+use crate::progress::ProgressIo;
 
 /// How long connecting may take, and the handshake after it.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
@@ -109,7 +109,7 @@ pub enum ConnectError {
     },
     /// The hub's answer is not a WebSocket.
     #[error("the hub refused the tunnel: HTTP {status}: {message}")]
-    Refused {
+    Rejected {
         /// Its status code.
         status: u16,
         /// The start of its answer.
@@ -212,7 +212,7 @@ impl Target {
     }
 }
 
-type Socket = tokio_tungstenite::WebSocketStream<Moving<crate::BoxIo>>;
+type Socket = tokio_tungstenite::WebSocketStream<ProgressIo<crate::BoxIo>>;
 
 async fn connect(
     config: &ClientConfig,
@@ -236,14 +236,14 @@ async fn connect(
         source,
     })?;
     let settings = link::web_socket_config(&config.limits);
-    let upgrade = tokio_tungstenite::client_async_with_config(request, Moving::new(io), Some(settings));
+    let upgrade = tokio_tungstenite::client_async_with_config(request, ProgressIo::new(io), Some(settings));
     match tokio::time::timeout(CONNECT_DEADLINE, upgrade).await {
         Err(_) => Err(ConnectError::TimedOut),
         Ok(Ok((socket, _))) => Ok(socket),
         Ok(Err(SocketError::Http(response))) => {
             let body = response.body().as_deref().unwrap_or_default();
             let message = String::from_utf8_lossy(&body[..body.len().min(500)]).into_owned();
-            Err(ConnectError::Refused {
+            Err(ConnectError::Rejected {
                 status: response.status().as_u16(),
                 message,
             })
@@ -264,7 +264,7 @@ async fn serve(config: &ClientConfig, socket: Socket, dialer: Arc<dyn Dialer>, e
     let mut streams = JoinSet::new();
     link::drive(link, socket, |opened| {
         while streams.try_join_next().is_some() {}
-        streams.spawn(bridge::carry(opened, Arc::clone(&dialer)));
+        streams.spawn(bridge::forward(opened, Arc::clone(&dialer)));
     })
     .await
 }

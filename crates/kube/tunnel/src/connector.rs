@@ -1,4 +1,4 @@
-//! Where the agent's sockets to the hub come from.
+//! Opens the agent's sockets to the hub.
 
 use std::io;
 use std::sync::Arc;

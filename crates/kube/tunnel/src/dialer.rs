@@ -1,4 +1,4 @@
-//! What an agent dials when the hub asks.
+//! Dials targets in the member cluster on the hub's request.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +14,7 @@ const DIAL_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Why the agent does not dial, in words for the hub.
 #[derive(Debug, thiserror::Error)]
-pub enum DialRefusal {
+pub enum DialerError {
     /// The allow list does not name it.
     #[error("{address} is not on the agent's allow list")]
     NotAllowed {
@@ -40,7 +40,7 @@ pub enum DialRefusal {
 /// Opens what a Connect frame names.
 pub trait Dialer: Send + Sync {
     /// Dials `address` (`host:port`) over `proto` (`tcp`), or says why not.
-    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>>;
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>>;
 }
 
 /// Dials TCP from this host.
@@ -48,12 +48,12 @@ pub trait Dialer: Send + Sync {
 pub struct TcpDialer;
 
 impl Dialer for TcpDialer {
-    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         let proto = proto.to_owned();
         let address = address.to_owned();
         Box::pin(async move {
             if proto != "tcp" {
-                return Err(DialRefusal::Protocol { proto });
+                return Err(DialerError::Protocol { proto });
             }
             let dialed = match tokio::time::timeout(DIAL_DEADLINE, TcpStream::connect(&address)).await {
                 Ok(Ok(socket)) => socket.set_nodelay(true).map(|()| socket),
@@ -62,7 +62,7 @@ impl Dialer for TcpDialer {
             };
             match dialed {
                 Ok(socket) => Ok(Box::new(socket) as BoxIo),
-                Err(source) => Err(DialRefusal::Failed { address, source }),
+                Err(source) => Err(DialerError::Failed { address, source }),
             }
         })
     }
@@ -95,12 +95,12 @@ impl<D> AllowList<D> {
 }
 
 impl<D: Dialer> Dialer for AllowList<D> {
-    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, proto: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         if self.allows(address) {
             self.inner.dial(proto, address)
         } else {
             let address = address.to_owned();
-            Box::pin(async move { Err(DialRefusal::NotAllowed { address }) })
+            Box::pin(async move { Err(DialerError::NotAllowed { address }) })
         }
     }
 }
@@ -110,21 +110,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allows_exactly_what_is_named() {
+    fn allows_only_listed_targets() {
         let list = AllowList::new(
             ["10.0.0.1:443".to_owned(), "API.local:6443".to_owned()],
             TcpDialer,
         );
         assert!(list.allows("10.0.0.1:443"));
         assert!(list.allows("api.LOCAL:6443"));
-        for refused in [
+        for rejected in [
             "10.0.0.1:444",
             "10.0.0.10:443",
             "10.0.0.1",
             "169.254.169.254:80",
             "",
         ] {
-            assert!(!list.allows(refused), "{refused}");
+            assert!(!list.allows(rejected), "{rejected}");
         }
         assert!(AllowList::new(["*".to_owned()], TcpDialer).allows("10.0.0.1:444"));
     }

@@ -1,4 +1,4 @@
-//! The server's half of a WebSocket handshake, as values: the HTTP server does the upgrade itself.
+//! The server side of a WebSocket handshake. The HTTP server performs the upgrade.
 
 use http::header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_the_example_of_rfc_6455() {
+    fn matches_the_rfc_6455_example() {
         let request = headers(&[
             ("upgrade", "WebSocket"),
             ("connection", "keep-alive, Upgrade"),
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_missing() {
+    fn reports_missing_headers() {
         assert_eq!(
             switch_protocols(&HeaderMap::new()).unwrap_err(),
             HandshakeError::NoUpgrade

@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tunnel_proto::{Config, ConnId, Event, Incoming, Limits, Outgoing, Session, SessionEnd, Stats};
 
-use crate::moving::Moving;
+use crate::progress::ProgressIo;
 use crate::stream::TunnelStream;
 
 /// Messages moved in one direction before the other gets its turn.
@@ -144,7 +144,7 @@ pub(crate) fn web_socket_config(limits: &Limits) -> WebSocketConfig {
 /// Moves messages between a session and its socket until the session ends; says why it did.
 pub(crate) async fn drive<S>(
     link: Arc<Link>,
-    socket: WebSocketStream<Moving<S>>,
+    socket: WebSocketStream<ProgressIo<S>>,
     mut open: impl FnMut(Opened),
 ) -> SessionEnd
 where
@@ -165,7 +165,7 @@ where
 
 struct Driver<S> {
     link: Arc<Link>,
-    socket: WebSocketStream<Moving<S>>,
+    socket: WebSocketStream<ProgressIo<S>>,
     timer: Pin<Box<Sleep>>,
     /// Messages were handed to the socket and not flushed since.
     unflushed: bool,
@@ -208,11 +208,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         for sent in 0..BURST {
             match Pin::new(&mut self.socket).poll_ready(context) {
                 Poll::Pending => {
-                    self.blocked();
+                    self.mark_blocked();
                     return sent > 0;
                 }
-                Poll::Ready(Err(error)) => return self.failed(&error),
-                Poll::Ready(Ok(())) => self.progressed(),
+                Poll::Ready(Err(error)) => return self.handle_error(&error),
+                Poll::Ready(Ok(())) => self.mark_progress(),
             }
             let next = {
                 let mut state = self.link.lock();
@@ -228,7 +228,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             };
             self.unflushed = true;
             if let Err(error) = Pin::new(&mut self.socket).start_send(message) {
-                return self.failed(&error);
+                return self.handle_error(&error);
             }
         }
         true
@@ -239,11 +239,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             return false;
         }
         match Pin::new(&mut self.socket).poll_flush(context) {
-            Poll::Pending => self.blocked(),
-            Poll::Ready(Err(error)) => return self.failed(&error),
+            Poll::Pending => self.mark_blocked(),
+            Poll::Ready(Err(error)) => return self.handle_error(&error),
             Poll::Ready(Ok(())) => {
                 self.unflushed = false;
-                self.progressed();
+                self.mark_progress();
             }
         }
         false
@@ -255,12 +255,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 Poll::Pending => {
                     // The start of a message is a sign of life as well as its end.
                     if std::mem::take(&mut self.socket.get_mut().received) {
-                        self.alive();
+                        self.mark_alive();
                     }
                     return read > 0;
                 }
                 Poll::Ready(None) => Incoming::Close,
-                Poll::Ready(Some(Err(error))) => return self.failed(&error),
+                Poll::Ready(Some(Err(error))) => return self.handle_error(&error),
                 Poll::Ready(Some(Ok(Message::Binary(bytes)))) => Incoming::Binary(bytes),
                 Poll::Ready(Some(Ok(Message::Text(_)))) => Incoming::Text,
                 Poll::Ready(Some(Ok(Message::Ping(payload)))) => {
@@ -309,26 +309,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         true
     }
 
-    fn blocked(&mut self) {
-        if std::mem::take(&mut self.socket.get_mut().taken) {
-            self.progressed();
+    fn mark_blocked(&mut self) {
+        if std::mem::take(&mut self.socket.get_mut().written) {
+            self.mark_progress();
         }
         self.blocked_since.get_or_insert_with(Instant::now);
     }
 
     /// A socket that was full takes bytes again: somebody at the far side reads.
-    fn progressed(&mut self) {
+    fn mark_progress(&mut self) {
         if self.blocked_since.take().is_some() {
-            self.alive();
+            self.mark_alive();
         }
     }
 
-    fn alive(&self) {
+    fn mark_alive(&self) {
         let now = self.link.now();
         self.link.lock().session.handle_progress(now);
     }
 
-    fn failed(&mut self, error: &tokio_tungstenite::tungstenite::Error) -> bool {
+    fn handle_error(&mut self, error: &tokio_tungstenite::tungstenite::Error) -> bool {
         let mut state = self.link.lock();
         state.session.close(SessionEnd::Socket(error.to_string()));
         state.deliver();

@@ -35,7 +35,7 @@ impl Default for Durations {
 }
 
 impl Metrics {
-    pub(crate) fn ended(&mut self, after: Duration) {
+    pub(crate) fn observe_session_end(&mut self, after: Duration) {
         self.durations.0.observe(after.as_secs_f64());
     }
 
@@ -80,7 +80,7 @@ mod tests {
     fn session_lengths_fall_into_their_bucket() {
         let mut metrics = Metrics::default();
         for seconds in [1, 60, 61, 2_000_000] {
-            metrics.ended(Duration::from_secs(seconds));
+            metrics.observe_session_end(Duration::from_secs(seconds));
         }
         let text = metrics.render();
         assert!(

@@ -1,4 +1,4 @@
-//! The hub's side: which clusters are connected, and streams to them.
+//! The hub's side: the connected clusters, and streams to them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use tunnel_proto::{Config, DialError, Limits, Role, SessionEnd, Stats};
 
 use crate::link::{self, Link};
 use crate::metrics::Metrics;
-use crate::moving::Moving;
+use crate::progress::ProgressIo;
 use crate::stream::TunnelStream;
 
 /// The tunnels of one hub. Cheap to clone.
@@ -94,11 +94,11 @@ impl Registry {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let (key, link, older) = self.enter(cluster_id);
+        let (key, link, older) = self.register(cluster_id);
         if let Some(older) = older {
             older.close(SessionEnd::Replaced);
         }
-        let guard = Leave {
+        let guard = Unregister {
             registry: self,
             cluster_id,
             key,
@@ -106,7 +106,7 @@ impl Registry {
         };
         let config = link::web_socket_config(&self.shared.limits);
         let socket =
-            WebSocketStream::from_raw_socket(Moving::new(socket), SocketRole::Server, Some(config)).await;
+            WebSocketStream::from_raw_socket(ProgressIo::new(socket), SocketRole::Server, Some(config)).await;
         tracing::info!(cluster = cluster_id, session = key, "tunnel opened");
         let end = link::drive(Arc::clone(&link), socket, |_| {}).await;
         tracing::info!(cluster = cluster_id, session = key, reason = %end, "tunnel closed");
@@ -114,7 +114,7 @@ impl Registry {
         end
     }
 
-    fn enter(&self, cluster_id: &str) -> (u64, Arc<Link>, Option<Arc<Link>>) {
+    fn register(&self, cluster_id: &str) -> (u64, Arc<Link>, Option<Arc<Link>>) {
         let mut table = self.table();
         table.next_key += 1;
         let key = table.next_key;
@@ -221,14 +221,14 @@ impl Registry {
 }
 
 /// Takes a session out of the table, also when the task that serves it is dropped.
-struct Leave<'a> {
+struct Unregister<'a> {
     registry: &'a Registry,
     cluster_id: &'a str,
     key: u64,
     link: &'a Arc<Link>,
 }
 
-impl Drop for Leave<'_> {
+impl Drop for Unregister<'_> {
     fn drop(&mut self) {
         self.link.close(SessionEnd::Stopped);
         let mut table = self.registry.table();
@@ -239,6 +239,6 @@ impl Drop for Leave<'_> {
         {
             table.sessions.remove(self.cluster_id);
         }
-        table.metrics.ended(self.link.now());
+        table.metrics.observe_session_end(self.link.now());
     }
 }

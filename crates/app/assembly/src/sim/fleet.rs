@@ -381,13 +381,13 @@ impl tunnel::Dialer for Dialer {
         &self,
         _: &str,
         address: &str,
-    ) -> futures::future::BoxFuture<'static, Result<tunnel::BoxIo, tunnel::DialRefusal>> {
+    ) -> futures::future::BoxFuture<'static, Result<tunnel::BoxIo, tunnel::DialerError>> {
         let dialing = tunnel::Connector::connect(&self.0, "", 0, false);
         let address = address.to_owned();
         Box::pin(async move {
             dialing
                 .await
-                .map_err(|source| tunnel::DialRefusal::Failed { address, source })
+                .map_err(|source| tunnel::DialerError::Failed { address, source })
         })
     }
 }

@@ -21,7 +21,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tunnel::client::{self, ClientConfig, ClientState};
-use tunnel::{AllowList, BoxIo, Connector, DialRefusal, Dialer};
+use tunnel::{AllowList, BoxIo, Connector, Dialer, DialerError};
 
 use crate::support::{FakeApiServer, call, connect};
 
@@ -156,7 +156,7 @@ where
 }
 
 impl Dialer for Servers {
-    fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         self.dials.fetch_add(1, Ordering::SeqCst);
         let (near, far) = duplex(64 << 10);
         match address {
@@ -178,7 +178,7 @@ impl Dialer for Servers {
             }
             _ => {
                 let (address, source) = (address.to_owned(), std::io::ErrorKind::ConnectionRefused.into());
-                return Box::pin(async move { Err(DialRefusal::Failed { address, source }) });
+                return Box::pin(async move { Err(DialerError::Failed { address, source }) });
             }
         }
         Box::pin(async move { Ok(Box::new(near) as BoxIo) })

@@ -1,6 +1,6 @@
-//! Against the original tunnel library, both ways (`tests/interop` holds the other end, a Go program).
+//! Interoperability with `rancher/remotedialer` in both roles. `tests/interop` has the Go peer.
 //!
-//! Skipped, loudly, where there is no Go; a failure instead where `CI` is set.
+//! Without Go the tests are skipped with a message, or fail if `CI` is set.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -107,7 +107,7 @@ async fn read_head(io: &mut TcpStream) -> HeaderMap {
     headers
 }
 
-fn trusting_nobody() -> Arc<rustls::ClientConfig> {
+fn empty_trust_config() -> Arc<rustls::ClientConfig> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -124,16 +124,12 @@ async fn get(address: &str, path: &str) -> String {
         .write_all(request.as_bytes())
         .await
         .expect("the Go program reads");
-    let mut answer = String::new();
+    let mut reply = String::new();
     socket
-        .read_to_string(&mut answer)
+        .read_to_string(&mut reply)
         .await
         .expect("the Go program answers");
-    answer
-        .split_once("\r\n\r\n")
-        .expect("an HTTP answer")
-        .1
-        .to_owned()
+    reply.split_once("\r\n\r\n").expect("an HTTP answer").1.to_owned()
 }
 
 /// Far more than either test takes: where the two ends wait for each other, that is a failure and not a hang.
@@ -142,12 +138,12 @@ const LIMIT: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn our_client_serves_a_remotedialer_server() {
     let Some(binary) = build() else { return };
-    tokio::time::timeout(LIMIT, serve_the_original_hub(&binary))
+    tokio::time::timeout(LIMIT, serve_a_remotedialer_server(&binary))
         .await
         .expect("no end waits for the other for ever");
 }
 
-async fn serve_the_original_hub(binary: &Path) {
+async fn serve_a_remotedialer_server(binary: &Path) {
     let child = Command::new(binary)
         .arg("server")
         .stdout(Stdio::piped())
@@ -167,7 +163,7 @@ async fn serve_the_original_hub(binary: &Path) {
     let shutdown = CancellationToken::new();
     let run = client::run(
         config,
-        Arc::new(TlsConnector::new(trusting_nobody())),
+        Arc::new(TlsConnector::new(empty_trust_config())),
         Arc::new(AllowList::new(
             [target.clone(), bulk.clone(), "127.0.0.1:1".to_owned()],
             TcpDialer,
@@ -200,8 +196,8 @@ async fn serve_the_original_hub(binary: &Path) {
             format!("passed {size}")
         );
     }
-    let refused = get(address, "/echo?address=10.0.0.1:443&bytes=1").await;
-    assert_eq!(refused, "error: 10.0.0.1:443 is not on the agent's allow list");
+    let rejected = get(address, "/echo?address=10.0.0.1:443&bytes=1").await;
+    assert_eq!(rejected, "error: 10.0.0.1:443 is not on the agent's allow list");
     let failed = get(address, "/echo?address=127.0.0.1:1&bytes=1").await;
     assert!(
         failed.starts_with("error: dial 127.0.0.1:1: Connection refused"),
@@ -277,12 +273,12 @@ async fn dial_through_a_remotedialer_client(binary: &Path) {
     assert!(error.to_string().contains("connection refused"), "{error}");
 
     // Longer than a ping's turn of either side, so that both kinds of pings have passed.
-    tokio::time::timeout(Duration::from_secs(6), serving_ends(&registry))
+    tokio::time::timeout(Duration::from_secs(6), wait_for_disconnect(&registry))
         .await
         .expect_err("it stays up");
 }
 
-async fn serving_ends(registry: &Registry) {
+async fn wait_for_disconnect(registry: &Registry) {
     while registry.is_connected("c1") {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

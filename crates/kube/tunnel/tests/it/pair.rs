@@ -1,4 +1,4 @@
-//! A registry and a client over in-memory pipes: streams, refusals, take-over, reconnects and death.
+//! A registry and a client over in-memory pipes: streams, rejections, take-over, reconnects and dead links.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,7 +12,7 @@ use runtime::CancellationToken;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::Notify;
 use tunnel::client::{self, ClientConfig, ClientState};
-use tunnel::{AllowList, BoxIo, Connector, DialFailure, DialRefusal, Dialer, Limits, Registry, SessionEnd};
+use tunnel::{AllowList, BoxIo, Connector, DialFailure, Dialer, DialerError, Limits, Registry, SessionEnd};
 
 const CLUSTER: &str = "00000000-0000-4000-8000-000000000001";
 
@@ -22,10 +22,10 @@ struct Hub {
     registry: Registry,
     ends: Arc<Mutex<Vec<SessionEnd>>>,
     /// Attempts that are refused before one is let in.
-    refusals: Arc<Mutex<VecDeque<&'static str>>>,
+    rejections: Arc<Mutex<VecDeque<&'static str>>>,
     seen: Arc<Mutex<Vec<String>>>,
     /// When each attempt came.
-    asked: Arc<Mutex<Vec<tokio::time::Instant>>>,
+    attempts: Arc<Mutex<Vec<tokio::time::Instant>>>,
     /// What is sent at once when one is let in, before anything that the registry has to say.
     greeting: Vec<u8>,
     /// When notified, the pipes stay open and carry nothing more.
@@ -38,7 +38,7 @@ struct Hub {
 const SLOW: usize = 2_000;
 
 /// Carries bytes one way, slowly.
-async fn crawl(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+async fn copy_slowly(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut part = [0; SLOW / 10];
     loop {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -52,16 +52,16 @@ impl Hub {
         Self {
             registry: Registry::new(Env::system(), Limits::default()),
             ends: Arc::default(),
-            refusals: Arc::default(),
+            rejections: Arc::default(),
             seen: Arc::default(),
-            asked: Arc::default(),
+            attempts: Arc::default(),
             greeting: Vec::new(),
             stall: Arc::default(),
             is_slow: false,
         }
     }
 
-    async fn answer(self, mut io: DuplexStream) {
+    async fn accept(self, mut io: DuplexStream) {
         let head = read_head(&mut io).await;
         let headers = parse_headers(&head);
         let token = headers
@@ -69,10 +69,10 @@ impl Hub {
             .map_or("none", |value| value.to_str().expect("text"));
         self.seen.lock().expect("no panic").push(token.to_owned());
         let now = tokio::time::Instant::now();
-        self.asked.lock().expect("no panic").push(now);
-        let refusal = self.refusals.lock().expect("no panic").pop_front();
-        if let Some(refusal) = refusal {
-            io.write_all(refusal.as_bytes())
+        self.attempts.lock().expect("no panic").push(now);
+        let rejection = self.rejections.lock().expect("no panic").pop_front();
+        if let Some(rejection) = rejection {
+            io.write_all(rejection.as_bytes())
                 .await
                 .expect("a client that reads");
             return;
@@ -92,7 +92,7 @@ impl Hub {
             let carried = async {
                 if is_slow {
                     let (near, io) = (tokio::io::split(&mut near), tokio::io::split(&mut io));
-                    tokio::try_join!(crawl(near.0, io.1), crawl(io.0, near.1)).map(drop)
+                    tokio::try_join!(copy_slowly(near.0, io.1), copy_slowly(io.0, near.1)).map(drop)
                 } else {
                     tokio::io::copy_bidirectional(&mut near, &mut io).await.map(drop)
                 }
@@ -132,7 +132,7 @@ impl Connector for Hub {
         let hub = self.clone();
         Box::pin(async move {
             let (near, far) = duplex(64 << 10);
-            tokio::spawn(hub.answer(far));
+            tokio::spawn(hub.accept(far));
             Ok(Box::new(near) as BoxIo)
         })
     }
@@ -143,7 +143,7 @@ impl Connector for Hub {
 struct Targets;
 
 impl Dialer for Targets {
-    fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialRefusal>> {
+    fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         let address = address.to_owned();
         Box::pin(async move {
             let (near, mut far) = duplex(16 << 10);
@@ -159,7 +159,7 @@ impl Dialer for Targets {
                 }
                 "hang:1" => std::mem::forget(far),
                 _ => {
-                    return Err(DialRefusal::Failed {
+                    return Err(DialerError::Failed {
                         address,
                         source: io::ErrorKind::ConnectionRefused.into(),
                     });
@@ -262,7 +262,7 @@ async fn the_far_side_closing_is_an_orderly_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_or_failed_dial_says_why() {
+async fn a_rejected_or_failed_dial_reports_the_reason() {
     let hub = Hub::new();
     let mut agent = start_agent(&hub);
     agent.connected(&hub).await;
@@ -330,10 +330,10 @@ async fn the_newest_session_of_a_cluster_wins() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reconnects_with_a_fresh_credential_until_the_hub_lets_it_in() {
+async fn reconnects_with_a_fresh_credential_until_accepted() {
     let hub = Hub::new();
     for _ in 0..5 {
-        hub.refusals
+        hub.rejections
             .lock()
             .expect("no panic")
             .push_back("HTTP/1.1 403 Forbidden\r\nContent-Length: 9\r\n\r\nno rights");
@@ -351,19 +351,19 @@ async fn reconnects_with_a_fresh_credential_until_the_hub_lets_it_in() {
 
 /// The times between attempts.
 fn waits(hub: &Hub) -> Vec<Duration> {
-    let asked = hub.asked.lock().expect("no panic");
-    asked.windows(2).map(|two| two[1] - two[0]).collect()
+    let attempts = hub.attempts.lock().expect("no panic");
+    attempts.windows(2).map(|two| two[1] - two[0]).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn asks_for_ever_but_never_often_and_never_in_step() {
+async fn retries_forever_with_backoff_and_jitter() {
     const HOURS: usize = 1_000;
     let hub = Hub::new();
-    let refusal = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
-    hub.refusals
+    let rejection = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
+    hub.rejections
         .lock()
         .expect("no panic")
-        .extend(std::iter::repeat_n(refusal, HOURS));
+        .extend(std::iter::repeat_n(rejection, HOURS));
     let mut agent = start_agent(&hub);
     agent.connected(&hub).await;
     let waits_were = waits(&hub);
@@ -388,11 +388,11 @@ async fn asks_for_ever_but_never_often_and_never_in_step() {
         hub.registry.disconnect(CLUSTER);
         agent.disconnected().await;
         agent.connected(&hub).await;
-        let again = *hub.asked.lock().expect("no panic").last().expect("an attempt");
+        let again = *hub.attempts.lock().expect("no panic").last().expect("an attempt");
         let wait = again - lost;
         let first = Duration::from_millis(500);
-        let as_it_should = if soon { wait <= first + tick } else { wait >= first };
-        assert!(as_it_should, "{wait:?} after {stays:?}");
+        let as_expected = if soon { wait <= first + tick } else { wait >= first };
+        assert!(as_expected, "{wait:?} after {stays:?}");
     }
 }
 
@@ -415,7 +415,7 @@ async fn both_ends_notice_a_dead_link_in_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_link_carries_much_and_its_end_is_noticed_as_soon() {
+async fn a_slow_link_works_and_its_loss_is_detected_quickly() {
     const SIZE: usize = 300_000;
     let hub = Hub {
         is_slow: true,
@@ -444,7 +444,7 @@ async fn a_slow_link_carries_much_and_its_end_is_noticed_as_soon() {
 
 /// The same from a hub that means ill, to an agent.
 #[tokio::test(start_paused = true)]
-async fn a_frame_of_the_hub_that_claims_two_gigabytes_is_refused() {
+async fn the_agent_rejects_a_two_gigabyte_frame() {
     let mut greeting = vec![0x82, 0x7f];
     greeting.extend_from_slice(&(1_u64 << 31).to_be_bytes());
     greeting.extend_from_slice(&[0; 10]);

@@ -1,5 +1,4 @@
-//! Socket I/O that notes whether bytes move, for a message takes long on a slow link: the first byte of one says that
-//! somebody is there, not only its last.
+//! Socket I/O that tracks progress. A message takes long on a slow link, so each byte counts as a sign of life.
 
 use std::io;
 use std::pin::Pin;
@@ -11,22 +10,22 @@ use tokio::time::Instant;
 
 /// I/O whose owner asks now and then whether anything has moved.
 #[derive(Debug)]
-pub(crate) struct Moving<S> {
+pub(crate) struct ProgressIo<S> {
     io: S,
-    pace: Pace,
+    sizer: WriteSizer,
     /// Bytes were received since the owner looked.
     pub(crate) received: bool,
     /// Bytes were taken since the owner looked.
-    pub(crate) taken: bool,
+    pub(crate) written: bool,
 }
 
-impl<S> Moving<S> {
+impl<S> ProgressIo<S> {
     pub(crate) fn new(io: S) -> Self {
         Self {
             io,
-            pace: Pace::new(Instant::now()),
+            sizer: WriteSizer::new(Instant::now()),
             received: false,
-            taken: false,
+            written: false,
         }
     }
 }
@@ -35,23 +34,23 @@ impl<S> Moving<S> {
 /// as a whole: what the link has lately taken in a second, by the slowest of a few windows, for buffers on the way take
 /// the first of it at once.
 #[derive(Debug)]
-struct Pace {
+struct WriteSizer {
     begin: Instant,
-    taken: usize,
+    written: usize,
     /// Bytes taken in each of the windows before.
     before: [usize; 3],
 }
 
-impl Pace {
+impl WriteSizer {
     const WINDOW: Duration = Duration::from_millis(100);
     /// 2 s at 2 kB/s.
-    const LEAST: usize = 4 << 10;
-    const MOST: usize = 64 << 10;
+    const MIN_BYTES: usize = 4 << 10;
+    const MAX_BYTES: usize = 64 << 10;
 
     fn new(now: Instant) -> Self {
         Self {
             begin: now,
-            taken: 0,
+            written: 0,
             before: [0; 3],
         }
     }
@@ -64,18 +63,18 @@ impl Pace {
             let windows = passed.as_millis() / Self::WINDOW.as_millis();
             let [first, second, _] = self.before;
             self.before = match windows {
-                1 => [self.taken, first, second],
-                2 => [0, self.taken, first],
+                1 => [self.written, first, second],
+                2 => [0, self.written, first],
                 _ => [0; 3],
             };
-            (self.begin, self.taken) = (now, 0);
+            (self.begin, self.written) = (now, 0);
         }
         let slowest = self.before.into_iter().min().unwrap_or(0);
-        slowest.saturating_mul(10).clamp(Self::LEAST, Self::MOST)
+        slowest.saturating_mul(10).clamp(Self::MIN_BYTES, Self::MAX_BYTES)
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Moving<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ProgressIo<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -88,17 +87,17 @@ impl<S: AsyncRead + Unpin> AsyncRead for Moving<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Moving<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ProgressIo<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let limit = self.pace.limit(Instant::now());
+        let limit = self.sizer.limit(Instant::now());
         let part = &bytes[..bytes.len().min(limit)];
         let size = ready!(Pin::new(&mut self.io).poll_write(context, part))?;
-        self.taken |= size > 0;
-        self.pace.taken = self.pace.taken.saturating_add(size);
+        self.written |= size > 0;
+        self.sizer.written = self.sizer.written.saturating_add(size);
         Poll::Ready(Ok(size))
     }
 
@@ -118,30 +117,30 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn notes_what_moves_in_short_writes() {
+    async fn tracks_progress_of_short_writes() {
         let (near, mut far) = tokio::io::duplex(1 << 20);
-        let mut near = Moving::new(near);
-        assert_eq!(near.write(&[0; 1 << 16]).await.unwrap(), Pace::LEAST);
-        assert_eq!((near.received, near.taken), (false, true));
+        let mut near = ProgressIo::new(near);
+        assert_eq!(near.write(&[0; 1 << 16]).await.unwrap(), WriteSizer::MIN_BYTES);
+        assert_eq!((near.received, near.written), (false, true));
         far.write_all(b"x").await.unwrap();
         near.read_u8().await.unwrap();
         assert!(near.received);
     }
 
     /// The limits that follow when so many bytes are taken in each window.
-    fn limits(taken: &[usize]) -> Vec<usize> {
+    fn limits(written: &[usize]) -> Vec<usize> {
         let mut now = Instant::now();
-        let mut pace = Pace::new(now);
-        let limits = taken.iter().map(|bytes| {
-            pace.taken += bytes;
-            now += Pace::WINDOW;
-            pace.limit(now)
+        let mut sizer = WriteSizer::new(now);
+        let limits = written.iter().map(|bytes| {
+            sizer.written += bytes;
+            now += WriteSizer::WINDOW;
+            sizer.limit(now)
         });
         limits.collect()
     }
 
     #[test]
-    fn writes_are_as_long_as_the_link_is_fast() {
+    fn write_size_follows_link_speed() {
         const MIB: usize = 1 << 20;
         assert_eq!(limits(&[MIB; 4]), [4096, 4096, 65536, 65536]);
         assert_eq!(limits(&[2_000; 5])[2..], [20_000; 3]);
@@ -155,10 +154,10 @@ mod tests {
     fn a_pause_makes_the_next_write_short() {
         let now = Instant::now();
         for (pause, limit) in [(1, 65536), (2, 4096), (5, 4096)] {
-            let mut pace = Pace::new(now);
-            pace.before = [1 << 20; 3];
-            pace.taken = 1 << 20;
-            assert_eq!(pace.limit(now + Pace::WINDOW * pause), limit, "{pause}");
+            let mut sizer = WriteSizer::new(now);
+            sizer.before = [1 << 20; 3];
+            sizer.written = 1 << 20;
+            assert_eq!(sizer.limit(now + WriteSizer::WINDOW * pause), limit, "{pause}");
         }
     }
 }
