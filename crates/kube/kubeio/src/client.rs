@@ -301,14 +301,14 @@ impl Client {
         mut on_item: impl FnMut(Value),
     ) -> Result<(ListResult, usize), Error> {
         let path = path(resource, namespace, None, None) + options.query().as_str();
-        let description = self.describe(&Method::GET, &path);
+        let label = self.describe(&Method::GET, &path);
         let request = request(Method::GET, &path, None, "application/json")?;
-        let response = self.send_checked(&description, request).await?;
+        let response = self.send_checked(&label, request).await?;
         let bytes = self
-            .read_body(&description, response.into_body(), self.bounds.response_bytes)
+            .read_body(&label, response.into_body(), self.bounds.response_bytes)
             .await?;
         let (metadata, items) = crate::nested::page(&bytes).map_err(|error| Error::InvalidResponse {
-            request: description,
+            request: label,
             problem: error.to_string(),
         })?;
         let api_version = resource.api_version();
@@ -562,13 +562,13 @@ impl Client {
         form: crate::ResponseFormat,
         timeout: Duration,
     ) -> Result<WatchStream, Error> {
-        let description = self.describe(&Method::GET, path);
+        let label = self.describe(&Method::GET, path);
         let mut request = request(Method::GET, path, None, "")?;
         let accept = HeaderValue::from_static(form.accept());
         request.headers_mut().insert(header::ACCEPT, accept);
-        let response = self.send_checked(&description, request).await?;
+        let response = self.send_checked(&label, request).await?;
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout + WATCH_GRACE);
-        Ok(WatchStream::new(description, response.into_body(), deadline))
+        Ok(WatchStream::new(label, response.into_body(), deadline))
     }
 
     /// Gets any path as JSON, such as `/version`.
@@ -578,11 +578,11 @@ impl Client {
 
     /// Streams the response to a GET of any size. The stream ends with [`Error::Transport`] if the response is cut off.
     pub async fn download(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
-        let description = self.describe(&Method::GET, path);
+        let label = self.describe(&Method::GET, path);
         let request = request(Method::GET, path, None, "")?;
-        let body = self.send_checked(&description, request).await?.into_body();
+        let body = self.send_checked(&label, request).await?.into_body();
         let transport_error = move |source| Error::Transport {
-            request: description.clone(),
+            request: label.clone(),
             source,
         };
         Ok(body.into_data_stream().map_err(transport_error).boxed())
@@ -602,11 +602,11 @@ impl Client {
         request: Request<Vec<u8>>,
         limit: usize,
     ) -> Result<Response<Bytes>, Error> {
-        let description = self.describe(request.method(), request.uri().path());
+        let label = self.describe(request.method(), request.uri().path());
         let request = request.map(|body| Full::new(Bytes::from(body)));
-        let response = self.send(&description, request).await?;
+        let response = self.send(&label, request).await?;
         let (parts, body) = response.into_parts();
-        let bytes = self.read_body(&description, body, limit).await?;
+        let bytes = self.read_body(&label, body, limit).await?;
         Ok(Response::from_parts(parts, bytes))
     }
 
@@ -616,13 +616,13 @@ impl Client {
     /// # Errors
     /// [`Error::Transport`] or [`Error::Timeout`].
     pub async fn forward(&self, request: Request<Bytes>) -> Result<Response<Body>, Error> {
-        let description = self.describe(request.method(), request.uri().path());
+        let label = self.describe(request.method(), request.uri().path());
         let mut request = request.map(Full::new);
         request.extensions_mut().insert(crate::https::Dedicated);
         let sent = tokio::time::timeout(REQUEST_TIMEOUT, self.transport.send(request)).await;
-        sent.map_err(|_| timeout(&description, REQUEST_TIMEOUT))?
+        sent.map_err(|_| timeout(&label, REQUEST_TIMEOUT))?
             .map_err(|source| Error::Transport {
-                request: description,
+                request: label,
                 source,
             })
     }
@@ -648,23 +648,23 @@ impl Client {
         body: Option<&Value>,
         content_type: &'static str,
     ) -> Result<Value, Error> {
-        let description = self.describe(&method, path);
+        let label = self.describe(&method, path);
         let request = request(method, path, body, content_type)?;
-        Ok(self.read_value(description, request).await?.0)
+        Ok(self.read_value(label, request).await?.0)
     }
 
     /// Returns a successful response as JSON, with its size in bytes.
     async fn read_value(
         &self,
-        description: String,
+        label: String,
         request: Request<Full<Bytes>>,
     ) -> Result<(Value, usize), Error> {
-        let response = self.send_checked(&description, request).await?;
+        let response = self.send_checked(&label, request).await?;
         let bytes = self
-            .read_body(&description, response.into_body(), self.bounds.response_bytes)
+            .read_body(&label, response.into_body(), self.bounds.response_bytes)
             .await?;
         let value = crate::nested::response(&bytes).map_err(|error| Error::InvalidResponse {
-            request: description,
+            request: label,
             problem: error.to_string(),
         })?;
         Ok((value, bytes.len()))
@@ -673,10 +673,10 @@ impl Client {
     /// Sends a request and converts a failure status to an error. A successful body is left unread.
     async fn send_checked(
         &self,
-        description: &str,
+        label: &str,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Body>, Error> {
-        let response = self.send(description, request).await?;
+        let response = self.send(label, request).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -687,7 +687,7 @@ impl Client {
             .and_then(|value| value.to_str().ok())
             .and_then(|value| value.parse().ok());
         let bytes = self
-            .read_body(description, response.into_body(), self.bounds.response_bytes)
+            .read_body(label, response.into_body(), self.bounds.response_bytes)
             .await?;
         let mut error = ApiError::from_body(code, &bytes);
         if let (0, Some(seconds)) = (error.retry_after_seconds, retry_after) {
@@ -696,11 +696,7 @@ impl Client {
         Err(Error::Api(error))
     }
 
-    async fn send(
-        &self,
-        description: &str,
-        mut request: Request<Full<Bytes>>,
-    ) -> Result<Response<Body>, Error> {
+    async fn send(&self, label: &str, mut request: Request<Full<Bytes>>) -> Result<Response<Body>, Error> {
         request
             .headers_mut()
             .entry(header::USER_AGENT)
@@ -709,32 +705,32 @@ impl Client {
         loop {
             let sending = self.transport.send(request.clone());
             let outcome = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
-            let outcome = outcome.map_err(|_| timeout(description, REQUEST_TIMEOUT))?;
+            let outcome = outcome.map_err(|_| timeout(label, REQUEST_TIMEOUT))?;
             let Some(pause) = retries.delay(request.method(), &outcome) else {
                 return outcome.map_err(|source| Error::Transport {
-                    request: description.to_owned(),
+                    request: label.to_owned(),
                     source,
                 });
             };
             drop(outcome);
-            tracing::debug!(request = description, ?pause, "retrying a request");
+            tracing::debug!(request = label, ?pause, "retrying a request");
             tokio::time::sleep(pause).await;
         }
     }
 
     /// Reads a body of at most `limit` bytes. A slow link is tolerated as long as data keeps arriving.
-    async fn read_body(&self, description: &str, mut body: Body, limit: usize) -> Result<Bytes, Error> {
+    async fn read_body(&self, label: &str, mut body: Body, limit: usize) -> Result<Bytes, Error> {
         let started = Instant::now();
         let mut buffer = BytesMut::new();
         while let Some(frame) = tokio::time::timeout(REQUEST_TIMEOUT, body.frame())
             .await
-            .map_err(|_| timeout(description, REQUEST_TIMEOUT))?
+            .map_err(|_| timeout(label, REQUEST_TIMEOUT))?
         {
             if let Some(max_time) = self.body_timeout.filter(|max_time| started.elapsed() > *max_time) {
-                return Err(timeout(description, max_time));
+                return Err(timeout(label, max_time));
             }
             let frame = frame.map_err(|source| Error::Transport {
-                request: description.to_owned(),
+                request: label.to_owned(),
                 source,
             })?;
             let Ok(data) = frame.into_data() else {
@@ -742,7 +738,7 @@ impl Client {
             };
             if buffer.len() + data.len() > limit {
                 return Err(Error::TooLarge {
-                    request: description.to_owned(),
+                    request: label.to_owned(),
                     limit,
                 });
             }
@@ -752,9 +748,9 @@ impl Client {
     }
 }
 
-fn timeout(description: &str, limit: Duration) -> Error {
+fn timeout(label: &str, limit: Duration) -> Error {
     Error::Timeout {
-        request: description.to_owned(),
+        request: label.to_owned(),
         limit,
     }
 }
@@ -803,11 +799,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fake::{FakeServer, json_response};
+    use crate::fake::{Fake, json_response};
 
     #[tokio::test]
     async fn dry_runs_set_the_query_parameter() {
-        let (fake, object) = (FakeServer::default(), json!({"metadata": {"name": "a"}}));
+        let (fake, object) = (Fake::default(), json!({"metadata": {"name": "a"}}));
         let client = fake.client();
         let pods = ApiResource::namespaced("", "v1", "pods", "Pod");
         for _ in 0..3 {

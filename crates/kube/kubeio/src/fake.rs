@@ -19,7 +19,7 @@ type FakeResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
 /// Clones share the script. A request waits until a response is queued.
 #[derive(Clone, Default)]
-pub(crate) struct FakeServer {
+pub(crate) struct Fake {
     shared: Arc<Shared>,
 }
 
@@ -30,7 +30,7 @@ struct Shared {
     notify: Notify,
 }
 
-impl FakeServer {
+impl Fake {
     pub(crate) fn respond(&self, respond: FakeResponse) {
         self.shared.responses.lock().unwrap().push_back(Ok(respond));
         self.shared.notify.notify_waiters();

@@ -329,7 +329,7 @@ impl Mapper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{FakeServer, json_response, status_response};
+    use crate::fake::{Fake, json_response, status_response};
     use serde_json::json;
 
     fn gvk(api_version: &str, kind: &str) -> Gvk {
@@ -338,7 +338,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_aggregated_discovery_and_refreshes_only_for_unknown_kinds() {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         let widgets = json!({"kind": "APIGroupDiscoveryList", "items": [{"metadata": {"name": "x.io"}, "versions": [
             {"version": "v1", "freshness": "Current", "resources": [{"resource": "widgets", "scope": "Cluster",
               "responseKind": {"group": "x.io", "version": "v1", "kind": "Widget"}, "verbs": ["get"],
@@ -363,7 +363,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_missing_kind_is_rediscovered_at_a_limited_rate() {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         let serve = |kind: &str| {
             fake.respond(json_response(
                 &json!({"kind": "APIVersions", "versions": vec!["v1"; 58]}),
@@ -428,7 +428,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_legacy_discovery_and_tolerates_a_failed_group() {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         fake.respond(json_response(&json!({"kind": "APIVersions", "versions": ["v1"]})));
         fake.respond(json_response(
             &json!({"kind": "APIResourceList", "groupVersion": "v1", "resources": [

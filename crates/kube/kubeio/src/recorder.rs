@@ -226,13 +226,13 @@ fn seconds(time: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{FakeServer, json_response, status_response};
+    use crate::fake::{Fake, json_response, status_response};
 
     fn subject() -> Value {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "a", "name": "x", "uid": "u"}})
     }
 
-    async fn requests(fake: &FakeServer, count: usize) {
+    async fn requests(fake: &Fake, count: usize) {
         while fake.requests().len() < count {
             tokio::task::yield_now().await;
         }
@@ -248,7 +248,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn counts_repeats_and_recreates_an_expired_event() {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         for answer in [
             json_response(&json!({})),
             json_response(&json!({})),

@@ -101,10 +101,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fake::{FakeServer, json_response};
+    use crate::fake::{Fake, json_response};
 
     fn responding_with(text: &str) -> Transport {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         for _ in 0..10 {
             fake.respond(json_response(&json!({"says": text})));
         }
@@ -162,7 +162,7 @@ mod tests {
         };
         let contents = read_files(&path).unwrap();
         let polling = tokio::spawn(poll_files(vec![path.clone()], contents, transports, load));
-        let client = FakeServer::default()
+        let client = Fake::default()
             .client()
             .with_transport(Transport::latest(transport));
         for (text, expected) in [

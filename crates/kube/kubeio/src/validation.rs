@@ -87,7 +87,7 @@ mod tests {
 
     use super::*;
     use crate::Patch;
-    use crate::fake::{FakeServer, json_response};
+    use crate::fake::{Fake, json_response};
 
     #[test]
     fn reads_the_texts_of_warning_headers() {
@@ -103,7 +103,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_writes_ask_for_validation() {
-        let (fake, object) = (FakeServer::default(), json!({}));
+        let (fake, object) = (Fake::default(), json!({}));
         let client = fake.client().with_field_validation(FieldValidation::Strict);
         let nodes = ApiResource::cluster("", "v1", "nodes", "Node");
         for _ in 0..3 {

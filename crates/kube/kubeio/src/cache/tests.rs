@@ -1,6 +1,6 @@
 use super::*;
 use crate::ListOptions;
-use crate::fake::{FakeServer, json_response, object, status_response};
+use crate::fake::{Fake, json_response, object, status_response};
 use serde_json::json;
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
@@ -19,7 +19,7 @@ fn names(cache: &Cache) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn lists_then_watches_and_notifies_subscribers() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(json_response(&list(
         "5",
         vec![object("a", "x", "3"), object("a", "y", "4")],
@@ -45,7 +45,7 @@ async fn lists_then_watches_and_notifies_subscribers() {
 
 #[tokio::test(start_paused = true)]
 async fn resumes_a_broken_watch() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(json_response(&list("5", vec![])));
     let first = fake.stream();
     let second = fake.stream();
@@ -64,7 +64,7 @@ async fn resumes_a_broken_watch() {
 
 #[tokio::test(start_paused = true)]
 async fn relists_after_410_and_notifies_the_diff() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(json_response(&list(
         "5",
         vec![object("a", "x", "3"), object("a", "y", "4")],
@@ -117,7 +117,7 @@ async fn slow_subscriber_sees_only_the_latest_state() {
 
 #[tokio::test(start_paused = true)]
 async fn expired_page_falls_back_to_a_full_list() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     let mut first = list("5", vec![object("a", "x", "3")]);
     first["metadata"]["continue"] = json!("next");
     fake.respond(json_response(&first));
@@ -145,7 +145,7 @@ async fn expired_page_falls_back_to_a_full_list() {
 
 #[tokio::test(start_paused = true)]
 async fn dropping_the_last_clone_stops_the_task() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(json_response(&list("5", vec![])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
@@ -166,7 +166,7 @@ async fn bounded_cache_empties_over_its_limit_and_refills() {
         large["data"] = json!("x".repeat(2 << 10));
         large
     };
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client().with_bounds(bounds), PODS, CacheOptions::default());
@@ -198,7 +198,7 @@ async fn rejects_pages_whose_total_is_too_large() {
         total_bytes: 200,
         ..crate::Bounds::default()
     };
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     let mut page = list("5", vec![object("a", "x", "3")]);
     page["metadata"]["continue"] = json!("next");
     for _ in 0..2 {
@@ -216,7 +216,7 @@ async fn stores_the_transformed_object() {
         object["metadata"]["labels"] = json!({"k": label});
         object
     };
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(json_response(&list("5", vec![labelled("3", "one")])));
     let watch = fake.stream();
     let transform = |object: Value| object["metadata"]["labels"]["k"].as_str().map(str::to_owned);
@@ -240,7 +240,7 @@ async fn stores_the_transformed_object() {
 
 #[tokio::test(start_paused = true)]
 async fn ignores_events_older_than_a_put() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
@@ -277,7 +277,7 @@ async fn put_does_not_undo_a_concurrent_event() {
         store.apply(ObjectKey::new("a", "x"), entry, |_| true);
     };
     for (race, expected) in [(deleted, None), (newer, Some("9"))] {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
         let _watch = fake.stream();
         let store = Arc::new(std::sync::OnceLock::<Arc<Store<Value>>>::new());
@@ -304,7 +304,7 @@ async fn bounded_cache_ignores_put() {
         total_bytes: 4 << 10,
         ..crate::Bounds::default()
     };
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client().with_bounds(bounds), PODS, CacheOptions::default());

@@ -7,17 +7,17 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::CacheOptions;
-use crate::fake::{FakeServer, Stream, json_response, object, status_response};
+use crate::fake::{Fake, Stream, json_response, object, status_response};
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 const SETS: ApiResource = ApiResource::namespaced("apps", "v1", "daemonsets", "DaemonSet");
 
-fn context(fake: &FakeServer) -> Context {
+fn context(fake: &Fake) -> Context {
     let manager = Manager::new(fake.client(), Env::system(), "tester");
     Context::start(manager, CancellationToken::new())
 }
 
-fn serve(fake: &FakeServer, items: &[Value]) -> Stream {
+fn serve(fake: &Fake, items: &[Value]) -> Stream {
     fake.respond(json_response(
         &json!({"metadata": {"resourceVersion": "5"}, "items": items}),
     ));
@@ -25,7 +25,7 @@ fn serve(fake: &FakeServer, items: &[Value]) -> Stream {
 }
 
 /// An informer that has listed and watches.
-async fn pods(fake: &FakeServer, context: &Context, items: &[Value]) -> (Cache, Stream) {
+async fn pods(fake: &Fake, context: &Context, items: &[Value]) -> (Cache, Stream) {
     let stream = serve(fake, items);
     let informer = context.informer(PODS, CacheOptions::default());
     informer.ready().await;
@@ -48,7 +48,7 @@ fn scrape(context: &Context) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn equal_informers_share_one_watch_until_the_last_is_dropped() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     let context = context(&fake);
     let (first, stream) = pods(&fake, &context, &[object("a", "x", "3")]).await;
     let second = context.informer(PODS, CacheOptions::default());
@@ -68,7 +68,7 @@ async fn equal_informers_share_one_watch_until_the_last_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn executes_in_order_and_stops_at_the_first_conflict() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     let context = context(&fake);
     let mut pod = object("a", "x", "3");
     pod["metadata"]["uid"] = json!("u");
@@ -122,7 +122,7 @@ async fn executes_in_order_and_stops_at_the_first_conflict() {
 
 #[tokio::test(start_paused = true)]
 async fn retries_with_back_off_requeues_and_counts() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     let context = context(&fake);
     let pod = object("a", "x", "3");
     let (informer, _stream) = pods(&fake, &context, std::slice::from_ref(&pod)).await;
@@ -174,7 +174,7 @@ async fn owner_change_enqueues_both_owners_and_updates_the_index() {
         pod
     };
     assert_eq!(controller_key(&owned("other.io/v1", "one", "3"), &SETS), None);
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     let context = context(&fake);
     let (informer, stream) = pods(&fake, &context, &[owned("apps/v1", "one", "3")]).await;
     let index = Index::new(&informer, |pod| Vec::from_iter(controller_key(pod, &SETS)));
@@ -190,7 +190,7 @@ async fn owner_change_enqueues_both_owners_and_updates_the_index() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_is_added_at_run_time_waits_for_its_crd_and_ends_when_dropped() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     let context = context(&fake);
     let controller = Controller::new("test", &context);
     let handle = controller.handle();

@@ -1,5 +1,5 @@
 use super::*;
-use crate::fake::{FakeServer, json_response, status_response};
+use crate::fake::{Fake, json_response, status_response};
 
 fn config() -> ElectorConfig {
     ElectorConfig::new("system", "agent", "me")
@@ -27,7 +27,7 @@ fn decides_as_client_go_does() {
 
 #[tokio::test(start_paused = true)]
 async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     fake.respond(status_response(404, "NotFound"));
     fake.respond(json_response(&lease("me", "1")));
     let shutdown = CancellationToken::new();
@@ -54,7 +54,7 @@ async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn works_with_and_without_an_election() {
     for election in [None, Some(config())] {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         let elected = election.is_some();
         if elected {
             fake.respond(status_response(404, "NotFound"));
@@ -79,7 +79,7 @@ async fn works_with_and_without_an_election() {
 
 #[tokio::test(start_paused = true)]
 async fn acquires_an_expired_lease() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     let elector = Elector::new(fake.client(), Env::system(), config());
     let start = Instant::now();
     let mut observed = None;
@@ -94,7 +94,7 @@ async fn acquires_an_expired_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn gives_up_after_the_renew_deadline() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     for _ in 0..20 {
         fake.respond(status_response(500, "InternalError"));
     }
@@ -111,7 +111,7 @@ async fn gives_up_after_the_renew_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn conflicts_are_retried_until_the_renew_deadline() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     for is_conflict in [true, false, true, true, true, true, true] {
         fake.respond(json_response(&lease("me", "1")));
         fake.respond(if is_conflict {

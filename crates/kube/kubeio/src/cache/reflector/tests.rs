@@ -2,23 +2,23 @@ use serde_json::json;
 
 use super::*;
 use crate::Cache;
-use crate::fake::{FakeServer, json_response, object, status_response};
+use crate::fake::{Fake, json_response, object, status_response};
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 
-fn list(fake: &FakeServer, next: &str, items: &[Value]) {
+fn list(fake: &Fake, next: &str, items: &[Value]) {
     let metadata = json!({"resourceVersion": "5", "continue": next});
     fake.respond(json_response(
         &json!({"kind": "PodList", "metadata": metadata, "items": items}),
     ));
 }
 
-fn start(fake: &FakeServer) -> Cache {
+fn start(fake: &Fake) -> Cache {
     Cache::start(fake.client(), PODS, CacheOptions::default())
 }
 
 /// Advances paused time until `count` requests have arrived.
-async fn requests(fake: &FakeServer, count: usize) -> Vec<String> {
+async fn requests(fake: &Fake, count: usize) -> Vec<String> {
     while fake.requests().len() < count {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -27,7 +27,7 @@ async fn requests(fake: &FakeServer, count: usize) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
-    type Failure = fn(&FakeServer);
+    type Failure = fn(&Fake);
     let cases: [(&str, Failure, bool); 8] = [
         ("504", |it| it.respond(status_response(504, "Timeout")), true),
         (
@@ -54,7 +54,7 @@ async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
         ),
     ];
     for (case, fail, lists) in cases {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         list(&fake, "", &[]);
         fail(&fake);
         let _cache = start(&fake);
@@ -68,7 +68,7 @@ async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_always_fails_does_not_cause_a_storm_of_lists() {
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     for _ in 0..8 {
         list(&fake, "", &[]);
         fake.respond(status_response(403, "Forbidden"));
@@ -89,7 +89,7 @@ async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recover
         .with_writer(log.reopen().unwrap())
         .with_max_level(tracing::Level::WARN);
     let _tracing = runtime::trace_thread(subscriber.finish());
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     list(&fake, "", &[object("a", "x", "3")]);
     for _ in 0..14 {
         fake.fail(io::ErrorKind::ConnectionRefused);
@@ -115,7 +115,7 @@ async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recover
 
 #[tokio::test(start_paused = true)]
 async fn a_page_is_projected_before_the_next_is_requested() {
-    let (fake, read) = (FakeServer::default(), Arc::new(AtomicUsize::new(0)));
+    let (fake, read) = (Fake::default(), Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&read);
     let count = move |_| counter.fetch_add(1, Ordering::SeqCst);
     let cache = Cache::start_with_transform(fake.client(), PODS, CacheOptions::default(), count);
@@ -148,7 +148,7 @@ async fn an_object_that_is_too_deep_affects_no_other() {
             .map(|it| ObjectKey::from_object(it).name)
             .collect()
     };
-    let fake = FakeServer::default();
+    let fake = Fake::default();
     list(
         &fake,
         "",
@@ -174,7 +174,7 @@ async fn an_object_that_is_too_deep_affects_no_other() {
 #[tokio::test(start_paused = true)]
 async fn jitter_differs_between_network_clients_and_repeats_in_process() {
     let time_of_retries = async |client: Client| {
-        let fake = FakeServer::default();
+        let fake = Fake::default();
         let mut times = Vec::new();
         let started = Instant::now();
         let _cache = Cache::start(
@@ -189,7 +189,7 @@ async fn jitter_differs_between_network_clients_and_repeats_in_process() {
         }
         times
     };
-    let local = || FakeServer::default().client();
+    let local = || Fake::default().client();
     assert_eq!(time_of_retries(local()).await, time_of_retries(local()).await);
     // Its transport is replaced before any request.
     let network = || Client::from_config(kube::Config::new("http://127.0.0.1".parse().unwrap())).unwrap();
