@@ -95,7 +95,9 @@ impl Frame {
         let kind = match kind {
             1 => Kind::Data(bytes),
             2 => Kind::Connect(bytes.slice(..bytes.len().min(MAX_TEXT + 1))),
-            3 => Kind::Error(cut(&String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_TEXT)])).to_owned()),
+            3 => Kind::Error(
+                truncate(&String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_TEXT)])).to_owned(),
+            ),
             4 => Kind::AddClient,
             5 => Kind::RemoveClient,
             6 => Kind::Pause,
@@ -110,7 +112,7 @@ impl Frame {
         let (number, payload): (i64, &[u8]) = match &self.kind {
             Kind::Data(bytes) => (1, bytes),
             Kind::Connect(target) => (2, target),
-            Kind::Error(text) => (3, cut(text).as_bytes()),
+            Kind::Error(text) => (3, truncate(text).as_bytes()),
             Kind::AddClient => (4, &[]),
             Kind::RemoveClient => (5, &[]),
             Kind::Pause => (6, &[]),
@@ -141,7 +143,7 @@ fn put_header(out: &mut BytesMut, id: i64, conn: ConnId, number: i64) {
 }
 
 /// The longest start of `text` that a receiver reads, cut between characters.
-fn cut(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     let mut end = text.len().min(MAX_TEXT);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_cut_to_a_hundred_bytes_between_characters() {
+    fn truncates_text_at_a_character_boundary() {
         let text = format!("{}é", "x".repeat(99));
         let bytes = frame(Kind::Error(text.clone())).encode();
         assert_eq!(Frame::decode(bytes).unwrap().kind, Kind::Error("x".repeat(99)));
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_off_header_is_refused() {
+    fn rejects_a_truncated_header() {
         for end in 0..6 {
             assert_eq!(
                 Frame::decode(Bytes::copy_from_slice(&b"\x02\x04\x02\xb0\xea\x01"[..end])),

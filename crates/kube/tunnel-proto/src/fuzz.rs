@@ -1,4 +1,4 @@
-//! Fuzz bodies: any bytes from a peer, and what must hold after them.
+//! Fuzz target bodies: arbitrary bytes from a peer, and the invariants that must hold afterwards.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Received bytes that nobody has read yet.
+//! The buffer of received, unread bytes.
 
 use std::collections::VecDeque;
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_back_what_went_in_whatever_the_sizes() {
+    fn preserves_bytes_for_any_chunk_sizes() {
         let mut inbox = Inbox::default();
         let mut sent = Vec::new();
         for size in [1, 0, 5, COPY_BELOW, 3, COPY_BELOW - 1, 2, COPY_BELOW + 7] {

@@ -1,19 +1,19 @@
-//! The tunnel's wire format and sessions, without sockets, clocks or threads.
+//! The tunnel's wire format and session state machine, without sockets, clocks or threads.
 //!
-//! A hub reaches a cluster through a WebSocket that the cluster's agent opened. Many byte streams share it; this
-//! crate says how: [`Frame`] is one binary message (the format of `rancher/remotedialer` v0.3.0, so that existing
-//! agents and hubs can be the other end), [`Session`] is the state of one end. A shell moves messages between a
-//! socket and a session and hands it the time; the session decides everything else: who may open streams, when the
-//! peer is paused, when it is dead, and how much memory one peer may use ([`Limits`]).
+//! A hub reaches a cluster through a WebSocket that the cluster's agent opened, shared by many byte streams. [`Frame`]
+//! is one binary message in the format of `rancher/remotedialer` v0.3.0, so Clusternet's agents and hubs can be the
+//! peer. [`Session`] is the state of one end. The caller moves messages between socket and session and supplies the
+//! time. The session decides who may open streams, when the peer is paused or dead, and how much memory it may use
+//! ([`Limits`]).
 //!
-//! Deliberately absent: WebSocket framing, TLS, dialing, reconnecting (crate `tunnel`), and hub-to-hub peering.
+//! WebSocket framing, TLS, dialing and reconnecting belong to `tunnel`. Hub-to-hub peering is not supported.
 
 mod frame;
 pub mod fuzz;
 mod inbox;
 mod limits;
 mod payload;
-mod pulse;
+mod ping;
 mod session;
 mod varint;
 

@@ -1,4 +1,4 @@
-//! What one session may use.
+//! The resource limits of a session.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Bytes for a stream that are read to where a frame can be made of them as they lie.
+//! A read buffer with space for a frame header in front, so that it becomes a frame without a copy.
 
 use bytes::{Buf as _, BufMut, BytesMut};
 
@@ -24,9 +24,9 @@ impl Payload {
     }
 
     /// Where more is put.
-    pub fn room(&mut self) -> impl BufMut {
-        let room = Limits::PAYLOAD - self.bytes().len();
-        (&mut self.0).limit(room)
+    pub fn spare(&mut self) -> impl BufMut {
+        let spare = Limits::PAYLOAD - self.bytes().len();
+        (&mut self.0).limit(spare)
     }
 
     /// Whether it is worth the memory that it would hold while it waits to be sent.

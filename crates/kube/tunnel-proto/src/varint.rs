@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_cut_off_and_oversized_numbers() {
+    fn rejects_truncated_and_oversized_numbers() {
         assert_eq!(get(&[]), None);
         assert_eq!(get(&[0x80]), None);
         assert_eq!(get(&[0xff; 10]), None);

@@ -44,7 +44,7 @@ async fn copy(stream: &TunnelStream, target: BoxIo) -> io::Result<()> {
     };
     let outward = async {
         let mut payload = Payload::default();
-        while reader.read_buf(&mut payload.room()).await? > 0 {
+        while reader.read_buf(&mut payload.spare()).await? > 0 {
             stream.send_all(&mut payload).await?;
         }
         Ok(())

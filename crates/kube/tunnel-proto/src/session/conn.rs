@@ -24,7 +24,7 @@ pub(crate) enum State {
 }
 
 #[derive(Debug)]
-enum Waiting {
+enum PendingFrame {
     Connect(Bytes),
     Data { frame: BytesMut, payload: usize },
 }
@@ -34,7 +34,7 @@ enum Waiting {
 pub(crate) struct Conn {
     pub(crate) state: State,
     pub(crate) inbox: Inbox,
-    outbox: VecDeque<Waiting>,
+    outbox: VecDeque<PendingFrame>,
     /// Payload bytes in `outbox`.
     pub(crate) outbox_bytes: usize,
     /// The peer sent Pause.
@@ -68,11 +68,11 @@ impl Conn {
     }
 
     pub(crate) fn push_connect(&mut self, frame: &Frame) {
-        self.outbox.push_back(Waiting::Connect(frame.encode()));
+        self.outbox.push_back(PendingFrame::Connect(frame.encode()));
     }
 
     pub(crate) fn push_data(&mut self, frame_id: i64, id: ConnId, bytes: &[u8], max_payload: usize) {
-        if let Some(Waiting::Data { frame, payload }) = self.outbox.back_mut()
+        if let Some(PendingFrame::Data { frame, payload }) = self.outbox.back_mut()
             && *payload < GROW_BELOW
             && *payload + bytes.len() <= max_payload
         {
@@ -89,14 +89,14 @@ impl Conn {
     /// Queues a Data frame that has so many bytes of payload.
     pub(crate) fn push_frame(&mut self, frame: BytesMut, payload: usize) {
         self.outbox_bytes += payload;
-        self.outbox.push_back(Waiting::Data { frame, payload });
+        self.outbox.push_back(PendingFrame::Data { frame, payload });
     }
 
     /// Whether [`Conn::take_frame`] would give one.
     pub(crate) fn has_frame_to_send(&self) -> bool {
         match self.outbox.front() {
-            Some(Waiting::Connect(_)) => true,
-            Some(Waiting::Data { .. }) => !self.paused_by_peer,
+            Some(PendingFrame::Connect(_)) => true,
+            Some(PendingFrame::Data { .. }) => !self.paused_by_peer,
             None => false,
         }
     }
@@ -107,8 +107,8 @@ impl Conn {
             return None;
         }
         match self.outbox.pop_front()? {
-            Waiting::Connect(bytes) => Some((bytes, 0)),
-            Waiting::Data { frame, payload } => {
+            PendingFrame::Connect(bytes) => Some((bytes, 0)),
+            PendingFrame::Data { frame, payload } => {
                 self.outbox_bytes -= payload;
                 Some((frame.freeze(), payload))
             }
@@ -117,7 +117,7 @@ impl Conn {
 
     /// Whether the peer has not heard of the stream yet.
     pub(crate) fn is_unannounced(&self) -> bool {
-        matches!(self.outbox.front(), Some(Waiting::Connect(_)))
+        matches!(self.outbox.front(), Some(PendingFrame::Connect(_)))
     }
 
     pub(crate) fn outbox_is_empty(&self) -> bool {

@@ -1,8 +1,8 @@
-//! One end of a tunnel: which streams are open, what each waits for, and whether the peer is alive.
+//! One end of a tunnel: its open streams, what each waits for, and the peer's liveness.
 //!
-//! The machine does no I/O and knows no clock: `now` is the time since an origin of the shell's choosing, and never
-//! goes back. After each call that takes `&mut self` the shell drains [`Session::poll_event`] and, as fast as its
-//! socket takes messages, [`Session::poll_transmit`].
+//! The state machine has no I/O and no clock: `now` is a monotonic time since any origin. After each call that takes
+//! `&mut self`, the caller drains [`Session::poll_event`] and, as fast as its socket accepts messages,
+//! [`Session::poll_transmit`].
 
 mod conn;
 mod types;
@@ -18,7 +18,7 @@ pub use self::types::{
 };
 use crate::frame::{ConnId, Frame, Kind, MAX_TEXT};
 use crate::payload::Payload;
-use crate::pulse;
+use crate::ping;
 
 /// Answers to Data for unknown streams that may wait to be sent; more are dropped (the peer's next Data asks again).
 const MAX_UNKNOWN: usize = 1_024;
@@ -47,7 +47,7 @@ pub struct Session {
     next_ping: Duration,
     last_heard: Duration,
     /// How long the peer may be silent.
-    patience: Duration,
+    silence_limit: Duration,
     ended: Option<SessionEnd>,
     close_due: bool,
     stats: Stats,
@@ -71,7 +71,7 @@ impl Session {
             ping_due: true,
             next_ping: now + config.limits.ping_every,
             last_heard: now,
-            patience: config.limits.dead_after,
+            silence_limit: config.limits.dead_after,
             ended: None,
             close_due: false,
             stats: Stats::default(),
@@ -88,7 +88,7 @@ impl Session {
         match message {
             Incoming::Binary(bytes) => self.handle_frame(bytes),
             Incoming::Ping(payload) => {
-                self.handle_promise(&payload);
+                self.handle_ping(&payload);
                 // The pong tells an agent all that a ping would, and a hub has thousands to tell.
                 if self.config.role == Role::Hub {
                     self.next_ping = now + self.config.limits.ping_every * 3 / 2;
@@ -101,11 +101,11 @@ impl Session {
     }
 
     /// A peer that says how often it pings is missed sooner; how soon, it does not decide alone.
-    fn handle_promise(&mut self, payload: &[u8]) {
-        if let Some(every) = pulse::promised(payload) {
+    fn handle_ping(&mut self, payload: &[u8]) {
+        if let Some(every) = ping::parse_interval(payload) {
             let limits = &self.config.limits;
-            self.patience = pulse::patience(every)
-                .max(pulse::patience(limits.ping_every))
+            self.silence_limit = ping::silence_limit(every)
+                .max(ping::silence_limit(limits.ping_every))
                 .min(limits.dead_after);
         }
     }
@@ -121,7 +121,7 @@ impl Session {
         if self.ended.is_some() {
             return;
         }
-        if now >= self.last_heard + self.patience {
+        if now >= self.last_heard + self.silence_limit {
             let silent_for = now.saturating_sub(self.last_heard);
             self.end(SessionEnd::PeerSilent { silent_for });
             return;
@@ -136,7 +136,7 @@ impl Session {
     pub fn poll_timeout(&self) -> Option<Duration> {
         match self.ended {
             Some(_) => None,
-            None => Some(self.next_ping.min(self.last_heard + self.patience)),
+            None => Some(self.next_ping.min(self.last_heard + self.silence_limit)),
         }
     }
 
@@ -151,7 +151,9 @@ impl Session {
             return std::mem::take(&mut self.close_due).then_some(Outgoing::Close);
         }
         if std::mem::take(&mut self.ping_due) {
-            return Some(Outgoing::Ping(pulse::promise(self.config.limits.ping_every)));
+            return Some(Outgoing::Ping(ping::encode_interval(
+                self.config.limits.ping_every,
+            )));
         }
         if let Some(mut frame) = self.control.pop_front() {
             frame.id = self.frame_id();
@@ -224,7 +226,7 @@ impl Session {
             return Err(DialError::TargetTooLong { size: target.len() });
         }
         if self.conns.len() >= self.config.limits.max_conns {
-            self.make_room();
+            self.evict_released();
         }
         if self.conns.len() >= self.config.limits.max_conns {
             self.stats.refused_conns += 1;
@@ -269,13 +271,13 @@ impl Session {
     }
 
     /// Finds room for up to `wanted` bytes of a stream; `push` gets the stream, a frame's id, and how many fit.
-    fn admit(&mut self, id: ConnId, wanted: usize, push: impl FnOnce(&mut Conn, i64, usize)) -> Write {
+    fn admit(&mut self, id: ConnId, requested: usize, push: impl FnOnce(&mut Conn, i64, usize)) -> Write {
         if self.outbox_bytes >= self.config.limits.session_outbox {
-            self.make_room();
+            self.evict_released();
         }
         let limits = &self.config.limits;
         let crowded = self.outbox_bytes >= limits.session_outbox;
-        let room = if crowded {
+        let available = if crowded {
             limits.conn_outbox.min(16 << 10)
         } else {
             limits.conn_outbox
@@ -289,10 +291,10 @@ impl Session {
             State::Flushing => return Write::Closed(CloseReason::Local),
             State::Ended(reason) => return Write::Closed(reason.clone()),
         }
-        let size = wanted
+        let size = requested
             .min(limits.max_payload)
-            .min(room.saturating_sub(conn.outbox_bytes));
-        if size == 0 && wanted > 0 {
+            .min(available.saturating_sub(conn.outbox_bytes));
+        if size == 0 && requested > 0 {
             conn.want_write = true;
             return Write::Blocked;
         }
@@ -319,7 +321,7 @@ impl Session {
         };
         self.inbox_bytes -= bytes.len();
         self.stats.bytes_read += bytes.len() as u64;
-        self.relieve(id);
+        self.resume_after_read(id);
         Read::Bytes(bytes)
     }
 
@@ -381,7 +383,7 @@ impl Session {
     }
 
     /// Ends the stream whose last bytes a pausing peer has left here for the longest, if there is one.
-    fn make_room(&mut self) {
+    fn evict_released(&mut self) {
         let longest = self
             .conns
             .iter()
@@ -470,13 +472,13 @@ impl Session {
         }
         let limit = self.config.limits.max_conns;
         if self.conns.len() >= limit {
-            self.make_room();
+            self.evict_released();
         }
         if target.len() > MAX_TEXT {
             let text = format!("the address is longer than {MAX_TEXT} bytes");
-            self.refuse(id, &text);
+            self.reject(id, &text);
         } else if self.conns.len() >= limit {
-            self.refuse(id, &format!("too many streams (limit {limit})"));
+            self.reject(id, &format!("too many streams (limit {limit})"));
         } else {
             self.conns.insert(id, Conn::new());
             self.stats.opened_conns += 1;
@@ -489,7 +491,7 @@ impl Session {
     }
 
     /// Refuses a stream that was never opened. At most [`MAX_UNKNOWN`] refusals wait to be sent.
-    fn refuse(&mut self, id: ConnId, text: &str) {
+    fn reject(&mut self, id: ConnId, text: &str) {
         self.stats.refused_conns += 1;
         if self.control.len() < MAX_UNKNOWN + 4 * self.conns.len() {
             self.control.push_back(error_frame(id, text));
@@ -569,7 +571,7 @@ impl Session {
     }
 
     /// Lets peers go on after bytes were read (or dropped) from one stream.
-    fn relieve(&mut self, id: ConnId) {
+    fn resume_after_read(&mut self, id: ConnId) {
         if self.pressure && self.inbox_bytes <= self.config.limits.session_inbox_soft / 2 {
             self.pressure = false;
             let paused: Vec<ConnId> = self
@@ -641,7 +643,7 @@ impl Session {
         if let Some(conn) = self.conns.get_mut(&id) {
             self.inbox_bytes -= conn.inbox.len();
             conn.inbox.clear();
-            self.relieve(id);
+            self.resume_after_read(id);
         }
     }
 

@@ -104,7 +104,7 @@ fn a_hub_refuses_to_dial_for_an_agent() {
 }
 
 #[test]
-fn what_breaks_the_protocol_ends_the_session() {
+fn a_protocol_violation_ends_the_session() {
     let mut agent = session(Role::Agent);
     agent.handle_message(Incoming::Text, START);
     assert_eq!(
@@ -165,7 +165,7 @@ fn shutdown_sends_the_last_bytes_then_eof() {
 }
 
 #[test]
-fn the_last_bytes_of_a_released_stream_wait_for_a_pausing_peer_as_long_as_it_lives() {
+fn a_released_stream_waits_for_a_live_pausing_peer() {
     let mut agent = session(Role::Agent);
     connect(&mut agent, 2, "tcp/a:1");
     receive(&mut agent, 2, Kind::Pause);
@@ -183,7 +183,7 @@ fn the_last_bytes_of_a_released_stream_wait_for_a_pausing_peer_as_long_as_it_liv
 }
 
 #[test]
-fn where_room_is_short_the_released_stream_goes_that_has_waited_for_the_longest() {
+fn evicts_the_oldest_released_stream_under_pressure() {
     const ENDED: &str = "error its last bytes waited for the longest, and others need the room";
     // Three streams are allowed, and 100 bytes: 50 each.
     let full = |released: &[i64]| {
@@ -208,8 +208,8 @@ fn where_room_is_short_the_released_stream_goes_that_has_waited_for_the_longest(
         assert_eq!(sent(&mut agent), goes, "for bytes, {released:?}");
         let mut agent = full(released);
         connect(&mut agent, 5, "tcp/a:1");
-        let refused = vec!["5:error too many streams (limit 3)".to_owned()];
-        let expected = if goes.is_empty() { refused } else { goes };
+        let rejected = vec!["5:error too many streams (limit 3)".to_owned()];
+        let expected = if goes.is_empty() { rejected } else { goes };
         assert_eq!(sent(&mut agent), expected, "for a stream, {released:?}");
     }
 }
@@ -270,7 +270,7 @@ fn a_peer_that_ignores_pause_loses_the_stream_only() {
 }
 
 #[test]
-fn all_streams_together_are_bounded_and_the_greediest_pays() {
+fn the_session_limit_ends_the_largest_stream() {
     let mut agent = session(Role::Agent);
     for conn in 2..5 {
         connect(&mut agent, conn, "tcp/a:1");
@@ -289,7 +289,7 @@ fn all_streams_together_are_bounded_and_the_greediest_pays() {
 }
 
 #[test]
-fn session_pressure_pauses_small_streams_and_lets_them_go_when_it_ends() {
+fn session_pressure_pauses_and_resumes_small_streams() {
     let mut agent = session(Role::Agent);
     for conn in 2..5 {
         connect(&mut agent, conn, "tcp/a:1");
@@ -306,7 +306,7 @@ fn session_pressure_pauses_small_streams_and_lets_them_go_when_it_ends() {
 }
 
 #[test]
-fn too_many_streams_are_refused_by_name() {
+fn rejects_streams_beyond_the_limit() {
     let mut agent = session(Role::Agent);
     for conn in 2..6 {
         connect(&mut agent, conn, "tcp/a:1");
@@ -356,7 +356,7 @@ fn pings_and_notices_a_dead_peer() {
 }
 
 #[test]
-fn how_soon_a_silent_peer_is_dead_depends_on_what_it_promised() {
+fn the_silence_limit_follows_the_announced_interval() {
     let cases: [(&[u8], u64); 7] = [
         (b"", 15_000),
         (b"every-ms=2000", 5_000),
@@ -398,7 +398,7 @@ fn a_hub_pings_only_an_agent_that_does_not() {
 }
 
 #[test]
-fn a_payload_arrives_whole_however_full_it_is_and_however_little_room_there_is() {
+fn a_payload_arrives_intact_for_any_size_and_window() {
     for size in [1, 1_000, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
         for room in [999, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
             let mut hub = session(Role::Hub);
@@ -407,7 +407,7 @@ fn a_payload_arrives_whole_however_full_it_is_and_however_little_room_there_is()
             sent(&mut hub);
             let bytes: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
             let (mut payload, mut arrived) = (Payload::default(), Vec::new());
-            bytes::BufMut::put_slice(&mut payload.room(), &bytes);
+            bytes::BufMut::put_slice(&mut payload.spare(), &bytes);
             while !payload.bytes().is_empty() {
                 hub.write_payload(conn, &mut payload);
                 let Some(Outgoing::Frame(frame)) = hub.poll_transmit() else {

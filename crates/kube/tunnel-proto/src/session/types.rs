@@ -1,4 +1,4 @@
-//! What goes into and comes out of a session.
+//! The inputs and outputs of a session.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Two sessions over a simulated link beside a reference model: whatever is done, each reader sees a prefix of what
-//! the other end wrote, all of it if the writer shut down in order, and once everybody reads nothing stays stuck.
+//! Two sessions over a simulated link, checked against a model: each reader sees a prefix of what the other end wrote
+//! (all of it after an orderly shutdown), and nothing stays stuck once everyone reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -31,11 +31,11 @@ enum Op {
         conn: usize,
     },
     /// The link carries so many messages from one end.
-    Carry {
+    Deliver {
         end: usize,
         messages: usize,
     },
-    Pass {
+    Advance {
         millis: u64,
     },
 }
@@ -49,8 +49,8 @@ fn op() -> impl Strategy<Value = Op> {
         6 => (end.clone(), conn.clone(), 1..400_usize).prop_map(|(end, conn, size)| Op::Read { end, conn, size }),
         1 => (end.clone(), conn.clone()).prop_map(|(end, conn)| Op::Shutdown { end, conn }),
         1 => (end.clone(), conn).prop_map(|(end, conn)| Op::Fail { end, conn }),
-        8 => (end, 1..6_usize).prop_map(|(end, messages)| Op::Carry { end, messages }),
-        1 => (1..4_000_u64).prop_map(|millis| Op::Pass { millis }),
+        8 => (end, 1..6_usize).prop_map(|(end, messages)| Op::Deliver { end, messages }),
+        1 => (1..4_000_u64).prop_map(|millis| Op::Advance { millis }),
     ]
 }
 
@@ -65,7 +65,7 @@ struct Direction {
     lossy: bool,
 }
 
-struct World {
+struct Simulation {
     ends: [Session; 2],
     links: [VecDeque<Outgoing>; 2],
     conns: Vec<ConnId>,
@@ -95,7 +95,7 @@ fn byte_at(end: usize, conn: ConnId, at: u64) -> u8 {
     (at.wrapping_mul(31) ^ (conn.0 as u64).wrapping_mul(7) ^ (end as u64)) as u8
 }
 
-impl World {
+impl Simulation {
     fn new() -> Self {
         let end = |role| {
             let config = Config {
@@ -170,7 +170,7 @@ impl World {
         }
     }
 
-    fn carry(&mut self, end: usize, messages: usize) -> bool {
+    fn deliver(&mut self, end: usize, messages: usize) -> bool {
         let mut moved = false;
         for _ in 0..messages {
             if let Some(message) = self.ends[end].poll_transmit() {
@@ -241,10 +241,10 @@ impl World {
                     self.model.entry((1 - end, conn)).or_default().lossy = true;
                 }
             }
-            Op::Carry { end, messages } => {
-                self.carry(end, messages);
+            Op::Deliver { end, messages } => {
+                self.deliver(end, messages);
             }
-            Op::Pass { millis } => {
+            Op::Advance { millis } => {
                 self.now += Duration::from_millis(millis);
                 for end in 0..2 {
                     // The link is never silent for long here: a peer's death has its own tests.
@@ -261,9 +261,9 @@ impl World {
     }
 
     /// Everybody reads until nothing moves any more.
-    fn settle(&mut self) {
+    fn drain(&mut self) {
         for _ in 0..10_000 {
-            let mut moved = self.carry(0, 50) | self.carry(1, 50);
+            let mut moved = self.deliver(0, 50) | self.deliver(1, 50);
             for conn in self.conns.clone() {
                 moved |= self.read(0, conn, 64);
                 if self.opened.contains(&conn) {
@@ -277,7 +277,7 @@ impl World {
         panic!("the link never becomes quiet");
     }
 
-    fn check_settled(&mut self) {
+    fn check_drained(&mut self) {
         for conn in &self.conns {
             let failed = self
                 .model
@@ -301,7 +301,7 @@ impl World {
                 self.ends[end].release(conn, self.now);
             }
         }
-        while self.carry(0, 50) | self.carry(1, 50) {}
+        while self.deliver(0, 50) | self.deliver(1, 50) {}
         for end in &self.ends {
             let stats = end.stats();
             assert_eq!(
@@ -318,11 +318,11 @@ proptest! {
 
     #[test]
     fn streams_keep_order_and_never_stick(ops in prop::collection::vec(op(), 1..200)) {
-        let mut world = World::new();
+        let mut sim = Simulation::new();
         for op in &ops {
-            world.apply(op);
+            sim.apply(op);
         }
-        world.settle();
-        world.check_settled();
+        sim.drain();
+        sim.check_drained();
     }
 }

@@ -1,5 +1,5 @@
-//! What a ping says: how often its sender pings. Whoever promises that is missed as soon as it falls silent; the
-//! original's pings are empty and promise nothing.
+//! Ping payloads, which announce the sender's ping interval so that its silence is detected sooner. remotedialer's
+//! pings are empty.
 
 use std::time::Duration;
 
@@ -9,24 +9,24 @@ use bytes::Bytes;
 const PREFIX: &[u8] = b"every-ms=";
 
 /// The payload of a ping by one who pings this often.
-pub(crate) fn promise(every: Duration) -> Bytes {
+pub(crate) fn encode_interval(interval: Duration) -> Bytes {
     let mut payload = PREFIX.to_vec();
-    payload.extend_from_slice(every.as_millis().to_string().as_bytes());
+    payload.extend_from_slice(interval.as_millis().to_string().as_bytes());
     payload.into()
 }
 
 /// How often the sender of a ping pings, if it says so.
-pub(crate) fn promised(payload: &[u8]) -> Option<Duration> {
+pub(crate) fn parse_interval(payload: &[u8]) -> Option<Duration> {
     let digits = std::str::from_utf8(payload.strip_prefix(PREFIX)?).ok()?;
     digits
         .parse::<u32>()
         .ok()
-        .map(|every| Duration::from_millis(every.into()))
+        .map(|interval| Duration::from_millis(interval.into()))
 }
 
 /// How long one who pings this often may be silent: a ping may come late, two may not.
-pub(crate) fn patience(every: Duration) -> Duration {
-    every * 5 / 2
+pub(crate) fn silence_limit(interval: Duration) -> Duration {
+    interval * 5 / 2
 }
 
 #[cfg(test)]
@@ -34,9 +34,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promise_is_understood_and_nothing_else_is() {
-        let every = Duration::from_secs(2);
-        assert_eq!(promised(&promise(every)), Some(every));
+    fn parses_only_valid_intervals() {
+        let interval = Duration::from_secs(2);
+        assert_eq!(parse_interval(&encode_interval(interval)), Some(interval));
         for other in [
             &b""[..],
             b"every-ms=",
@@ -46,7 +46,7 @@ mod tests {
             b"2000",
             &[0xff; 125],
         ] {
-            assert_eq!(promised(other), None, "{other:?}");
+            assert_eq!(parse_interval(other), None, "{other:?}");
         }
     }
 }
