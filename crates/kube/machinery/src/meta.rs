@@ -21,12 +21,10 @@ fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
         .unwrap_or_default()
 }
 
-/// Its group, version and kind.
 pub fn gvk(object: &Value) -> Gvk {
     Gvk::new(api_version(object), kind(object))
 }
 
-/// `apiVersion`
 pub fn api_version(object: &Value) -> &str {
     object
         .get("apiVersion")
@@ -34,17 +32,14 @@ pub fn api_version(object: &Value) -> &str {
         .unwrap_or_default()
 }
 
-/// `kind`
 pub fn kind(object: &Value) -> &str {
     object.get("kind").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// `metadata.name`
 pub fn name(object: &Value) -> &str {
     text(object, "name")
 }
 
-/// `metadata.generateName`
 pub fn generate_name(object: &Value) -> &str {
     text(object, "generateName")
 }
@@ -54,17 +49,14 @@ pub fn namespace(object: &Value) -> &str {
     text(object, "namespace")
 }
 
-/// `metadata.uid`
 pub fn uid(object: &Value) -> &str {
     text(object, "uid")
 }
 
-/// `metadata.resourceVersion`
 pub fn resource_version(object: &Value) -> &str {
     text(object, "resourceVersion")
 }
 
-/// `metadata.creationTimestamp`
 pub fn creation_timestamp(object: &Value) -> &str {
     text(object, "creationTimestamp")
 }
@@ -74,12 +66,10 @@ pub fn deletion_timestamp(object: &Value) -> Option<&str> {
     Some(text(object, "deletionTimestamp")).filter(|time| !time.is_empty())
 }
 
-/// Whether the object is being deleted.
 pub fn is_deleting(object: &Value) -> bool {
     deletion_timestamp(object).is_some()
 }
 
-/// `metadata.deletionGracePeriodSeconds`
 pub fn deletion_grace_period(object: &Value) -> Option<i64> {
     object
         .get("metadata")?
@@ -96,32 +86,26 @@ pub fn generation(object: &Value) -> i64 {
         .unwrap_or_default()
 }
 
-/// `metadata.labels`
 pub fn labels(object: &Value) -> Option<&Map<String, Value>> {
     object.get("metadata")?.get("labels")?.as_object()
 }
 
-/// One label.
 pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     labels(object)?.get(key)?.as_str()
 }
 
-/// `metadata.annotations`
 pub fn annotations(object: &Value) -> Option<&Map<String, Value>> {
     object.get("metadata")?.get("annotations")?.as_object()
 }
 
-/// One annotation.
 pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     annotations(object)?.get(key)?.as_str()
 }
 
-/// `metadata.finalizers`
 pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
     list(object, "finalizers").iter().filter_map(Value::as_str)
 }
 
-/// Whether a finalizer is set.
 pub fn has_finalizer(object: &Value, finalizer: &str) -> bool {
     finalizers(object).any(|have| have == finalizer)
 }
@@ -129,13 +113,9 @@ pub fn has_finalizer(object: &Value, finalizer: &str) -> bool {
 /// One of `metadata.ownerReferences`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OwnerReference {
-    /// The owner's `apiVersion`.
     pub api_version: String,
-    /// The owner's kind.
     pub kind: String,
-    /// The owner's name.
     pub name: String,
-    /// The owner's uid.
     pub uid: String,
     /// Whether it is the managing controller.
     pub controller: bool,
@@ -156,7 +136,6 @@ impl OwnerReference {
         }
     }
 
-    /// From its JSON form.
     pub fn from_value(value: &Value) -> Self {
         let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
         Self {
@@ -184,7 +163,6 @@ impl OwnerReference {
     }
 }
 
-/// `metadata.ownerReferences`
 pub fn owner_references(object: &Value) -> Vec<OwnerReference> {
     list(object, "ownerReferences")
         .iter()

@@ -15,7 +15,6 @@ pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
         .find(|condition| condition["type"] == kind)
 }
 
-/// A node's STATUS.
 pub fn node_status(object: &Value) -> String {
     let ready = match condition(object, "Ready").map(|condition| text(&condition["status"])) {
         Some("True") => "Ready",
@@ -29,7 +28,6 @@ pub fn node_status(object: &Value) -> String {
     }
 }
 
-/// A Job's STATUS.
 pub fn job_status(job: &Value) -> &'static str {
     let is = |kind: &&str| condition(job, kind).is_some_and(|condition| condition["status"] == "True");
     let deleting = (!job["metadata"]["deletionTimestamp"].is_null()).then_some("Terminating");
@@ -47,7 +45,6 @@ pub fn is_sidecar(pod: &Value, name: &Value) -> bool {
         .any(|container| container["name"] == *name && container["restartPolicy"] == "Always")
 }
 
-/// A pod's STATUS.
 pub fn pod_status(pod: &Value) -> String {
     let status = &pod["status"];
     let phase = text(&status["phase"]);

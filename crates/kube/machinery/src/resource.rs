@@ -8,9 +8,7 @@ use std::fmt;
 pub struct Gvk {
     /// The group, empty for core.
     pub group: String,
-    /// The version.
     pub version: String,
-    /// The kind.
     pub kind: String,
 }
 
@@ -68,13 +66,10 @@ pub fn join_api_version(group: &str, version: &str) -> String {
 pub struct ApiResource {
     /// The group, empty for core.
     pub group: Cow<'static, str>,
-    /// The version.
     pub version: Cow<'static, str>,
     /// The plural, lower-case name of the URL.
     pub plural: Cow<'static, str>,
-    /// The kind.
     pub kind: Cow<'static, str>,
-    /// Whether its objects live in namespaces.
     pub namespaced: bool,
 }
 

@@ -140,9 +140,7 @@ pub struct Cause {
 pub struct ApiError {
     /// The HTTP status code.
     pub code: u16,
-    /// Why.
     pub reason: Reason,
-    /// For people.
     pub message: String,
     /// `details.name`, empty if it concerns no named object.
     pub name: String,

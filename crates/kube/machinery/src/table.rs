@@ -9,13 +9,9 @@ use crate::jsonpath::{self, JsonPath};
 /// What a column's cells are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CellType {
-    /// Text.
     String,
-    /// Whole numbers.
     Integer,
-    /// Numbers.
     Number,
-    /// True or false.
     Boolean,
     /// A time, shown as its age.
     Date,
@@ -58,16 +54,12 @@ pub enum Source {
     Computed(Compute),
 }
 
-/// One column.
 #[derive(Debug, Clone)]
 pub struct Column {
-    /// The heading.
     pub name: String,
-    /// The cells' type.
     pub kind: CellType,
     /// An OpenAPI format; `name` marks the object's name.
     pub format: String,
-    /// For people.
     pub description: String,
     /// Above 0: shown by `-o wide` only.
     pub priority: i64,
@@ -86,9 +78,7 @@ pub enum ColumnError {
     /// The path is none.
     #[error("unrecognized column definition {path:?}")]
     Path {
-        /// The path's text.
         path: String,
-        /// What is wrong with it.
         source: jsonpath::JsonPathError,
     },
 }
@@ -120,7 +110,6 @@ impl Column {
         }
     }
 
-    /// The object's age.
     pub fn age() -> Self {
         Self {
             description: CREATED.to_owned(),
@@ -213,12 +202,10 @@ fn typed_cell(kind: CellType, value: &Value, now: Timestamp) -> Value {
 /// What a row carries of its object (`?includeObject=`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum IncludeObject {
-    /// Nothing.
     None,
     /// A `PartialObjectMetadata`.
     #[default]
     Metadata,
-    /// All of it.
     Object,
 }
 
@@ -230,7 +217,6 @@ pub fn partial_metadata(object: &Value) -> Value {
     })
 }
 
-/// One row.
 pub fn row(columns: &[Column], object: &Value, include: IncludeObject, now: Timestamp) -> Value {
     let cells: Vec<Value> = columns.iter().map(|column| column.cell(object, now)).collect();
     let mut row = Map::from_iter([("cells".to_owned(), Value::Array(cells))]);

@@ -12,15 +12,11 @@ static RESOURCES: LazyLock<Vec<Resource>> = LazyLock::new(|| parse(TEXT));
 pub struct Resource {
     /// The group, empty for core.
     pub group: &'static str,
-    /// The version.
     pub version: &'static str,
     /// The name in URLs.
     pub plural: &'static str,
-    /// The name of one.
     pub singular: &'static str,
-    /// The kind of its objects.
     pub kind: &'static str,
-    /// Whether its objects live in namespaces.
     pub namespaced: bool,
     /// Names that people may type instead.
     pub short_names: Vec<&'static str>,
@@ -54,7 +50,6 @@ impl Resource {
         crate::resource::join_api_version(self.group, self.version)
     }
 
-    /// A subresource by name.
     #[must_use]
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources

@@ -131,7 +131,6 @@ pub(crate) struct Field {
 }
 
 impl Library {
-    /// The one library.
     pub(crate) fn get() -> &'static Self {
         &LIBRARY
     }
@@ -449,7 +448,6 @@ fn kinds_of(line: &'static str) -> impl Iterator<Item = (&'static str, &'static 
 
 #[cfg(test)]
 impl Library {
-    /// The number of types.
     pub(crate) fn len(&self) -> u32 {
         u32::try_from(self.lines.len()).unwrap()
     }

@@ -17,7 +17,6 @@ const CHECK_COST: u64 = 350_000;
 /// What is known of a variable before it has a value.
 #[derive(Debug, Clone, Copy)]
 pub enum Declared<'a> {
-    /// Nothing.
     Dyn,
     /// Its shape.
     Shaped(&'a Schema),

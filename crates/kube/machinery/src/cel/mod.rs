@@ -63,7 +63,6 @@ impl CelError {
     }
 }
 
-/// A compiled expression.
 #[derive(Debug, Clone)]
 pub struct Program {
     source: String,
@@ -75,7 +74,6 @@ pub struct Program {
 /// What a variable is.
 #[derive(Debug, Clone, Copy)]
 pub enum Binding<'a> {
-    /// A value.
     Value(&'a Value),
     /// A value that may be missing: an optional one in expressions.
     Optional(Option<&'a Value>),

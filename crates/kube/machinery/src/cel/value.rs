@@ -62,7 +62,6 @@ impl Deref for Text<'_> {
     }
 }
 
-/// A value.
 #[derive(Debug, Clone)]
 pub(super) enum Val<'a> {
     Null,

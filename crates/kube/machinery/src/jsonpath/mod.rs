@@ -26,7 +26,6 @@ pub enum JsonPathError {
     Evaluate(String),
 }
 
-/// One compiled path.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JsonPath {
     steps: Vec<Step>,

@@ -8,7 +8,6 @@ use super::{JsonPathError, Step, find, to_text};
 /// How deep ranges may nest.
 const MAX_DEPTH: usize = 8;
 
-/// A compiled template.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Template {
     parts: Vec<Part>,

@@ -56,14 +56,12 @@ pub struct Writer<'a> {
     pub others: &'a [Version<'a>],
     /// An object of the kind in which nothing is set; null if that has no fields at all.
     pub empty: &'a Value,
-    /// Now.
     pub now: Timestamp,
 }
 
 /// A version of a kind, under which fields may be managed.
 #[derive(Debug, Clone, Copy)]
 pub struct Version<'a> {
-    /// Its `apiVersion`.
     pub api_version: &'a str,
     /// Gives a converted object the fields that its type always has.
     pub normalize: fn(&mut Value),

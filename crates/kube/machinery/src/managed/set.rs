@@ -39,12 +39,10 @@ impl FieldSet {
         }
     }
 
-    /// Whether there are no members.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty() && self.children.is_empty()
     }
 
-    /// Whether a path is a member.
     pub fn contains(&self, path: &[PathElement]) -> bool {
         match path {
             [] => false,
@@ -58,7 +56,6 @@ impl FieldSet {
         self.children.get(step)
     }
 
-    /// Members of either.
     #[must_use]
     pub fn union(mut self, other: &Self) -> Self {
         if self.is_empty() {
@@ -72,7 +69,6 @@ impl FieldSet {
         self
     }
 
-    /// Members of both.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let mut result = Self {

@@ -19,17 +19,12 @@ use operations::Served;
 /// A custom resource of one version, as its CustomResourceDefinition states it.
 #[derive(Debug, Clone, Copy)]
 pub struct CustomKind<'a> {
-    /// The group.
     pub group: &'a str,
-    /// The version.
     pub version: &'a str,
     /// The name in URLs.
     pub plural: &'a str,
-    /// The kind of its objects.
     pub kind: &'a str,
-    /// The kind of its lists.
     pub list_kind: &'a str,
-    /// Whether its objects live in namespaces.
     pub namespaced: bool,
     /// The `openAPIV3Schema` as it was written.
     pub schema: Option<&'a Value>,

@@ -84,7 +84,6 @@ struct ServedSubresource {
 }
 
 impl Served {
-    /// A built-in resource.
     pub(super) fn builtin(resource: &Resource) -> Self {
         let type_of = |group: &str, version: &str, kind: &str| {
             let library = Library::get();
@@ -114,7 +113,6 @@ impl Served {
         }
     }
 
-    /// A custom resource.
     pub(super) fn custom(kind: &CustomKind<'_>) -> Self {
         let type_name = custom::type_name(kind.group, kind.version, kind.kind);
         let gvk =

@@ -31,7 +31,6 @@ pub enum PatchError {
     /// It has more operations than allowed (413).
     #[error("The allowed maximum operations in a JSON patch is {limit}, got {found}")]
     TooManyOperations {
-        /// The limit.
         limit: usize,
         /// How many there are.
         found: usize,
@@ -44,10 +43,7 @@ pub enum PatchError {
     Unmergeable(String),
     /// A `test` operation found something else (422).
     #[error("testing value {path} failed: test failed")]
-    TestFailed {
-        /// Where.
-        path: String,
-    },
+    TestFailed { path: String },
 }
 
 /// Without details: where a 422 has any, kubectl prints those instead of the message.

@@ -79,7 +79,6 @@ impl Quantity {
         }
     }
 
-    /// Zero.
     pub fn zero() -> Self {
         Self::default()
     }
@@ -121,7 +120,6 @@ impl Quantity {
         self.format
     }
 
-    /// Whether it is zero.
     pub fn is_zero(&self) -> bool {
         self.mantissa == 0
     }

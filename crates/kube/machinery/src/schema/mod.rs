@@ -74,13 +74,10 @@ pub enum Kind {
     Any,
     /// A map with known or free keys.
     Object,
-    /// A list.
     Array,
-    /// A text.
     String,
     /// A number without a fraction.
     Integer,
-    /// A number.
     Number,
     /// `true` or `false`.
     Boolean,
@@ -189,11 +186,9 @@ impl PatchStrategy {
 /// One node: a value's shape.
 #[derive(Debug, Clone, Default)]
 pub struct Schema {
-    /// The JSON type.
     pub kind: Kind,
     /// The type's name in OpenAPI (`io.k8s.api.core.v1.Pod`), empty for an inline type.
     pub name: SmolStr,
-    /// For people.
     pub description: SmolStr,
     /// `null` is allowed.
     pub nullable: bool,
@@ -253,7 +248,6 @@ impl Clone for DerivedCache {
 /// The less usual rules of a node.
 #[derive(Debug, Clone, Default)]
 pub struct Rules {
-    /// `format`
     pub format: SmolStr,
     /// Fields that must be there.
     pub required: Vec<SmolStr>,
@@ -261,27 +255,19 @@ pub struct Rules {
     pub allowed: Option<Vec<Value>>,
     /// The pattern of a text.
     pub pattern: Option<Pattern>,
-    /// The least number.
     pub minimum: Option<f64>,
     /// Whether [`Rules::minimum`] itself is forbidden.
     pub exclusive_minimum: bool,
-    /// The greatest number.
     pub maximum: Option<f64>,
     /// Whether [`Rules::maximum`] itself is forbidden.
     pub exclusive_maximum: bool,
     /// A number must be a multiple of this.
     pub multiple_of: Option<f64>,
-    /// The fewest characters.
     pub min_length: Option<u64>,
-    /// The most characters.
     pub max_length: Option<u64>,
-    /// The fewest items.
     pub min_items: Option<u64>,
-    /// The most items.
     pub max_items: Option<u64>,
-    /// The fewest fields.
     pub min_properties: Option<u64>,
-    /// The most fields.
     pub max_properties: Option<u64>,
     /// A list has no item twice.
     pub unique_items: bool,

@@ -62,7 +62,6 @@ impl Pattern {
         self.bytes
     }
 
-    /// The pattern's text.
     pub fn as_str(&self) -> &str {
         &self.text
     }

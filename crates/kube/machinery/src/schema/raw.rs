@@ -14,10 +14,7 @@ const FEW_KEYS: usize = 16;
 pub enum RawError {
     /// It is not JSON; a parser says more.
     #[error("invalid JSON at byte {at}")]
-    Syntax {
-        /// Where.
-        at: usize,
-    },
+    Syntax { at: usize },
     /// It nests deeper than allowed.
     #[error("exceeded max depth")]
     TooDeep,

@@ -19,7 +19,6 @@ pub enum FieldOp {
 pub struct FieldRequirement {
     /// The field's path, such as `spec.nodeName`.
     pub path: String,
-    /// The comparison.
     pub op: FieldOp,
     /// The value; an absent field counts as empty.
     pub value: String,
@@ -32,7 +31,6 @@ pub struct FieldSelector {
 }
 
 impl FieldSelector {
-    /// Selects every object.
     pub fn everything() -> Self {
         Self::default()
     }
@@ -83,7 +81,6 @@ impl FieldSelector {
         Ok(Self { requirements })
     }
 
-    /// The terms.
     pub fn requirements(&self) -> &[FieldRequirement] {
         &self.requirements
     }

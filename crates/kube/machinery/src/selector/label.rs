@@ -114,12 +114,10 @@ impl LabelRequirement {
         }
     }
 
-    /// The label's key.
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// The operator.
     pub fn op(&self) -> LabelOp {
         self.op
     }
@@ -186,12 +184,10 @@ pub struct LabelSelector {
 }
 
 impl LabelSelector {
-    /// Selects every object.
     pub fn everything() -> Self {
         Self::default()
     }
 
-    /// Selects no object.
     pub fn nothing() -> Self {
         Self {
             nothing: true,
