@@ -461,9 +461,9 @@ fn apply_patch(ctx: &Context<'_>, patch: &Patch, object: &Value) -> Result<Value
     };
     let (mut base, mut patch) = (object.clone(), patch.clone());
     client_apply::prepare(&mut base, &mut patch, schema);
-    let apply_patch = patch::strategic_merge(&base, &patch, schema)?;
-    let is_noop = client_apply::only_changes_formatting(&ctx.kind, object, &patch, &apply_patch);
-    Ok(if is_noop { object.clone() } else { apply_patch })
+    let patched = patch::strategic_merge(&base, &patch, schema)?;
+    let is_noop = client_apply::only_changes_formatting(&ctx.kind, object, &patch, &patched);
+    Ok(if is_noop { object.clone() } else { patched })
 }
 
 /// Applies a patch without a schema, treating all but a JSON patch as merge patches.
