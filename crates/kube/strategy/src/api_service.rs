@@ -6,7 +6,6 @@ use crate::formats::{dns_subdomain, dns1035_label, path_segment};
 use crate::paths::default_at;
 use crate::{Field, Strategy, set_field};
 
-/// The rules of APIServices.
 pub(crate) static API_SERVICE: Strategy = Strategy {
     name: path_segment,
     default: Some(|object| default_at(object, "spec.service", &json!({"port": 443}))),

@@ -41,7 +41,6 @@ const USAGES: &[&str] = &[
     "timestamping",
 ];
 
-/// The rules of CertificateSigningRequests.
 pub(crate) static SIGNING_REQUEST: Strategy = Strategy {
     name: path_segment,
     resets: &["spec", "status"],

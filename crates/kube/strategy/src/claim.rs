@@ -10,7 +10,6 @@ use crate::{Field, Strategy, default_field, field_mut, set_field};
 /// What named the class before `storageClassName` did.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// The rules of PersistentVolumeClaims.
 pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
     default: Some(|claim| {
         edit(claim, "spec", default_spec);

@@ -15,14 +15,12 @@ use crate::{Field, Strategy, default_field, field_mut, items_mut, set_field};
 const DATA_LIMIT: usize = 1 << 20;
 const TLS: &str = "kubernetes.io/tls";
 
-/// The rules of ConfigMaps.
 pub(crate) static CONFIG_MAP: Strategy = Strategy {
     validate: Some(validate_config_map),
     validate_update: Some(enforce_immutable),
     ..Strategy::PLAIN
 };
 
-/// The rules of Secrets.
 pub(crate) static SECRET: Strategy = Strategy {
     default: Some(default_secret),
     validate: Some(validate_secret),
@@ -34,7 +32,6 @@ pub(crate) static SECRET: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of ServiceAccounts.
 pub(crate) static SERVICE_ACCOUNT: Strategy = Strategy {
     create: Some(refer_by_name),
     update: Some(|new, _| refer_by_name(new)),

@@ -9,7 +9,6 @@ use crate::{Field, Generation, Strategy, set_field};
 
 const ADDRESS_LISTS: [&str; 2] = ["addresses", "notReadyAddresses"];
 
-/// The rules of Endpoints.
 pub(crate) static ENDPOINTS: Strategy = Strategy {
     default: Some(|endpoints| paths::fill(endpoints, &[("subsets.*.ports.*.protocol", Text("TCP"))])),
     validate: Some(|endpoints| {
@@ -28,7 +27,6 @@ pub(crate) static ENDPOINTS: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of EndpointSlices.
 pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
     default: Some(|slice| {
         paths::fill(

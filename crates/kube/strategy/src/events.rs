@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use crate::formats::{dns_subdomain, path_segment, qualified_name};
 use crate::{Dependents, Field, Strategy};
 
-/// The rules of events.
 pub(crate) static EVENT: Strategy = Strategy {
     name: path_segment,
     validate: Some(validate),

@@ -18,7 +18,6 @@ const SHARED: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of FlowSchemas.
 pub(crate) static FLOW_SCHEMA: Strategy = Strategy {
     default: Some(|schema| {
         if let Some(spec) = field_mut(schema, "spec") {
@@ -29,7 +28,6 @@ pub(crate) static FLOW_SCHEMA: Strategy = Strategy {
     ..SHARED
 };
 
-/// The rules of PriorityLevelConfigurations.
 pub(crate) static PRIORITY_LEVEL: Strategy = Strategy {
     default: Some(|level| {
         for (place, shares) in [("spec.exempt", 0), ("spec.limited", 30)] {

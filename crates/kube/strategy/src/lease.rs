@@ -4,7 +4,6 @@ use serde_json::Value;
 
 use crate::{Strategy, paths};
 
-/// The rules of Leases.
 pub(crate) static LEASE: Strategy = Strategy {
     create: Some(drop_disabled),
     update: Some(|new, _| drop_disabled(new)),

@@ -10,7 +10,6 @@ const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// The finalizer of whoever empties a namespace that is going away.
 const KUBERNETES: &str = "kubernetes";
 
-/// The rules of namespaces.
 pub(crate) static NAMESPACE: Strategy = Strategy {
     name: dns_label,
     default: Some(default),

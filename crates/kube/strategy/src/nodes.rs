@@ -9,7 +9,6 @@ use crate::formats::{cidr, label_value, parse_cidr, qualified_name};
 use crate::pod::resources::quantity;
 use crate::{Field, Strategy, default_field, ip, paths, set_field};
 
-/// The rules of Nodes.
 pub(crate) static NODE: Strategy = Strategy {
     default: Some(default),
     create: Some(drop_dynamic_config),

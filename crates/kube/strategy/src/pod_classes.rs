@@ -6,7 +6,6 @@ use crate::formats::dns_label;
 use crate::pod::{resources, scheduling, warnings};
 use crate::{Field, Generation, Strategy, default_field};
 
-/// The rules of RuntimeClasses.
 pub(crate) static RUNTIME_CLASS: Strategy = Strategy {
     validate: Some(|class| {
         class.at("handler").or_empty().is(dns_label);
@@ -40,7 +39,6 @@ pub(crate) static RUNTIME_CLASS: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of PriorityClasses.
 pub(crate) static PRIORITY_CLASS: Strategy = Strategy {
     default: Some(|class| default_field(class, "preemptionPolicy", "PreemptLowerPriority")),
     validate: Some(|class| {

@@ -10,7 +10,6 @@ const COUNTS: [&str; 4] = [
     "expectedPods",
 ];
 
-/// The rules of PodDisruptionBudgets.
 pub(crate) static DISRUPTION_BUDGET: Strategy = Strategy {
     name: path_segment,
     validate: Some(|budget| {

@@ -8,7 +8,6 @@ use crate::formats::{qualified_name, unless};
 use crate::pod::resources::{container_resource, is_extended, quantity, resource_name};
 use crate::{Field, Strategy, default_object, field_mut, items_mut, set_field};
 
-/// The rules of LimitRanges.
 pub(crate) static LIMIT_RANGE: Strategy = Strategy {
     default: Some(|range| items_mut(range, &["spec", "limits"]).for_each(default_limit)),
     create: Some(|range| {
@@ -27,7 +26,6 @@ pub(crate) static LIMIT_RANGE: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of ResourceQuotas.
 pub(crate) static RESOURCE_QUOTA: Strategy = Strategy {
     validate: Some(validate_quota),
     validate_update: Some(|quota| {

@@ -10,7 +10,6 @@ use crate::pod::volumes::{self, csi_driver_name};
 use crate::pod::warnings;
 use crate::{Field, Generation, Strategy, default_object, volume};
 
-/// The rules of StorageClasses.
 pub(crate) static STORAGE_CLASS: Strategy = Strategy {
     default: Some(|class| {
         default_object(
@@ -43,7 +42,6 @@ pub(crate) static STORAGE_CLASS: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of VolumeAttributesClasses.
 pub(crate) static ATTRIBUTES_CLASS: Strategy = Strategy {
     validate: Some(|class| {
         class.at("driverName").required().is(annotation_key);
@@ -105,7 +103,6 @@ fn topologies(terms: Field) {
     }
 }
 
-/// The rules of VolumeAttachments.
 pub(crate) static ATTACHMENT: Strategy = Strategy {
     default: Some(|attachment| {
         edit(
@@ -154,7 +151,6 @@ fn attachment_spec(spec: Field) {
     }
 }
 
-/// The rules of CSINodes.
 pub(crate) static CSI_NODE: Strategy = Strategy {
     validate: Some(|node| {
         node.at("spec.drivers").each(installed_driver).distinct_by("name");
@@ -197,7 +193,6 @@ fn installed_driver(driver: Field) {
 /// What a CSIDriver's spec has behind a feature gate.
 const DRIVER_GATED: &[&str] = &["nodeAllocatableUpdatePeriodSeconds"];
 
-/// The rules of CSIDrivers.
 pub(crate) static CSI_DRIVER: Strategy = Strategy {
     default: Some(|driver| {
         let defaults = json!({
@@ -245,7 +240,6 @@ fn driver_spec(spec: Field) {
     }
 }
 
-/// The rules of CSIStorageCapacities.
 pub(crate) static CAPACITY: Strategy = Strategy {
     validate: Some(|capacity| {
         capacity.at("nodeTopology").label_selector();

@@ -12,7 +12,6 @@ const TRANSITION_TIME: &str = "lastPhaseTransitionTime";
 /// What held mount options before `mountOptions` did.
 const OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
-/// The rules of PersistentVolumes.
 pub(crate) static PERSISTENT_VOLUME: Strategy = Strategy {
     default: Some(|volume| {
         default_at(

@@ -12,7 +12,6 @@ use crate::{Field, Generation, Strategy, at_mut, default_field, field_mut, set_f
 const RESERVED: &str = "as break const continue else false for function if import in let loop namespace null package \
                         return true var void while";
 
-/// The rules of ValidatingAdmissionPolicies.
 pub(crate) static POLICY: Strategy = Strategy {
     default: Some(|policy| {
         if let Some(spec) = field_mut(policy, "spec") {
@@ -33,7 +32,6 @@ pub(crate) static POLICY: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of ValidatingAdmissionPolicyBindings.
 pub(crate) static BINDING: Strategy = Strategy {
     default: Some(|binding| {
         at_mut(binding, &["spec", "matchResources"])

@@ -9,13 +9,11 @@ use super::{default_matching, failure_policy, match_policy, rule, selectors};
 use crate::formats::{dns_subdomain, dns1035_label};
 use crate::{Field, Generation, Strategy, at_mut, default_field, default_object, items_mut};
 
-/// The rules of ValidatingWebhookConfigurations.
 pub(crate) static VALIDATING: Strategy = Strategy {
     default: Some(|object| items_mut(object, &["webhooks"]).for_each(default_webhook)),
     ..CONFIGURATION
 };
 
-/// The rules of MutatingWebhookConfigurations.
 pub(crate) static MUTATING: Strategy = Strategy {
     default: Some(|object| {
         for webhook in items_mut(object, &["webhooks"]) {

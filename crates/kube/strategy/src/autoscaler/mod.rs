@@ -9,7 +9,6 @@ use crate::paths::{default_at, drop_at};
 use crate::pod::resources;
 use crate::{Field, Rule, Strategy, field_mut, set_field};
 
-/// The rules of HorizontalPodAutoscalers.
 pub(crate) static AUTOSCALER: Strategy = Strategy {
     default: Some(|autoscaler| v1::as_v2(autoscaler, default)),
     empty_lists: &[

@@ -17,7 +17,6 @@ const SHARED: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of ResourceClaims.
 pub(crate) static CLAIM: Strategy = Strategy {
     default: Some(default),
     create: Some(drop_gated),

@@ -21,7 +21,6 @@ const MAX_ITEMS: usize = 32;
 /// The bytes of an expression, and of a driver's own data.
 const MAX_BYTES: usize = 10 * 1_024;
 
-/// The rules of DeviceClasses.
 pub(crate) static CLASS: Strategy = Strategy {
     create: Some(|class| drop_at(class, "spec", &["extendedResourceName"])),
     update: Some(|class, _| drop_at(class, "spec", &["extendedResourceName"])),

@@ -8,7 +8,6 @@ use crate::paths::{drop_at, edit};
 use crate::pod::scheduling;
 use crate::{Field, Generation, Strategy, set_field};
 
-/// The rules of ResourceSlices.
 pub(crate) static SLICE: Strategy = Strategy {
     create: Some(drop_gated),
     update: Some(|slice, old| {

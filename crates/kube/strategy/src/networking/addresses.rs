@@ -3,7 +3,6 @@
 use crate::formats::{dns_subdomain, parse_cidr, path_segment};
 use crate::{Field, Strategy, ip};
 
-/// The rules of IPAddresses.
 pub(crate) static IP_ADDRESS: Strategy = Strategy {
     name: ip::strict_ip,
     validate: Some(|address| {
@@ -15,7 +14,6 @@ pub(crate) static IP_ADDRESS: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of ServiceCIDRs.
 pub(crate) static SERVICE_CIDR: Strategy = Strategy {
     // Kubernetes does not keep this status apart from the rest.
     resets: &[],

@@ -11,7 +11,6 @@ use crate::{Field, Generation, Strategy, ip};
 /// What named the class before there was a field.
 const CLASS: &str = "kubernetes.io/ingress.class";
 
-/// The rules of Ingresses.
 pub(crate) static INGRESS: Strategy = Strategy {
     validate: Some(validate),
     validate_status: Some(|ingress| {
@@ -32,7 +31,6 @@ pub(crate) static INGRESS: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of IngressClasses.
 pub(crate) static INGRESS_CLASS: Strategy = Strategy {
     default: Some(|class| paths::fill(class, &[("spec.parameters.scope", Text("Cluster"))])),
     validate: Some(|class| {

@@ -11,7 +11,6 @@ use crate::{Field, Generation, Strategy, default_field, field_mut};
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
 
-/// The rules of NetworkPolicies.
 pub(crate) static NETWORK_POLICY: Strategy = Strategy {
     default: Some(default),
     validate: Some(validate),

@@ -27,7 +27,6 @@ use crate::{Field, Generation, Strategy, set_field};
 /// The lists of containers in a pod's spec.
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// The rules of pods.
 pub(crate) static POD: Strategy = Strategy {
     default: Some(defaults::pod),
     create: Some(create),
@@ -46,7 +45,6 @@ pub(crate) static POD: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// The rules of PodTemplates.
 pub(crate) static POD_TEMPLATE: Strategy = Strategy {
     default: Some(defaults::template_of),
     create: Some(|object| edit(object, "template", defaults::drop_disabled)),

@@ -16,7 +16,6 @@ pub use allocation::{AllocationError, Claim, Pool, claims};
 use crate::formats::dns1035_label;
 use crate::{HiddenFields, Problems, Strategy, default_field, field_mut, ip, items_mut, set_field};
 
-/// The rules of Services.
 pub(crate) static SERVICE: Strategy = Strategy {
     name: dns1035_label,
     default: Some(default),
