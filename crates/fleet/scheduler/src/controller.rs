@@ -175,7 +175,7 @@ impl<'a> Scheduler<'a> {
         };
         tokio::select! {
             biased;
-            written = self.writes.next() => self.finish_write(written),
+            written = self.writes.next() => self.written(written),
             change = self.subscriptions.changes.next() => self.subscription_changed(change),
             change = self.clusters.changes.next() => self.cluster_changed(&change),
             change = self.inventories.changes.next() => self.inventory_changed(&change),
@@ -190,7 +190,7 @@ impl<'a> Scheduler<'a> {
     /// Processes all pending changes, so that the next decision sees them.
     fn drain(&mut self) {
         while let Some(written) = self.writes.try_next() {
-            self.finish_write(written);
+            self.written(written);
         }
         // Clusters come first, so that a new selector finds its matches immediately.
         while let Some(change) = self.clusters.changes.try_next() {
@@ -367,7 +367,7 @@ impl<'a> Scheduler<'a> {
             .map_or("", |it| it.scheduler_name.as_str());
         self.config
             .metrics
-            .observe_phase(Phase::Predict, all_succeeded, profile, self.now() - cycle.started);
+            .phase(Phase::Predict, all_succeeded, profile, self.now() - cycle.started);
         if self.is_debouncing(&cycle.item.key) {
             return;
         }
@@ -569,7 +569,7 @@ impl<'a> Scheduler<'a> {
         );
     }
 
-    fn finish_write(&mut self, finish_write: WriteResult) {
+    fn written(&mut self, written: WriteResult) {
         let WriteResult {
             cycle,
             cached,
@@ -579,11 +579,11 @@ impl<'a> Scheduler<'a> {
             response,
             conditions_error,
             postponed,
-        } = finish_write;
+        } = written;
         if write.binding.is_some() {
             self.config
                 .metrics
-                .observe_phase(Phase::Bind, response.is_ok(), &cached.scheduler_name, elapsed);
+                .phase(Phase::Bind, response.is_ok(), &cached.scheduler_name, elapsed);
         }
         let key = &cycle.item.key;
         let now = self.now();

@@ -136,14 +136,8 @@ impl Metrics {
         self.algorithm.observe(elapsed.as_secs_f64());
     }
 
-    pub(crate) fn observe_phase(
-        &self,
-        observe_phase: Phase,
-        succeeded: bool,
-        profile: &str,
-        elapsed: Duration,
-    ) {
-        let extension_point = match observe_phase {
+    pub(crate) fn phase(&self, phase: Phase, succeeded: bool, profile: &str, elapsed: Duration) {
+        let extension_point = match phase {
             Phase::Predict => "Predict",
             Phase::Bind => "Bind",
         };
@@ -172,8 +166,8 @@ mod tests {
         let metrics = Metrics::default();
         metrics.observe_attempt(Outcome::Scheduled, "default", Duration::from_millis(3));
         metrics.observe_algorithm(Duration::from_millis(1));
-        metrics.observe_phase(Phase::Predict, true, "default", Duration::from_millis(1));
-        metrics.observe_phase(Phase::Bind, false, "default", Duration::from_millis(1));
+        metrics.phase(Phase::Predict, true, "default", Duration::from_millis(1));
+        metrics.phase(Phase::Bind, false, "default", Duration::from_millis(1));
         metrics.set_predicting(2);
         let text = metrics.clone().render();
         for line in [
