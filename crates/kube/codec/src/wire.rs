@@ -12,7 +12,6 @@ const GROUP: u8 = 3;
 const GROUP_END: u8 = 4;
 const FIXED32: u8 = 5;
 
-/// Takes a varint.
 pub(crate) fn varint(from: &mut &[u8]) -> Result<u64, Error> {
     let mut value = 0u64;
     for (i, byte) in from.iter().take(10).enumerate() {
@@ -55,7 +54,6 @@ pub(crate) fn fixed64(from: &mut &[u8]) -> Result<u64, Error> {
     Ok(u64::from_le_bytes(*taken))
 }
 
-/// Bytes as text.
 pub(crate) fn text(bytes: &[u8]) -> Result<&str, Error> {
     std::str::from_utf8(bytes).map_err(|_| Error::field("must be valid UTF-8"))
 }
@@ -90,7 +88,6 @@ pub(crate) fn skip(from: &mut &[u8], wire: u8, number: u32, depth: usize) -> Res
     }
 }
 
-/// Appends a varint.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(low_bits(value) | 0x80);

@@ -52,18 +52,12 @@ pub enum Error {
     ContentEncoding(String),
     /// No built-in kind has this name.
     #[error("no kind \"{kind}\" of \"{api_version}\" has a protobuf form")]
-    UnknownKind {
-        /// The object's `apiVersion`.
-        api_version: String,
-        /// The object's `kind`.
-        kind: String,
-    },
+    UnknownKind { api_version: String, kind: String },
     /// A field holds what its type cannot.
     #[error("{path}: {expected}")]
     Field {
         /// The field's path, as in `spec.replicas`; list items are numbered.
         path: String,
-        /// What is wrong with it.
         expected: &'static str,
     },
     /// A watch frame claims to be larger than any event.
@@ -112,9 +106,7 @@ impl Error {
 /// An object's bytes still in their envelope (`runtime.Unknown`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Envelope<'a> {
-    /// The object's `apiVersion`.
     pub api_version: &'a str,
-    /// The object's `kind`.
     pub kind: &'a str,
     /// The object itself.
     pub raw: &'a [u8],

@@ -31,7 +31,6 @@ pub(super) struct Table {
     meta_kinds: BTreeMap<&'static str, usize>,
 }
 
-/// One message.
 pub(super) struct Message {
     /// How its JSON looks.
     pub(super) shape: Shape,
@@ -104,7 +103,6 @@ pub(super) enum Zero {
     OmittedMessage,
 }
 
-/// One field.
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) number: u32,
@@ -140,7 +138,6 @@ impl Message {
 }
 
 impl Table {
-    /// The one table.
     pub(super) fn get() -> &'static Self {
         &TABLE
     }

@@ -21,7 +21,6 @@ pub struct Error {
     pub line: usize,
     /// Column of the fault in characters, from 1.
     pub column: usize,
-    /// What is wrong there.
     pub message: String,
 }
 
