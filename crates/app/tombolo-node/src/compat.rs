@@ -317,8 +317,8 @@ fn find_role(args: &[OsString]) -> Option<(usize, &'static str)> {
         if arg == "--log" {
             args.next();
         } else if !arg.starts_with('-') {
-            let (find_role, _) = ROLES.iter().find(|(find_role, _)| *find_role == arg)?;
-            return Some((index, find_role));
+            let (role, _) = ROLES.iter().find(|(role, _)| *role == arg)?;
+            return Some((index, role));
         }
     }
     None
