@@ -11,9 +11,7 @@ use serde_json::{Value, json};
 pub struct Target {
     /// Empty for cluster-scoped objects.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// Its uid.
     pub uid: String,
 }
 
@@ -51,38 +49,24 @@ impl EventKind {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Create an object; that it exists already is a failure like any other.
-    Create {
-        /// Its resource.
-        resource: ApiResource,
-        /// All of it.
-        object: Value,
-    },
+    Create { resource: ApiResource, object: Value },
     /// Create or update an object by server-side apply, taking its fields over from other managers. The field manager
     /// is the controller's component.
     Apply {
-        /// Its resource.
         resource: ApiResource,
         /// The fields that the controller owns.
         object: Value,
     },
     /// Apply a JSON merge patch. One that replaces a list carries the resource version it was planned from.
     Patch {
-        /// The object's resource.
         resource: ApiResource,
-        /// The object.
         target: Target,
         /// `status`, or none.
         subresource: Option<&'static str>,
-        /// The patch.
         patch: Value,
     },
     /// Delete an object in the background, if it is still the same one; that it is gone is success.
-    Delete {
-        /// The object's resource.
-        resource: ApiResource,
-        /// The object.
-        target: Target,
-    },
+    Delete { resource: ApiResource, target: Target },
     /// Tell people.
     Event {
         /// What it is about: an object, or at least its kind and metadata.
@@ -91,7 +75,6 @@ pub enum Action {
         kind: EventKind,
         /// In CamelCase.
         reason: String,
-        /// For people.
         note: String,
     },
 }
@@ -203,7 +186,6 @@ impl Plan {
             .any(|action| !matches!(action, Action::Event { .. }))
     }
 
-    /// Adds an action.
     pub fn push(&mut self, action: Action) {
         self.actions.push(action);
     }
