@@ -807,7 +807,7 @@ mod tests {
         let client = fake.client();
         let pods = ApiResource::namespaced("", "v1", "pods", "Pod");
         for _ in 0..3 {
-            fake.respond(json_response(&object));
+            fake.reply(json_response(&object));
         }
         client.dry_run_create(&pods, Some("n"), &object).await.unwrap();
         let apply = Patch::Apply {

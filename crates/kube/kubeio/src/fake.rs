@@ -31,8 +31,8 @@ struct Shared {
 }
 
 impl Fake {
-    pub(crate) fn respond(&self, respond: FakeResponse) {
-        self.shared.responses.lock().unwrap().push_back(Ok(respond));
+    pub(crate) fn reply(&self, reply: FakeResponse) {
+        self.shared.responses.lock().unwrap().push_back(Ok(reply));
         self.shared.notify.notify_waiters();
     }
 
@@ -50,7 +50,7 @@ impl Fake {
             let item: Option<Result<Bytes, BoxError>> = receiver.recv().await;
             item.map(|item| (item.map(Frame::data), receiver))
         });
-        self.respond(Response::new(UnsyncBoxBody::new(StreamBody::new(frames.boxed()))));
+        self.reply(Response::new(UnsyncBoxBody::new(StreamBody::new(frames.boxed()))));
         Stream { sender }
     }
 

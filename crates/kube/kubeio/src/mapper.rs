@@ -346,7 +346,7 @@ mod tests {
             {"version": "v2", "freshness": "Stale"}]}]});
         let core = json!({"kind": "APIGroupDiscoveryList", "items": []});
         for document in [&core, &widgets, &core, &widgets, &core, &widgets] {
-            fake.respond(json_response(document));
+            fake.reply(json_response(document));
         }
         let mapper = Mapper::new(fake.client());
         for _ in 0..3 {
@@ -365,15 +365,15 @@ mod tests {
     async fn a_missing_kind_is_rediscovered_at_a_limited_rate() {
         let fake = Fake::default();
         let serve = |kind: &str| {
-            fake.respond(json_response(
+            fake.reply(json_response(
                 &json!({"kind": "APIVersions", "versions": vec!["v1"; 58]}),
             ));
             for _ in 0..58 {
-                fake.respond(json_response(
+                fake.reply(json_response(
                     &json!({"groupVersion": "v1", "resources": [{"name": "things", "kind": kind}]}),
                 ));
             }
-            fake.respond(json_response(&json!({"kind": "APIGroupList"})));
+            fake.reply(json_response(&json!({"kind": "APIGroupList"})));
         };
         let (mapper, start) = (Mapper::new(fake.client()), Instant::now());
         let (old, new) = (gvk("v1", "Old"), gvk("v1", "New"));
@@ -429,16 +429,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reads_legacy_discovery_and_tolerates_a_failed_group() {
         let fake = Fake::default();
-        fake.respond(json_response(&json!({"kind": "APIVersions", "versions": ["v1"]})));
-        fake.respond(json_response(
+        fake.reply(json_response(&json!({"kind": "APIVersions", "versions": ["v1"]})));
+        fake.reply(json_response(
             &json!({"kind": "APIResourceList", "groupVersion": "v1", "resources": [
             {"name": "pods", "kind": "Pod", "namespaced": true, "verbs": ["get"], "shortNames": ["po"]},
             {"name": "pods/log", "kind": "Pod", "namespaced": true, "verbs": ["get"]}]}),
         ));
-        fake.respond(json_response(&json!({"kind": "APIGroupList", "groups": [
+        fake.reply(json_response(&json!({"kind": "APIGroupList", "groups": [
             {"name": "a", "versions": [{"groupVersion": "a/v1"}, {"groupVersion": "a/v2"}], "preferredVersion": {"groupVersion": "a/v2"}}]})));
-        fake.respond(status_response(503, "ServiceUnavailable"));
-        fake.respond(json_response(
+        fake.reply(status_response(503, "ServiceUnavailable"));
+        fake.reply(json_response(
             &json!({"kind": "APIResourceList", "groupVersion": "a/v1", "resources": [
             {"name": "things", "kind": "Thing", "namespaced": false, "verbs": []}]}),
         ));

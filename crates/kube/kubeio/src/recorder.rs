@@ -255,7 +255,7 @@ mod tests {
             status_response(404, "NotFound"),
             json_response(&json!({})),
         ] {
-            fake.respond(answer);
+            fake.reply(answer);
         }
         let recorder = Recorder::start(fake.client(), Env::system(), "tester");
         for _ in 0..3 {

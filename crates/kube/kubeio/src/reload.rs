@@ -106,7 +106,7 @@ mod tests {
     fn responding_with(text: &str) -> Transport {
         let fake = Fake::default();
         for _ in 0..10 {
-            fake.respond(json_response(&json!({"says": text})));
+            fake.reply(json_response(&json!({"says": text})));
         }
         fake.client().transport()
     }

@@ -107,7 +107,7 @@ mod tests {
         let client = fake.client().with_field_validation(FieldValidation::Strict);
         let nodes = ApiResource::cluster("", "v1", "nodes", "Node");
         for _ in 0..3 {
-            fake.respond(json_response(&object));
+            fake.reply(json_response(&object));
         }
         client.get(&nodes, None, "a").await.unwrap();
         client.create(&nodes, None, &object).await.unwrap();

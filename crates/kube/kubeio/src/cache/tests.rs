@@ -20,7 +20,7 @@ fn names(cache: &Cache) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn lists_then_watches_and_notifies_subscribers() {
     let fake = Fake::default();
-    fake.respond(json_response(&list(
+    fake.reply(json_response(&list(
         "5",
         vec![object("a", "x", "3"), object("a", "y", "4")],
     )));
@@ -46,7 +46,7 @@ async fn lists_then_watches_and_notifies_subscribers() {
 #[tokio::test(start_paused = true)]
 async fn resumes_a_broken_watch() {
     let fake = Fake::default();
-    fake.respond(json_response(&list("5", vec![])));
+    fake.reply(json_response(&list("5", vec![])));
     let first = fake.stream();
     let second = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
@@ -65,17 +65,17 @@ async fn resumes_a_broken_watch() {
 #[tokio::test(start_paused = true)]
 async fn relists_after_410_and_notifies_the_diff() {
     let fake = Fake::default();
-    fake.respond(json_response(&list(
+    fake.reply(json_response(&list(
         "5",
         vec![object("a", "x", "3"), object("a", "y", "4")],
     )));
-    fake.respond(status_response(410, "Expired"));
+    fake.reply(status_response(410, "Expired"));
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     cache.ready().await;
     let mut changes = cache.subscribe();
     changes.next().await;
     changes.next().await;
-    fake.respond(json_response(&list(
+    fake.reply(json_response(&list(
         "50",
         vec![object("a", "y", "4"), object("a", "z", "44")],
     )));
@@ -120,9 +120,9 @@ async fn expired_page_falls_back_to_a_full_list() {
     let fake = Fake::default();
     let mut first = list("5", vec![object("a", "x", "3")]);
     first["metadata"]["continue"] = json!("next");
-    fake.respond(json_response(&first));
-    fake.respond(status_response(410, "Expired"));
-    fake.respond(json_response(&list(
+    fake.reply(json_response(&first));
+    fake.reply(status_response(410, "Expired"));
+    fake.reply(json_response(&list(
         "8",
         vec![object("a", "x", "3"), object("a", "y", "7")],
     )));
@@ -146,7 +146,7 @@ async fn expired_page_falls_back_to_a_full_list() {
 #[tokio::test(start_paused = true)]
 async fn dropping_the_last_clone_stops_the_task() {
     let fake = Fake::default();
-    fake.respond(json_response(&list("5", vec![])));
+    fake.reply(json_response(&list("5", vec![])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     cache.ready().await;
@@ -167,7 +167,7 @@ async fn bounded_cache_empties_over_its_limit_and_refills() {
         large
     };
     let fake = Fake::default();
-    fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
+    fake.reply(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client().with_bounds(bounds), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();
@@ -180,12 +180,12 @@ async fn bounded_cache_empties_over_its_limit_and_refills() {
     assert_eq!(names(&cache), Vec::<String>::new());
 
     // A list over the total limit, one over the response limit, and one that fits.
-    fake.respond(json_response(&list("9", vec![large("y", "7"), large("z", "8")])));
-    fake.respond(json_response(&list(
+    fake.reply(json_response(&list("9", vec![large("y", "7"), large("z", "8")])));
+    fake.reply(json_response(&list(
         "9",
         vec![json!("x".repeat(bounds.response_bytes))],
     )));
-    fake.respond(json_response(&list("9", vec![large("y", "7")])));
+    fake.reply(json_response(&list("9", vec![large("y", "7")])));
     fake.stream();
     cache.ready().await;
     assert_eq!(names(&cache), ["a/y"]);
@@ -202,7 +202,7 @@ async fn rejects_pages_whose_total_is_too_large() {
     let mut page = list("5", vec![object("a", "x", "3")]);
     page["metadata"]["continue"] = json!("next");
     for _ in 0..2 {
-        fake.respond(json_response(&page));
+        fake.reply(json_response(&page));
     }
     let client = fake.client().with_bounds(bounds);
     let error = client.list_all(&PODS, None, &ListOptions::default()).await;
@@ -217,7 +217,7 @@ async fn stores_the_transformed_object() {
         object
     };
     let fake = Fake::default();
-    fake.respond(json_response(&list("5", vec![labelled("3", "one")])));
+    fake.reply(json_response(&list("5", vec![labelled("3", "one")])));
     let watch = fake.stream();
     let transform = |object: Value| object["metadata"]["labels"]["k"].as_str().map(str::to_owned);
     let cache = Cache::start_with_transform(fake.client(), PODS, CacheOptions::default(), transform);
@@ -241,7 +241,7 @@ async fn stores_the_transformed_object() {
 #[tokio::test(start_paused = true)]
 async fn ignores_events_older_than_a_put() {
     let fake = Fake::default();
-    fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
+    fake.reply(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();
@@ -278,7 +278,7 @@ async fn put_does_not_undo_a_concurrent_event() {
     };
     for (race, expected) in [(deleted, None), (newer, Some("9"))] {
         let fake = Fake::default();
-        fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
+        fake.reply(json_response(&list("5", vec![object("a", "x", "3")])));
         let _watch = fake.stream();
         let store = Arc::new(std::sync::OnceLock::<Arc<Store<Value>>>::new());
         let shared_store = Arc::clone(&store);
@@ -305,7 +305,7 @@ async fn bounded_cache_ignores_put() {
         ..crate::Bounds::default()
     };
     let fake = Fake::default();
-    fake.respond(json_response(&list("5", vec![object("a", "x", "3")])));
+    fake.reply(json_response(&list("5", vec![object("a", "x", "3")])));
     let watch = fake.stream();
     let cache = Cache::start(fake.client().with_bounds(bounds), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();

@@ -18,7 +18,7 @@ fn context(fake: &Fake) -> Context {
 }
 
 fn serve(fake: &Fake, items: &[Value]) -> Stream {
-    fake.respond(json_response(
+    fake.reply(json_response(
         &json!({"metadata": {"resourceVersion": "5"}, "items": items}),
     ));
     fake.stream()
@@ -74,10 +74,10 @@ async fn executes_in_order_and_stops_at_the_first_conflict() {
     pod["metadata"]["uid"] = json!("u");
     let (informer, _stream) = pods(&fake, &context, &[pod.clone()]).await;
     for (name, version) in [("x", "6"), ("x", "7"), ("y", "8"), ("y", "9")] {
-        fake.respond(json_response(&object("a", name, version)));
+        fake.reply(json_response(&object("a", name, version)));
     }
-    fake.respond(status_response(404, "NotFound"));
-    fake.respond(status_response(409, "Conflict"));
+    fake.reply(status_response(404, "NotFound"));
+    fake.reply(status_response(409, "Conflict"));
     let other = object("a", "y", "");
     let plan = Plan::from_iter([
         Action::add_finalizer(&PODS, &pod, "f").unwrap(),
@@ -126,9 +126,9 @@ async fn retries_with_back_off_requeues_and_counts() {
     let context = context(&fake);
     let pod = object("a", "x", "3");
     let (informer, _stream) = pods(&fake, &context, std::slice::from_ref(&pod)).await;
-    fake.respond(status_response(409, "Conflict"));
-    fake.respond(status_response(500, "InternalError"));
-    fake.respond(json_response(&pod));
+    fake.reply(status_response(409, "Conflict"));
+    fake.reply(status_response(500, "InternalError"));
+    fake.reply(json_response(&pod));
     let (start, times, errors) = (Instant::now(), Mutex::new(Vec::new()), Mutex::new(Vec::new()));
     let (context, pod, times) = (&context, &pod, &times);
     Controller::new("test", context)
@@ -195,7 +195,7 @@ async fn a_watch_that_is_added_at_run_time_waits_for_its_crd_and_ends_when_dropp
     let controller = Controller::new("test", &context);
     let handle = controller.handle();
     let mut keys = spawn(controller);
-    fake.respond(status_response(404, "NotFound"));
+    fake.reply(status_response(404, "NotFound"));
     let stream = serve(&fake, &[]);
     let informer = context.informer(PODS, CacheOptions::default());
     let watch = handle.watch(ObjectKey::new("", "policy"), informer, |it| {

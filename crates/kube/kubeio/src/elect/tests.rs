@@ -28,15 +28,15 @@ fn decides_as_client_go_does() {
 #[tokio::test(start_paused = true)]
 async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
     let fake = Fake::default();
-    fake.respond(status_response(404, "NotFound"));
-    fake.respond(json_response(&lease("me", "1")));
+    fake.reply(status_response(404, "NotFound"));
+    fake.reply(json_response(&lease("me", "1")));
     let shutdown = CancellationToken::new();
     let elector = Elector::new(fake.client(), Env::system(), config());
     let stop = shutdown.clone();
     let uid = elector
         .run(&shutdown, |leadership| {
-            fake.respond(json_response(&lease("me", "1")));
-            fake.respond(json_response(&lease("", "2")));
+            fake.reply(json_response(&lease("me", "1")));
+            fake.reply(json_response(&lease("", "2")));
             stop.cancel();
             async move {
                 leadership.lost.cancelled().await;
@@ -57,16 +57,16 @@ async fn works_with_and_without_an_election() {
         let fake = Fake::default();
         let elected = election.is_some();
         if elected {
-            fake.respond(status_response(404, "NotFound"));
-            fake.respond(json_response(&lease("me", "1")));
+            fake.reply(status_response(404, "NotFound"));
+            fake.reply(json_response(&lease("me", "1")));
         }
         let shutdown = CancellationToken::new();
         let mut times = 0;
         Elector::lead(election, &fake.client(), &Env::system(), &shutdown, |stop| {
             times += 1;
             if elected {
-                fake.respond(json_response(&lease("me", "1")));
-                fake.respond(json_response(&lease("", "2")));
+                fake.reply(json_response(&lease("me", "1")));
+                fake.reply(json_response(&lease("", "2")));
             }
             shutdown.cancel();
             async move { stop.cancelled().await }
@@ -83,11 +83,11 @@ async fn acquires_an_expired_lease() {
     let elector = Elector::new(fake.client(), Env::system(), config());
     let start = Instant::now();
     let mut observed = None;
-    fake.respond(json_response(&lease("other", "1")));
+    fake.reply(json_response(&lease("other", "1")));
     assert!(elector.try_once(&mut observed).await.unwrap().is_none());
     tokio::time::advance(Duration::from_secs(15)).await;
-    fake.respond(json_response(&lease("other", "1")));
-    fake.respond(json_response(&lease("me", "2")));
+    fake.reply(json_response(&lease("other", "1")));
+    fake.reply(json_response(&lease("me", "2")));
     assert!(elector.try_once(&mut observed).await.unwrap().is_some());
     assert_eq!(start.elapsed(), Duration::from_secs(15));
 }
@@ -96,7 +96,7 @@ async fn acquires_an_expired_lease() {
 async fn gives_up_after_the_renew_deadline() {
     let fake = Fake::default();
     for _ in 0..20 {
-        fake.respond(status_response(500, "InternalError"));
+        fake.reply(status_response(500, "InternalError"));
     }
     let elector = Elector::new(fake.client(), Env::system(), config());
     let start = Instant::now();
@@ -113,8 +113,8 @@ async fn gives_up_after_the_renew_deadline() {
 async fn conflicts_are_retried_until_the_renew_deadline() {
     let fake = Fake::default();
     for is_conflict in [true, false, true, true, true, true, true] {
-        fake.respond(json_response(&lease("me", "1")));
-        fake.respond(if is_conflict {
+        fake.reply(json_response(&lease("me", "1")));
+        fake.reply(if is_conflict {
             status_response(409, "Conflict")
         } else {
             json_response(&lease("me", "2"))

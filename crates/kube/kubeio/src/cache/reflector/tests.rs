@@ -8,7 +8,7 @@ const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 
 fn list(fake: &Fake, next: &str, items: &[Value]) {
     let metadata = json!({"resourceVersion": "5", "continue": next});
-    fake.respond(json_response(
+    fake.reply(json_response(
         &json!({"kind": "PodList", "metadata": metadata, "items": items}),
     ));
 }
@@ -29,12 +29,8 @@ async fn requests(fake: &Fake, count: usize) -> Vec<String> {
 async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
     type Failure = fn(&Fake);
     let cases: [(&str, Failure, bool); 8] = [
-        ("504", |it| it.respond(status_response(504, "Timeout")), true),
-        (
-            "500",
-            |it| it.respond(status_response(500, "InternalError")),
-            true,
-        ),
+        ("504", |it| it.reply(status_response(504, "Timeout")), true),
+        ("500", |it| it.reply(status_response(500, "InternalError")), true),
         (
             "504 event",
             |it| {
@@ -49,7 +45,7 @@ async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
         ("refused", |it| it.fail(io::ErrorKind::ConnectionRefused), false),
         (
             "429",
-            |it| it.respond(status_response(429, "TooManyRequests")),
+            |it| it.reply(status_response(429, "TooManyRequests")),
             false,
         ),
     ];
@@ -71,7 +67,7 @@ async fn a_watch_that_always_fails_does_not_cause_a_storm_of_lists() {
     let fake = Fake::default();
     for _ in 0..8 {
         list(&fake, "", &[]);
-        fake.respond(status_response(403, "Forbidden"));
+        fake.reply(status_response(403, "Forbidden"));
     }
     let (_cache, started) = (start(&fake), Instant::now());
     requests(&fake, 16).await;
@@ -183,7 +179,7 @@ async fn jitter_differs_between_network_clients_and_repeats_in_process() {
             CacheOptions::default(),
         );
         for count in 2..8 {
-            fake.respond(status_response(500, "InternalError"));
+            fake.reply(status_response(500, "InternalError"));
             requests(&fake, count).await;
             times.push(started.elapsed());
         }
