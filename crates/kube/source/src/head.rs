@@ -10,7 +10,6 @@ use crate::packed::{self, Malformed, Reader};
 /// What a writer tells of an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Head {
-    /// `metadata.uid`.
     pub uid: SmolStr,
     /// `metadata.labels`, sorted by key.
     pub labels: Box<[(SmolStr, SmolStr)]>,
@@ -90,12 +89,10 @@ impl PackedHead {
         }
     }
 
-    /// Its bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// `metadata.uid`.
     pub fn uid(&self) -> &str {
         Reader::new(&self.bytes).text().unwrap_or_default()
     }

@@ -35,7 +35,6 @@ pub trait ObjectSource: Send + Sync + fmt::Debug {
 
 /// What a list asks for.
 pub struct ListRequest<'a> {
-    /// Which resource.
     pub resource: &'a Resource,
     /// Only this namespace; `None` for all (and for cluster-scoped resources).
     pub namespace: Option<&'a str>,
@@ -64,7 +63,6 @@ pub struct Page {
 
 /// What a watch asks for.
 pub struct WatchRequest<'a> {
-    /// Which resource.
     pub resource: &'a Resource,
     /// Only this namespace; `None` for all.
     pub namespace: Option<&'a str>,
@@ -87,11 +85,9 @@ pub trait Watch: Send {
 /// One change, with the state that it expects.
 #[derive(Debug)]
 pub struct Write {
-    /// Which object.
     pub key: Key,
     /// What must be there for the write to happen.
     pub expect: Expect,
-    /// What to do.
     pub change: Change,
 }
 
@@ -129,7 +125,6 @@ pub enum Error {
     /// The newest version is another one.
     #[error("{key} was changed: it is at revision {found}")]
     Conflict {
-        /// Which object.
         key: Key,
         /// Its newest version.
         found: Revision,
@@ -137,19 +132,13 @@ pub enum Error {
     /// The revision is older than what is kept, or of another incarnation: list again.
     #[error("revision {requested} is no longer kept, the oldest is {oldest}")]
     Expired {
-        /// What was asked for.
         requested: Revision,
         /// The oldest that can be asked for.
         oldest: Revision,
     },
     /// The revision lies in the future.
     #[error("revision {requested} is not reached yet, the newest is {newest}")]
-    Future {
-        /// What was asked for.
-        requested: Revision,
-        /// The newest.
-        newest: Revision,
-    },
+    Future { requested: Revision, newest: Revision },
     /// There is no room for this write. Removals and small updates may still go through.
     #[error(
         "no space left on the store's disk: only deletions and small updates are accepted until space is freed"
@@ -158,7 +147,6 @@ pub enum Error {
     /// The object is larger than the source takes.
     #[error("{key} has {size} bytes, the limit is {limit}")]
     TooLarge {
-        /// Which object.
         key: Key,
         /// Its size in bytes.
         size: usize,

@@ -43,16 +43,13 @@ impl fmt::Display for Resource {
 /// What names one object. The order is (resource, namespace, name).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    /// Its resource.
     pub resource: Resource,
     /// Its namespace, empty for cluster-scoped objects.
     pub namespace: SmolStr,
-    /// Its name.
     pub name: SmolStr,
 }
 
 impl Key {
-    /// A key from its parts.
     pub fn new(resource: &Resource, namespace: &str, name: &str) -> Self {
         Self {
             resource: resource.clone(),
@@ -181,10 +178,8 @@ pub enum EventKind {
     Deleted,
 }
 
-/// One change.
 #[derive(Debug)]
 pub struct Event {
-    /// What happened.
     pub kind: EventKind,
     /// The new version (for [`EventKind::Deleted`], see there).
     pub object: Arc<Object>,
