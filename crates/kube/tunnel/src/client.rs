@@ -89,12 +89,7 @@ impl std::fmt::Debug for ClientConfig {
 pub enum ConnectError {
     /// The URL cannot be used.
     #[error("tunnel URL {url:?} is invalid: {reason}")]
-    Url {
-        /// The URL.
-        url: String,
-        /// What is wrong with it.
-        reason: &'static str,
-    },
+    Url { url: String, reason: &'static str },
     /// The headers could not be made.
     #[error("no credential for the hub")]
     Headers(#[source] BoxError),

@@ -17,20 +17,13 @@ const DIAL_DEADLINE: Duration = Duration::from_secs(30);
 pub enum DialerError {
     /// The allow list does not name it.
     #[error("{address} is not on the agent's allow list")]
-    NotAllowed {
-        /// The address asked for.
-        address: String,
-    },
+    NotAllowed { address: String },
     /// Only TCP is dialed.
     #[error("protocol {proto:?} is not supported")]
-    Protocol {
-        /// The protocol asked for.
-        proto: String,
-    },
+    Protocol { proto: String },
     /// It was tried.
     #[error("dial {address}: {source}")]
     Failed {
-        /// The address asked for.
         address: String,
         /// What came back. Part of the text, because the text is all that crosses the tunnel.
         source: io::Error,

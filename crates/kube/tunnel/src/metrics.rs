@@ -13,11 +13,9 @@ use prometheus_client::registry::Registry;
 pub struct Metrics {
     /// Sessions now.
     pub sessions: u64,
-    /// Sessions accepted.
     pub sessions_total: u64,
     /// Sessions that a newer one of the same cluster took over.
     pub replaced_total: u64,
-    /// Streams opened.
     pub dials_total: u64,
     /// Streams that could not be opened.
     pub dial_failures_total: u64,

@@ -44,7 +44,6 @@ struct Entry {
 /// A cluster with a tunnel.
 #[derive(Debug, Clone)]
 pub struct Connected {
-    /// The cluster's id.
     pub cluster_id: String,
     /// For how long.
     pub age: Duration,
@@ -57,16 +56,11 @@ pub struct Connected {
 pub enum DialFailure {
     /// The cluster's agent has no tunnel to this hub.
     #[error("cluster \"{cluster_id}\" is not connected: its agent has no tunnel to this hub")]
-    NotConnected {
-        /// The cluster's id.
-        cluster_id: String,
-    },
+    NotConnected { cluster_id: String },
     /// The tunnel cannot take the stream.
     #[error("cannot open a stream to cluster \"{cluster_id}\"")]
     Session {
-        /// The cluster's id.
         cluster_id: String,
-        /// Why not.
         #[source]
         source: DialError,
     },
