@@ -27,7 +27,6 @@ pub struct Config {
     pub session_key: u64,
     /// The first frame's id; random by convention.
     pub first_frame: i64,
-    /// Bounds.
     pub limits: Limits,
 }
 
@@ -40,7 +39,6 @@ pub enum Incoming {
     Text,
     /// A ping with its payload (the shell's WebSocket layer answers it).
     Ping(Bytes),
-    /// A pong.
     Pong,
     /// A close message, or the socket's end.
     Close,
@@ -63,7 +61,6 @@ pub enum Event {
     /// The hub asks for a stream: dial, then carry bytes; answer a failure with `Session::fail`. Whoever takes this
     /// event owns the stream and has to release it.
     Opened {
-        /// The stream.
         conn: ConnId,
         /// The network, such as `tcp`.
         proto: String,
@@ -138,10 +135,7 @@ pub enum DialError {
     },
     /// The session is full.
     #[error("too many streams in this tunnel (limit {limit})")]
-    TooManyConns {
-        /// The limit.
-        limit: usize,
-    },
+    TooManyConns { limit: usize },
     /// The session is over.
     #[error("the tunnel is disconnected: {0}")]
     Ended(SessionEnd),
@@ -178,17 +172,14 @@ pub struct Stats {
     pub inbox_bytes: usize,
     /// Unsent bytes now.
     pub outbox_bytes: usize,
-    /// Frames received.
     pub frames_in: u64,
     /// Bytes received in frames.
     pub bytes_in: u64,
-    /// Frames sent.
     pub frames_out: u64,
     /// Bytes sent in frames.
     pub bytes_out: u64,
     /// Bytes given to readers.
     pub bytes_read: u64,
-    /// Streams opened.
     pub opened_conns: u64,
     /// Streams refused for a limit.
     pub refused_conns: u64,
