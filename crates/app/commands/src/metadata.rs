@@ -200,8 +200,8 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<MetadataChanges, Error> {
-        let parse: Vec<String> = line.split_whitespace().map(ToOwned::to_owned).collect();
-        MetadataChanges::parse(&parse)
+        let args: Vec<String> = line.split_whitespace().map(ToOwned::to_owned).collect();
+        MetadataChanges::parse(&args)
     }
 
     #[test]

@@ -84,7 +84,7 @@ mod tests {
         let namespaced = ApiResource::namespaced("shadow", "v1alpha1", "deployments", "Deployment");
         let cluster = ApiResource::cluster("shadow", "v1alpha1", "namespaces", "Namespace");
         let given = || Namespaces::Explicit("a".into());
-        for (flag, object_namespace, expected, list_namespace) in [
+        for (flag, object_namespace, expected, listed) in [
             (Namespaces::FromContext, "", Ok("shop"), Some("shop")),
             (Namespaces::FromContext, "b", Ok("b"), Some("shop")),
             (given(), "", Ok("a"), Some("a")),
@@ -99,7 +99,7 @@ mod tests {
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
                 (found, _) => panic!("{scope:?} {object_namespace:?}: {found:?}"),
             }
-            assert_eq!(scope.list_namespace(&namespaced), list_namespace, "{scope:?}");
+            assert_eq!(scope.list_namespace(&namespaced), listed, "{scope:?}");
             assert_eq!(scope.namespace_for(&cluster, "").expect("it has none"), None);
             assert_eq!(scope.list_namespace(&cluster), None);
         }

@@ -136,12 +136,12 @@ async fn handle(
     let started = Instant::now();
     let replicas = requirements.capacity(nodes.iter().map(Arc::as_ref), pods.iter().map(Arc::as_ref));
     metrics.observe_algorithm(started.elapsed());
-    let mut handle = text(StatusCode::OK, predict::response_body(replicas).to_string());
-    handle.headers_mut().insert(
+    let mut response = text(StatusCode::OK, predict::response_body(replicas).to_string());
+    response.headers_mut().insert(
         header::CONTENT_TYPE,
         header::HeaderValue::from_static("application/json"),
     );
-    handle
+    response
 }
 
 fn parse(body: &[u8]) -> Result<Requirements, String> {

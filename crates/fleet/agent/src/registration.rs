@@ -143,8 +143,8 @@ pub fn credential_secret(
 }
 
 /// Parses a stored membership. Returns `None` if it is incomplete or for another hub.
-pub fn load(config: &Config, cluster_id: &str, load: &Value) -> Option<Membership> {
-    let (url, membership) = load_with_url(cluster_id, load)?;
+pub fn load(config: &Config, cluster_id: &str, secret: &Value) -> Option<Membership> {
+    let (url, membership) = load_with_url(cluster_id, secret)?;
     (url == config.hub_url).then_some(membership)
 }
 

@@ -32,12 +32,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         inventory: Some(&a_base),
         namespace: &namespace,
         descriptions: &descriptions,
-        all: &|| {
-            descriptions
-                .iter()
-                .map(|it| Arc::new(ReplicaCounts::new(it)))
-                .collect()
-        },
+        all: &|| vec![Arc::new(ReplicaCounts::new(&a_description))],
         clusters: &|_| clusters.to_vec(),
     };
     let listed = crate::Feed::all_from_spec(&a_base);

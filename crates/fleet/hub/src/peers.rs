@@ -279,7 +279,7 @@ impl PeerLeases {
             }
             tokio::select! {
                 biased;
-                () = &mut end => break,
+                () = &mut shutdown => break,
                 () = tokio::time::sleep(RENEW_INTERVAL) => {}
             }
         }

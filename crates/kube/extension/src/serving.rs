@@ -86,7 +86,7 @@ impl Registration {
             return from_secret(&secret);
         }
         let created;
-        let load_ca = match current {
+        let ca = match current {
             Some(current) => current,
             None => {
                 created = Authority::create(&self.service, env.now(), env)?;
@@ -97,8 +97,8 @@ impl Registration {
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
             "metadata": {"name": self.secret, "namespace": self.namespace, "labels": self.labels},
             "data": {
-                "tls.crt": STANDARD.encode(load_ca.certificate_pem()),
-                "tls.key": STANDARD.encode(load_ca.key_pem().expose()),
+                "tls.crt": STANDARD.encode(ca.certificate_pem()),
+                "tls.key": STANDARD.encode(ca.key_pem().expose()),
             },
         });
         // Another replica may be quicker.

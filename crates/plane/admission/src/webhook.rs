@@ -122,7 +122,7 @@ impl Webhook {
         if !self.uses_v1beta1 {
             self.check_response(sent, reply)?;
         }
-        let parse_response = match (&response["allowed"], &response["patch"]) {
+        let verdict = match (&response["allowed"], &response["patch"]) {
             (Value::Bool(false) | Value::Null, _) => {
                 Verdict::Denied(Box::new(self.denial(&response["status"])))
             }
@@ -134,7 +134,7 @@ impl Webhook {
             ),
             _ => return Err("response.allowed must be a boolean, and response.patch a string".to_owned()),
         };
-        Ok((parse_response, self.diagnostics(response)))
+        Ok((verdict, self.diagnostics(response)))
     }
 
     /// What follows from a call that failed.

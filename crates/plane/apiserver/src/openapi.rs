@@ -78,11 +78,11 @@ impl DocumentCache {
     }
 
     /// Only the edition that was last asked for is kept.
-    fn get_versioned(&self, name: &str, get_versioned: &str, make: impl FnOnce() -> Bytes) -> Bytes {
+    fn get_versioned(&self, name: &str, version: &str, make: impl FnOnce() -> Bytes) -> Bytes {
         let mut documents = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = documents.entry(name.to_owned()).or_default();
-        if kept.0 != get_versioned {
-            *kept = (get_versioned.to_owned(), Arc::default());
+        if kept.0 != version {
+            *kept = (version.to_owned(), Arc::default());
         }
         let document = kept.1.clone();
         // One that takes long keeps nobody from the others.

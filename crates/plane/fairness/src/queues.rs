@@ -160,14 +160,14 @@ impl<F: Ord + Clone, W> Queues<F, W> {
     }
 
     /// Changes a flow, and its place in the line with it.
-    fn update_flow<T>(&mut self, name: &F, update_flow: impl FnOnce(&mut Flow<W>) -> T) -> T {
+    fn update_flow<T>(&mut self, name: &F, change: impl FnOnce(&mut Flow<W>) -> T) -> T {
         let flow = self.flows.entry(name.clone()).or_insert_with(|| Flow {
             load: 0,
             turn: self.counter,
             queue: BTreeMap::new(),
         });
         self.ranking.remove(&flow.rank());
-        let outcome = update_flow(flow);
+        let outcome = change(flow);
         if !flow.queue.is_empty() {
             self.ranking.insert(flow.rank(), name.clone());
         } else if flow.load == 0 {

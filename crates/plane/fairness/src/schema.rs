@@ -203,13 +203,13 @@ mod tests {
                 "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/version", "/apis/*"]}],
             }]}}),
         );
-        let from_object = |group, resource, subresource, namespace| Target::Resource {
+        let target = |group, resource, subresource, namespace| Target::Resource {
             group,
             resource,
             subresource,
             namespace,
         };
-        let pods = from_object("", "pods", "", "a");
+        let pods = target("", "pods", "", "a");
         for (user, verb, target, flow) in [
             ("ann", "get", pods, Some("a")),
             ("bob", "get", pods, Some("a")),
@@ -217,11 +217,11 @@ mod tests {
             ("system:serviceaccount:web:x", "get", pods, Some("a")),
             ("system:serviceaccount:webs:x", "get", pods, None),
             ("ann", "list", pods, None),
-            ("ann", "get", from_object("", "pods", "", ""), None),
-            ("ann", "get", from_object("", "pods", "log", "a"), None),
-            ("ann", "get", from_object("", "jobs", "status", "b"), Some("b")),
-            ("ann", "list", from_object("apps", "any", "", ""), Some("")),
-            ("ann", "list", from_object("apps", "any", "", "a"), None),
+            ("ann", "get", target("", "pods", "", ""), None),
+            ("ann", "get", target("", "pods", "log", "a"), None),
+            ("ann", "get", target("", "jobs", "status", "b"), Some("b")),
+            ("ann", "list", target("apps", "any", "", ""), Some("")),
+            ("ann", "list", target("apps", "any", "", "a"), None),
             ("ann", "get", Target::Path("/version"), Some("")),
             ("ann", "get", Target::Path("/versions"), None),
             ("ann", "get", Target::Path("/apis/apps"), Some("")),

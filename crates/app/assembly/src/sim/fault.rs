@@ -303,12 +303,8 @@ impl Fault {
                 record(member.cluster.name());
                 member.tunnel.reset();
             }
-            Self::Partition { member, duration } => {
-                self.cut_off(fleet, member, Link::refuse, duration).await;
-            }
-            Self::Silence { member, duration } => {
-                self.cut_off(fleet, member, Link::silence, duration).await;
-            }
+            Self::Partition { member, duration } => self.cut_off(fleet, member, Link::refuse, duration).await,
+            Self::Silence { member, duration } => self.cut_off(fleet, member, Link::silence, duration).await,
             Self::LoseResponses {
                 member,
                 per_mille,

@@ -550,23 +550,23 @@ async fn read_live_state(hub: &Hub, subscription: &Value) -> Result<LiveState, E
         });
     }
     let selector = format!("{}={uid}", labels::SUBSCRIPTION_UID);
-    let mut read_live_state = LiveState {
+    let mut live = LiveState {
         inventory,
         bases: list(hub, &BASES, None, &selector).await?,
         descriptions: list(hub, &DESCRIPTIONS, None, &selector).await?,
         ..LiveState::default()
     };
-    if read_live_state.has_waiting_overrides() {
+    if live.has_waiting_overrides() {
         let selector = format!("{selector},{}={}", labels::REVISION, deferred::REVISION_KIND);
         match list(hub, &kubernetes::SECRETS, None, &selector).await {
-            Ok(secrets) => read_live_state.stored_overrides = secrets,
+            Ok(secrets) => live.stored_overrides = secrets,
             Err(error) => hub.warn(&format!(
                 "the plan shows the waiting override edits of subscription \"{namespace}/{name}\" as applied: {}",
                 runtime::Chain(&error)
             )),
         }
     }
-    Ok(read_live_state)
+    Ok(live)
 }
 
 #[cfg(test)]

@@ -239,10 +239,8 @@ async fn holds_orphans_after_a_hub_restore_until_released() {
             .hub
             .list_all(&events, Some(NAMESPACE), &ListOptions::default())
             .await;
-        let events_list = listed.unwrap().items;
-        let held = events_list
-            .iter()
-            .filter(|event| event["reason"] == "OrphansHeld");
+        let all = listed.unwrap().items;
+        let held = all.iter().filter(|event| event["reason"] == "OrphansHeld");
         held.map(|event| event["message"].as_str().unwrap_or_default().to_owned())
             .collect::<Vec<_>>()
     };

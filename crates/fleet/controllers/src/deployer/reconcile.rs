@@ -224,10 +224,7 @@ impl Deployer {
             Some(subscription) => self.in_force(&object, subscription, &rendered, source.version()),
             None => EffectiveOverrides {
                 globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
-                localizations: self
-                    .shared
-                    .cache(&apps::LOCALIZATIONS)
-                    .list_namespace(&key.namespace),
+                localizations: (self.shared.cache(&apps::LOCALIZATIONS)).list_namespace(&key.namespace),
                 actions: Vec::new(),
             },
         };

@@ -218,9 +218,9 @@ pub(super) fn load_ca(
             return Authority::from_pem(&pem, &key.serialize_pem());
         }
     }
-    let load_ca = Authority::create_with(common_name, key, now, env)?;
-    write_certificate(disk, &certificate_file, load_ca.certificate_pem())?;
-    Ok(load_ca)
+    let ca = Authority::create_with(common_name, key, now, env)?;
+    write_certificate(disk, &certificate_file, ca.certificate_pem())?;
+    Ok(ca)
 }
 
 /// Loads the leaf in `NAME.crt` and `NAME.key`. Reissues it if it is missing, expires soon, or has another issuer or
@@ -229,7 +229,7 @@ pub(super) fn load_leaf(
     disk: &dyn Disk,
     name: &str,
     ca: &Authority,
-    load_leaf: &Leaf,
+    leaf: &Leaf,
     now: Timestamp,
     env: &Env,
 ) -> Result<Identity, PkiError> {
@@ -247,7 +247,7 @@ pub(super) fn load_leaf(
         let is_valid = with_certificate(&pem, |certificate| {
             not_after(certificate).duration_since(now) > LEAF_RENEWAL
                 && ca.has_signed(certificate)
-                && load_leaf.matches(certificate)
+                && leaf.matches(certificate)
         })
         .unwrap_or(false);
         if is_valid && matches_key(&pem, &key) {
@@ -257,7 +257,7 @@ pub(super) fn load_leaf(
             });
         }
     }
-    let certificate_pem = ca.certify(load_leaf, &key, LEAF_LIFETIME, now, env)?;
+    let certificate_pem = ca.certify(leaf, &key, LEAF_LIFETIME, now, env)?;
     write_certificate(disk, &certificate_file, &certificate_pem)?;
     Ok(Identity {
         certificate_pem,

@@ -70,9 +70,7 @@ pub fn normalize_embedded(schema: &Schema, object: &mut Value) -> Result<(), Str
 fn check_replicas(value: &Value) -> Option<&'static str> {
     match value.as_i64() {
         None | Some(..0) => Some("should be a non-negative integer"),
-        Some(check_replicas) => {
-            (check_replicas > i32::MAX.into()).then_some("should be less than or equal to 2147483647")
-        }
+        Some(count) => (count > i32::MAX.into()).then_some("should be less than or equal to 2147483647"),
     }
 }
 

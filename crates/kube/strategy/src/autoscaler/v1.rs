@@ -2,7 +2,6 @@
 //! annotations, as JSON in an older layout; one table serves both directions.
 
 use machinery::json::items;
-use machinery::quantity::Quantity;
 use serde_json::{Map, Value, json};
 
 use crate::paths::{drop_at, edit};
@@ -203,7 +202,12 @@ impl Shape {
         match self {
             Text => value.as_str().map(Value::from),
             Number => i32::try_from(value.as_i64()?).ok().map(Value::from),
-            Quantity => Some(Quantity::from_json(value).ok()?.to_string().into()),
+            Quantity => Some(
+                machinery::quantity::Quantity::from_json(value)
+                    .ok()?
+                    .to_string()
+                    .into(),
+            ),
             Time => Some(format!("{:.0}", value.as_str()?.parse::<jiff::Timestamp>().ok()?).into()),
             Labels => value
                 .as_object()?

@@ -137,47 +137,47 @@ fn start_object_controllers(
     shutdown: &CancellationToken,
 ) {
     let api = Loopback::new(server);
-    let start_object_controllers = Launcher {
+    let launcher = Launcher {
         server,
         tasks,
         shutdown,
     };
     let core = |plural: &str| Resource::new("", plural);
-    start_object_controllers.watch(
+    launcher.watch(
         namespaces::NamespaceController::new(server, api.clone()),
         &[core("namespaces")],
     );
     let crds = Resource::new("apiextensions.k8s.io", "customresourcedefinitions");
-    start_object_controllers.watch(crds::CrdController::new(server), &[crds]);
+    launcher.watch(crds::CrdController::new(server), &[crds]);
     let roles = Resource::new("rbac.authorization.k8s.io", "clusterroles");
-    start_object_controllers.watch(roles::RoleAggregator::new(server, api.clone()), &[roles]);
-    start_object_controllers.watch(
+    launcher.watch(roles::RoleAggregator::new(server, api.clone()), &[roles]);
+    launcher.watch(
         accounts::AccountController::new(server, api.clone(), setup.ca_pem.clone()),
         &[core("namespaces"), core("serviceaccounts"), core("configmaps")],
     );
     if let Some(authenticator) = server.auth().authenticator() {
         let tokens = authenticator.tokens().clone();
-        start_object_controllers.watch(
+        launcher.watch(
             token_secrets::TokenController::new(server, api.clone(), tokens, setup.ca_pem),
             &[core("secrets"), core("serviceaccounts")],
         );
     }
-    start_object_controllers.watch(
+    launcher.watch(
         bootstrap_tokens::TokenCleaner::new(server, api.clone()),
         &[core("secrets")],
     );
 
     if let Some(address) = setup.address {
-        start_object_controllers.watch(
+        launcher.watch(
             kubernetes_service::KubernetesService::new(server, address),
             &kubernetes_service::RESOURCES.map(Resource::from),
         );
-        start_object_controllers.watch(
+        launcher.watch(
             ip_addresses::IpAddressController::new(server, api.clone()),
             &[SERVICES.into(), IP_ADDRESSES.into()],
         );
     }
-    let observer = start_object_controllers.run(garbage::GarbageCollector::new(server, api));
+    let observer = launcher.run(garbage::GarbageCollector::new(server, api));
     tasks.spawn(reflector::reflect_all(
         Arc::downgrade(server),
         observer,

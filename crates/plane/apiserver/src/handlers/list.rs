@@ -136,17 +136,16 @@ pub(super) async fn page(
             Some(token)
         }
     };
-    let list_revision = match &token {
+    let revision = match &token {
         Some(token) => Some(Revision(token.revision)).filter(|revision| revision.0 > 0),
         None => list_revision(call, options)?,
     };
     let now = call.server.env().now().as_second();
     let started_at = token
         .as_ref()
-        .filter(|_| list_revision.is_some())
+        .filter(|_| revision.is_some())
         .map_or(now, |token| token.started_at);
-    if now.saturating_sub(started_at) >= TOKEN_TTL_SECONDS
-        && list_revision < Some(call.server.source().revision())
+    if now.saturating_sub(started_at) >= TOKEN_TTL_SECONDS && revision < Some(call.server.source().revision())
     {
         return Ok(PageResult::Expired(expired_token(call, token.as_ref())));
     }
@@ -161,7 +160,7 @@ pub(super) async fn page(
         resource: &call.served.storage,
         namespace,
         filter: &filter,
-        at: list_revision,
+        at: revision,
         after: token
             .as_ref()
             .map(|token| (token.namespace.as_str(), token.name.as_str())),

@@ -138,11 +138,11 @@ async fn history_that_is_gone_is_named_in_a_warning() {
     // A query that names no kind would not otherwise miss a resource that has left search.
     let sync = async |resource: &str| {
         let spec = json!({"spec": {"syncResources": [{"group": "", "resources": [resource]}]}});
-        host.plane.change(&PEDIA_CLUSTERS, None, "b", &spec).await;
+        host.plane.patch(&PEDIA_CLUSTERS, None, "b", &spec).await;
     };
     let recent = format!("{ANY}&clusters=b&changedSince={}", Env::system().now());
     let nothing = json!({"spec": {"syncResources": []}});
-    host.plane.change(&PEDIA_CLUSTERS, None, "b", &nothing).await;
+    host.plane.patch(&PEDIA_CLUSTERS, None, "b", &nothing).await;
     eventually(async || {
         let answer = host.get(&recent).await;
         let is_warned = answer

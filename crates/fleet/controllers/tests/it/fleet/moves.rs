@@ -61,9 +61,9 @@ async fn await_replicas(fleet: &Fleet, namespace: &str, replicas: i64) -> String
 
 /// Reports `replicas` ready replicas, as an agent would.
 async fn report_ready(fleet: &Fleet, namespace: &str, description: &str, replicas: i64) {
-    let report_ready = json!({"observedGeneration": 1, "replicas": replicas, "updatedReplicas": replicas,
+    let status = json!({"observedGeneration": 1, "replicas": replicas, "updatedReplicas": replicas,
         "readyReplicas": replicas, "availableReplicas": replicas});
-    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": "web", "observedStatus": report_ready});
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": "web", "observedStatus": status});
     fleet
         .report(
             namespace,
