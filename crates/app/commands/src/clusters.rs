@@ -7,9 +7,9 @@ use api::clusters::{MANAGED_CLUSTERS, is_cordoned};
 use api::proxies::SOCKETS;
 use jiff::Timestamp;
 use kubeio::ListOptions;
+use machinery::age::human_duration;
 use machinery::meta;
 use machinery::selector::LabelSelector;
-use machinery::table::human_duration;
 use serde_json::Value;
 
 use crate::error::Failures;

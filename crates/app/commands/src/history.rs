@@ -482,7 +482,7 @@ pub(crate) async fn print(
         changes.splice(..0, revision.restored().map(|it| format!("rollback to {it}")));
         rows.push(vec![
             revision.number.to_string(),
-            machinery::table::age(created, now),
+            machinery::age::since(created, now),
             changes.join(", "),
         ]);
         before = content;

@@ -7,11 +7,11 @@ use serde_json::Value;
 use crate::cel::{Binding, Budget, Program, Scope};
 use crate::jsonpath::{JsonPath, Template};
 use crate::managed::{self, FieldSet, Writer};
+use crate::names;
 use crate::patch;
 use crate::quantity::Quantity;
 use crate::schema::{self, Schema};
 use crate::selector::{FieldSelector, LabelSelector};
-use crate::{names, table};
 
 /// A body and the name of its corpus.
 pub type Body = (&'static str, fn(&[u8]));
@@ -113,10 +113,6 @@ pub fn fuzz_jsonpath(bytes: &[u8]) {
     }
     if let Ok(template) = Template::parse(&text) {
         ignore(template.render(&document));
-    }
-    let column = serde_json::json!({"name": "n", "type": "date", "jsonPath": text});
-    if let Ok(column) = table::Column::from_crd(&column) {
-        column.cell(&document, Timestamp::UNIX_EPOCH);
     }
 }
 

@@ -1,7 +1,8 @@
 //! Kubernetes API machinery as pure functions over JSON values: names, selectors, quantities, patches, server-side
-//! apply, schemas, CEL, JSONPath, tables and `Status` errors. No I/O and no clock.
+//! apply, schemas, CEL, JSONPath, ages and `Status` errors. No I/O and no clock.
 
 pub mod address;
+pub mod age;
 pub mod builtin;
 pub mod cel;
 pub mod conditions;
@@ -21,7 +22,6 @@ pub mod resource;
 pub mod schema;
 pub mod selector;
 pub mod status;
-pub mod table;
 
 pub use resource::{ApiResource, Gvk};
 pub use status::{ApiError, Cause, Reason};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clock::Env;
 use kubeio::WatchEvent;
+use machinery::age;
 use machinery::meta;
-use machinery::table::age;
 use serde_json::Value;
 
 use super::print::Printer;
@@ -183,7 +183,7 @@ fn print(
             let time = if is_csv {
                 created.to_owned()
             } else {
-                age(created, env.now())
+                age::since(created, env.now())
             };
             let (status, images) = (
                 query::status(object).unwrap_or_default(),

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use jiff::Timestamp;
-use machinery::table::human_duration;
+use machinery::age::human_duration;
 use overview::{PodCause, Problem, Report, Severity, SubscriptionStatus};
 
 use crate::Error;

@@ -1,12 +1,13 @@
 //! Computed Table cells.
 
 use jiff::Timestamp;
+use machinery::age::human_duration;
 use machinery::json::list;
 use machinery::printed::{condition, job_status, node_status, pod_status};
 use machinery::selector::LabelSelector;
 use serde_json::{Map, Value};
 
-use super::age::{human_duration, since};
+use super::age::since;
 use super::pods;
 
 fn text(value: &Value) -> &str {
@@ -109,7 +110,7 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
     let status = &object["status"];
     match name {
         "csr-duration" => match spec["expirationSeconds"].as_i64() {
-            Some(seconds) => human_duration(seconds),
+            Some(seconds) => human_duration(jiff::SignedDuration::from_secs(seconds)),
             None => "<none>".to_owned(),
         },
         "csr-condition" => csr_condition(object),

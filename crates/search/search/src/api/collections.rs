@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use http::Response;
-use machinery::table::human_duration;
+use machinery::age::human_duration;
 use machinery::{ApiError, meta};
 use query::{Gvr, Query, ResourceFilter};
 use rest::Body;
