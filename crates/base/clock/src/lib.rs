@@ -7,9 +7,11 @@
 pub mod backoff;
 pub mod disk;
 mod env;
+mod hash;
 mod random;
 pub mod settle;
 
 pub use backoff::Backoff;
 pub use env::{Clock, Env, OsRandom, Random, StandingClock, SystemClock};
+pub use hash::fnv1a;
 pub use random::{SeededRandom, SplitMix};

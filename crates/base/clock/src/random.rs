@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use crate::Random;
+use crate::{Random, fnv1a};
 
 /// Steele, Lea and Flood's generator: small, and good enough to choose faults.
 #[derive(Debug, Clone)]
@@ -16,11 +16,7 @@ impl SplitMix {
 
     /// A generator for one of several parts that share a seed: what the others draw makes no difference to it.
     pub fn named(seed: u64, name: &str) -> Self {
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-        for byte in name.bytes() {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-        let mut generator = Self(seed ^ hash);
+        let mut generator = Self(seed ^ fnv1a(name.bytes()));
         // Neighbouring seeds and names must not look alike.
         generator.0 = generator.next();
         generator

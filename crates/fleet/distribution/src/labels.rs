@@ -27,14 +27,8 @@ pub fn base_name(subscription: &str, suffix: &str) -> String {
 ///
 /// With a deterministic name, a repeated create cannot produce a duplicate, however stale a cache is.
 pub fn suffix(texts: &[&str], salt: u32) -> String {
-    // FNV-1a, 64 bits.
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    let mut update = |byte: u8| hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    for text in texts {
-        text.bytes().for_each(&mut update);
-        update(0);
-    }
-    salt.to_le_bytes().into_iter().for_each(update);
+    let bytes = texts.iter().flat_map(|text| text.bytes().chain([0]));
+    let mut hash = clock::fnv1a(bytes.chain(salt.to_le_bytes()));
     let base = ALPHABET.len() as u64;
     (0..api::names::SUFFIX_LENGTH)
         .map(|_| {
@@ -117,7 +111,7 @@ mod tests {
 
     #[test]
     fn suffixes_are_deterministic() {
-        assert_eq!(suffix(&["uid", "ns"], 0), suffix(&["uid", "ns"], 0));
+        assert_eq!(suffix(&["uid", "ns"], 1), "mhhx9");
         assert_ne!(suffix(&["uid", "ns"], 0), suffix(&["uid", "ns"], 1));
         assert_ne!(suffix(&["uid", "ns"], 0), suffix(&["uidn", "s"], 0));
         assert!(suffix(&["a"], 3).bytes().all(|byte| ALPHABET.contains(&byte)));

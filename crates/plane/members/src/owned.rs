@@ -30,13 +30,9 @@ pub(crate) fn pod(api_version: &str, kind: &str, owner: &Value, pod_name: &str) 
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 }
 
-/// A stable hash of a JSON value, for template hashes and derived names (FNV-1a, 64 bits).
+/// A stable hash of a JSON value, for template hashes and derived names.
 pub(crate) fn hash(value: &Value, salt: &str) -> u64 {
-    let mut state = 0xcbf2_9ce4_8422_2325_u64;
-    for byte in value.to_string().bytes().chain(salt.bytes()) {
-        state = (state ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    }
-    state
+    clock::fnv1a(value.to_string().bytes().chain(salt.bytes()))
 }
 
 /// `length` characters of the alphabet that Kubernetes uses for suffixes, derived from a hash.
@@ -75,6 +71,7 @@ mod tests {
     fn names_follow_the_seed_and_skip_taken_ones() {
         let owner = json!({"metadata": {"name": "web", "uid": "u1"}});
         let first = fresh_names(&owner, 1, &[], 3);
+        assert_eq!(first[0], "web-qd25d");
         assert_eq!(fresh_names(&owner, 1, &[], 3), first);
         assert_eq!(fresh_names(&owner, 1, &[first[0].as_str()], 2), first[1..]);
         let others = fresh_names(&owner, 2, &[], 3);

@@ -12,7 +12,7 @@ use source::{
 };
 use store::Store;
 
-use super::trace::{Trace, short_hash};
+use super::trace::Trace;
 
 /// The resources that are written periodically for as long as a run lasts.
 const HEARTBEAT_RESOURCES: [&str; 2] = ["coordination.k8s.io/leases", super::world::CLUSTERS];
@@ -144,7 +144,7 @@ impl RecordingStore {
         let text = format!(
             "{verb} {key} r{} {:016x}",
             object.revision,
-            short_hash(&object.json)
+            clock::fnv1a(object.json.iter().copied())
         );
         self.trace.line(&self.cluster, &text);
         let new = (!deleted).then_some(&*object.json);

@@ -219,13 +219,6 @@ impl Trace {
     }
 }
 
-/// Returns the FNV-1a hash of some bytes, for the trace.
-pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    })
-}
-
 /// Captures the components' logs. An unexpected error event is a violation.
 pub(crate) struct LogLayer(pub(crate) Trace);
 

@@ -9,6 +9,7 @@
 use api::annotations::KUBECTL_LAST_APPLIED;
 use api::apps::SUBSCRIPTIONS;
 use api::feed::Feed;
+use clock::fnv1a;
 use machinery::json::list;
 use machinery::{ApiError, ApiResource, Reason, meta};
 use rest::UserInfo;
@@ -16,7 +17,6 @@ use rest::authz::Attributes;
 use serde_json::{Value, json};
 
 use super::hub_client::HubClient;
-use super::template::hash;
 use super::{Context, Shadow};
 
 /// The number of attempts at a write that conflicts with another writer, such as the Subscription's controllers.
@@ -37,7 +37,7 @@ impl Scope {
         let key = format!("{namespace}/{name}");
         let subscription = client.get_subscription(namespace, name).await?;
         Ok(Self {
-            label: format!("subscriptions.tombolo.io/{:016x}", hash(&key)),
+            label: format!("subscriptions.tombolo.io/{:016x}", fnv1a(key.bytes())),
             key,
             subscription: subscription.filter(|it| !meta::is_deleting(it)),
         })
@@ -233,9 +233,10 @@ impl Shadow {
         edit: impl Fn(&mut Vec<Value>) + Sync,
     ) -> Result<(), ApiError> {
         // Helm writes all objects of a kind at once, which would otherwise conflict with each other.
-        let _guard = self.feed_locks[usize::from(hash(&key(subscription)) as u8) % self.feed_locks.len()]
-            .lock()
-            .await;
+        let _guard = self.feed_locks
+            [usize::from(fnv1a(key(subscription).bytes()) as u8) % self.feed_locks.len()]
+        .lock()
+        .await;
         let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
         let mut attempt = 1;
         loop {

@@ -69,14 +69,7 @@ pub(crate) fn label_value(text: &str) -> String {
 }
 
 fn digest(text: &str) -> String {
-    format!("{:016x}", hash(text))
-}
-
-/// 64-bit FNV-1a, chosen because it is stable across versions and machines.
-pub(super) fn hash(text: &str) -> u64 {
-    text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
+    format!("{:016x}", clock::fnv1a(text.bytes()))
 }
 
 fn identity_labels(
@@ -217,6 +210,7 @@ mod tests {
     fn hashes_names_that_are_invalid_label_values() {
         assert_eq!(label_value("web"), "web");
         assert_eq!(label_value(""), "");
+        assert_eq!(label_value("system:node"), "x95fe5e7357e7594e");
         for name in ["a".repeat(64), "system:node".to_owned()] {
             assert!(validate_label_value(&label_value(&name)).is_ok());
         }
