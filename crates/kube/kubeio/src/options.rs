@@ -1,5 +1,6 @@
 //! Request options and their URL encoding.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -190,6 +191,18 @@ impl Patch {
     }
 }
 
+/// Everything but the unreserved characters of RFC 3986.
+const QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+/// Everything but the characters that RFC 3986 allows in a path segment.
+#[rustfmt::skip]
+const SEGMENT: &AsciiSet = &QUERY_VALUE
+    .remove(b':').remove(b'@').remove(b'$').remove(b'&').remove(b'+').remove(b',').remove(b';')
+    .remove(b'=').remove(b'!').remove(b'*').remove(b'\'').remove(b'(').remove(b')');
+
 /// A query string under construction.
 #[derive(Debug, Default)]
 pub(crate) struct Query(String);
@@ -203,7 +216,7 @@ impl Query {
         self.0.push(if self.0.is_empty() { '?' } else { '&' });
         self.0.push_str(key);
         self.0.push('=');
-        escape(value, "", &mut self.0);
+        self.0.extend(utf8_percent_encode(value, QUERY_VALUE));
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -222,33 +235,12 @@ pub fn query_string(parameters: &[(&str, &str)]) -> String {
 
 /// Escapes a name as one path segment. Valid names need no escaping, but hostile ones must not leave their segment.
 pub(crate) fn segment(name: &str) -> String {
-    let mut text = String::with_capacity(name.len());
-    escape(name, ":@$&+,;=!*'()", &mut text);
+    let mut text = utf8_percent_encode(name, SEGMENT).to_string();
     // A dot segment would be resolved as a relative path.
     if matches!(text.as_str(), "." | "..") {
         text = text.replace('.', "%2E");
     }
     text
-}
-
-fn escape(text: &str, also_allowed: &str, out: &mut String) {
-    for byte in text.bytes() {
-        let is_allowed = byte.is_ascii_alphanumeric()
-            || matches!(byte, b'-' | b'.' | b'_' | b'~')
-            || also_allowed.as_bytes().contains(&byte);
-        if is_allowed {
-            out.push(char::from(byte));
-        } else {
-            out.push('%');
-            for nibble in [byte >> 4, byte & 15] {
-                out.push(
-                    char::from_digit(u32::from(nibble), 16)
-                        .expect("a nibble is a hex digit")
-                        .to_ascii_uppercase(),
-                );
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::num::{IntErrorKind, ParseIntError};
 
 use machinery::ApiError;
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 /// The decoded parameters of a query string, in order.
@@ -79,34 +80,10 @@ impl Query {
 
 /// Decodes `%XX`, and `+` as a space if `form` is set. Invalid escapes are kept and invalid UTF-8 is replaced.
 pub fn decode(text: &str, form: bool) -> String {
-    if !text.bytes().any(|byte| byte == b'%' || (form && byte == b'+')) {
-        return text.to_owned();
+    if form && text.contains('+') {
+        return decode(&text.replace('+', " "), false);
     }
-    let bytes = text.as_bytes();
-    let mut decoded = Vec::with_capacity(bytes.len());
-    let mut index = 0;
-    while index < bytes.len() {
-        let hex = |offset: usize| {
-            bytes
-                .get(index + offset)
-                .and_then(|byte| char::from(*byte).to_digit(16))
-        };
-        match (bytes[index], hex(1), hex(2)) {
-            (b'%', Some(high), Some(low)) => {
-                decoded.push((high * 16 + low) as u8);
-                index += 3;
-            }
-            (b'+', _, _) if form => {
-                decoded.push(b' ');
-                index += 1;
-            }
-            (byte, _, _) => {
-                decoded.push(byte);
-                index += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Returns the user-extra key for a header name's suffix: lower-cased, and percent-decoded if all escapes are valid.

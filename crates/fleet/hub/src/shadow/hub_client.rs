@@ -12,6 +12,7 @@ use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ETAG, RETRY_AFTER, VA
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use kubeio::{Client, ListOptions, WatchOptions, WatchStream};
 use machinery::{ApiError, ApiResource};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rest::authz::{Attributes, Verdict};
 use rest::{Body, UserInfo};
 use serde_json::{Value, json};
@@ -59,15 +60,12 @@ impl Parameters {
 }
 
 fn percent_encoded(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 impl fmt::Display for Parameters {

@@ -1,12 +1,12 @@
 //! An in-process client. It sends JSON requests through [`ApiServer::handle`], so all API rules apply to controllers
 //! too.
 
-use std::fmt::Write as _;
 use std::sync::{Arc, Weak};
 
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request};
 use machinery::{ApiError, Reason};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rest::body::Body;
 use rest::user::{Caller, UserInfo};
 use serde_json::{Value, json};
@@ -145,15 +145,12 @@ pub(super) fn path(served: &Served, namespace: &str, name: &str) -> String {
 
 /// A name as part of a path. That of a role may have blanks, `?` and `#` in it.
 pub(super) fn escape(name: &str) -> String {
-    let mut escape = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte) {
-            escape.push(char::from(byte));
-        } else {
-            write!(escape, "%{byte:02X}").expect("a String takes any text");
-        }
-    }
-    escape
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b':')
+        .remove(b'_');
+    utf8_percent_encode(name, RESERVED).to_string()
 }
 
 /// `DeleteOptions` that hold for one object only.
