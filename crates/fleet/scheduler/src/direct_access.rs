@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::IpNet;
 use machinery::address;
 
 /// The allowed addresses. The default is all but loopback, link-local, multicast and unspecified addresses.
@@ -13,10 +14,7 @@ pub struct DirectAccess {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Network {
-    address: IpAddr,
-    bits: u8,
-}
+pub struct Network(IpNet);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a CIDR, such as 10.0.0.0/8 or fd00::/8")]
@@ -26,29 +24,14 @@ impl FromStr for Network {
     type Err = InvalidNetwork;
 
     fn from_str(text: &str) -> Result<Self, InvalidNetwork> {
+        // Not `IpNet::from_str`, which accepts leading zeros in an IPv4 address.
         let read = || {
             let (address, bits) = text.split_once('/')?;
-            let (address, bits): (IpAddr, u8) = (address.parse().ok()?, bits.parse().ok()?);
-            (bits <= if address.is_ipv4() { 32 } else { 128 }).then_some(Self { address, bits })
+            IpNet::new(address.parse().ok()?, bits.parse().ok()?)
+                .ok()
+                .map(Self)
         };
         read().ok_or_else(|| InvalidNetwork(text.to_owned()))
-    }
-}
-
-impl Network {
-    fn contains(self, address: IpAddr) -> bool {
-        let bits = u32::from(self.bits);
-        match (self.address, address) {
-            (IpAddr::V4(prefix), IpAddr::V4(other)) => {
-                let differs = u32::from(prefix) ^ u32::from(other);
-                differs.checked_shr(32 - bits).unwrap_or(0) == 0
-            }
-            (IpAddr::V6(prefix), IpAddr::V6(other)) => {
-                let differs = u128::from(prefix) ^ u128::from(other);
-                differs.checked_shr(128 - bits).unwrap_or(0) == 0
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-        }
     }
 }
 
@@ -62,7 +45,7 @@ impl DirectAccess {
         // An IPv4-mapped IPv6 address is dialled as IPv4.
         let address = address.to_canonical();
         if !self.networks.is_empty() {
-            return self.networks.iter().any(|network| network.contains(address));
+            return self.networks.iter().any(|network| network.0.contains(&address));
         }
         address::is_routable(address)
     }

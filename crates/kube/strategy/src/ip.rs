@@ -1,8 +1,8 @@
-//! IP addresses and CIDRs: strict formats, warnings about non-canonical forms, and [`Network`].
+//! IP addresses and CIDRs: strict formats, and warnings about non-canonical forms.
 
-use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
+use ipnet::IpNet;
 use machinery::field::quote;
 
 use crate::Field;
@@ -11,36 +11,14 @@ use crate::formats::{self, parse_cidr, parse_ip, unless};
 /// The protocols of ports.
 pub(crate) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
-/// The addresses that share a prefix.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Network {
-    pub(crate) first: IpAddr,
-    pub(crate) prefix: u8,
+/// Parses a CIDR, and clears the bits beyond its prefix.
+pub(crate) fn parse_network(text: &str) -> Option<IpNet> {
+    parse_cidr(text).map(|(address, prefix)| IpNet::new_assert(address, prefix).trunc())
 }
 
-impl Network {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        parse_cidr(text).map(|(address, prefix)| Self::containing(address, prefix))
-    }
-
-    fn containing(address: IpAddr, prefix: u8) -> Self {
-        let first = match address {
-            IpAddr::V4(address) => (address & !Ipv4Addr::from(u32::MAX.unbounded_shr(prefix.into()))).into(),
-            IpAddr::V6(address) => (address & !Ipv6Addr::from(u128::MAX.unbounded_shr(prefix.into()))).into(),
-        };
-        Self { first, prefix }
-    }
-
-    /// Whether another network is a smaller part of this one.
-    pub(crate) fn encloses(self, other: Self) -> bool {
-        self.prefix < other.prefix && Self::containing(other.first, self.prefix) == self
-    }
-}
-
-impl fmt::Display for Network {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}/{}", self.first, self.prefix)
-    }
+/// Whether `inner` is a strict subset of `outer`.
+pub(crate) fn encloses(outer: IpNet, inner: IpNet) -> bool {
+    outer != inner && outer.contains(&inner)
 }
 
 /// The family of an address, as objects name it.
@@ -63,12 +41,12 @@ pub(crate) fn strict_cidr(text: &str) -> Vec<String> {
     let Some((address, prefix)) = parse_cidr(text) else {
         return formats::cidr(text);
     };
-    let network = Network::containing(address, prefix);
+    let network = IpNet::new_assert(address, prefix).trunc();
     let problem = if has_leading_zeros(text, prefix) {
         "must not have leading 0s in IP or prefix length"
     } else if address != address.to_canonical() {
         "must not have an IPv4-mapped IPv6 address"
-    } else if address != network.first {
+    } else if address != network.addr() {
         "must not have bits set beyond the prefix length"
     } else {
         return canonical(text, &network.to_string());
@@ -159,8 +137,8 @@ pub(crate) fn warn_cidr(field: Field) {
     let Some((address, prefix)) = parse_cidr(field.text()) else {
         return;
     };
-    let (network, written) = (Network::containing(address, prefix), quote(field.text()));
-    if address != network.first {
+    let (network, written) = (IpNet::new_assert(address, prefix).trunc(), quote(field.text()));
+    if address != network.addr() {
         let bits = if address.is_ipv4() { 32 } else { 128 };
         field.warn(format_args!(
             "CIDR value {written} is ambiguous in this context (should be \"{network}\" or \"{address}/{bits}\"?)"
@@ -170,7 +148,7 @@ pub(crate) fn warn_cidr(field: Field) {
         field.warn(format_args!(
             "non-standard CIDR value {written} {FUTURE}: use \"{network}\""
         ));
-    } else if address == network.first && network.to_string() != field.text() {
+    } else if address == network.addr() && network.to_string() != field.text() {
         field.warn(format_args!("IPv6 CIDR value {written} {RFC} (\"{network}\")"));
     }
 }
@@ -207,11 +185,7 @@ mod tests {
 
     #[test]
     fn a_network_encloses_smaller_ones_of_its_family() {
-        let encloses = |outer, inner| {
-            Network::parse(outer)
-                .unwrap()
-                .encloses(Network::parse(inner).unwrap())
-        };
+        let encloses = |outer, inner| encloses(parse_network(outer).unwrap(), parse_network(inner).unwrap());
         assert!(encloses("10.0.0.1/8", "10.9.0.0/16"));
         assert!(!encloses("10.0.0.0/8", "10.0.0.0/8"));
         assert!(!encloses("10.0.0.0/8", "11.0.0.0/16"));

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use jiff::SignedDuration;
 
 use crate::schema::is_uri;
@@ -297,26 +298,12 @@ pub(super) fn cidr(text: &str) -> Option<(IpAddr, u8)> {
     let at = address(at)?;
     let plain = bits.bytes().all(|byte| byte.is_ascii_digit()) && (bits == "0" || !bits.starts_with('0'));
     let bits = bits.parse::<u8>().ok().filter(|_| plain)?;
-    (bits <= width(at)).then_some((at, bits))
-}
-
-fn width(address: IpAddr) -> u8 {
-    if address.is_ipv4() { 32 } else { 128 }
+    IpNet::new(at, bits).is_ok().then_some((at, bits))
 }
 
 /// An address without what lies behind a prefix.
 pub(super) fn masked(address: IpAddr, bits: u8) -> IpAddr {
-    let host = u32::from(width(address).saturating_sub(bits));
-    match address {
-        IpAddr::V4(address) => {
-            let mask = u32::MAX.checked_shl(host).unwrap_or(0);
-            IpAddr::V4((u32::from(address) & mask).into())
-        }
-        IpAddr::V6(address) => {
-            let mask = u128::MAX.checked_shl(host).unwrap_or(0);
-            IpAddr::V6((u128::from(address) & mask).into())
-        }
-    }
+    IpNet::new(address, bits).map_or(address, |net| net.network())
 }
 
 /// Whether an address lies in a net.

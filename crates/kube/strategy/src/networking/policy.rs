@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::formats::cidr;
-use crate::ip::{self, Network};
+use crate::ip::{self, encloses, parse_network};
 use crate::paths::{self, Literal::Text};
 use crate::{Field, Generation, Strategy, default_field, field_mut};
 
@@ -103,13 +103,13 @@ fn peer(peer: Field) {
 }
 
 fn block(block: Field) {
-    let Some(whole) = Network::parse(block.at("cidr").required().is(cidr).text()) else {
+    let Some(whole) = parse_network(block.at("cidr").required().is(cidr).text()) else {
         return;
     };
     block.at("except").each(|except| {
-        let part = Network::parse(except.is(cidr).text());
+        let part = parse_network(except.is(cidr).text());
         except.must(
-            part.is_none_or(|part| whole.encloses(part)),
+            part.is_none_or(|part| encloses(whole, part)),
             "must be a strict subset of `cidr`",
         );
     });

@@ -12,7 +12,7 @@ use super::{
     sync_cluster_ips,
 };
 use crate::formats::parse_ip;
-use crate::ip::Network;
+use crate::ip::parse_network;
 use crate::{items_mut, set_field};
 
 const NODE_PORTS: Range<u32> = 30_000..32_768;
@@ -253,7 +253,7 @@ fn full(what: &str) -> AllocationError {
 
 /// The addresses of an IPv4 network but its first and its last.
 fn hosts(network: &str) -> Option<Range<u32>> {
-    let Network { first, prefix } = Network::parse(network)?;
-    let first = ipv4(first)?.to_bits();
-    (prefix < 31).then(|| first + 1..first | (u32::MAX >> prefix))
+    let network = parse_network(network)?;
+    let (first, last) = (ipv4(network.addr())?, ipv4(network.broadcast())?);
+    (network.prefix_len() < 31).then(|| first.to_bits() + 1..last.to_bits())
 }
