@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use kubeio::{Client, ConfigOverrides, FieldValidation, Kubeconfig};
 use machinery::selector::LabelSelector;
 
@@ -80,7 +81,7 @@ struct Warnings {
 
 impl Warnings {
     fn warn(&self, text: &str) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.locked();
         if seen.insert(text.to_owned()) {
             (self.print)(&sanitize(text));
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -63,7 +64,7 @@ impl<T: Clone + Send + Sync + 'static> RefreshCache<T> {
     where
         F: Future<Output = T> + Send + 'static,
     {
-        let mut entries = self.0.lock().expect("no holder panics");
+        let mut entries = self.0.locked();
         entries.retain(|_, entry| entry.last_used.elapsed() < IDLE_TIMEOUT);
         let entry = entries.entry(key).or_insert_with(|| Entry {
             value: watch::channel(None).1,

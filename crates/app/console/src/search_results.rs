@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use commands::{cluster_of, search_error, search_path};
 use kubeio::{Client, ResponseFormat, WatchEvent};
 use machinery::{ApiError, Reason, meta};
@@ -44,7 +45,7 @@ impl SearchResults {
         let sink = warnings.clone();
         let client = client
             .clone()
-            .with_warning_handler(move |it| sink.lock().expect("no holder panics").push(it.to_owned()));
+            .with_warning_handler(move |it| sink.locked().push(it.to_owned()));
         let path = search_path(&[parameters, &[("limit", &PAGE_SIZE.to_string())]].concat());
         let mut page = client.get_path(&path).await.map_err(|error| {
             let reason = error.api().map_or(Reason::ServiceUnavailable, |it| it.reason);
@@ -60,7 +61,7 @@ impl SearchResults {
         Ok(Self {
             objects,
             next: text(&page["continue"]).to_owned(),
-            warnings: warnings.lock().expect("no holder panics").clone(),
+            warnings: warnings.locked().clone(),
             resource_version: meta::resource_version(&page).to_owned(),
         })
     }

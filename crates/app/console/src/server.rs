@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use commands::{Hub, HubLocation, Namespaces};
 use futures::future::BoxFuture;
 use http::uri::Authority;
@@ -164,7 +164,7 @@ impl Console {
     }
 
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
-        self.0.sessions.lock().expect("no holder panics")
+        self.0.sessions.locked()
     }
 
     fn is_valid(&self, session: &str) -> bool {

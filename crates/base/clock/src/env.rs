@@ -3,6 +3,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
+use crate::MutexExt as _;
+
 /// Wall time. A simulation's clock is driven by its paused runtime.
 pub trait Clock: Send + Sync + fmt::Debug {
     /// Now, as the system (or the simulation) believes it to be; it may jump backwards.
@@ -95,7 +97,7 @@ pub struct StandingClock(pub std::sync::Mutex<Timestamp>);
 
 impl Clock for StandingClock {
     fn now(&self) -> Timestamp {
-        *self.0.lock().expect("no holder panics")
+        *self.0.locked()
     }
 }
 

@@ -3,15 +3,19 @@
 //! Nothing outside this crate asks the operating system for the time or for randomness: code takes an
 //! [`Env`] (or a value from it) as an argument, so that a simulation can hand in its own. Monotonic time is
 //! tokio's, which a paused runtime controls. The entry types are [`Env`] and [`disk::Disk`].
+//!
+//! It also has two helpers that every layer needs: [`MutexExt`] and [`fnv1a`].
 
 pub mod backoff;
 pub mod disk;
 mod env;
 mod hash;
+mod lock;
 mod random;
 pub mod settle;
 
 pub use backoff::Backoff;
 pub use env::{Clock, Env, OsRandom, Random, StandingClock, SystemClock};
 pub use hash::fnv1a;
+pub use lock::{MutexExt, RwLockExt};
 pub use random::{SeededRandom, SplitMix};

@@ -1,8 +1,8 @@
 //! Seeded randomness: for simulations and their faults, never for secrets.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
-use crate::{Random, fnv1a};
+use crate::{MutexExt as _, Random, fnv1a};
 
 /// Steele, Lea and Flood's generator: small, and good enough to choose faults.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ impl SeededRandom {
 
 impl Random for SeededRandom {
     fn fill(&self, buffer: &mut [u8]) {
-        let mut generator = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generator = self.0.locked();
         for chunk in buffer.chunks_mut(8) {
             chunk.copy_from_slice(&generator.next().to_le_bytes()[..chunk.len()]);
         }

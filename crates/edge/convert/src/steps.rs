@@ -6,6 +6,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Mutex;
 
+use clock::MutexExt as _;
 use edge_api::keys::NODE_POOL_LABEL;
 use machinery::json::items;
 use machinery::{meta, names};
@@ -146,7 +147,7 @@ impl<'a> Node<'a> {
 
     fn say(&self, line: impl Display) {
         // A closed terminal must not stop a conversion halfway.
-        let mut out = self.out.lock().expect("no holder panics");
+        let mut out = self.out.locked();
         let _unread = writeln!(out, "{line}").and_then(|()| out.flush());
     }
 

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use http::{Request, header};
 use http_body::{Frame, SizeHint};
 use rest::query::Query;
@@ -41,7 +42,7 @@ impl Metrics {
             .and_then(|value| value.to_str().ok());
         let client = agent.unwrap_or_default().split('/').next().unwrap_or_default();
         let mut labels = labels([client, &info.resource, &info.subresource, &info.verb]);
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.locked();
         if all.len() >= MOST_SERIES && !all.contains_key(&labels) {
             labels = self::labels(["other"; 4]);
         }
@@ -57,7 +58,7 @@ impl Metrics {
         pool_scope: &[String],
         storage_error: Option<&str>,
     ) -> String {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let all = self.0.locked().clone();
         let each = |value: fn(&Series) -> &AtomicU64| -> Vec<(String, u64)> {
             let sample = |(labels, series): (&String, &Arc<Series>)| {
                 (labels.clone(), value(series).load(Ordering::Relaxed))

@@ -1,14 +1,14 @@
 //! The public handle: the state behind a lock, and the writer beside it.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{fmt, io};
 
 use aws_lc_rs::hmac;
 use bytes::Bytes;
-use clock::Env;
 use clock::disk::{Disk, SystemDisk};
+use clock::{Env, MutexExt as _};
 use jiff::Timestamp;
 use smol_str::SmolStr;
 use store::encryption::NamedKey;
@@ -80,10 +80,6 @@ pub struct Stats {
     pub write_error: Option<String>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Mirror {
     /// Opens the mirror in a directory, which it locks. The directory and the key file are created if needed.
     ///
@@ -98,7 +94,7 @@ impl Mirror {
         let secret = key_file::read_or_create(key_file, env).map_err(|error| at(key_file, error))?;
         let mirror = Self::open(Arc::new(disk), &secret, env)?;
         if let Some(writer) = &mirror.0.writer {
-            lock(writer).files = Some(Files {
+            writer.locked().files = Some(Files {
                 directory: directory.to_owned(),
                 key_file: key_file.to_owned(),
                 secret,
@@ -149,7 +145,7 @@ impl Mirror {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.0.state)
+        self.0.state.locked()
     }
 
     /// Changes the state and wakes the writer.
@@ -187,7 +183,7 @@ impl Mirror {
     /// # Errors
     /// As [`Self::sync`].
     pub fn flush(&self) -> Result<(), WriteError> {
-        let Some(mut writer) = self.0.writer.as_ref().map(lock) else {
+        let Some(mut writer) = self.0.writer.as_ref().map(Mutex::locked) else {
             self.state().take_changes();
             return Ok(());
         };
@@ -204,7 +200,7 @@ impl Mirror {
             self.state().restore(changes);
         }
         let error = result.as_ref().err().map(io::Error::to_string);
-        let mut written = lock(&self.0.written);
+        let mut written = self.0.written.locked();
         match (&written.1, &error) {
             (None, Some(error)) => {
                 tracing::error!(%error, "cannot write the mirror; changes are kept in memory")
@@ -218,7 +214,7 @@ impl Mirror {
 
     /// Figures for status and metrics.
     pub fn stats(&self) -> Stats {
-        let (log_bytes, write_error) = lock(&self.0.written).clone();
+        let (log_bytes, write_error) = self.0.written.locked().clone();
         let state = self.state();
         Stats {
             streams: state.streams.len(),

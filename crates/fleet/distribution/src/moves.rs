@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use api::entry::{self, Entry};
 use api::{annotations, clusters};
+use clock::MutexExt as _;
 use machinery::meta;
 use serde_json::Value;
 
@@ -166,7 +167,7 @@ impl ReplicaCounts {
 
     /// Returns a feed's replicas in the spec, even if the Description is terminating.
     pub(crate) fn spec_replicas(&self, feed: &Feed, path: &str) -> Option<u64> {
-        let mut cache = self.delivered.lock().expect("no holder panics");
+        let mut cache = self.delivered.locked();
         let cached = cache
             .iter()
             .find(|(cached_feed, cached_path, _)| cached_feed == feed && cached_path == path);

@@ -1,9 +1,10 @@
 //! The scheduler's cached form of a Subscription, with only the fields that decisions read.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use api::{apps, change_set, settle};
+use clock::MutexExt as _;
 use kubeio::ObjectKey;
 use machinery::meta;
 use placement::{InvalidSubscription, KeyInterner, Subscription};
@@ -44,10 +45,7 @@ impl CachedSubscription {
             is_frozen: change_set::is_frozen(object),
             settle: settle::requested(object),
             conditions: conditions::owned(object),
-            parsed: Subscription::from_value_interned(
-                object,
-                &mut names.lock().unwrap_or_else(PoisonError::into_inner),
-            ),
+            parsed: Subscription::from_value_interned(object, &mut names.locked()),
         }
     }
 

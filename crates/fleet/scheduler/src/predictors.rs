@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::{HeaderMap, Request, Uri, header};
@@ -167,7 +168,7 @@ impl Predictors {
             }
         };
         let profile_addresses = config.profiles().flat_map(|profile| &profile.predictor.addresses);
-        let mut clients = self.direct_clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.direct_clients.locked();
         if !clients.is_empty() {
             let in_use: BTreeSet<&String> = clusters
                 .filter_map(cluster_address)
@@ -204,7 +205,7 @@ impl Predictors {
     /// Returns the cached client for an address, pinned to `ip` if given. Addresses come from ManagedClusters and the
     /// configuration.
     fn direct_client(&self, address: &str, ip: Option<IpAddr>) -> Result<Client, String> {
-        let mut clients = self.direct_clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.direct_clients.locked();
         if let Some((_, client)) = clients.get(address).filter(|(cached_ip, _)| *cached_ip == ip) {
             return Ok(client.clone());
         }

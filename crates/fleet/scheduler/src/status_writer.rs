@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::apps;
+use clock::MutexExt as _;
 use kubeio::{Client, Error, ObjectKey, Patch};
 use machinery::meta;
 use placement::queue::Item;
@@ -34,11 +35,11 @@ struct PruningDetector(Mutex<Option<Instant>>);
 impl PruningDetector {
     fn observe(&self, response: &Value) {
         let is_pruned = response["status"]["conditions"].is_null();
-        *self.0.lock().expect("no holder panics") = is_pruned.then(Instant::now);
+        *self.0.locked() = is_pruned.then(Instant::now);
     }
 
     fn is_recent(&self) -> bool {
-        let at = *self.0.lock().expect("no holder panics");
+        let at = *self.0.locked();
         at.is_some_and(|at| at.elapsed() < PRUNED_TTL)
     }
 }

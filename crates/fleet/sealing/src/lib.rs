@@ -16,6 +16,7 @@ use api::secret;
 use aws_lc_rs::{agreement, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use clock::MutexExt as _;
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePrivateKey, HpkePublicKey};
 use serde_json::{Map, Value};
@@ -218,7 +219,7 @@ impl KeyRing {
 
     /// Makes `pair` the published key, unless it already is.
     pub fn rotate(&self, pair: KeyPair) {
-        let mut pairs = self.0.lock().expect("no holder panics");
+        let mut pairs = self.0.locked();
         if pairs.first().is_none_or(|first| first.public != pair.public) {
             pairs.insert(0, Arc::new(pair));
             pairs.truncate(2);
@@ -227,7 +228,7 @@ impl KeyRing {
 
     /// Returns the published key.
     pub fn public(&self) -> Option<PublicKey> {
-        let pairs = self.0.lock().expect("no holder panics");
+        let pairs = self.0.locked();
         pairs.first().map(|pair| pair.public.clone())
     }
 
@@ -236,7 +237,7 @@ impl KeyRing {
     /// # Errors
     /// As [`KeyPair::open`], and [`Error::NoKey`].
     pub fn open(&self, sealed: &Sealed) -> Result<Vec<u8>, Error> {
-        let pairs = self.0.lock().expect("no holder panics").clone();
+        let pairs = self.0.locked().clone();
         let matching = pairs.iter().find(|pair| pair.public.id() == sealed.key);
         matching.or(pairs.first()).ok_or(Error::NoKey)?.open(sealed)
     }

@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
 
+use clock::{MutexExt as _, RwLockExt as _};
 use machinery::ApiResource;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
@@ -123,7 +124,7 @@ impl<T> Default for Pending<T> {
 
 impl<T: PartialEq> Pending<T> {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Change<T>>> {
-        self.changes.lock().expect("no holder panics")
+        self.changes.locked()
     }
 
     fn push(&self, change: Change<T>) {
@@ -147,7 +148,7 @@ impl<T: PartialEq> Pending<T> {
 
 impl<T: PartialEq> Store<T> {
     fn snapshot(&self) -> Objects<T> {
-        self.objects.read().expect("no holder panics").clone()
+        self.objects.read_locked().clone()
     }
 
     /// Inserts an object if `precondition` accepts the cached revision. Returns the size of the replaced entry.
@@ -159,8 +160,8 @@ impl<T: PartialEq> Store<T> {
     ) -> Option<usize> {
         let new = Arc::clone(&entry.object);
         // Hold the subscribers' lock throughout, so that changes are delivered in write order.
-        let subscribers = self.subscribers.lock().expect("no holder panics");
-        let mut objects = self.objects.write().expect("no holder panics");
+        let subscribers = self.subscribers.locked();
+        let mut objects = self.objects.write_locked();
         if !precondition(objects.get(&key).and_then(|it| it.revision)) {
             return None;
         }
@@ -177,8 +178,8 @@ impl<T: PartialEq> Store<T> {
 
     /// Removes an object if `precondition` accepts the cached revision. Returns its size.
     fn delete(&self, key: ObjectKey, precondition: impl Fn(Option<u64>) -> bool) -> Option<usize> {
-        let subscribers = self.subscribers.lock().expect("no holder panics");
-        let mut objects = self.objects.write().expect("no holder panics");
+        let subscribers = self.subscribers.locked();
+        let mut objects = self.objects.write_locked();
         let btree_map::Entry::Occupied(slot) = objects.entry(key.clone()) else {
             return None;
         };
@@ -195,8 +196,8 @@ impl<T: PartialEq> Store<T> {
     /// Replaces all objects atomically.
     fn replace_all(&self, new: Objects<T>) {
         self.list_count.fetch_add(1, Ordering::SeqCst);
-        let subscribers = self.subscribers.lock().expect("no holder panics");
-        let old = std::mem::replace(&mut *self.objects.write().expect("no holder panics"), new.clone());
+        let subscribers = self.subscribers.locked();
+        let old = std::mem::replace(&mut *self.objects.write_locked(), new.clone());
         for change in diff(&old, &new) {
             broadcast(&subscribers, &change);
         }
@@ -343,7 +344,7 @@ impl<T> fmt::Debug for Cache<T> {
         f.debug_struct("Cache")
             .field("resource", &resource.plural)
             .field("synced", &*synced.borrow())
-            .field("objects", &store.objects.read().expect("no holder panics").len())
+            .field("objects", &store.objects.read_locked().len())
             .finish()
     }
 }
@@ -416,13 +417,13 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     }
 
     pub fn get_key(&self, key: &ObjectKey) -> Option<Arc<T>> {
-        let objects = self.store.objects.read().expect("no holder panics");
+        let objects = self.store.objects.read_locked();
         objects.get(key).map(|entry| entry.object.clone())
     }
 
     /// Returns all objects, ordered by namespace and name.
     pub fn list(&self) -> Vec<Arc<T>> {
-        let objects = self.store.objects.read().expect("no holder panics");
+        let objects = self.store.objects.read_locked();
         objects.values().map(|entry| entry.object.clone()).collect()
     }
 
@@ -431,8 +432,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         let first = ObjectKey::new(namespace, "");
         self.store
             .objects
-            .read()
-            .expect("no holder panics")
+            .read_locked()
             .range(first..)
             .take_while(|(key, _)| key.namespace == namespace)
             .map(|(_, entry)| entry.object.clone())
@@ -470,7 +470,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     /// Subscribes to changes, starting with an addition for each cached object.
     pub fn subscribe(&self) -> Changes<T> {
         let pending = Arc::new(Pending::default());
-        let mut subscribers = self.store.subscribers.lock().expect("no holder panics");
+        let mut subscribers = self.store.subscribers.locked();
         subscribers.retain(|subscriber| subscriber.strong_count() > 0);
         for (key, entry) in self.store.snapshot() {
             pending.push(Change {

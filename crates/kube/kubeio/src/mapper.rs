@@ -1,9 +1,10 @@
 //! API discovery, and the mapping from kinds to resources.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use http::{Request, header};
 use machinery::resource::{join_api_version, split_api_version};
 use machinery::{ApiError, ApiResource, Gvk};
@@ -288,28 +289,24 @@ impl Mapper {
         }
     }
 
-    fn cached(&self) -> MutexGuard<'_, CachedDiscovery> {
-        self.cached.lock().expect("no holder panics")
-    }
-
     /// Returns the resource for a kind, or `None` if the server does not serve it.
     ///
     /// # Errors
     /// Fails if discovery does, or if the kind's group is unavailable.
     pub async fn resource(&self, kind: &Gvk) -> Result<Option<ApiResource>, Error> {
-        if let Some(resource) = self.cached().get_fresh(kind) {
+        if let Some(resource) = self.cached.locked().get_fresh(kind) {
             return Ok(Some(resource));
         }
         let mut spent_until = self.spent_until.lock().await;
         let now = Instant::now();
         let from = spent_until.map_or(now, |until| until.max(now));
-        if self.cached().get_fresh(kind).is_none() && from <= now + BURST {
+        if self.cached.locked().get_fresh(kind).is_none() && from <= now + BURST {
             let mut requests = 0;
             let discovery = self.client.discover_counting(&mut requests).await?;
             *spent_until = Some(from + REQUEST_PERIOD * requests);
-            self.cached().update(discovery);
+            self.cached.locked().update(discovery);
         }
-        let cached = self.cached();
+        let cached = self.cached.locked();
         let found = cached.resources.get(kind).cloned();
         if found.is_none() && cached.failed.contains(&kind.api_version()) {
             return Err(Error::InvalidResponse {
@@ -322,7 +319,7 @@ impl Mapper {
 
     /// Marks a kind for rediscovery, because its CRD may have been changed or deleted.
     pub fn invalidate(&self, kind: &Gvk) {
-        self.cached().stale.insert(kind.clone());
+        self.cached.locked().stale.insert(kind.clone());
     }
 }
 

@@ -8,6 +8,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -181,7 +182,7 @@ impl<K: Ord + Clone> Queue<K> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<K>> {
-        self.shared.state.lock().expect("no holder panics")
+        self.shared.state.locked()
     }
 
     /// Adds an item unless it is already queued. An item being processed is requeued when it is done.

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use tokio::time::Instant;
 
 /// A request rate limit.
@@ -43,7 +44,7 @@ impl Limiter {
     /// Reserves the next slot and returns its time.
     fn reserve(&self) -> Instant {
         let now = Instant::now();
-        let mut due = self.due.lock().expect("no holder panics");
+        let mut due = self.due.locked();
         *due = (*due).max(now) + self.interval;
         due.checked_sub(self.tolerance).map_or(now, |at| at.max(now))
     }
@@ -54,7 +55,7 @@ struct Reservation<'a>(&'a Limiter);
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        let mut due = self.0.due.lock().expect("no holder panics");
+        let mut due = self.0.due.locked();
         *due = due.checked_sub(self.0.interval).unwrap_or(*due);
     }
 }

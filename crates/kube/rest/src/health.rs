@@ -2,8 +2,9 @@
 //! them.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
+use clock::RwLockExt as _;
 use futures::future::BoxFuture;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
@@ -59,14 +60,14 @@ impl Health {
         kind: Kind,
         check: impl Fn() -> BoxFuture<'static, CheckResult> + Send + Sync + 'static,
     ) {
-        let mut checks = self.checks.write().unwrap_or_else(PoisonError::into_inner);
+        let mut checks = self.checks.write_locked();
         checks.retain(|(other, ..)| other != name);
         checks.push((name.to_owned(), kind, Arc::new(check)));
     }
 
     /// Serves `/metrics/slis`: the current result of each check per endpoint (KEP-3466).
     pub async fn slis(&self) -> Response<Body> {
-        let checks = self.checks.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let checks = self.checks.read_locked().clone();
         let results = Family::<[(&str, String); 2], Gauge>::default();
         for (name, kind, run) in checks {
             let passes = i64::from(run().await.is_ok());
@@ -89,7 +90,7 @@ impl Health {
     pub async fn handle(&self, path: &str, query: &Query) -> Option<Response<Body>> {
         let (endpoint, check) = split(path)?;
         let selected: Vec<(String, Check)> = {
-            let checks = self.checks.read().unwrap_or_else(PoisonError::into_inner);
+            let checks = self.checks.read_locked();
             checks
                 .iter()
                 .filter(|(name, kind, _)| {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
 use prometheus_client::encoding::text::encode_registry;
@@ -111,7 +111,7 @@ impl Metrics {
             watch_events: Family::default(),
         };
         {
-            let mut registry = inner.registry.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut registry = inner.registry.locked();
             registry.register(
                 "apiserver_request",
                 "Requests by verb, resource and response code",
@@ -143,16 +143,12 @@ impl Metrics {
 
     /// Registers additional metrics.
     pub fn register(&self, add: impl FnOnce(&mut Registry)) {
-        add(&mut self.0.registry.lock().unwrap_or_else(PoisonError::into_inner));
+        add(&mut self.0.registry.locked());
     }
 
     /// Adds metrics that are collected on scrape. `write` appends their text.
     pub fn hook(&self, write: impl Fn(&mut String) + Send + Sync + 'static) {
-        self.0
-            .hooks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(Box::new(write));
+        self.0.hooks.locked().push(Box::new(write));
     }
 
     /// Counts a request as in flight until the guard is dropped.
@@ -198,8 +194,8 @@ impl Metrics {
 
     /// Returns all metrics in the OpenMetrics text format.
     pub fn to_text(&self) -> String {
-        let mut text = to_text(&self.0.registry.lock().unwrap_or_else(PoisonError::into_inner));
-        for hook in self.0.hooks.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        let mut text = to_text(&self.0.registry.locked());
+        for hook in self.0.hooks.locked().iter() {
             hook(&mut text);
         }
         text.push_str("# EOF\n");

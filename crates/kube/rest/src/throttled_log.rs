@@ -1,9 +1,10 @@
 //! Rate limiting for log lines that an unauthenticated client can trigger.
 
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use tokio::time::Instant;
 
 const PERIOD: Duration = Duration::from_secs(10);
@@ -27,7 +28,7 @@ impl ThrottledLog {
 
     /// Counts an occurrence. Returns the count since the last line if another line is due.
     fn count(&self, now: Instant) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.locked();
         state.times += 1;
         let is_early = |last| now.duration_since(last) < PERIOD;
         if state.last.is_some_and(is_early) {

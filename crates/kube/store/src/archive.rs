@@ -9,8 +9,9 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use clock::disk::{Disk, DiskFile};
 use sha2::{Digest as _, Sha256};
 use source::Revision;
@@ -110,7 +111,7 @@ impl Archive {
     /// # Errors
     /// I/O errors from the output.
     pub fn finish(self, info: BackupInfo) -> io::Result<u64> {
-        let mut output = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut output = self.0.locked();
         output.write(&[END])?;
         output.write(&END_LENGTH.to_le_bytes())?;
         output.write(&info.revision.0.to_le_bytes())?;
@@ -137,7 +138,7 @@ fn unsupported() -> io::Error {
 
 impl Folder {
     fn record(&self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let mut output = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut output = self.0.locked();
         output.record(kind, payload)
     }
 }

@@ -1,9 +1,10 @@
 //! Opens the store and implements `ObjectSource`.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use clock::MutexExt as _;
 use clock::disk::Disk;
 use futures::future::BoxFuture;
 use smol_str::SmolStr;
@@ -204,7 +205,7 @@ impl Store {
     pub async fn close(&self) {
         match &self.backend {
             Backend::Inline(writer) => {
-                let writer = lock(writer).take();
+                let writer = writer.locked().take();
                 if let Some(writer) = writer {
                     writer.finish(CLOSED);
                 }
@@ -282,7 +283,7 @@ impl Store {
         self.check(&write)?;
         match &self.backend {
             Backend::Inline(writer) => {
-                let committed = match lock(writer).as_mut() {
+                let committed = match writer.locked().as_mut() {
                     Some(writer) => writer.commit(vec![write]),
                     None => return Err(self.closed_error()),
                 };
@@ -363,10 +364,6 @@ fn write_backup(
 }
 
 const CLOSED: &str = "it is shutting down";
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn new_incarnation(options: &Options) -> u128 {
     let mut bytes = [0; 16];

@@ -1,10 +1,10 @@
 //! The hub's side: the connected clusters, and streams to them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Role as SocketRole;
@@ -79,7 +79,7 @@ impl Registry {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.shared.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.table.locked()
     }
 
     /// Carries one cluster's tunnel on an upgraded socket until it ends; says why it did. Whoever calls has

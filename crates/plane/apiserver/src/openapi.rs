@@ -3,9 +3,10 @@
 //! Documents are built on demand and cached until the served resources change.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use codec::openapi::{CONTENT_TYPE, RESPONSE_CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode};
@@ -79,7 +80,7 @@ impl DocumentCache {
 
     /// Only the edition that was last asked for is kept.
     fn get_versioned(&self, name: &str, version: &str, make: impl FnOnce() -> Bytes) -> Bytes {
-        let mut documents = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut documents = self.0.locked();
         let kept = documents.entry(name.to_owned()).or_default();
         if kept.0 != version {
             *kept = (version.to_owned(), Arc::default());

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, RwLock};
 
+use clock::RwLockExt as _;
 use machinery::Gvk;
 use rest::resource::{Descriptor, builtin, version_rank};
 use serde_json::Value;
@@ -166,17 +167,17 @@ impl Registry {
 
     /// What is served now.
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
-        self.current.read().expect("no holder panics").clone()
+        self.current.read_locked().clone()
     }
 
     /// Sets what a definition serves: nothing, if it is gone or not established.
     pub(crate) fn set_custom(&self, crd: &str, served: Vec<Served>) {
-        let mut custom = self.custom.write().expect("no holder panics");
+        let mut custom = self.custom.write_locked();
         custom.insert(crd.to_owned(), served.into_iter().map(Arc::new).collect());
         custom.retain(|_, served| !served.is_empty());
         let defined = custom.values().flatten();
         let all = self.builtin.iter().chain(defined).cloned().collect();
-        *self.current.write().expect("no holder panics") = Arc::new(Snapshot::new(all));
+        *self.current.write_locked() = Arc::new(Snapshot::new(all));
     }
 }
 

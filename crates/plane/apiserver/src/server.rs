@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock, RwLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use clock::RwLockExt as _;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
@@ -192,11 +193,11 @@ impl ApiServer {
     }
 
     pub(crate) fn groups(&self) -> Vec<Arc<dyn GroupHandler>> {
-        self.groups.read().expect("no holder panics").clone()
+        self.groups.read_locked().clone()
     }
 
     pub(crate) fn group(&self, group: &str, version: &str) -> Option<Arc<dyn GroupHandler>> {
-        let groups = self.groups.read().expect("no holder panics");
+        let groups = self.groups.read_locked();
         let mut groups = groups.iter();
         groups
             .find(|found| found.group() == group && found.version() == version)
@@ -205,19 +206,19 @@ impl ApiServer {
 
     /// Adds or replaces a virtual API group.
     pub fn add_group(&self, group: Arc<dyn GroupHandler>) {
-        let mut groups = self.groups.write().expect("no holder panics");
+        let mut groups = self.groups.write_locked();
         groups.retain(|other| (other.group(), other.version()) != (group.group(), group.version()));
         groups.push(group);
     }
 
     pub(crate) fn path(&self, path: &str) -> Option<PathHandler> {
-        self.paths.read().expect("no holder panics").get(path).cloned()
+        self.paths.read_locked().get(path).cloned()
     }
 
     /// Adds a path that is no resource. Who may `get` it is said by `nonResourceURLs` of roles; without one that is
     /// `system:masters` alone.
     pub fn add_path(&self, path: &'static str, handler: PathHandler) {
-        let mut paths = self.paths.write().expect("no holder panics");
+        let mut paths = self.paths.write_locked();
         paths.insert(path, handler);
     }
 

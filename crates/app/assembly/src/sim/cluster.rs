@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use apiserver::ApiServer;
@@ -14,7 +14,7 @@ use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::controllers;
 use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
 use clock::disk::SimDisk;
-use clock::{Clock, Env, SeededRandom};
+use clock::{Clock, Env, MutexExt as _, SeededRandom};
 use hub::Hub;
 use jiff::{SignedDuration, Timestamp};
 use kubeio::Client;
@@ -171,7 +171,7 @@ impl Cluster {
 
     /// Returns the number of clusters that have a tunnel to this one.
     pub(crate) fn tunnels(&self) -> usize {
-        let hub = self.hub.lock().unwrap_or_else(PoisonError::into_inner);
+        let hub = self.hub.locked();
         hub.as_ref().map_or(0, |hub| hub.registry().connected().len())
     }
 
@@ -190,8 +190,7 @@ impl Cluster {
         };
         let store = Store::open(Arc::new(self.disk.clone()), options, Mode::Inline)?;
         // Nothing else holds the lock, since the last process is dead.
-        let mut acknowledged =
-            std::mem::take(&mut *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut acknowledged = std::mem::take(&mut *self.acknowledged.locked());
         for violation in acknowledged.check(&store).await {
             self.trace
                 .violation(format!("{} broke a promise: {violation}", self.name()));
@@ -200,7 +199,7 @@ impl Cluster {
             let new = found.as_ref().map(|object| &*object.json);
             self.trace.observe_write(self.name(), &key, new);
         }
-        *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner) = acknowledged;
+        *self.acknowledged.locked() = acknowledged;
 
         let revision = store.revision();
         let dead = CancellationToken::new();
@@ -257,7 +256,7 @@ impl Cluster {
             for group in hub.groups() {
                 server.add_group(group);
             }
-            *self.hub.lock().unwrap_or_else(PoisonError::into_inner) = Some(hub);
+            *self.hub.locked() = Some(hub);
         }
         self.endpoint.open(ServerProcess { server, dead });
         self.trace
@@ -271,7 +270,7 @@ impl Cluster {
             process.dead.cancel();
         }
         self.endpoint.close();
-        *self.hub.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.hub.locked() = None;
         match kind {
             CrashKind::PowerLoss => self.disk.restart(),
             CrashKind::Kill => self.disk.kill(),

@@ -3,12 +3,12 @@
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clock::SplitMix;
+use clock::{MutexExt as _, SplitMix};
 use futures::future::BoxFuture;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use rest::{Body, BoxError};
@@ -139,10 +139,7 @@ impl Link {
     }
 
     fn draw(&self, bound: usize) -> usize {
-        self.random
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .below(bound)
+        self.random.locked().below(bound)
     }
 
     /// Sleeps for the latency of one message.

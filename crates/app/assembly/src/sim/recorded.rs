@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use clock::MutexExt as _;
 use clock::disk::SimDisk;
 use futures::future::BoxFuture;
 use runtime::CancellationToken;
@@ -108,7 +109,7 @@ impl RecordingStore {
     }
 
     fn acknowledged(&self) -> MutexGuard<'_, AcknowledgedWrites> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acknowledged.locked()
     }
 
     fn check_alive(&self) -> Result<(), Error> {

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use clock::MutexExt as _;
 use sha2::{Digest as _, Sha256};
 use source::Key;
 use tokio::time::Instant;
@@ -74,7 +75,7 @@ impl Trace {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Starts the clock of the run.

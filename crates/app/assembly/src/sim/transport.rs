@@ -2,11 +2,12 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use apiserver::ApiServer;
 use bytes::Bytes;
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::Full;
@@ -34,25 +35,21 @@ pub(crate) struct ServerProcess {
 pub(crate) struct Endpoint(Mutex<Option<ServerProcess>>);
 
 impl Endpoint {
-    fn inner(&self) -> MutexGuard<'_, Option<ServerProcess>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Routes requests to a process.
     pub(crate) fn open(&self, process: ServerProcess) {
-        *self.inner() = Some(process);
+        *self.0.locked() = Some(process);
     }
 
     /// Refuses connections from now on.
     pub(crate) fn close(&self) {
-        *self.inner() = None;
+        *self.0.locked() = None;
     }
 
     /// Returns the current process, or a connection error if there is none.
     pub(crate) fn process(&self) -> io::Result<ServerProcess> {
         let refused_error =
             || io::Error::new(io::ErrorKind::ConnectionRefused, "the simulated server is down");
-        self.inner().clone().ok_or_else(refused_error)
+        self.0.locked().clone().ok_or_else(refused_error)
     }
 }
 
@@ -82,17 +79,13 @@ pub(crate) struct KillSwitch {
 }
 
 impl KillSwitch {
-    fn countdown(&self) -> MutexGuard<'_, Option<(u32, KillPoint)>> {
-        self.countdown.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Arms the switch to trigger at the given number of writes from now.
     pub(crate) fn arm(&self, writes: u32, point: KillPoint) {
-        *self.countdown() = Some((writes, point));
+        *self.countdown.locked() = Some((writes, point));
     }
 
     pub(crate) fn disarm(&self) {
-        *self.countdown() = None;
+        *self.countdown.locked() = None;
     }
 
     /// Waits until the switch triggers.
@@ -102,7 +95,7 @@ impl KillSwitch {
 
     /// Counts a write, and returns the kill point if the role should die at this write.
     fn count_write(&self) -> Option<KillPoint> {
-        let mut countdown = self.countdown();
+        let mut countdown = self.countdown.locked();
         match &mut *countdown {
             Some((left, point)) if *left <= 1 => {
                 let point = *point;

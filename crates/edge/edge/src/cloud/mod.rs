@@ -9,10 +9,10 @@ mod server;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, Uri, header};
 use http_body_util::{BodyExt as _, Full};
@@ -228,14 +228,14 @@ impl Cloud {
     }
 
     pub(crate) fn access(&self) -> Arc<Access> {
-        Arc::clone(&lock(&self.0.access))
+        Arc::clone(&self.0.access.locked())
     }
 
     /// New requests use another credential or CA; running ones go on. One that cannot be used changes nothing.
     pub(crate) fn set_access(&self, access: Access) -> Result<(), BoxError> {
         let carriers = self.0.servers.iter().map(|server| connect(&access, &server.url));
         let carriers = carriers.collect::<Result<Vec<_>, _>>()?;
-        *lock(&self.0.access) = Arc::new(access);
+        *self.0.access.locked() = Arc::new(access);
         for (server, carrier) in self.0.servers.iter().zip(carriers) {
             server.set_carrier(carrier);
             server.suspected.notify_one();
@@ -297,7 +297,7 @@ impl Remote {
         if let Some(fake) = &self.cloud.0.fake {
             return Ok(Arc::clone(fake));
         }
-        let (access, mut connections) = (self.cloud.access(), lock(&self.connections));
+        let (access, mut connections) = (self.cloud.access(), self.connections.locked());
         let current = connections.take().filter(|old| Arc::ptr_eq(&old.access, &access));
         let carrier = match current {
             Some(current) => current.carrier,
@@ -307,10 +307,6 @@ impl Remote {
             &connections.insert(Connections { access, carrier }).carrier,
         ))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Two sets of connections, because a client certificate would win over a caller's token.

@@ -3,10 +3,11 @@
 use std::future::Future as _;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
 use rest::{Body, BoxError};
@@ -49,30 +50,26 @@ impl Server {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn carrier(&self) -> Carrier {
-        Arc::clone(&self.state().carrier)
+        Arc::clone(&self.state.locked().carrier)
     }
 
     /// Requests under way finish on the old connections.
     pub(super) fn set_carrier(&self, carrier: Carrier) {
-        self.state().carrier = carrier;
+        self.state.locked().carrier = carrier;
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        self.state().problem.clone()
+        self.state.locked().problem.clone()
     }
 
     pub(super) fn is_healthy(&self) -> bool {
-        self.state().problem.is_none()
+        self.state.locked().problem.is_none()
     }
 
     /// With a problem, everything that runs on the server ends.
     pub(super) fn set_problem(&self, problem: Option<String>) {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         if problem.is_some() {
             state.cut.cancel();
         } else if state.problem.is_some() {
@@ -91,7 +88,7 @@ impl Server {
         request: Request<Bytes>,
     ) -> Result<Response<Body>, BoxError> {
         let (carrier, cut) = {
-            let state = self.state();
+            let state = self.state.locked();
             (Arc::clone(&state.carrier), state.cut.clone())
         };
         let response = cut.run_until_cancelled(carrier(who, request)).await.ok_or(CUT)?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use clock::MutexExt as _;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use jiff::Timestamp;
@@ -20,9 +21,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::Proxy;
 use super::tokens::{self, Claims};
 use super::wire::{Failure, unavailable};
-use super::{Proxy, lock};
 use crate::listen::Listener;
 
 /// How long a verdict of the cloud is used before the cloud is asked again.
@@ -207,13 +208,13 @@ impl Proxy {
             {
                 return Err(gone);
             }
-            lock(&self.identities).present(&class, &credential);
+            self.identities.locked().present(&class, &credential);
             self.resume_postponed(&class);
             return Ok((credential, Some(class)));
         }
         let (credential, key) = (Credential::token(header.clone()), token_key(header));
         let mut class = self.stored_class(header).filter(|_| !credential.has_expired(now));
-        let is_current = class.is_some() && lock(&self.identities).is_confirmed(&key);
+        let is_current = class.is_some() && self.identities.locked().is_confirmed(&key);
         if !is_current && self.cloud.is_online() {
             let patience = if class.is_some() {
                 RENEWAL_TIMEOUT
@@ -223,7 +224,7 @@ impl Proxy {
             match tokio::time::timeout(patience, self.review(&credential, header)).await {
                 Ok(Ok(found)) => {
                     self.remember_token(header, &found);
-                    lock(&self.identities).confirm(&key);
+                    self.identities.locked().confirm(&key);
                     class = Some(found);
                 }
                 Ok(Err(Failure::Status(error))) if error.code == 401 => {
@@ -236,7 +237,7 @@ impl Proxy {
             return Err(unauthorized());
         }
         if let Some(class) = &class {
-            lock(&self.identities).present(class, &credential);
+            self.identities.locked().present(class, &credential);
             self.resume_postponed(class);
         }
         Ok((credential, class))
@@ -302,7 +303,7 @@ impl Proxy {
 
     /// Forgets a credential that the cloud has rejected.
     pub(super) fn discard(&self, class: &str, credential: &Credential) {
-        let mut identities = lock(&self.identities);
+        let mut identities = self.identities.locked();
         if let Some(known) = identities.credentials.get_mut(class) {
             known.retain(|other| other != credential);
         }
@@ -319,7 +320,7 @@ impl Proxy {
             .client_ca_pem
             .clone()
             .unwrap_or_else(|| self.cloud.ca_pem());
-        let mut identities = lock(&self.identities);
+        let mut identities = self.identities.locked();
         if let Some((_, verifier)) = identities.verifier.as_ref().filter(|(of, _)| *of == pem) {
             return Ok(verifier.clone());
         }

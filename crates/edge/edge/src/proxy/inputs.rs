@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use clock::MutexExt as _;
 use edge_api::keys::NODE_POOL_LABEL;
 use edge_policy::filter::{self, Filter, FilterSet, Selection, Topology};
 use edge_policy::leaders::{self, Leadership};
@@ -20,9 +21,9 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::Proxy;
 use super::stream::{Phase, Stream};
 use super::streams::collection;
-use super::{Proxy, lock};
 use crate::config::{Config, Mode};
 
 /// The ConfigMap that assigns filters to further clients.
@@ -91,7 +92,10 @@ impl Proxy {
     /// The filters for a request, once their inputs are there.
     pub(super) async fn filters(&self, user_agent: &str, info: &RequestInfo) -> FilterSet {
         let inputs = &self.inputs;
-        let filters = lock(&inputs.selection).filters(user_agent, &info.verb, &info.group, &info.resource);
+        let filters = inputs
+            .selection
+            .locked()
+            .filters(user_agent, &info.verb, &info.group, &info.resource);
         if filters.contains(Filter::ServiceTopology) {
             inputs.topology_wanted.cancel();
             inputs.services_read.cancelled().await;
@@ -103,7 +107,7 @@ impl Proxy {
     /// The `Authorization` header of the tenant's default service account.
     pub(super) async fn tenant_token(&self) -> Option<HeaderValue> {
         self.inputs.tenant_read.cancelled().await;
-        lock(&self.inputs.tenant_token).clone()
+        self.inputs.tenant_token.locked().clone()
     }
 
     pub(super) async fn follow_inputs(self: &Arc<Self>) {
@@ -244,7 +248,7 @@ impl Proxy {
                     .find(|object| object.name == name)
                     .map(|object| &object.bytes[..])
             };
-            lock(&inputs.selection).configure(named(FILTER_CONFIG_MAP));
+            inputs.selection.locked().configure(named(FILTER_CONFIG_MAP));
             let map = named(&leader_map).and_then(|json| serde_json::from_slice::<Value>(json).ok());
             let leadership = match &map {
                 Some(map) => Leadership::parse(&map["data"], &config.node_name),
@@ -331,7 +335,8 @@ impl Proxy {
             .tenant()
             .and_then(|tenant| self.input(["", "v1", "secrets"], tenant, "", FieldSelector::everything()));
         let update = |objects: Vec<Arc<Object>>| {
-            *lock(&self.inputs.tenant_token) = objects.iter().find_map(|object| default_token(&object.bytes));
+            *self.inputs.tenant_token.locked() =
+                objects.iter().find_map(|object| default_token(&object.bytes));
         };
         self.follow(stream, &self.inputs.tenant_read, update).await;
     }

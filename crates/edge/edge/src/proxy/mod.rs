@@ -27,7 +27,7 @@ mod watch;
 mod wire;
 mod writes;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::hmac;
 use clock::Env;
@@ -364,8 +364,4 @@ fn open_mirror(config: &Config, env: &Env) -> Result<Mirror, BoxError> {
         Err(error) => tracing::warn!(error = %runtime::Chain(&error), "cannot import YurtHub's cache"),
     }
     Ok(mirror)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clock::Backoff;
+use clock::{Backoff, MutexExt as _};
 use edge_policy::filter::{PodState, Pods};
 use edge_policy::leaders::Members;
 use edge_policy::peers::{Peers, REPORT_PERIOD, Refusal, Report};
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::forward::json_request;
 use super::identity::Credential;
 use super::stream::Phase;
-use super::{Answer, Call, Proxy, lock};
+use super::{Answer, Call, Proxy};
 use crate::cloud::Remote;
 use crate::config::Mode;
 
@@ -71,7 +71,7 @@ impl Exchange {
 
     /// Whether a client that resumes a watch may have missed a change of the reports.
     pub(super) fn changed_recently(&self) -> bool {
-        lock(&self.changed).elapsed() < RESUME_TIME
+        self.changed.locked().elapsed() < RESUME_TIME
     }
 }
 
@@ -136,7 +136,7 @@ impl Proxy {
     }
 
     pub(super) fn peer_states(&self) -> BTreeMap<String, String> {
-        let peers = lock(&self.exchange.peers);
+        let peers = self.exchange.peers.locked();
         let states = peers.states(self.exchange.now());
         states
             .map(|(node, state)| (node.clone(), state.name().to_owned()))
@@ -156,7 +156,10 @@ impl Proxy {
                 let reached = others
                     .iter()
                     .map(|(node, ip)| (node, self.was_reached(node, *ip)));
-                lock(&self.exchange.peers).set_members(reached, self.exchange.now());
+                self.exchange
+                    .peers
+                    .locked()
+                    .set_members(reached, self.exchange.now());
                 self.exchange.wake.notify_one();
                 let senders = others.iter().map(|(node, ip)| self.report_to(node, *ip));
                 tokio::select! {
@@ -175,13 +178,13 @@ impl Proxy {
         loop {
             let (is_online, now) = (link.borrow_and_update().online, exchange.now());
             let is_needed =
-                !is_online || self.mirror.stats().queued > 0 || lock(&exchange.peers).is_reporting(now);
+                !is_online || self.mirror.stats().queued > 0 || exchange.peers.locked().is_reporting(now);
             let pods = is_needed.then(|| self.own_pods(&mut own)).flatten();
             if pods.is_none() {
                 own.clear();
             }
             let (detached, is_reporting, mut reported) = {
-                let mut peers = lock(&exchange.peers);
+                let mut peers = exchange.peers.locked();
                 if is_online && own.values().all(|pod| pod.source.1.is_none()) {
                     peers.attach(now);
                 } else {
@@ -193,7 +196,7 @@ impl Proxy {
                 reported.insert(self.config.node_name.clone(), Arc::new(pods.clone()));
             }
             if self.inputs.topology.borrow().reported != reported {
-                *lock(&exchange.changed) = Instant::now();
+                *exchange.changed.locked() = Instant::now();
                 self.change_topology(|topology| {
                     topology.reported = reported;
                     true
@@ -275,7 +278,7 @@ impl Proxy {
             match self.post_report(&mut remote, address, body).await {
                 Ok(status) => {
                     tracing::trace!(node, %status, "a peer answered a report");
-                    lock(&self.exchange.peers).answered(node, self.exchange.now());
+                    self.exchange.peers.locked().answered(node, self.exchange.now());
                     self.mirror.put_record(&peer_key(node, ip), b"reached");
                 }
                 Err(error) => tracing::debug!(node, error = %runtime::Chain(&*error), "cannot reach a peer"),
@@ -325,7 +328,11 @@ impl Proxy {
             .map_err(|it| unreadable(&it))?
             .map_err(|it| unreadable(&it))?;
         let report = serde_json::from_slice(&body).map_err(|it| unreadable(&it))?;
-        let received = lock(&self.exchange.peers).receive(node, report, self.exchange.now());
+        let received = self
+            .exchange
+            .peers
+            .locked()
+            .receive(node, report, self.exchange.now());
         received.map_err(|refusal| match refusal {
             Refusal::Stranger(_) => forbidden(&refusal.to_string()),
             Refusal::Address(..) => unreadable(&refusal),

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use clock::MutexExt as _;
 use edge_policy::scope::Scope;
 use machinery::{ApiError, Reason};
 use mirror::{NODE_CLASS, StreamKey};
@@ -12,7 +13,7 @@ use super::forward::CALL_TIMEOUT;
 use super::identity::{Credential, RENEWAL_TIMEOUT};
 use super::stream::{Phase, Subscription};
 use super::wire::unavailable;
-use super::{Call, Proxy, lock};
+use super::{Call, Proxy};
 
 const ALLOWED: &[u8] = b"allowed";
 const DENIED: &[u8] = b"denied";
@@ -52,7 +53,7 @@ impl Proxy {
         if self.inputs.leadership.borrow().leads {
             return Some(self.config.node_name.clone());
         }
-        lock(&self.streams).values().find_map(|stream| {
+        self.streams.locked().values().find_map(|stream| {
             let state = stream.state();
             state.leader.clone().filter(|_| state.phase == Phase::Live)
         })
@@ -107,7 +108,7 @@ impl Proxy {
         };
         let key = verdict_key(&call.collection, &info.verb, call.namespace(), name);
         let mut verdict = self.mirror.record(&key).map(|stored| stored == ALLOWED);
-        let is_current = verdict == Some(true) && lock(&self.identities).is_confirmed(&key);
+        let is_current = verdict == Some(true) && self.identities.locked().is_confirmed(&key);
         if !is_current && self.cloud.is_online() {
             let mut spec = json!({"resourceAttributes": {
                 "verb": &*info.verb, "group": &*info.group, "version": &*info.version, "resource": &*info.resource,
@@ -132,7 +133,7 @@ impl Proxy {
                 let allowed = review["status"]["allowed"] == true;
                 self.mirror
                     .put_record(&key, if allowed { ALLOWED } else { DENIED });
-                lock(&self.identities).confirm(&key);
+                self.identities.locked().confirm(&key);
                 verdict = Some(allowed);
             }
         }

@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use mirror::NODE_CLASS;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::time::timeout;
 use x509_parser::parse_x509_certificate;
 
+use super::Proxy;
 use super::identity::{Identities, fingerprint};
 use super::stream::Phase;
-use super::{Proxy, lock};
 
 /// The record with the fingerprints of the CA keys, one a line.
 const CA_KEYS: &str = "ca-keys";
@@ -54,12 +55,12 @@ impl Proxy {
     /// The node's own data is read again, as after a restore. That of users cannot be, without their new tokens.
     fn forget_former_cluster(&self) {
         tracing::warn!("the cluster CA was replaced; dropping stored tokens and users' data");
-        *lock(&self.identities) = Identities::default();
+        *self.identities.locked() = Identities::default();
         for (key, _) in DECISIONS.iter().flat_map(|prefix| self.mirror.records(prefix)) {
             self.mirror.remove_record(&key);
         }
         self.read_again();
-        let streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        let streams: Vec<_> = self.streams.locked().values().cloned().collect();
         for stream in streams.iter().filter(|it| it.key.class != NODE_CLASS) {
             if stream.phase() != Phase::Live {
                 stream.clear();

@@ -2,9 +2,10 @@
 //! current is in `sync`. The entry type is [`Stream`].
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use edge_policy::scope::{Scope, selectable};
 use machinery::ApiError;
 use mirror::{Event, Integrity, Mirror, Object, StreamKey};
@@ -160,7 +161,7 @@ impl Stream {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     pub(super) fn cursor(&self) -> Option<u64> {

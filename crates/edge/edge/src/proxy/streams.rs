@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use edge_policy::scope::Scope;
 use jiff::SignedDuration;
 use machinery::selector::{FieldSelector, LabelSelector};
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 use super::stream::{INEXACT, Phase, Stream, Subscription};
 use super::verify::Trust;
-use super::{Proxy, lock, sync};
+use super::{Proxy, sync};
 use crate::status::StreamStatus;
 
 /// How often memory is freed.
@@ -66,7 +67,7 @@ impl Proxy {
             ..collection.clone()
         };
         let new = |key: &StreamKey| Arc::new(Stream::new(key.clone(), scope.clone(), self.mirror.clone()));
-        lock(&self.streams).entry(key).or_insert_with_key(new).clone()
+        self.streams.locked().entry(key).or_insert_with_key(new).clone()
     }
 
     /// The streams of a collection that satisfy a condition.
@@ -75,7 +76,7 @@ impl Proxy {
         collection: &StreamKey,
         wanted: impl Fn(&Stream) -> bool,
     ) -> Vec<Arc<Stream>> {
-        let streams = lock(&self.streams);
+        let streams = self.streams.locked();
         let same = streams.range(collection..).take_while(|(key, _)| {
             (&key.class, &key.group, &key.version, &key.resource)
                 == (
@@ -148,7 +149,7 @@ impl Proxy {
     }
 
     pub(super) fn stream_statuses(&self) -> Vec<StreamStatus> {
-        let streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        let streams: Vec<_> = self.streams.locked().values().cloned().collect();
         let statuses = streams.iter().filter_map(|stream| {
             let (key, stored, state) = (&stream.key, self.mirror.stream(&stream.key)?, stream.state());
             let stored_age = self
@@ -186,7 +187,7 @@ impl Proxy {
         loop {
             tokio::time::sleep(SWEEP_PERIOD).await;
             let now = Instant::now();
-            lock(&self.streams).retain(|_, stream| {
+            self.streams.locked().retain(|_, stream| {
                 stream.trim(now);
                 let state = stream.state();
                 Arc::strong_count(stream) > 1 || state.cursor.is_some() || state.partial.is_some()
@@ -206,7 +207,7 @@ impl Proxy {
         stored.sort_by_key(|info| (info.key.class != mirror::NODE_CLASS, std::cmp::Reverse(info.used)));
         let (mut streams, mut objects) = (0, 0);
         for info in stored {
-            let Some(stream) = lock(&self.streams).get(&info.key).cloned() else {
+            let Some(stream) = self.streams.locked().get(&info.key).cloned() else {
                 self.mirror.remove_stream(&info.key);
                 continue;
             };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clock::Backoff;
+use clock::{Backoff, MutexExt as _};
 use http::header::{ACCEPT, ACCEPT_ENCODING, USER_AGENT};
 use http::{HeaderValue, Method, Response};
 use http_body_util::BodyExt as _;
@@ -15,10 +15,10 @@ use mirror::{NODE_CLASS, StreamKey};
 use rest::Body;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Proxy;
 use super::forward::{encode, json_request, path_of};
 use super::stream::{INEXACT, Phase, Stream};
 use super::wire::{self, EventDecoder, Failure, Page};
-use super::{Proxy, lock};
 use crate::cloud::Remote;
 
 /// A leader promises with this response header to send a bookmark every so many seconds.
@@ -484,7 +484,7 @@ impl Proxy {
         request: impl Fn() -> http::Request<Bytes>,
     ) -> Result<Response<Body>, Failure> {
         loop {
-            let Some(credential) = lock(&self.identities).newest(class, self.env.now()) else {
+            let Some(credential) = self.identities.locked().newest(class, self.env.now()) else {
                 let message = "edge proxy: the token has expired; connect again with a new one";
                 return Err(Failure::Status(ApiError::new(Reason::Unauthorized, message)));
             };

@@ -10,6 +10,7 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use clock::MutexExt as _;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
 use machinery::json::items;
@@ -25,7 +26,7 @@ use super::forward::{BUFFER_LIMIT, encode};
 use super::identity::{Credential, SERVICE_ACCOUNT, fingerprint};
 use super::streams::collection;
 use super::wire::{Failure, unavailable};
-use super::{Answer, Call, Proxy, lock};
+use super::{Answer, Call, Proxy};
 
 /// `{"alg":"HS256","typ":"JWT"}`
 const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
@@ -297,7 +298,7 @@ impl Proxy {
     /// A real token in place of a local one. It is requested as the local one was, so the cloud's RBAC applies.
     pub(super) async fn exchange(&self, claims: &Arc<Claims>) -> Result<HeaderValue, Failure> {
         {
-            let exchanged = &mut lock(&self.identities).exchanged;
+            let exchanged = &mut self.identities.locked().exchanged;
             exchanged.retain(|_, (_, until)| *until > Instant::now());
             if let Some((header, _)) = exchanged.get(claims) {
                 return Ok(header.clone());
@@ -337,7 +338,7 @@ impl Proxy {
         let header = header_of(&answer["status"]["token"])
             .ok_or_else(|| Failure::unreachable("the TokenRequest has no token"))?;
         let entry = (header.clone(), Instant::now() + EXCHANGE_LIFETIME / 2);
-        lock(&self.identities).exchanged.insert(claims.clone(), entry);
+        self.identities.locked().exchanged.insert(claims.clone(), entry);
         Ok(header)
     }
 }

@@ -11,19 +11,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clock::Backoff;
+use clock::{Backoff, MutexExt as _};
 use machinery::raw::Fields;
 use mirror::{NODE_CLASS, Object, StreamKey};
 use serde_json::Value;
 use tokio::sync::{Mutex, Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::Proxy;
 use super::forward::CALL_TIMEOUT;
 use super::history::Kind;
 use super::stream::{INEXACT, Phase, Stream};
 use super::sync::{Detail, Source};
 use super::wire::{self, EventDecoder, Failure, Page, WatchEvent};
-use super::{Proxy, lock};
 
 /// Between two audits of a running stream.
 const AUDIT_PERIOD: Duration = Duration::from_hours(1);
@@ -158,7 +158,7 @@ impl Proxy {
         if let Some(proof) = proof.as_ref().filter(|it| it.from <= from && it.until >= until) {
             return proof.holds;
         }
-        let streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        let streams: Vec<_> = self.streams.locked().values().cloned().collect();
         let mut witnesses: Vec<_> = streams.iter().filter_map(|it| witness(it, from)).collect();
         witnesses.sort_by_key(|(_, object, _)| std::cmp::Reverse(wire::version(&object.resource_version)));
         let mut outcome = Proof {
@@ -251,7 +251,7 @@ impl Proxy {
 
     /// Everything stays available offline, but gives way to whatever is read next.
     fn distrust(&self, except: Option<&StreamKey>) {
-        let streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        let streams: Vec<_> = self.streams.locked().values().cloned().collect();
         for stream in streams.iter().filter(|it| Some(&it.key) != except) {
             stream.distrust();
         }
@@ -273,10 +273,10 @@ impl Proxy {
 
     /// Reads the dormant streams and single objects from the cloud. Returns what failed.
     async fn refresh_stored(&self) -> Vec<String> {
-        let mut streams: Vec<_> = lock(&self.streams).values().cloned().collect();
+        let mut streams: Vec<_> = self.streams.locked().values().cloned().collect();
         streams.sort_by_cached_key(|stream| !stream.state().is_pinned);
         let mut failures = Vec::new();
-        lock(&self.checks.postponed).clear();
+        self.checks.postponed.locked().clear();
         for stream in streams {
             let (before, is_pinned) = (stream.cursor(), stream.state().is_pinned);
             let is_inexact = before.map_or(is_pinned, |cursor| cursor == INEXACT);
@@ -317,7 +317,7 @@ impl Proxy {
             return Err("no API server is reachable; the mirror is unchanged".to_owned());
         }
         self.distrust(None);
-        let mut running: Vec<_> = lock(&self.streams).values().cloned().collect();
+        let mut running: Vec<_> = self.streams.locked().values().cloned().collect();
         running.retain(|stream| !matches!(stream.phase(), Phase::Dormant | Phase::Refused(_)));
         for stream in &running {
             stream.relist();
@@ -340,7 +340,7 @@ impl Proxy {
             failures = self.refresh_stored().await;
         }
         match failures.len() {
-            0 => Ok(lock(&self.checks.postponed).clone()),
+            0 => Ok(self.checks.postponed.locked().clone()),
             count => Err(format!("{count} reads failed, the first of {}", failures[0])),
         }
     }
@@ -349,7 +349,7 @@ impl Proxy {
     fn describe(&self, key: &StreamKey, result: Result<(), Failure>) -> Option<String> {
         let failure = result.err()?;
         if key.class != NODE_CLASS && matches!(&failure, Failure::Status(error) if error.code == 401) {
-            lock(&self.checks.postponed).insert(key.class.clone());
+            self.checks.postponed.locked().insert(key.class.clone());
             return None;
         }
         Some(format!("{} as {}: {failure}", key.resource, key.class))
@@ -357,7 +357,7 @@ impl Proxy {
 
     /// Makes the reads that waited for a token of this class.
     pub(super) fn resume_postponed(&self, class: &str) {
-        if lock(&self.checks.postponed).remove(class) {
+        if self.checks.postponed.locked().remove(class) {
             self.checks.restored.notify_one();
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use edge_policy::route::OfflineWrite;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 use super::forward::{BUFFER_LIMIT, CALL_TIMEOUT, JSON, encode, json_request, path_of};
 use super::leases::LEASE_PATIENCE;
 use super::wire::{self, Failure, unavailable};
-use super::{Answer, Call, Proxy, lock};
+use super::{Answer, Call, Proxy};
 use crate::config::Mode;
 
 const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
@@ -412,7 +413,7 @@ impl Proxy {
         } else if attempts.is_multiple_of(30)
             && let Some(credential) = self.credential_of_pod(&class)
         {
-            lock(&self.identities).present(&class, &credential);
+            self.identities.locked().present(&class, &credential);
         }
     }
 

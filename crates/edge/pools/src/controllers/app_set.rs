@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use edge_api::builtin::{CONTROLLER_REVISIONS, DEPLOYMENTS, STATEFUL_SETS};
 use edge_api::keys::APP_SET_LABEL;
 use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
@@ -115,7 +116,7 @@ impl Shell {
     async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
         let (deployments, stateful_sets) = (self.deployments.find(&key), self.stateful_sets.find(&key));
         let revisions = self.revisions.find(&key);
-        let known = self.desired.lock().expect("no holder panics").remove(&key);
+        let known = self.desired.locked().remove(&key);
         let Some(set) = self.sets.get_key(&key).filter(|set| !meta::is_deleting(set)) else {
             return Ok(Plan::default());
         };
@@ -125,10 +126,7 @@ impl Shell {
             Ok(desired) => desired,
             Err(why) => return Ok(app_set::report_invalid(&set, &why, now)),
         };
-        self.desired
-            .lock()
-            .expect("no holder panics")
-            .insert(key.clone(), desired.clone());
+        self.desired.locked().insert(key.clone(), desired.clone());
         let mut decision = app_set::plan(Snapshot {
             set: &set,
             desired: &desired,

@@ -1,8 +1,9 @@
 //! The controllers of autonomy: pod binding, the node lifecycle and the expiry of `OfflineReady`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
+use clock::MutexExt as _;
 use edge_api::Rule;
 use edge_api::builtin::{LEASES, NODES, PODS};
 use kubeio::controller::{Handle, Index, Plan};
@@ -174,7 +175,7 @@ impl Lifecycle {
     fn observe(&self, started: Instant, queue: &Handle) {
         // While the informers are behind, silence says nothing about the nodes.
         if !self.nodes.is_ready() || !self.leases.is_ready() {
-            *lock(&self.monitor) = Monitor::default();
+            *self.monitor.locked() = Monitor::default();
             return;
         }
         let nodes = self.nodes.list();
@@ -185,7 +186,11 @@ impl Lifecycle {
             )
         };
         let nodes: Vec<(&Value, String)> = nodes.iter().map(|node| (&**node, heartbeat(node))).collect();
-        for name in lock(&self.monitor).observe(&self.host.config.node_lifecycle, started.elapsed(), &nodes) {
+        for name in self
+            .monitor
+            .locked()
+            .observe(&self.host.config.node_lifecycle, started.elapsed(), &nodes)
+        {
             queue.add(ObjectKey::new("", name));
         }
     }
@@ -193,10 +198,10 @@ impl Lifecycle {
     async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
         let (context, name) = (&self.host.context, key.name.as_str());
         let Some(node) = self.nodes.get_key(&key) else {
-            lock(&self.marked).remove(name);
+            self.marked.locked().remove(name);
             return Ok(Plan::default());
         };
-        let mut verdict = lock(&self.monitor).verdict(name);
+        let mut verdict = self.monitor.locked().verdict(name);
         if verdict.silent_after.is_some() {
             // The verdict is a few seconds old, and the informer may lag.
             let lease = context.client().get_opt(&LEASES, Some(NODE_LEASES), name).await?;
@@ -209,10 +214,10 @@ impl Lifecycle {
             .await?;
 
         let Some(outage) = lifecycle::outage(&node) else {
-            lock(&self.marked).remove(name);
+            self.marked.locked().remove(name);
             return Ok(Plan::default());
         };
-        if lock(&self.marked).get(name) != Some(&outage) {
+        if self.marked.locked().get(name) != Some(&outage) {
             let options = ListOptions {
                 field_selector: format!("spec.nodeName={name}"),
                 ..ListOptions::default()
@@ -221,12 +226,8 @@ impl Lifecycle {
             context
                 .execute(lifecycle::plan_pods(&pods.items, context.env().now()))
                 .await?;
-            lock(&self.marked).insert(key.name, outage);
+            self.marked.locked().insert(key.name, outage);
         }
         Ok(Plan::default())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder panics")
 }

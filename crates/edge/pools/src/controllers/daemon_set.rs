@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use edge_api::Rule;
 use edge_api::builtin::{CONTROLLER_REVISIONS, DAEMON_SETS, JOBS, PODS};
 use edge_api::keys::PREHEAT_LABEL;
@@ -82,7 +83,7 @@ async fn update(host: Host) {
     let watches = Watches::new(&host.context, controller.handle());
     // The uids of the pods that each DaemonSet's plans have deleted and its informer still has.
     let deleted: Mutex<BTreeMap<ObjectKey, BTreeSet<String>>> = Mutex::default();
-    let deleted = || deleted.lock().expect("no holder panics");
+    let deleted = || deleted.locked();
     let plan = |key: &ObjectKey| {
         let mut uids = deleted().remove(key).unwrap_or_default();
         let set = managed(&sets, key, &watches)?;

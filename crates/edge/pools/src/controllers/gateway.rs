@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
+use clock::MutexExt as _;
 use edge_api::Rule;
 use edge_api::builtin::{CONFIG_MAPS, ENDPOINTS, LEASES, NODES, SERVICES};
 use edge_api::gateway::Gateway;
@@ -184,7 +185,7 @@ async fn elect(host: Host) {
         let (switches, services, subnets) = (only(&switches), own_services.find(&key), subnets.find(&()));
         let snapshot = election::Snapshot {
             members: &members,
-            agents: &agents.lock().expect("no holder panics"),
+            agents: &agents.locked(),
             switches: switches.as_deref(),
             services: &services,
             blocks: blocks.as_deref(),
@@ -217,10 +218,7 @@ async fn monitor_agents(host: &Host, nodes: &Cache, agents: &Mutex<Agents>, queu
         } else {
             Vec::new()
         };
-        let changed = agents
-            .lock()
-            .expect("no holder panics")
-            .observe(started.elapsed(), &current);
+        let changed = agents.locked().observe(started.elapsed(), &current);
         let members = changed.iter().filter_map(|name| nodes.get(None, name));
         members
             .flat_map(|node| by_membership(&node))

@@ -1,8 +1,9 @@
 //! Informers that run only while an object needs them, so that an unused feature costs no watch on all pods.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
+use clock::MutexExt as _;
 use kubeio::controller::{Context, Handle, Watch};
 use kubeio::{Cache, CacheOptions, ObjectKey};
 use machinery::ApiResource;
@@ -36,7 +37,7 @@ impl Watches {
         wanted: [(ApiResource, CacheOptions, Filter); N],
     ) -> Option<[Cache; N]> {
         let (key, uid) = (ObjectKey::from_object(owner), machinery::meta::uid(owner));
-        let mut active = self.active();
+        let mut active = self.active.locked();
         if active.get(&key).is_none_or(|(its, _)| its != uid) {
             let watches = wanted.map(|(resource, options, filter)| {
                 let options = CacheOptions {
@@ -57,11 +58,7 @@ impl Watches {
 
     /// Ends an owner's watches.
     pub(super) fn remove(&self, owner: &ObjectKey) {
-        self.active().remove(owner);
-    }
-
-    fn active(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, (String, Vec<Watch>)>> {
-        self.active.lock().expect("no holder panics")
+        self.active.locked().remove(owner);
     }
 }
 

@@ -1,10 +1,10 @@
 //! Who an agent or a caller is, and whether a caller may use a node. The rules are the kubelet's.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use edge_api::raven::{AGENT_USER, USER_GROUP};
 use extension::Reviews;
 use extension::delegated::{AccessReviewer, TokenReviewer};
@@ -139,13 +139,13 @@ struct Remembered<T>(Mutex<BTreeMap<[u8; 32], (Instant, T)>>);
 
 impl<T: Clone> Remembered<T> {
     fn get(&self, key: &str) -> Option<T> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.locked();
         let (since, value) = all.get(&<[u8; 32]>::from(Sha256::digest(key)))?;
         (since.elapsed() < REVIEW_LIFE).then(|| value.clone())
     }
 
     fn put(&self, key: &str, value: T) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.locked();
         if all.len() >= REVIEWS {
             all.clear();
         }

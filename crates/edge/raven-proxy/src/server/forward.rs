@@ -1,8 +1,9 @@
 //! Carries a caller's request to a node and the response back, including streams and upgrades.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use edge_api::builtin::PODS;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
@@ -38,7 +39,7 @@ impl Server {
                 tracing::debug!(%error, caller = ?caller.peer.address, "a request was not proxied");
                 refusal(&error)
             });
-            let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut requests = self.requests.locked();
             *requests.entry(response.status().as_u16()).or_default() += 1;
             response
         })

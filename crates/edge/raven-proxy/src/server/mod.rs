@@ -10,12 +10,12 @@ mod route;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use clock::Backoff;
+use clock::{Backoff, MutexExt as _};
 use edge_api::NAMESPACE;
 use edge_api::builtin::{CONFIG_MAPS, NODES, SERVICES};
 use edge_api::raven::{INTERNAL_SERVICE, PROXY_USER, SERVER_USER};
@@ -230,7 +230,7 @@ impl Server {
              # HELP raven_proxy_requests_total Proxied requests.\n# TYPE raven_proxy_requests_total counter\n",
             self.tunnels.metrics().sessions
         );
-        let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let requests = self.requests.locked();
         text.extend(
             requests
                 .iter()

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use clock::MutexExt as _;
 use netplan::network::TUNNEL_LINK;
 use netplan::report::PeerState;
 use netplan::{PublicKey, Tunnel};
@@ -80,7 +81,7 @@ impl Device {
 
     /// Replaces the peers. Sessions of those that stay are kept.
     pub(crate) fn configure(&self, tunnel: Tunnel) {
-        *self.shared.configuration.lock().expect("no holder panics") = Some(tunnel);
+        *self.shared.configuration.locked() = Some(tunnel);
     }
 
     /// Whether STUN Binding requests to the tunnel's port are answered.
@@ -89,7 +90,7 @@ impl Device {
     }
 
     pub(crate) fn peers(&self) -> BTreeMap<PublicKey, PeerState> {
-        self.shared.peers.lock().expect("no holder panics").clone()
+        self.shared.peers.locked().clone()
     }
 
     /// Whether the thread has ended, as it does when somebody deletes the TUN device.
@@ -172,13 +173,13 @@ impl Worker<'_> {
     }
 
     fn tick(&mut self, now: Instant) {
-        let configuration = self.shared.configuration.lock().expect("no holder panics").take();
+        let configuration = self.shared.configuration.locked().take();
         if let Some(tunnel) = configuration {
             self.engine.configure(tunnel, now);
         }
         self.engine.tick(now, &mut self.out);
         let peers = self.engine.peers();
-        *self.shared.peers.lock().expect("no holder panics") = peers;
+        *self.shared.peers.locked() = peers;
     }
 
     fn receive(&mut self, from: SocketAddrV4, datagram: &[u8], now: Instant) {

@@ -1,7 +1,7 @@
 //! The proxy's view of clusters: their ManagedClusters and their API servers' CAs.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::clusters::{MANAGED_CLUSTERS, trusted_id};
@@ -10,6 +10,7 @@ use api::labels;
 use api::names::CHILD_DEPLOYER_SECRET;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use clock::MutexExt as _;
 use kubeio::{Cache, CacheOptions, Client};
 use machinery::{ApiError, Reason, meta};
 use serde_json::{Value, json};
@@ -67,7 +68,7 @@ impl Clusters {
     /// Returns the PEM CA bundle that a cluster's agent published for its API server.
     pub(crate) async fn ca(&self, cluster: &Value) -> Result<Arc<[u8]>, ApiError> {
         let namespace = cluster["metadata"]["namespace"].as_str().unwrap_or_default();
-        if let Some((fetched_at, ca)) = self.cas().get(namespace)
+        if let Some((fetched_at, ca)) = self.cas.locked().get(namespace)
             && fetched_at.elapsed() < CA_TTL
         {
             return Ok(Arc::clone(ca));
@@ -88,16 +89,12 @@ impl Clusters {
             ))
         })?;
         let ca: Arc<[u8]> = ca.into();
-        let mut cas = self.cas();
+        let mut cas = self.cas.locked();
         if cas.len() >= MAX_CAS {
             cas.clear();
         }
         cas.insert(namespace.to_owned(), (Instant::now(), Arc::clone(&ca)));
         Ok(ca)
-    }
-
-    fn cas(&self) -> std::sync::MutexGuard<'_, CaCache> {
-        self.cas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,10 @@
 //! A pool of idle HTTP connections through tunnels.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use hyper::client::conn::http1::SendRequest;
 use rest::Body;
 use tokio::time::Instant;
@@ -44,7 +45,7 @@ pub(crate) struct Pool {
 impl Pool {
     /// Takes an idle connection, which may turn out to be closed.
     pub(crate) fn take(&self, key: &Key) -> Option<SendRequest<Body>> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.locked();
         let conns = idle.get_mut(key)?;
         while let Some(Idle { sender, since }) = conns.pop() {
             if !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT {
@@ -60,7 +61,7 @@ impl Pool {
         if sender.is_closed() {
             return;
         }
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.locked();
         let total: usize = idle.values().map(Vec::len).sum();
         if total >= MAX_IDLE {
             idle.retain(|_, conns| {

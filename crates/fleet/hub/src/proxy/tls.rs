@@ -1,8 +1,9 @@
 //! TLS to servers in a cluster, always verified against the cluster's own CA.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use machinery::ApiError;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -32,16 +33,11 @@ impl Configs {
         identity: Option<&Identity>,
     ) -> Result<Arc<ClientConfig>, ApiError> {
         let key = (Arc::clone(ca), identity.cloned());
-        if let Some(config) = self
-            .cache
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&key)
-        {
+        if let Some(config) = self.cache.locked().get(&key) {
             return Ok(Arc::clone(config));
         }
         let config = Arc::new(build_config(ca, identity)?);
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.locked();
         if cache.len() >= MAX_CACHED {
             cache.clear();
         }

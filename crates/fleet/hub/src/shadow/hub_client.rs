@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api::apps::{MANIFESTS, SUBSCRIPTIONS};
 use bytes::Bytes;
+use clock::MutexExt as _;
 use extension::delegated::AccessReviewer as _;
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ETAG, RETRY_AFTER, VARY, WARNING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
@@ -18,7 +19,6 @@ use rest::{Body, UserInfo};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::mirrors::lock;
 use crate::respond;
 
 const SELF_REVIEWS: ApiResource = ApiResource::cluster(
@@ -246,7 +246,7 @@ impl HubClient {
 
     async fn may_impersonate_extra(&self, key: &str) -> Result<bool, ApiError> {
         let cached = {
-            let mut extras = lock(&self.extras);
+            let mut extras = self.extras.locked();
             extras.retain(|_, (_, expires)| *expires > Instant::now());
             extras.get(key).map(|(allowed, _)| *allowed)
         };
@@ -267,7 +267,9 @@ impl HubClient {
                 "dropping a user extra: the hub may not impersonate userextras/KEY"
             );
         }
-        lock(&self.extras).insert(key.to_owned(), (allowed, Instant::now() + EXTRAS_TTL));
+        self.extras
+            .locked()
+            .insert(key.to_owned(), (allowed, Instant::now() + EXTRAS_TTL));
         Ok(allowed)
     }
 

@@ -1,12 +1,13 @@
 //! Keeps the [`Catalog`] in sync with the hub cluster's discovery and the CRD templates, and loads the kinds' schemas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::apps::MANIFESTS;
 use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
 use api::labels::CONFIG_GROUP;
+use clock::MutexExt as _;
 use kubeio::{Cache, CacheOptions, Client};
 use machinery::{ApiError, ApiResource, meta};
 use rest::kinds::Kind;
@@ -110,7 +111,7 @@ impl Mirrors {
             let change = changes.next().await;
             if change.old.is_none() || change.new.is_none() || change.object()["definition"].is_object() {
                 while changes.try_next().is_some() {}
-                self.rebuild(&lock(&self.discovered));
+                self.rebuild(&self.discovered.locked());
             }
         }
     }
@@ -134,14 +135,14 @@ impl Mirrors {
         let is_synced = tokio::time::timeout(CACHE_TIMEOUT, caches).await.is_ok();
         let (mut mirrors, excluded) = catalog::select(&discovery.resources);
         for group_version in excluded {
-            if lock(&self.logged).insert(group_version.clone()) {
+            if self.logged.locked().insert(group_version.clone()) {
                 tracing::info!(
                     group_version,
                     "resources that cannot be created have no templates"
                 );
             }
         }
-        let mut discovered = lock(&self.discovered);
+        let mut discovered = self.discovered.locked();
         // A group whose server is unavailable keeps its last known kinds.
         mirrors.extend(
             discovered
@@ -218,7 +219,7 @@ impl Mirrors {
             Source::Orphaned | Source::PassThrough => return Ok(None),
         };
         let key = (name, version.to_owned());
-        if let Some((known, kind)) = lock(&self.kinds).get(&key)
+        if let Some((known, kind)) = self.kinds.locked().get(&key)
             && latest.as_ref() == Some(known)
         {
             return Ok(Some(kind.clone()));
@@ -242,7 +243,7 @@ impl Mirrors {
             Some(template) => kind_of_template(template, version),
             None => Kind::custom(&object, version),
         };
-        let mut kinds = lock(&self.kinds);
+        let mut kinds = self.kinds.locked();
         if kinds.len() >= MAX_KINDS {
             kinds.clear();
         }
@@ -285,8 +286,4 @@ pub fn kind_of_template(template: &Value, version: &str) -> Option<Kind> {
     let status = json!({"conditions": [{"type": "Established", "status": "True"}]});
     strategy::set_field(&mut crd, "status", status);
     Kind::custom(&crd, version)
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

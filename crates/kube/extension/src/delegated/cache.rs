@@ -2,9 +2,10 @@
 //! hold credentials.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
@@ -36,13 +37,13 @@ impl<V> Default for Cache<V> {
 
 impl<V: Clone> Cache<V> {
     pub(super) fn get(&self, key: &Key) -> Option<V> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.locked();
         let (since, value) = entries.get(key)?;
         (since.elapsed() < TTL).then(|| value.clone())
     }
 
     pub(super) fn put(&self, key: Key, value: V) {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.locked();
         if entries.len() >= CAPACITY {
             entries.retain(|_, (since, _)| since.elapsed() < TTL);
             if entries.len() >= CAPACITY {

@@ -8,9 +8,9 @@ mod trust;
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
-use clock::Env;
+use clock::{Env, RwLockExt as _};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -125,7 +125,7 @@ impl Delegated {
     /// [`PkiError`] if it is not usable; what was said before holds on.
     pub fn set_authentication(&self, config_map: &Value) -> Result<(), PkiError> {
         let trust = Arc::new(Trust::from_config_map(config_map)?);
-        *self.trust.write().unwrap_or_else(PoisonError::into_inner) = trust;
+        *self.trust.write_locked() = trust;
         Ok(())
     }
 
@@ -201,7 +201,7 @@ impl Delegated {
     }
 
     async fn authenticate(&self, peer: &Peer, headers: &mut HeaderMap) -> Result<UserInfo, ApiError> {
-        let trust = self.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let trust = self.trust.read_locked().clone();
         let token = take_token(headers);
         let now = self.env.now();
         let reject = match trust.user(peer, headers, now) {

@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use http::{Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::Full;
 use kube::client::ConfigExt as _;
@@ -158,7 +159,7 @@ impl Https {
 
     /// A new client certificate needs new connections. Requests in flight finish on the old ones.
     fn pool(&self, credential: &Credential) -> Arc<Pool> {
-        let mut pool = self.pool.lock().expect("no holder panics");
+        let mut pool = self.pool.locked();
         let certificate = &credential.certificate;
         if pool.0.as_ref().map(|key| &key.cert) != certificate.as_ref().map(|key| &key.cert) {
             let dialer = self.dialer.with_certificate(certificate.clone());

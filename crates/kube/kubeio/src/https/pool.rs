@@ -6,10 +6,11 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::{Request, Response, Uri};
@@ -96,10 +97,6 @@ struct Slot {
     guard: Arc<AtomicBool>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder panics")
-}
-
 impl Pool {
     pub(super) fn new(dialer: Dialer) -> Self {
         let mut http1 = TimeoutConnector::new(dialer.connector(Alpn::Http1));
@@ -150,7 +147,7 @@ impl Pool {
     async fn slot(self: &Arc<Self>, server: &Uri) -> Result<Option<Slot>, BoxError> {
         loop {
             let dialing = {
-                let mut state = lock(&self.state);
+                let mut state = self.state.locked();
                 state.open.retain(|connection| !connection.sender.is_closed());
                 let free = state.open.iter().find_map(Http2Connection::take_slot);
                 if free.is_some() || state.http1_only {
@@ -171,7 +168,7 @@ impl Pool {
         let pool = Arc::clone(self);
         let task = tokio::spawn(async move {
             let opened = Http2Connection::open(pool.connector.clone(), server).await;
-            let mut state = lock(&pool.state);
+            let mut state = pool.state.locked();
             state.dialing = None;
             state.http1_only = matches!(opened, Ok(None));
             state.open.extend(opened.iter().flatten().cloned());
@@ -213,7 +210,7 @@ impl Http2Connection {
             // A failure reaches the requests on the connection. Streams that are open outlive the driver.
             tokio::select! {
                 biased;
-                _ = std::future::poll_fn(|context| lock(&driver).poll_unpin(context)) => {}
+                _ = std::future::poll_fn(|context| driver.locked().poll_unpin(context)) => {}
                 () = idle => {}
             }
         });
@@ -223,7 +220,7 @@ impl Http2Connection {
     /// Returns the server's stream limit, assumed to be 100 until it sends one, or 0 once the connection is closed.
     fn stream_limit(&self) -> usize {
         let driver = self.driver.upgrade();
-        driver.map_or(0, |driver| lock(&driver).current_max_send_streams())
+        driver.map_or(0, |driver| driver.locked().current_max_send_streams())
     }
 
     fn take_slot(&self) -> Option<Slot> {

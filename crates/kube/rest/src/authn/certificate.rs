@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use jiff::Timestamp;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -84,7 +85,7 @@ impl CertificateVerifier {
             hash.update(certificate);
         }
         let hash: [u8; 32] = hash.finalize().into();
-        if let Some(verified) = self.lock_cache().get(&hash) {
+        if let Some(verified) = self.cache.locked().get(&hash) {
             return Ok(verified.clone());
         }
         let seconds = u64::try_from(now.as_second()).unwrap_or(0);
@@ -93,16 +94,12 @@ impl CertificateVerifier {
             .verify_client_cert(end_entity, intermediates, time)
             .map_err(|error| AuthnError::Certificate(format!("is not trusted: {error}")))?;
         let verified = Arc::new(parse_chain(end_entity, chain)?);
-        let mut cache = self.lock_cache();
+        let mut cache = self.cache.locked();
         if cache.len() >= CACHE_SIZE {
             cache.clear();
         }
         cache.insert(hash, verified.clone());
         Ok(verified)
-    }
-
-    fn lock_cache(&self) -> std::sync::MutexGuard<'_, BTreeMap<[u8; 32], Arc<Verified>>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Watches over WebSocket. Handlers respond as usual, and this module sends one message per event. The body stays in
 //! the connection's task, so watch and connection counters still include it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use clock::MutexExt as _;
 use futures::{SinkExt as _, StreamExt as _};
 use http::header::{SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{HeaderValue, Request, Response};
@@ -93,7 +94,7 @@ impl PendingWatch {
             accept_response,
         } = *handshake;
         let body = response.into_body();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Watch {
+        *self.0.locked() = Some(Watch {
             upgrade,
             encoding,
             body,
@@ -103,7 +104,7 @@ impl PendingWatch {
 
     /// Streams the pending watch, if any, to its end.
     pub(super) async fn run(self, shutdown: CancellationToken) -> Result<(), hyper::Error> {
-        let watch = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let watch = self.0.locked().take();
         if let Some(Watch {
             upgrade,
             encoding,

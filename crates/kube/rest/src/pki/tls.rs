@@ -1,7 +1,8 @@
 //! rustls configurations for both ends.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
+use clock::RwLockExt as _;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
@@ -87,12 +88,12 @@ impl ServingCertificate {
     /// As [`ServingCertificate::new`]; the old identity stays in use.
     pub fn replace(&self, identity: &Identity) -> Result<(), PkiError> {
         let fresh = Arc::new(certified_key(identity)?);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+        *self.0.write_locked() = fresh;
         Ok(())
     }
 
     pub fn current(&self) -> Arc<CertifiedKey> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read_locked().clone()
     }
 }
 

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use admission::{Binding, Policy, Request, Webhook};
+use clock::RwLockExt as _;
 use machinery::ApiError;
 use serde_json::Value;
 use smol_str::SmolStr;
@@ -118,10 +119,7 @@ impl ConfigurationCache {
     }
 
     fn current(&self) -> Arc<Configuration> {
-        self.current
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.current.read_locked().clone()
     }
 
     async fn reload(&self, source: &dyn ObjectSource) -> Result<Arc<Configuration>, source::Error> {
@@ -139,7 +137,7 @@ impl ConfigurationCache {
             policies: compile(source, POLICIES, &old.policies, Policy::new).await?,
             bindings: compile(source, BINDINGS, &old.bindings, Binding::new).await?,
         });
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = new.clone();
+        *self.current.write_locked() = new.clone();
         Ok(new)
     }
 }

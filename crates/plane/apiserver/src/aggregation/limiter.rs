@@ -1,7 +1,9 @@
 //! Limits the open requests to one backend, including watches: each takes a connection.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
+
+use clock::MutexExt as _;
 
 /// Of all users together.
 const MAX_OPEN_REQUESTS: usize = 2_048;
@@ -16,7 +18,7 @@ pub(super) struct RequestLimiter(Mutex<BTreeMap<String, Weak<()>>>);
 impl RequestLimiter {
     /// A seat, if the user holds fewer than are free: so nobody takes them all.
     pub(super) fn try_acquire(&self, user: &str) -> Option<Permit> {
-        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.locked();
         users.retain(|_, permits| permits.strong_count() > 0);
         let taken: usize = users.values().map(Weak::strong_count).sum();
         let own = users.entry(user.to_owned()).or_default();

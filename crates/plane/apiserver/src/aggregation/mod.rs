@@ -10,8 +10,9 @@ mod proxy;
 pub(crate) mod swagger;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
+use clock::RwLockExt as _;
 use rest::discovery::Priority;
 use rest::pki::ServingCertificate;
 use rest::request_info::RequestInfo;
@@ -120,20 +121,11 @@ pub(crate) struct Aggregator(RwLock<BTreeMap<SmolStr, Arc<Registration>>>);
 
 impl Aggregator {
     pub(crate) fn all(&self) -> Vec<Arc<Registration>> {
-        self.0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .cloned()
-            .collect()
+        self.0.read_locked().values().cloned().collect()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Registration>> {
-        self.0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(name)
-            .cloned()
+        self.0.read_locked().get(name).cloned()
     }
 
     /// Sets what an APIService registers: nothing, if it is gone.
@@ -141,7 +133,7 @@ impl Aggregator {
         let is_relevant = |one: &Registration| {
             one.backend.is_some() || one.priority != local::priority(&one.group, &one.version)
         };
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.write_locked();
         match registration.filter(is_relevant) {
             Some(registration) => all.insert(name.into(), Arc::new(registration)),
             None => all.remove(name),
@@ -158,7 +150,7 @@ impl Aggregator {
                 .trim_end_matches('/')
                 .split_once('/')?
         };
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.read_locked();
         all.values()
             .find(|one| one.serves(group, version))?
             .backend

@@ -1,10 +1,11 @@
 //! Authenticates service account, bootstrap and OIDC bearer tokens. A valid signature is not enough: the account and
 //! the bound object must still exist with the same UID.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use clock::RwLockExt as _;
 use jiff::{SignedDuration, Timestamp};
 use machinery::meta;
 use rest::authn::MAX_BEARER_BYTES;
@@ -199,7 +200,7 @@ impl Authenticator {
             "authentication.k8s.io/legacy-token",
             &format!("system:serviceaccount:{namespace}:{}", account.name),
         );
-        if let Some(uses) = &*self.token_uses.read().unwrap_or_else(PoisonError::into_inner)
+        if let Some(uses) = &*self.token_uses.read_locked()
             && meta::label(secret, LAST_USED) != Some(&utc_date(self.env.now()))
             && let Ok(place) = uses.try_reserve()
         {

@@ -7,9 +7,9 @@ mod filter;
 pub mod fuzz;
 mod oidc;
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
-use clock::Env;
+use clock::{Env, RwLockExt as _};
 use http::HeaderMap;
 use machinery::{ApiError, Reason};
 use rest::authn::{CertificateVerifier, FrontProxy, take_token, unauthorized};
@@ -144,7 +144,7 @@ impl Authenticator {
 
     /// From now on reports the Secrets whose tokens are used on a day that their label does not name, as far as there is room.
     pub(crate) fn report_token_uses(&self, to: mpsc::Sender<Key>) {
-        *self.token_uses.write().unwrap_or_else(PoisonError::into_inner) = Some(to);
+        *self.token_uses.write_locked() = Some(to);
     }
 
     /// Accepts certificates of these authorities (PEM) from now on, and of no others.
@@ -153,15 +153,12 @@ impl Authenticator {
     /// [`PkiError`] if they are no certificates; it stays as it was then.
     pub fn set_client_cas(&self, client_cas_pem: &str) -> Result<(), PkiError> {
         let fresh = Arc::new(CertificateVerifier::new(client_cas_pem)?);
-        *self.certificates.write().unwrap_or_else(PoisonError::into_inner) = Some(fresh);
+        *self.certificates.write_locked() = Some(fresh);
         Ok(())
     }
 
     fn certificates(&self) -> Option<Arc<CertificateVerifier>> {
-        self.certificates
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.certificates.read_locked().clone()
     }
 
     /// The keys of service-account tokens.

@@ -2,8 +2,9 @@
 //! request arrives applies to that request.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
+use clock::RwLockExt as _;
 use futures::future::BoxFuture;
 use machinery::{ApiError, Reason};
 use rest::user::{MASTERS, UserInfo};
@@ -81,7 +82,7 @@ impl Rbac {
     }
 
     fn apply_update(&self, kind: RbacKind, update: &Update<'_>) {
-        let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.index.write_locked();
         match (kind, update) {
             (RbacKind::Roles(scope), Update::Replace(objects)) => {
                 index.clear_roles(scope);
@@ -107,7 +108,7 @@ impl Rbac {
     }
 
     fn read<T>(&self, f: impl FnOnce(&Index) -> T) -> T {
-        f(&self.index.read().unwrap_or_else(PoisonError::into_inner))
+        f(&self.index.read_locked())
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use machinery::ApiError;
 use serde_json::json;
@@ -88,7 +89,7 @@ impl Controller for IpAddressController {
     const NAME: &'static str = "ip addresses";
 
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Self::Key>) {
-        let mut mirrored = self.mirrored.lock().expect("no holder panics");
+        let mut mirrored = self.mirrored.locked();
         match event {
             WatchEvent::Put(object) | WatchEvent::Deleted(object)
                 if object.key.resource.as_str() == SERVICES =>

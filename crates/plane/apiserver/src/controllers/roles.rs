@@ -2,8 +2,9 @@
 //! With any other order, kube-controller-manager would rewrite them forever.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use machinery::ApiError;
 use machinery::selector::LabelSelector;
@@ -96,7 +97,7 @@ impl Controller for RoleAggregator {
     const NAME: &'static str = "roles";
 
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
-        let mut aggregated = self.aggregated.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut aggregated = self.aggregated.locked();
         match event {
             WatchEvent::Reset(_) => aggregated.clear(),
             WatchEvent::Put(object) => {

@@ -1,10 +1,11 @@
 //! Populates `kubernetes.io/service-account-token` Secrets, and deletes them with their account.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
@@ -151,7 +152,7 @@ impl TokenController {
     }
 
     fn accounts<T>(&self, f: impl FnOnce(&mut BTreeMap<Name, BTreeSet<SmolStr>>) -> T) -> T {
-        f(&mut self.by_account.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.by_account.locked())
     }
 }
 

@@ -1,8 +1,9 @@
 //! [`EventCache`] shares one conversion of an event among all watchers of a version. The caller does the converting.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, WeakShared};
 use source::{Error, Event, Revision};
@@ -32,7 +33,7 @@ impl EventCache {
     pub(super) async fn get_or_convert(self: Arc<Self>, stored: Events, view: View) -> Result<Events, Error> {
         let (mut converted, mut awaited) = (Events::new(), Vec::new());
         {
-            let (mut state, mut missing) = (self.state(), Events::new());
+            let (mut state, mut missing) = (self.0.locked(), Events::new());
             state
                 .in_flight
                 .retain(|_, call| call.upgrade().is_some_and(|call| call.peek().is_none()));
@@ -71,7 +72,7 @@ impl EventCache {
     /// Keeps what a conversion gives, at the cost of the oldest events.
     async fn insert(self: Arc<Self>, converting: Converting) -> Result<Events, Error> {
         let events = converting.await?;
-        let mut state = self.state();
+        let mut state = self.0.locked();
         for event in &events {
             state.cached_bytes += bytes(event);
             let replaced = state.cached.insert(event.revision(), event.clone());
@@ -83,10 +84,6 @@ impl EventCache {
             state.cached_bytes -= bytes(&oldest);
         }
         Ok(events)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,8 +5,9 @@
 //! storage version serves its bytes unchanged.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use machinery::meta;
 use serde_json::Value;
@@ -207,17 +208,11 @@ impl View {
         self.is_storage_version() && generation_field(self.version()).is_none()
     }
 
-    fn unaffected(&self) -> MutexGuard<'_, BTreeSet<Revision>> {
-        self.shared
-            .unaffected
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether an object is known to be stored as it would be now.
     fn is_current(&self, stored: &Object) -> bool {
         generation_field(self.version()).is_none_or(|(field, generation)| {
-            stored.head.field(&field) == Some(&generation) || self.unaffected().contains(&stored.revision)
+            stored.head.field(&field) == Some(&generation)
+                || self.shared.unaffected.locked().contains(&stored.revision)
         })
     }
 
@@ -243,7 +238,7 @@ impl View {
             && !is_outdated(stored)
             && value == before
         {
-            self.unaffected().insert(stored.revision);
+            self.shared.unaffected.locked().insert(stored.revision);
         }
         Ok(value)
     }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use http_body::{Frame, SizeHint};
 use machinery::ApiError;
 use rest::body::{Body, BoxError};
@@ -15,7 +16,7 @@ use smol_str::SmolStr;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-use super::{lock, too_many_requests};
+use super::too_many_requests;
 
 /// With so many bytes unread a user's requests are refused, and the answers that go on wait.
 const LIMIT: usize = 64 << 20;
@@ -64,12 +65,12 @@ impl BacklogAccount {
     }
 
     fn is_over_limit(&self) -> bool {
-        lock(&self.all.bytes).get(&self.user) >= Some(&LIMIT)
+        self.all.bytes.locked().get(&self.user) >= Some(&LIMIT)
     }
 
     fn charge(&self, chunk: Bytes) -> Bytes {
         let (account, bytes) = (self.clone(), OVERHEAD + chunk.len());
-        *lock(&self.all.bytes).entry(self.user.clone()).or_default() += bytes;
+        *self.all.bytes.locked().entry(self.user.clone()).or_default() += bytes;
         with_guard(chunk, Charge { account, bytes })
     }
 }
@@ -83,7 +84,7 @@ struct Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         let BacklogAccount { all, user } = &self.account;
-        let mut users = lock(&all.bytes);
+        let mut users = all.bytes.locked();
         let before = users.remove(user).unwrap_or(self.bytes);
         let left = before - self.bytes;
         if left > 0 {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use futures::FutureExt as _;
 use rest::bulk::{is_multi_threaded, run_blocking};
 use rustix::time::{ClockId, clock_gettime};
@@ -15,8 +16,6 @@ use smol_str::SmolStr;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-
-use super::lock;
 
 /// A step of so much processor time is long.
 const LONG_POLL: Duration = Duration::from_millis(10);
@@ -65,7 +64,7 @@ impl CpuHogs {
     }
 
     fn permits_for(&self, user: &str) -> Option<Arc<Semaphore>> {
-        let hogs = lock(&self.0);
+        let hogs = self.0.locked();
         let hog = hogs.get(user).filter(|hog| hog.until > Instant::now())?;
         Some(hog.permits.clone())
     }
@@ -74,7 +73,7 @@ impl CpuHogs {
         if step < LONG_POLL {
             return;
         }
-        let (mut hogs, now) = (lock(&self.0), Instant::now());
+        let (mut hogs, now) = (self.0.locked(), Instant::now());
         hogs.retain(|name, hog| hog.until > now || name == user);
         let hog = hogs.entry(user.into()).or_insert_with(|| Hog {
             until: now,
@@ -115,7 +114,7 @@ mod tests {
         tokio::time::advance(2 * LONG_POLL * PENALTY_FACTOR).await;
         assert_eq!(known(), [false, false, true]);
         hogs.record("cy", LONG_POLL);
-        assert_eq!(lock(&hogs.0).len(), 1);
+        assert_eq!(hogs.0.locked().len(), 1);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -127,7 +126,7 @@ mod tests {
             while thread_cpu_time() < until {}
         };
         hogs.run("ann", pin!(busy)).await;
-        assert!(lock(&hogs.0).contains_key("ann"));
+        assert!(hogs.0.locked().contains_key("ann"));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use fairness::{Limits, Rejection, Ticket, Weight};
 use machinery::ApiError;
 use prometheus_client::metrics::counter::Counter;
@@ -14,7 +15,7 @@ use smol_str::SmolStr;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{lock, too_many_requests};
+use super::too_many_requests;
 
 /// A FlowSchema's name, and a user's or a namespace's.
 type Flow = (SmolStr, SmolStr);
@@ -54,7 +55,7 @@ impl Level {
         until: Instant,
     ) -> Result<Seat, ApiError> {
         let mut turn = None;
-        let arrived = lock(&self.queues).arrive(flow, weight, || {
+        let arrived = self.queues.locked().arrive(flow, weight, || {
             let (sender, receiver) = oneshot::channel();
             turn = Some(receiver);
             sender
@@ -84,11 +85,11 @@ impl Level {
 
     /// Counts a request that is refused.
     pub(super) fn count_rejection(&self, reason: &'static str) {
-        *lock(&self.rejected).entry(reason).or_default() += 1;
+        *self.rejected.locked().entry(reason).or_default() += 1;
     }
 
     fn update(&self, update: impl FnOnce(&mut Queues)) {
-        let mut queues = lock(&self.queues);
+        let mut queues = self.queues.locked();
         update(&mut queues);
         while let Some(waiter) = queues.seat_next() {
             // Who has just stopped waiting is about to drop its `Seat`.
@@ -113,7 +114,7 @@ pub(super) fn write_metrics(levels: &BTreeMap<String, Arc<Level>>, text: &mut St
         for (name, level) in levels {
             family
                 .get_or_create(&[("priority_level", name.clone())])
-                .set(read(&lock(&level.queues)));
+                .set(read(&level.queues.locked()));
         }
         registry.register(metric, help, family);
     };
@@ -132,7 +133,7 @@ pub(super) fn write_metrics(levels: &BTreeMap<String, Arc<Level>>, text: &mut St
     );
     let rejected = Family::<[(&str, String); 2], Counter>::default();
     for (name, level) in levels {
-        for (reason, count) in &*lock(&level.rejected) {
+        for (reason, count) in &*level.rejected.locked() {
             rejected
                 .get_or_create(&[("priority_level", name.clone()), ("reason", (*reason).to_owned())])
                 .inc_by(*count);

@@ -9,9 +9,10 @@ mod permit;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use clock::{MutexExt as _, RwLockExt as _};
 use fairness::{FlowSchema, Target, Weight};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::Body as _;
@@ -141,7 +142,7 @@ impl FlowControl {
     /// Goes by these FlowSchemas and PriorityLevelConfigurations from now on. Requests stay where they are: those of
     /// a level that is gone are still answered.
     pub(crate) fn configure(&self, schemas: &[Value], configurations: &[Value]) {
-        let mut levels = lock(&self.levels);
+        let mut levels = self.levels.locked();
         let mut before = std::mem::take(&mut *levels);
         for (configuration, limits) in configurations.iter().zip(fairness::limits(configurations)) {
             let Some(limits) = limits else { continue };
@@ -166,13 +167,13 @@ impl FlowControl {
         };
         let mut classes: Vec<_> = schemas.iter().filter_map(class).collect();
         classes.sort_by_key(|class| (class.schema.matching_precedence, class.name.clone()));
-        *self.classes.write().unwrap_or_else(PoisonError::into_inner) = classes;
+        *self.classes.write_locked() = classes;
     }
 
     /// The class of a request.
     pub(crate) fn classify(&self, info: &RequestInfo, user: &UserInfo) -> Option<Arc<Class>> {
         let request = digest(info, user);
-        let classes = self.classes.read().unwrap_or_else(PoisonError::into_inner);
+        let classes = self.classes.read_locked();
         classes
             .iter()
             .find(|class| class.schema.matches(&request))
@@ -265,7 +266,7 @@ impl FlowControl {
 
     /// Appends its metrics in the text format.
     pub(crate) fn write_metrics(&self, text: &mut String) {
-        level::write_metrics(&lock(&self.levels), text);
+        level::write_metrics(&self.levels.locked(), text);
     }
 }
 
@@ -295,8 +296,4 @@ fn too_many_requests(why: &str) -> ApiError {
     );
     error.retry_after_seconds = 1;
     error
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use futures::StreamExt as _;
 use http::Response;
 use http_body::Body as _;
@@ -19,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::level::Seat;
-use super::{lock, too_many_requests};
+use super::too_many_requests;
 
 /// How many watches and other long-running requests one user may have open.
 const MAX_STREAMS: u32 = 12_000;
@@ -107,14 +108,14 @@ fn body_with_seat(body: Body, seat: Seat, deadline: Instant) -> Body {
     let timer = AbortOnDropHandle::new(tokio::spawn(async move {
         sleep_until(deadline).await;
         if let Some(unsent) = expiring.upgrade() {
-            *lock(&unsent) = None;
+            *unsent.locked() = None;
             reader.wake();
         }
     }));
     Body::from_stream(futures::stream::poll_fn(move |context| {
         let _held = &timer;
         waker.register(context.waker());
-        match &mut *lock(&unsent) {
+        match &mut *unsent.locked() {
             Some(unsent) => unsent.poll_chunk(context),
             None => Poll::Ready(Some(Err(timed_out().into()))),
         }
@@ -134,7 +135,7 @@ pub(super) struct StreamGuard {
 impl StreamCounts {
     pub(super) fn open(self: &Arc<Self>, user: &str) -> Result<StreamGuard, ApiError> {
         let user = SmolStr::new(user);
-        let mut users = lock(&self.0);
+        let mut users = self.0.locked();
         let open = users.entry(user.clone()).or_default();
         if *open >= MAX_STREAMS {
             return Err(too_many_requests(&format!(
@@ -151,7 +152,7 @@ impl StreamCounts {
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        let mut users = lock(&self.all.0);
+        let mut users = self.all.0.locked();
         match users.get_mut(&self.user) {
             Some(open) if *open > 1 => *open -= 1,
             Some(_) | None => {

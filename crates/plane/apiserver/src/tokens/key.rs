@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use rcgen::{KeyPair, PublicKeyData as _};
 use rest::authn::MAX_TOKEN_BYTES;
@@ -238,7 +238,7 @@ impl TokenKeys {
     }
 
     fn cache<T>(&self, f: impl FnOnce(&mut Generations) -> T) -> T {
-        f(&mut self.verified.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.verified.locked())
     }
 
     #[cfg(test)]

@@ -7,9 +7,10 @@ mod read;
 mod write;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
+use clock::MutexExt as _;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use query::{Period, Query, ResourceFilter};
@@ -121,7 +122,7 @@ async fn blocking<T: Send + 'static>(
 
 impl Readers {
     fn read<T>(&self, read: impl FnOnce(&Connection) -> Result<T, Error>) -> Result<T, Error> {
-        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = || self.idle.locked();
         let pooled = idle().pop();
         let mut connection = pooled.map_or_else(|| connect(&self.path, READER_SETTINGS), Ok)?;
         let deadline = Instant::now() + self.timeout;

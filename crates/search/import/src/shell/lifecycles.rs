@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use kubeio::controller::{
     Action, Controller, EventKind, Handle, Index, Next, Plan, Watch, controller_key, is_stale,
 };
@@ -15,7 +16,7 @@ use search_api::{CLUSTER_SYNC_RESOURCES, IMPORT_POLICIES, LIFECYCLES, LifecycleS
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{Host, RETRY, WORKERS, lock, provision, release};
+use super::{Host, RETRY, WORKERS, provision, release};
 use crate::account::{self, Token};
 use crate::lifecycle::{self, CREDENTIALS, LifecyclePlan, Snapshot, Step};
 use crate::policy::qualified;
@@ -114,7 +115,7 @@ impl Lifecycles<'_> {
         self.dependents.catch_up();
         let found = self.host.lifecycles.get_key(&key);
         let Some(object) = found.clone().filter(|it| !meta::is_deleting(it)) else {
-            lock(&self.held).remove(&key);
+            self.held.locked().remove(&key);
             return Ok(release(&LIFECYCLES, found, FINALIZER));
         };
         let cluster = self.host.clusters.get_key(&key);
@@ -130,7 +131,7 @@ impl Lifecycles<'_> {
             .and_then(|it| self.host.policies.get_key(&it))
             .is_none()
         {
-            lock(&self.held).remove(&key);
+            self.held.locked().remove(&key);
             return stop(
                 Problem::new(
                     "OrphanLifecycle",
@@ -221,17 +222,17 @@ impl Lifecycles<'_> {
             {
                 Ok(resource) => held.push(self.shared_watch(resource)),
                 Err(why) => {
-                    lock(&self.held).remove(key);
+                    self.held.locked().remove(key);
                     return Ok(Err(why));
                 }
             }
         }
-        lock(&self.held).insert(key.clone(), held.clone());
+        self.held.locked().insert(key.clone(), held.clone());
         Ok(Ok(held))
     }
 
     fn shared_watch(&self, resource: ApiResource) -> Arc<Shared> {
-        let mut watches = lock(&self.watches);
+        let mut watches = self.watches.locked();
         watches.retain(|_, it| it.strong_count() > 0);
         if let Some(shared) = watches.get(&resource).and_then(Weak::upgrade) {
             return shared;

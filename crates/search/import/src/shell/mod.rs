@@ -4,7 +4,7 @@ mod lifecycles;
 mod policies;
 mod provision;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kubeio::controller::{Action, Context, Controller, Index, Plan};
@@ -147,8 +147,4 @@ impl Host {
 /// For an object that is gone or being deleted. Clusterpedia's finalizer guards nothing: it is removed, and never added.
 fn release(resource: &ApiResource, object: Option<Arc<Value>>, finalizer: &str) -> Plan {
     Plan::from_iter(object.and_then(|it| Action::remove_finalizer(resource, &it, finalizer)))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder panics")
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use kubeio::controller::{Controller, Handle, Next, Plan, Watch, controller_key, is_stale};
 use kubeio::{CacheOptions, Client, Error, ListOptions, ObjectKey, WatchOptions};
 use machinery::{ApiResource, meta};
@@ -12,7 +13,7 @@ use search_api::{IMPORT_POLICIES, PolicySpec};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Host, RECHECK, RETRY, WORKERS, lock, release};
+use super::{Host, RECHECK, RETRY, WORKERS, release};
 use crate::policy::{self, FAILED_RECONCILE, Policy, qualified};
 use crate::problem::{Condition, Problem, status_patch};
 
@@ -82,7 +83,7 @@ impl Policies<'_> {
     async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
         let found = self.host.policies.get_key(&key);
         let Some(object) = found.clone().filter(|it| !meta::is_deleting(it)) else {
-            lock(&self.bindings).remove(&key);
+            self.bindings.locked().remove(&key);
             return Ok(release(&IMPORT_POLICIES, found, FINALIZER));
         };
         let outcome = match policy::validate(&object) {
@@ -102,7 +103,7 @@ impl Policies<'_> {
                 });
             }
             Outcome::Invalid(problem) => {
-                lock(&self.bindings).remove(&key);
+                self.bindings.locked().remove(&key);
                 (vec![("Validated", Err(problem))], json!({}), RETRY)
             }
             Outcome::Unreadable(problem) => (valid(Err(problem)), json!({}), RETRY),
@@ -184,12 +185,12 @@ impl Policies<'_> {
     /// Watches the source, after checking that every resource may be listed and watched: an informer fails silently.
     async fn bind(&self, key: &ObjectKey, resources: &[ApiResource]) -> Result<(), Problem> {
         let is_current = |it: &Binding| it.resources == resources && it.checked_at.elapsed() < RECHECK;
-        if lock(&self.bindings).get(key).is_some_and(is_current) {
+        if self.bindings.locked().get(key).is_some_and(is_current) {
             return Ok(());
         }
         for (index, resource) in resources.iter().enumerate() {
             if let Err(error) = probe(self.host.context.client(), resource).await {
-                lock(&self.bindings).remove(key);
+                self.bindings.locked().remove(key);
                 let reason = if index == 0 {
                     "FailedListSourceResources"
                 } else {
@@ -198,7 +199,7 @@ impl Policies<'_> {
                 return Err(Problem::new(reason, unreadable(resource, &error)));
             }
         }
-        let mut bindings = lock(&self.bindings);
+        let mut bindings = self.bindings.locked();
         if let Some(binding) = bindings.get_mut(key).filter(|it| it.resources == resources) {
             binding.checked_at = Instant::now();
             return Ok(());
@@ -226,7 +227,7 @@ impl Policies<'_> {
 
     /// Every source object, if it is time for a pass.
     fn sources(&self, key: &ObjectKey) -> Result<Vec<Arc<Value>>, Outcome> {
-        let (mut bindings, now) = (lock(&self.bindings), Instant::now());
+        let (mut bindings, now) = (self.bindings.locked(), Instant::now());
         let binding = bindings.get_mut(key).ok_or(Outcome::Later(RETRY))?;
         if !binding.source.informer().is_ready() {
             return Err(if now < binding.next_pass + RETRY {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use extension::delegated::AccessReviewer;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use machinery::{ApiError, Reason};
@@ -41,7 +42,7 @@ impl Access {
     }
 
     fn remembered<T>(&self, read: impl FnOnce(&mut BTreeMap<String, bool>) -> T) -> T {
-        let mut decisions = self.decisions.lock().expect("no holder panics");
+        let mut decisions = self.decisions.locked();
         if decisions.0.elapsed() >= CACHE_PERIOD || decisions.1.len() > CACHE_ENTRIES {
             *decisions = (Instant::now(), BTreeMap::new());
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use query::Gvr;
 use rest::kinds::Kind;
 use tokio::time::Instant;
@@ -27,7 +28,7 @@ pub(super) struct Crds(Mutex<Entries>);
 
 impl Crds {
     fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().expect("no holder panics")
+        self.0.locked()
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use catalog::{Catalog, Cursor, Stream};
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
 use kubeio::controller::{Action, Context, Controller, Handle, Index, Next, Plan};
 use kubeio::{Cache, CacheOptions, CancellationToken, Client, ObjectKey};
@@ -157,7 +157,7 @@ pub(crate) fn secrets_of(cluster: &Value) -> Vec<String> {
 
 impl Manager {
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, Running>> {
-        self.running.lock().expect("no holder panics")
+        self.running.locked()
     }
 
     async fn reconcile(&self, name: &str) -> Plan {

@@ -1,9 +1,10 @@
 //! A provider's public keys: found by discovery, refetched for an unknown key, and kept through an outage.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use clock::{MutexExt as _, RwLockExt as _};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use jsonwebtoken::{DecodingKey, Header};
@@ -130,7 +131,7 @@ impl KeySet {
     }
 
     fn verify_with_known(&self, token: &str, header: &Header) -> Option<Value> {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.keys.read_locked();
         let mut named = keys
             .iter()
             .filter(|key| header.kid.is_none() || key.id == header.kid);
@@ -139,7 +140,7 @@ impl KeySet {
 
     /// A fetch that began less than `age` ago, if need be now. It is a task: a client that leaves does not end it.
     fn fetch_within(&self, age: Duration) -> Fetch {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.locked();
         latest.take_if(|(started, _)| started.elapsed() >= age);
         let (_, fetch) = latest.get_or_insert_with(|| {
             let (set, keys) = ((self.fetch)(), self.keys.clone());
@@ -150,7 +151,7 @@ impl KeySet {
                         .filter_map(Key::from_jwk)
                         .take(KEYS_LIMIT)
                         .collect();
-                    *keys.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+                    *keys.write_locked() = fresh;
                 }
             });
             (Instant::now(), task.map(drop).boxed().shared())

@@ -6,9 +6,10 @@ mod graph;
 mod plan;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use machinery::meta::{self, OwnerReference};
 use machinery::{ApiError, Gvk};
@@ -62,7 +63,7 @@ impl GarbageCollector {
     }
 
     fn graph<T>(&self, f: impl FnOnce(&mut Graph) -> T) -> T {
-        f(&mut self.graph.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.graph.locked())
     }
 
     async fn read(&self, key: &Key) -> Result<Option<Value>, ApiError> {
