@@ -48,8 +48,6 @@ pub const BOOTSTRAP_GROUP: &str = "system:bootstrappers:clusternet:register-clus
 pub const JOIN_GROUP: &str = "system:bootstrappers:clusternet:join";
 /// The Role in a cluster namespace.
 pub const MANAGED_CLUSTER_ROLE: &str = "clusternet-managedcluster-role";
-/// Length limit of an event's note.
-pub const EVENT_NOTE_LIMIT: usize = 1_024;
 /// Length of a random suffix.
 pub const SUFFIX_LENGTH: usize = 5;
 /// The default interval between retries.

@@ -106,8 +106,6 @@ pub const FAILED_INJECTING_FINALIZER: &str = "FailedInjectingFinalizer";
 /// Event (warning).
 pub const FAILED_MARSHALING_RESOURCE: &str = "FailedMarshalingResource";
 /// Event (warning).
-pub const FAILED_RETRIEVING_OBJECTS: &str = "FailedRetrievingObjects";
-/// Event (warning).
 pub const FAILED_SCHEDULING: &str = "FailedScheduling";
 /// Event (warning).
 pub const FAILED_SYNCED: &str = "FailedSynced";
@@ -130,11 +128,7 @@ pub const INVALID_OVERRIDE_POLICY: &str = "InvalidOverridePolicy";
 /// Event (warning): the settle annotation is invalid. A Tombolo extension.
 pub const INVALID_SETTLE: &str = "InvalidSettle";
 /// Event (warning).
-pub const MANAGED_CLUSTER_NOT_FOUND: &str = "ManagedClusterNotFound";
-/// Event (warning).
 pub const MULTIPLE_BASES: &str = "MultipleBases";
-/// Event (warning).
-pub const MULTIPLE_LOCALIZATIONS: &str = "MultipleLocalizations";
 /// Event (warning).
 pub const REPLICA_JSON_PATH_UNSET: &str = "ReplicaJsonPathUnset";
 /// Event (warning).

@@ -130,7 +130,6 @@ pub fn fuzz_services(bytes: &[u8]) {
         machinery::meta::name(&export),
     )];
     ids.extend(services::ServiceId::from_labels(&import));
-    ids.extend(services::ServiceId::from_copy(&slices[1]));
     let cluster_namespace = |_: &str| services::import::source_cluster(Some(&namespace), &clusters);
     for id in &ids {
         for gate in [

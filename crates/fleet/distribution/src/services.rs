@@ -44,15 +44,6 @@ impl ServiceId {
         Some(Self::new(namespace, label(labels::MULTI_CLUSTER_SERVICE_NAME)?))
     }
 
-    /// Returns the Service that a copy on the hub belongs to, if its labels and its `service-name` label agree.
-    pub fn from_copy(slice: &Value) -> Option<Self> {
-        let is_created_by = |creator| meta::label(slice, labels::CREATED_BY) == Some(creator);
-        let is_managed =
-            is_created_by(labels::CREATED_BY_AGENT) || is_created_by(labels::CREATED_BY_CONTROLLERS);
-        let id = Self::from_labels(slice).filter(|_| is_managed)?;
-        (meta::label(slice, SERVICE_NAME) == Some(&id.derived_name())).then_some(id)
-    }
-
     /// Returns the name of the derived Service on the hub, a DNS label: `derived-`, the namespace, a hyphen and ten
     /// base32hex characters of the name's SHA-256. A namespace longer than 44 characters is truncated and included in
     /// the hash.

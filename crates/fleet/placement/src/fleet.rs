@@ -178,12 +178,6 @@ impl Fleet {
         }
     }
 
-    /// Returns the keys of the clusters that a selector matches, in order, excluding terminating ones.
-    pub fn selected_keys(&self, selector: &LabelSelector) -> Vec<&ClusterKey> {
-        let selected = self.selected(selector);
-        selected.iter().map(|slot| &self.cluster(*slot).key).collect()
-    }
-
     /// Returns the slots that a selector matches, in key order.
     pub(crate) fn selected(&self, selector: &LabelSelector) -> Cow<'_, [Slot]> {
         match self.selections.get(selector) {

@@ -206,7 +206,7 @@ proptest! {
             prop_assert_eq!(fleet.get(&key(step.index)), model.expected.get(&key(step.index)));
             for selector in &selectors {
                 let found = model.expected.values().filter(|it| !it.deleting && selects(selector, &it.labels));
-                prop_assert!(fleet.selected_keys(selector).into_iter().eq(found.map(|it| &it.key)), "{}", selector);
+                prop_assert!(fleet.selected(selector).iter().map(|slot| &fleet.cluster(*slot).key).eq(found.map(|it| &it.key)), "{}", selector);
             }
             let mut texts = fleet.by_key.slots.clone();
             fleet.sort_by_text(&mut texts);

@@ -53,12 +53,6 @@ pub struct Leadership {
     pub lost: CancellationToken,
 }
 
-impl Leadership {
-    pub fn lease_uid(&self) -> &str {
-        self.lease["metadata"]["uid"].as_str().unwrap_or_default()
-    }
-}
-
 /// A candidate in a leader election.
 #[derive(Debug)]
 pub struct Elector {

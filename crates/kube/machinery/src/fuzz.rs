@@ -153,10 +153,8 @@ pub fn fuzz_patches(bytes: &[u8]) {
     patch::changed_paths(&document, &current, &["/metadata/*", "/a~1b"]);
 }
 
-/// Schemas: a schema, an object and what it replaces, one a line; and the raw bytes as JSON.
+/// Schemas: a schema, an object and what it replaces, one a line.
 pub fn fuzz_schemas(bytes: &[u8]) {
-    ignore(schema::duplicate_fields(bytes, 64));
-    ignore(schema::nesting_depth(bytes));
     let [schema, mut object, old] = documents(bytes);
     let Ok(schema) = Schema::from_openapi(&schema) else {
         return;

@@ -70,13 +70,6 @@ pub fn is_deleting(object: &Value) -> bool {
     deletion_timestamp(object).is_some()
 }
 
-pub fn deletion_grace_period(object: &Value) -> Option<i64> {
-    object
-        .get("metadata")?
-        .get("deletionGracePeriodSeconds")?
-        .as_i64()
-}
-
 /// `metadata.generation`, 0 if there is none.
 pub fn generation(object: &Value) -> i64 {
     object

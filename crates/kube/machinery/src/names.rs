@@ -314,15 +314,6 @@ pub fn port_name_problems(text: &str) -> Vec<String> {
     problems
 }
 
-/// What keeps a number from being a port.
-pub fn port_number_problems(port: i64) -> Vec<String> {
-    if (1..=65_535).contains(&port) {
-        Vec::new()
-    } else {
-        vec!["must be between 1 and 65535, inclusive".to_owned()]
-    }
-}
-
 /// A `generateName` as it is checked before its suffix is known: a dash at the end stands for more.
 pub fn mask_trailing_dash(prefix: &str) -> String {
     match prefix.strip_suffix('-') {

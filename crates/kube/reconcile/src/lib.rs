@@ -35,16 +35,6 @@ pub enum EventKind {
     Warning,
 }
 
-impl EventKind {
-    /// The word on the wire.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Normal => "Normal",
-            Self::Warning => "Warning",
-        }
-    }
-}
-
 /// One thing to do. A shell stops at the first that fails and plans again from fresh state.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {

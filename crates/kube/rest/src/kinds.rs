@@ -57,10 +57,6 @@ impl Kind {
         self.0.has_protobuf()
     }
 
-    pub fn list_kind(&self) -> &str {
-        &self.0.list_kind
-    }
-
     pub fn schema(&self) -> Option<&Schema> {
         self.0.schema.as_ref().map(SchemaRef::get)
     }

@@ -25,7 +25,7 @@ use rest::query::Query;
 use rest::request_info::RequestInfo;
 use rest::respond;
 use rest::throttled_log::ThrottledLog;
-use rest::user::{Caller, Peer, UserInfo};
+use rest::user::{Caller, UserInfo};
 use serde_json::{Value, json};
 use source::{Change, Object, ObjectSource, Write};
 
@@ -427,16 +427,6 @@ impl ApiServer {
         ClientService {
             server: self.clone(),
             caller: Caller::User(user),
-            authorization: None,
-        }
-    }
-
-    /// A client's service in this process that carries a bearer token: through authentication like any other.
-    pub fn client_service_with_token(self: &Arc<Self>, token: &str) -> ClientService {
-        ClientService {
-            server: self.clone(),
-            caller: Caller::Peer(Peer::default()),
-            authorization: http::HeaderValue::try_from(format!("Bearer {token}")).ok(),
         }
     }
 }
@@ -500,7 +490,6 @@ fn error_encoding(accept: Option<&http::HeaderValue>) -> Encoding {
 pub struct ClientService {
     server: Arc<ApiServer>,
     caller: Caller,
-    authorization: Option<http::HeaderValue>,
 }
 
 impl<B> tower::Service<Request<B>> for ClientService
@@ -517,17 +506,8 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let Self {
-            server,
-            caller,
-            authorization,
-        } = self.clone();
-        let mut request = request.map(Body::new);
-        if let Some(authorization) = authorization {
-            request
-                .headers_mut()
-                .insert(http::header::AUTHORIZATION, authorization);
-        }
+        let Self { server, caller } = self.clone();
+        let request = request.map(Body::new);
         Box::pin(async move { Ok(server.handle(request, caller).await) })
     }
 }
@@ -553,7 +533,7 @@ mod tests {
         let source = Arc::new(FakeSource::default());
         let config = Config::new(source, clock::Env::system(), Arc::new(AllowAll));
         let server = ApiServer::start(config).await.unwrap();
-        let future = server.handle(Request::new(Body::empty()), Caller::Peer(Peer::default()));
+        let future = server.handle(Request::new(Body::empty()), Caller::Peer(rest::Peer::default()));
         let size = std::mem::size_of_val(&*future);
         assert!(size <= 4_096, "{size} bytes are copied for each request");
     }

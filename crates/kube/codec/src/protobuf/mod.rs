@@ -23,8 +23,6 @@ use table::Table;
 
 /// The media type of one object.
 pub const CONTENT_TYPE: &str = "application/vnd.kubernetes.protobuf";
-/// The media type of a watch's stream of [`watch_frame`]s.
-pub const WATCH_CONTENT_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 /// What every object in protobuf begins with.
 pub const MAGIC: [u8; 4] = *b"k8s\0";
 /// How deep messages may nest.

@@ -40,7 +40,7 @@ async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
             stop.cancel();
             async move {
                 leadership.lost.cancelled().await;
-                leadership.lease_uid().to_owned()
+                machinery::meta::uid(&leadership.lease).to_owned()
             }
         })
         .await;

@@ -10,6 +10,6 @@ mod types;
 mod tests;
 
 pub use resources::{Resource, Subresource, group_versions, resource, resource_of_kind, resources};
-pub use types::{schema, schema_by_name};
+pub use types::schema;
 
 pub(crate) use types::{Body, Field, Library, Plain, Shape, TypeDef, default_value};

@@ -35,7 +35,7 @@ fn every_type_can_be_built() {
     for index in 0..library.len() {
         let name = library.full_name(index);
         assert_eq!(library.named(&name), Some(index), "{name}");
-        let schema = schema_by_name(&name).unwrap();
+        let schema = super::types::resolve(index);
         assert_eq!(schema.name, name);
         for (field, link) in &schema.properties {
             // every edge leads somewhere

@@ -39,14 +39,8 @@ pub fn schema(gvk: &Gvk) -> Option<&'static Schema> {
     library.kind(&gvk.group, &gvk.version, &gvk.kind).map(resolve)
 }
 
-/// The schema of a built-in type by its name in OpenAPI: `io.k8s.api.core.v1.PodSpec`.
-#[must_use]
-pub fn schema_by_name(name: &str) -> Option<&'static Schema> {
-    Library::get().named(name).map(resolve)
-}
-
 /// Gives the schema of a type by its place in the table.
-fn resolve(index: u32) -> &'static Schema {
+pub(super) fn resolve(index: u32) -> &'static Schema {
     static EMPTY: LazyLock<Schema> = LazyLock::new(Schema::default);
     let library = Library::get();
     match usize::try_from(index).ok().and_then(|at| library.cells.get(at)) {

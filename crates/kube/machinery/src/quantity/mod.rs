@@ -88,11 +88,6 @@ impl Quantity {
         Self::new(i128::from(units), 0, format).unwrap_or_default()
     }
 
-    /// This many thousandths.
-    pub fn from_millis(millis: i64, format: Format) -> Self {
-        Self::new(i128::from(millis), -3, format).unwrap_or_default()
-    }
-
     /// Normalized; `None` if the mantissa is too long.
     fn new(mut mantissa: i128, mut exponent: i32, format: Format) -> Option<Self> {
         if exponent < SMALLEST {
@@ -113,11 +108,6 @@ impl Quantity {
             format,
             text: None,
         })
-    }
-
-    /// How it is written.
-    pub fn format(&self) -> Format {
-        self.format
     }
 
     pub fn is_zero(&self) -> bool {
@@ -189,12 +179,6 @@ impl Quantity {
     /// digits.
     pub fn checked_sub(&self, other: &Self) -> Option<Self> {
         self.checked_add(&other.negated())
-    }
-
-    /// So many times as much; `None` if that has too many digits.
-    pub fn checked_mul(&self, times: i64) -> Option<Self> {
-        let product = self.mantissa.checked_mul(i128::from(times))?;
-        Self::new(product, self.exponent, self.format)
     }
 
     /// The same amount with the other sign.

@@ -108,10 +108,6 @@ fn adds_and_subtracts_in_the_first_format() {
             difference
         );
     }
-    assert_eq!(
-        q("1500m").checked_mul(3).map(|quantity| quantity.to_string()),
-        Some("4500m".to_owned())
-    );
     assert_eq!(q("1e60").checked_add(&q("1n")), None);
 }
 

@@ -40,7 +40,6 @@ mod keywords;
 mod parse;
 mod pattern;
 mod prune;
-mod raw;
 mod rules;
 mod structural;
 #[cfg(test)]
@@ -59,7 +58,6 @@ pub(crate) use formats::{is_valid as has_format, uri as is_uri};
 pub use parse::{MAX_DEPTH, MAX_NODES, SchemaError};
 pub use pattern::Pattern;
 pub use prune::object_meta;
-pub use raw::{RawError, duplicate_fields, nesting_depth};
 pub use rules::Rule;
 pub use structural::structural_problems;
 
@@ -168,17 +166,6 @@ impl PatchStrategy {
             (false, true, _) => Self::RetainKeys,
             (false, false, true) => Self::Replace,
             (false, false, false) => Self::Unset,
-        }
-    }
-
-    /// The extension's text, empty if unset.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unset => "",
-            Self::Merge => "merge",
-            Self::RetainKeys => "retainKeys",
-            Self::MergeRetainKeys => "merge,retainKeys",
-            Self::Replace => "replace",
         }
     }
 }

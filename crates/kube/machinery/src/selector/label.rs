@@ -30,23 +30,6 @@ pub enum LabelOp {
     LessThan,
 }
 
-impl LabelOp {
-    /// The word that Kubernetes has for it in messages.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Equals => "=",
-            Self::DoubleEquals => "==",
-            Self::NotEquals => "!=",
-            Self::In => "in",
-            Self::NotIn => "notin",
-            Self::Exists => "exists",
-            Self::DoesNotExist => "!",
-            Self::GreaterThan => "gt",
-            Self::LessThan => "lt",
-        }
-    }
-}
-
 /// One term of a label selector.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LabelRequirement {

@@ -18,7 +18,7 @@ pub use bundle::CaBundle;
 pub use issue::{Authority, Identity};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use rotation::{Phase, Step};
-pub use tls::{ServingCertificate, client_config, install_default, provider, server_config};
+pub use tls::{ServingCertificate, client_config, provider, server_config};
 pub use tls::{client_config_with_roots, roots};
 
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);

@@ -22,17 +22,11 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// Makes [`provider`] the process's default. Calling it again does nothing.
-pub fn install_default() {
-    // An error means that a default is already installed.
-    let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
-}
-
 /// Parses PEM certificates.
 ///
 /// # Errors
 /// [`PkiError::Pem`] if there is none or one is malformed.
-pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
+pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
     let invalid = |why: String| PkiError::Pem {
         what: "certificates",
         why,

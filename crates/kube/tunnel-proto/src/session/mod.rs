@@ -336,18 +336,6 @@ impl Session {
         }
     }
 
-    /// Whether everything that was written on a stream has been handed to the socket (or will never be).
-    pub fn is_flushed(&self, id: ConnId) -> bool {
-        self.conns.get(&id).is_none_or(|conn| conn.outbox_bytes == 0)
-    }
-
-    /// Asks for [`Event::Writable`] once more of the stream's bytes have gone.
-    pub fn want_writable(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.get_mut(&id) {
-            conn.want_write = true;
-        }
-    }
-
     /// Ends a stream with an error text for the peer, such as a failed dial's; nothing more is sent or received.
     pub fn fail(&mut self, id: ConnId, text: &str) {
         let Some(conn) = self.conns.get(&id) else { return };
