@@ -197,13 +197,13 @@ pub struct CommonStatus {
     pub pool_replicas: BTreeMap<String, i32>,
     /// `PoolFound`, `AppDispatched`, `AppUpdated`, `AppDeleted`, `AppReady` and `RolloutComplete`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub conditions: Vec<SetCondition>,
+    pub conditions: Vec<LenientCondition>,
 }
 
-/// A condition of a YurtAppSet or a YurtStaticSet.
+/// A condition. All of its fields are optional.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct SetCondition {
+pub struct LenientCondition {
     /// What the condition is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub r#type: Option<String>,

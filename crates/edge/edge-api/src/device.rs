@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::Rule;
-use crate::app_set::SetCondition;
+use crate::app_set::LenientCondition;
 
 /// The API group of devices and PlatformAdmins.
 pub const GROUP: &str = "iot.openyurt.io";
@@ -108,7 +108,7 @@ schemas! {
         /// `POOL/NAME` of the EdgeX object that `synced` refers to.
         synced_as: Option<String>,
         /// `KINDSynced` and `KINDManaging`; for a Device also `DevicePropertiesSynced`.
-        conditions: Option<Vec<SetCondition>>,
+        conditions: Option<Vec<LenientCondition>>,
     }
 
     /// A device.

@@ -127,7 +127,7 @@ pub struct Status {
     #[serde(flatten)]
     pub members: Members,
     /// `LeaderReady`, while leader election is enabled.
-    pub conditions: Option<Vec<Condition>>,
+    pub conditions: Option<Vec<crate::app_set::LenientCondition>>,
     /// The leaders.
     pub leader_endpoints: Option<Vec<Leader>>,
     /// When the leaders last changed.
@@ -144,24 +144,6 @@ pub struct Leader {
     pub node_name: String,
     /// Its InternalIP.
     pub address: String,
-}
-
-/// A condition of a pool.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Condition {
-    /// What the condition is about.
-    pub r#type: Option<String>,
-    /// `True` or `False`.
-    pub status: Option<String>,
-    /// One CamelCase word for programs.
-    pub reason: Option<String>,
-    /// Details for people.
-    pub message: Option<String>,
-    /// When the status last changed.
-    pub last_transition_time: Option<Time>,
-    /// The generation of the pool that this was computed from.
-    pub observed_generation: Option<i64>,
 }
 
 const TYPE: Column = Column::text("Type", ".spec.type");

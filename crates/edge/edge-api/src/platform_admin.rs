@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::app_set::SetCondition;
+use crate::app_set::LenientCondition;
 use crate::device::{GROUP, schemas};
 
 /// PlatformAdmins.
@@ -65,7 +65,7 @@ schemas! {
         /// The readiness of each pool.
         pools: Option<Vec<PoolStatus>>,
         /// `ConfigmapAvailable` and `ComponentAvailable`.
-        conditions: Option<Vec<SetCondition>>,
+        conditions: Option<Vec<LenientCondition>>,
     }
 
     /// The readiness of one pool.

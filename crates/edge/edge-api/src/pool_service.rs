@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use crd::{Column, Conversion, Crd, Scope, Version};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -39,7 +38,7 @@ pub struct Status {
     /// Values for the Service's labels `aggregated.KEY`.
     aggregate_to_labels: Option<BTreeMap<String, String>>,
     /// The state of the load balancer.
-    conditions: Option<Vec<Condition>>,
+    conditions: Option<Vec<crd::Condition>>,
     /// Its addresses.
     load_balancer: Option<LoadBalancer>,
 }
@@ -77,29 +76,6 @@ pub struct Port {
     port: i32,
     /// `TCP`, `UDP` or `SCTP`.
     protocol: String,
-}
-
-/// A condition of a load balancer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Condition {
-    /// What it is about.
-    #[schemars(extend("maxLength" = 316, "pattern" = QUALIFIED_NAME))]
-    r#type: String,
-    /// Whether it holds.
-    #[schemars(extend("enum" = ["True", "False", "Unknown"]))]
-    status: String,
-    /// The generation that it was computed from.
-    #[schemars(extend("minimum" = 0))]
-    observed_generation: Option<i64>,
-    /// When the status last changed.
-    last_transition_time: Time,
-    /// One CamelCase word for programs.
-    #[schemars(extend("maxLength" = 1024, "minLength" = 1, "pattern" = "^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$"))]
-    reason: String,
-    /// Details for people.
-    #[schemars(extend("maxLength" = 32768))]
-    message: String,
 }
 
 const QUALIFIED_NAME: &str = r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$";

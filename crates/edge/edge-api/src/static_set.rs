@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::YURT_STATIC_SETS;
-use crate::app_set::SetCondition;
+use crate::app_set::LenientCondition;
 
 crd::kind! {
     /// Upgrades the static pod of the same name on every node that runs it.
@@ -67,7 +67,7 @@ pub struct StaticSetStatus {
     pub observed_generation: Option<i64>,
     /// `Upgraded`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub conditions: Vec<SetCondition>,
+    pub conditions: Vec<LenientCondition>,
 }
 
 const COLUMNS: &[Column] = &[

@@ -33,8 +33,6 @@ pub mod spec_hash;
 pub mod stateful;
 pub mod transitions;
 
-pub use object::{Condition, ConditionStatus};
-
 use serde_json::Value;
 
 /// Returns whether an API group is Clusternet's or Tombolo's. Its objects live on the hub and are never templates.

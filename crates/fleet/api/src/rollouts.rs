@@ -9,7 +9,6 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use crate::crd_spec::CrdSpec;
-use crate::object::Condition;
 
 pub const GROUP: &str = "apps.tombolo.io";
 pub const VERSION: &str = "v1alpha1";
@@ -157,7 +156,7 @@ pub struct RolloutStatus {
     /// The conditions `Progressing` and `Healthy`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<crd::Condition>,
 }
 
 /// The phase of a Rollout.

@@ -3,11 +3,13 @@
 //! [`kind!`] declares a type, a [`Crd`] lists the [`Version`]s, and [`Crd::generate`] gives the manifest. [`schema`] has the
 //! schemas of fields that `schemars` cannot derive. [`facts`] compares a CRD with one that it must be compatible with.
 
+mod condition;
 mod definition;
 pub mod facts;
 pub mod schema;
 mod version;
 
+pub use condition::{Condition, ConditionStatus};
 pub use definition::{Conversion, Crd, Error, Scope};
 pub use version::{Column, Scale, Version};
 

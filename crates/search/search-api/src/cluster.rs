@@ -6,8 +6,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Condition;
-
 crd::kind! {
     /// A cluster whose objects are synchronized into search.
     PediaCluster {
@@ -175,7 +173,7 @@ pub struct PediaClusterStatus {
     pub sharding_name: Option<String>,
     /// `Validated`, `SynchroRunning`, `ClusterHealthy`, `ResourcesSynced` and `Ready`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<crd::Condition>,
     /// The state of each resource, by API group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sync_resources: Vec<GroupStatus>,

@@ -2,7 +2,6 @@
 //! import controllers ([`rbac`]) and the check of kubeconfigs that come from objects ([`check_kubeconfig`]). No I/O.
 
 mod cluster;
-mod condition;
 mod definitions;
 pub mod install;
 mod kubeconfig;
@@ -12,7 +11,6 @@ pub mod rbac;
 use machinery::ApiResource;
 
 pub use cluster::*;
-pub use condition::{Condition, ConditionStatus};
 pub use definitions::crds;
 pub use kubeconfig::{UnsafeKubeconfig, check_kubeconfig};
 pub use policy::*;

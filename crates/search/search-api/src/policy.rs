@@ -3,8 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Condition;
-
 crd::kind! {
     /// Imports a cluster for each object of a source resource.
     ClusterImportPolicy {
@@ -112,7 +110,7 @@ pub struct ClusterRules {
 pub struct PolicyStatus {
     /// `Validated` and `Reconciling`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<crd::Condition>,
     /// How many source objects are selected and have a lifecycle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selected: Option<i64>,
@@ -179,7 +177,7 @@ pub struct ObjectRef {
 pub struct LifecycleStatus {
     /// `Created` and `Updating`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<crd::Condition>,
     /// The references as far as they are resolved, including the first one that is missing. With a `deletionCondition`,
     /// also those after it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::object::{Condition, Feed};
+use crate::object::Feed;
 
 crd::kind! {
     /// A Base binds one Subscription to one member cluster. Created by the controllers; do not edit.
@@ -93,7 +93,7 @@ pub struct DescriptionStatus {
     /// Conditions such as `Applied`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<crd::Condition>,
 }
 
 /// The phase of a Description.

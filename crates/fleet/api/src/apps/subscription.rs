@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::{CLUSTER_NAME, Condition, Feed, UUID};
+use crate::object::{CLUSTER_NAME, Feed, UUID};
 
 crd::kind! {
     /// A Subscription delivers a set of objects (feeds) to the member clusters that it selects.
@@ -175,7 +175,7 @@ pub struct SubscriptionStatus {
     /// Conditions such as `Scheduled`, `Applied` and `Available`; `Shortened` while details are truncated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<crd::Condition>,
 }
 
 /// The status of one feed across all clusters.

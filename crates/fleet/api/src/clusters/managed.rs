@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::SyncMode;
-use crate::object::{Condition, UUID};
+use crate::object::UUID;
 
 crd::kind! {
     /// A ManagedCluster is a member cluster that is registered with the hub.
@@ -118,7 +118,7 @@ pub struct ManagedClusterStatus {
     pub resource_usage: Option<ResourceUsage>,
     /// The conditions `Ready` and `ClusterInit`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<crd::Condition>,
     /// Seconds between the agent's status reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_frequency_seconds: Option<i64>,

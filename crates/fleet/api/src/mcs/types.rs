@@ -4,8 +4,6 @@ use k8s_openapi::api::core::v1::SessionAffinityConfig;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::Condition;
-
 crd::kind! {
     /// A ServiceExport exports the Service of the same name to other clusters.
     ServiceExport {
@@ -22,7 +20,7 @@ pub struct ServiceExportStatus {
     /// The conditions `Valid` and `Conflict`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<crd::Condition>,
 }
 
 crd::kind! {
