@@ -46,6 +46,9 @@
 //! The response to a patch goes into the informers at once, so the next plan sees it. A created object arrives by the
 //! watch: give it a name that follows from its owner, and a second attempt fails with `AlreadyExists` and is retried.
 //!
+//! A controller that makes its own writes, in two clusters or through a program, starts from [`Controller::for_queue`]
+//! and ends with [`Controller::serve`].
+//!
 //! Nothing here asks the system for time or randomness, and every order is fixed: on one thread with paused time, equal
 //! inputs give equal runs.
 
@@ -55,9 +58,12 @@ mod index;
 mod metrics;
 
 use std::fmt;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join, join_all, poll_fn};
+use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -70,28 +76,40 @@ pub use metrics::Metrics;
 pub(crate) use metrics::QueueMetrics;
 pub use reconcile::{Action, EventKind, Next, Plan};
 
-use crate::{Cache, Change, Error, ObjectKey, Outcome, Queue, QueueOptions};
+use crate::{Cache, Change, Changes, Error, ObjectKey, Outcome, Queue, QueueOptions};
 
-type OnError<'a, K> = Box<dyn Fn(&K, &Error) + Send + Sync + 'a>;
+type OnError<'a, K> = Arc<dyn Fn(&K, &Error) + Send + Sync + 'a>;
 
 /// A queue of keys, the watches that fill it, and the workers that reconcile them. A key is with one worker at a time.
+///
+/// Watches have priority in the order in which they were added: an event is handled only if no earlier watch has one.
 #[must_use]
-pub struct Controller<'a, K = ObjectKey> {
-    name: &'static str,
-    context: Context,
+pub struct Controller<'a, K = ObjectKey, E = Executor<'a, K>> {
+    executor: E,
     queue: Queue<K>,
     workers: usize,
-    watches: Vec<(Cache, BoxFuture<'a, ()>)>,
+    workers_first: bool,
+    synced: Vec<BoxFuture<'a, ()>>,
+    /// Each yields once for every event that it has handled.
+    handlers: Vec<BoxStream<'a, ()>>,
+    tasks: Vec<BoxFuture<'a, ()>>,
+}
+
+/// What [`Controller::run`] needs to execute plans.
+#[derive(Clone)]
+pub struct Executor<'a, K> {
+    name: &'static str,
+    context: Context,
     on_error: OnError<'a, K>,
 }
 
-impl<K> fmt::Debug for Controller<'_, K> {
+impl<K, E> fmt::Debug for Controller<'_, K, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Controller({})", self.name)
+        f.write_str("Controller")
     }
 }
 
-impl Controller<'_, ObjectKey> {
+impl<E> Controller<'_, ObjectKey, E> {
     /// Reconciles each object of an informer when it is added, updated or deleted.
     pub fn reconciles(self, informer: &Cache) -> Self {
         self.watches_changes(informer, |change| vec![change.key.clone()])
@@ -103,6 +121,104 @@ impl Controller<'_, ObjectKey> {
         self.watches(informer, move |object| {
             Vec::from_iter(controller_key(object, &owner))
         })
+    }
+}
+
+impl<K: Ord + Clone + Send + Sync + 'static> Controller<'_, K, ()> {
+    /// A controller without plans. Its reconciler can keep a clone of `queue`, to requeue keys and to count failures.
+    pub fn for_queue(queue: &Queue<K>, workers: usize) -> Self {
+        Self::with_executor((), queue.clone()).workers(workers)
+    }
+}
+
+impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
+    fn with_executor(executor: E, queue: Queue<K>) -> Self {
+        Self {
+            executor,
+            queue,
+            workers: 1,
+            workers_first: false,
+            synced: Vec::new(),
+            handlers: Vec::new(),
+            tasks: Vec::new(),
+        }
+    }
+
+    /// Sets how many keys are reconciled concurrently.
+    pub fn workers(self, workers: usize) -> Self {
+        Self { workers, ..self }
+    }
+
+    /// Polls the workers before the handlers and tasks, which then start nothing once an idle controller is stopped.
+    pub fn workers_first(mut self) -> Self {
+        self.workers_first = true;
+        self
+    }
+
+    /// Reconciles the keys that `map` returns for the old and the new state of each object that changes.
+    pub fn watches(self, informer: &Cache, map: impl Fn(&Value) -> Vec<K> + Send + 'a) -> Self {
+        self.watches_changes(informer, move |change| change.states().flat_map(&map).collect())
+    }
+
+    /// Reconciles the keys that `map` returns for a change, for filters that compare the two states.
+    pub fn watches_changes<T: PartialEq + Send + Sync + 'static>(
+        self,
+        informer: &Cache<T>,
+        map: impl Fn(&Change<T>) -> Vec<K> + Send + 'a,
+    ) -> Self {
+        let queue = self.queue.clone();
+        let enqueue = move |change: Change<T>| map(&change).into_iter().for_each(|key| queue.add(key));
+        self.waits_for(informer).on_event(changes(informer), enqueue)
+    }
+
+    /// Starts only once an informer has synced.
+    pub fn waits_for<T: PartialEq + Send + Sync + 'static>(mut self, informer: &Cache<T>) -> Self {
+        let informer = informer.clone();
+        self.synced.push(Box::pin(async move { informer.ready().await }));
+        self
+    }
+
+    /// Calls `handler`, which enqueues keys itself, for each change. The controller does not wait for this informer.
+    pub fn on_change(self, informer: &Cache, mut handler: impl FnMut(&Change) + Send + 'a) -> Self {
+        self.on_event(changes(informer), move |change| handler(&change))
+    }
+
+    /// Like [`Controller::on_change`], for any source of events.
+    pub fn on_event<S: Stream + Send + 'a>(
+        mut self,
+        events: S,
+        handler: impl FnMut(S::Item) + Send + 'a,
+    ) -> Self {
+        self.handlers.push(events.map(handler).fuse().boxed());
+        self
+    }
+
+    /// Runs `task` for as long as the workers run.
+    pub fn alongside(mut self, task: impl Future<Output = ()> + Send + 'a) -> Self {
+        self.tasks.push(Box::pin(task));
+        self
+    }
+
+    /// Waits until the watched informers have synced, then reconciles until `stop`. Running reconciles are allowed to
+    /// finish.
+    pub async fn serve<R: Future<Output = Outcome>>(
+        mut self,
+        stop: &CancellationToken,
+        reconcile: impl Fn(K) -> R,
+    ) {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            _ = join_all(self.synced) => {}
+        }
+        let handlers = poll_fn(|context| dispatch(&mut self.handlers, context));
+        let background = join(handlers, join_all(self.tasks));
+        let workers = self.queue.serve(self.workers, stop, reconcile);
+        if self.workers_first {
+            tokio::select! { biased; () = workers => {} _ = background => {} }
+        } else {
+            tokio::select! { biased; _ = background => {} () = workers => {} }
+        }
     }
 }
 
@@ -118,40 +234,19 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
 
     /// Like [`Controller::new`], with a different backoff.
     pub fn with_backoff(name: &'static str, context: &Context, backoff: QueueOptions) -> Self {
-        Self {
+        let executor = Executor {
             name,
             context: context.clone(),
-            queue: context.queue(name, backoff),
-            workers: 1,
-            watches: Vec::new(),
-            on_error: Box::new(|_, _| {}),
-        }
-    }
-
-    /// Sets how many keys are reconciled concurrently.
-    pub fn workers(self, workers: usize) -> Self {
-        Self { workers, ..self }
-    }
-
-    /// Reconciles the keys that `map` returns for the old and the new state of each object that changes.
-    pub fn watches(self, informer: &Cache, map: impl Fn(&Value) -> Vec<K> + Send + 'a) -> Self {
-        self.watches_changes(informer, move |change| change.states().flat_map(&map).collect())
-    }
-
-    /// Reconciles the keys that `map` returns for a change, for filters that compare the two states.
-    pub fn watches_changes(mut self, informer: &Cache, map: impl Fn(&Change) -> Vec<K> + Send + 'a) -> Self {
-        let route = route(informer.clone(), self.queue.clone(), map);
-        self.watches.push((informer.clone(), Box::pin(route)));
-        self
+            on_error: Arc::new(|_, _| {}),
+        };
+        Self::with_executor(executor, context.queue(name, backoff))
     }
 
     /// Calls `report` whenever a reconcile fails, for example to record an event. The failure is still logged and
     /// retried.
-    pub fn on_error(self, report: impl Fn(&K, &Error) + Send + Sync + 'a) -> Self {
-        Self {
-            on_error: Box::new(report),
-            ..self
-        }
+    pub fn on_error(mut self, report: impl Fn(&K, &Error) + Send + Sync + 'a) -> Self {
+        self.executor.on_error = Arc::new(report);
+        self
     }
 
     /// A handle for adding keys and watches while the controller runs.
@@ -161,26 +256,16 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
         }
     }
 
-    /// Waits until the watched informers have synced, then plans and executes until the context is stopped. Running
-    /// reconciles are allowed to finish.
+    /// Like [`Controller::serve`], but executes the plans that `plan` returns, until the context is stopped.
     pub async fn run<R>(self, plan: impl Fn(K) -> R)
     where
         R: Future<Output = Result<Plan, Error>>,
     {
-        let Self {
+        let Executor {
             name: controller,
             context,
-            queue,
-            workers,
-            watches,
             on_error,
-        } = self;
-        let (informers, routes): (Vec<_>, Vec<_>) = watches.into_iter().unzip();
-        tokio::select! {
-            biased;
-            () = context.stop().cancelled() => return,
-            _ = join_all(informers.iter().map(Cache::ready)) => {}
-        }
+        } = self.executor.clone();
         let (context, plan, on_error) = (&context, &plan, &on_error);
         let reconcile = |key: K| async move {
             match async { context.execute(plan(key.clone()).await?).await }.await {
@@ -201,16 +286,24 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
                 }
             }
         };
-        let route = async {
-            join_all(routes).await;
-            std::future::pending().await
-        };
-        tokio::select! {
-            biased;
-            () = route => {}
-            () = queue.serve(workers, context.stop(), reconcile) => {}
-        }
+        self.serve(context.stop(), reconcile).await;
     }
+}
+
+/// Handles all pending events, starting over at the first handler after each one. Never ready.
+fn dispatch(handlers: &mut [BoxStream<'_, ()>], context: &mut std::task::Context<'_>) -> Poll<()> {
+    while handlers
+        .iter_mut()
+        .any(|it| it.poll_next_unpin(context) == Poll::Ready(Some(())))
+    {}
+    Poll::Pending
+}
+
+/// Returns an informer's changes, beginning with its current objects. The stream keeps the informer running.
+pub fn changes<T: PartialEq + Send + Sync + 'static>(informer: &Cache<T>) -> BoxStream<'static, Change<T>> {
+    let state = (informer.subscribe(), informer.clone());
+    let next = |mut state: (Changes<T>, Cache<T>)| async move { Some((state.0.next().await, state)) };
+    stream::unfold(state, next).boxed()
 }
 
 /// Adds keys and watches to a running controller.
@@ -230,8 +323,11 @@ impl<K: Ord + Clone + Send + Sync + 'static> Handle<K> {
     /// changes.
     pub fn watch(&self, owner: K, informer: Cache, map: impl Fn(&Value) -> Vec<K> + Send + 'static) -> Watch {
         let (queue, stop) = (self.queue.clone(), CancellationToken::new());
-        let map = move |change: &Change| change.states().flat_map(&map).collect();
-        let route = route(informer.clone(), queue.clone(), map);
+        let handle = self.clone();
+        let route = changes(&informer).for_each(move |change| {
+            change.states().flat_map(&map).for_each(|key| handle.add(key));
+            std::future::ready(())
+        });
         let mut readiness = informer.readiness();
         readiness.mark_unchanged();
         let wake_owner = async move {
@@ -239,7 +335,7 @@ impl<K: Ord + Clone + Send + Sync + 'static> Handle<K> {
                 queue.add(owner.clone());
             }
         };
-        let work = futures::future::join(route, wake_owner);
+        let work = join(route, wake_owner);
         tokio::spawn(stop.clone().run_until_cancelled_owned(work));
         Watch {
             informer,
@@ -273,17 +369,6 @@ pub fn controller_key(object: &Value, owner: &ApiResource) -> Option<ObjectKey> 
         ""
     };
     (group == owner.group && reference.kind == owner.kind).then(|| ObjectKey::new(namespace, &reference.name))
-}
-
-/// Enqueues the keys of an informer's changes forever.
-async fn route<K: Ord + Clone>(informer: Cache, queue: Queue<K>, map: impl Fn(&Change) -> Vec<K>) {
-    let mut changes = informer.subscribe();
-    loop {
-        let change = changes.next().await;
-        for key in map(&change) {
-            queue.add(key);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -208,3 +208,30 @@ async fn a_watch_that_is_added_at_run_time_waits_for_its_crd_and_ends_when_dropp
     drop(watch);
     stream.closed().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn earlier_handlers_have_priority_and_run_before_the_workers_unless_those_are_first() {
+    for (workers_first, expected) in [(false, "a high b high task key"), (true, "key")] {
+        let (queue, stop, log) = (Queue::default(), CancellationToken::new(), Mutex::new(Vec::new()));
+        let (sender, mut high) = mpsc::unbounded_channel();
+        let record = |event: &'static str| log.lock().unwrap().push(event);
+        queue.add("key");
+        let mut controller = Controller::for_queue(&queue, 1)
+            .on_event(stream::poll_fn(|context| high.poll_recv(context)), record)
+            .on_event(stream::iter(["a", "b"]), |event| {
+                record(event);
+                sender.send("high").unwrap();
+            })
+            .alongside(async { record("task") });
+        if workers_first {
+            controller = controller.workers_first();
+        }
+        let reconcile = |key| {
+            record(key);
+            stop.cancel();
+            async { Outcome::Done }
+        };
+        controller.serve(&stop, reconcile).await;
+        assert_eq!(log.lock().unwrap().join(" "), expected);
+    }
+}
