@@ -15,8 +15,10 @@ use api::{apps, finalizers};
 use charts::spec::Target;
 use clock::Env;
 use futures::future::BoxFuture;
+use kubeio::controller::Controller;
 use kubeio::{
-    Cache, CancellationToken, Client, Mapper, ObjectKey, Outcome, Patch, Queue, QueueOptions, Recorder,
+    Cache, CancellationToken, Change, Client, Mapper, ObjectKey, Outcome, Patch, Queue, QueueOptions,
+    Recorder,
 };
 use machinery::meta;
 use runtime::Chain;
@@ -149,57 +151,47 @@ impl Deployer {
 
     /// Runs until `shutdown`, then finishes the reconciles in progress.
     pub async fn run(&self, shutdown: CancellationToken) {
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return,
-            () = self.descriptions.ready() => {}
+        Controller::for_queue(&self.queue, self.config.workers)
+            .workers_first()
+            .waits_for(&self.descriptions)
+            .on_change(&self.descriptions, |change| self.on_description(change))
+            .alongside(self.watch_mode())
+            .alongside(self.run_orphan_scans())
+            .serve(&shutdown, |key| self.reconcile(key))
+            .await;
+    }
+
+    fn on_description(&self, change: &Change) {
+        self.orphans.on_change(change);
+        if self.mode() == Some(Mode::Prune) {
+            self.orphans.record_dropped(change);
         }
-        let mut changes = self.descriptions.subscribe();
-        let descriptions = async {
-            loop {
-                let change = changes.next().await;
-                self.orphans.on_change(&change);
-                if self.mode() == Some(Mode::Prune) {
-                    self.orphans.record_dropped(&change);
+        let (old, new) = (change.old.as_deref(), change.new.as_deref());
+        let is_helm = change.object()["spec"]["deployer"] == "Helm";
+        if old.is_some() && is_helm || old.map(plan::recorded) != new.map(plan::recorded) {
+            self.wake_waiting(&change.key);
+        }
+        if plan::needs_reconcile(old, new) {
+            self.queue.add(change.key.clone());
+        } else if let Some(delay) = new.and_then(|new| self.delay_if_overwritten(&change.key, new)) {
+            self.queue.add_after(change.key.clone(), delay);
+        }
+    }
+
+    /// Requeues all Descriptions when the mode changes. If the sender is dropped, the last mode stays in effect.
+    async fn watch_mode(&self) {
+        // Descriptions queued before the first mode was set were skipped.
+        let (mut modes, mut mode) = (self.config.mode.clone(), None);
+        while modes.changed().await.is_ok() {
+            let current = self.mode();
+            if current != mode {
+                tracing::info!(namespace = %self.config.namespace, duty = ?current, "deployer mode changed");
+                mode = current;
+                for description in self.descriptions.list() {
+                    self.queue.add(ObjectKey::from_object(&description));
                 }
-                let recorded = |it: &Option<Arc<Value>>| it.as_deref().map(plan::recorded);
-                let is_helm = change.object()["spec"]["deployer"] == "Helm";
-                if change.old.is_some() && is_helm || recorded(&change.old) != recorded(&change.new) {
-                    self.wake_waiting(&change.key);
-                }
-                if plan::needs_reconcile(change.old.as_deref(), change.new.as_deref()) {
-                    self.queue.add(change.key);
-                } else if let Some(new) = change.new
-                    && let Some(delay) = self.delay_if_overwritten(&change.key, &new)
-                {
-                    self.queue.add_after(change.key, delay);
-                }
+                self.orphans.request_scan();
             }
-        };
-        let mut modes = self.config.mode.clone();
-        let modes = async {
-            // Descriptions queued before the first mode was set were skipped.
-            let mut mode = None;
-            // If the sender is dropped, the last mode stays in effect.
-            while modes.changed().await.is_ok() {
-                let current = self.mode();
-                if current != mode {
-                    tracing::info!(namespace = %self.config.namespace, duty = ?current, "deployer mode changed");
-                    mode = current;
-                    for description in self.descriptions.list() {
-                        self.queue.add(ObjectKey::from_object(&description));
-                    }
-                    self.orphans.request_scan();
-                }
-            }
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            biased;
-            () = self.queue.serve(self.config.workers, &shutdown, |key| self.reconcile(key)) => {}
-            () = descriptions => {}
-            () = modes => {}
-            () = self.run_orphan_scans() => {}
         }
     }
 
