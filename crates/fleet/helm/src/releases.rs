@@ -201,30 +201,18 @@ impl Controller<'_> {
     }
 
     async fn run(&self) {
-        let (mut releases, mut descriptions) =
-            (self.releases.subscribe(), self.config.descriptions.subscribe());
-        let route = async {
-            loop {
-                tokio::select! {
-                    biased;
-                    change = releases.next() => self.release_changed(&change),
-                    change = descriptions.next() => self.description_changed(&change),
-                    (kind, change) = self.watches.next() => self.workload_changed(kind, &change),
-                }
-            }
-        };
         // Twice the busy process limit, which is half the total. So neither waiting releases nor one cluster can block
         // the others.
         let workers = self.config.helm.options().concurrency * 2;
-        let serve = futures::future::join(
-            self.queue.serve(workers, self.stop, |name| self.reconcile(name)),
-            self.reports.serve(1, self.stop, |name| self.report(name)),
-        );
-        tokio::select! {
-            biased;
-            () = route => {}
-            _ = serve => {}
-        }
+        let releases = kubeio::controller::Controller::for_queue(&self.queue, workers)
+            .on_change(&self.releases, |it| self.release_changed(it))
+            .on_change(&self.config.descriptions, |it| self.description_changed(it))
+            .on_event(self.watches.changes(), |(kind, it)| {
+                self.workload_changed(kind, &it)
+            })
+            .serve(self.stop, |name| self.reconcile(name));
+        let reports = kubeio::controller::Controller::for_queue(&self.reports, 1);
+        futures::future::join(releases, reports.serve(self.stop, |name| self.report(name))).await;
     }
 
     fn description_changed(&self, change: &Change) {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use api::apps;
 use charts::status::{self, Entry, State};
 use charts::workload::{self, Workload};
-use futures::future::{BoxFuture, poll_fn};
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use futures::task::AtomicWaker;
 use kubeio::{Cache, CacheOptions, Change, Client, Outcome, Patch};
 use machinery::meta;
@@ -43,11 +43,9 @@ impl Watches {
                 ..CacheOptions::labels(workload::SELECTOR)
             };
             let cache = Cache::start(member.clone(), workload.resource.clone(), options);
-            let changes = stream::unfold(cache.subscribe(), |mut changes| async {
-                Some((changes.next().await, changes))
-            });
+            let changes = kubeio::controller::changes(&cache);
             self.reader.wake();
-            (cache, changes.boxed())
+            (cache, changes)
         };
         self.kinds()
             .entry(&workload.resource.kind)
@@ -63,18 +61,17 @@ impl Watches {
             .retain(|kind, _| workloads().any(|(it, _)| it.resource.kind == *kind));
     }
 
-    /// The next change of any kind.
-    pub(super) async fn next(&self) -> (&'static str, Change) {
-        poll_fn(|context| {
+    /// The changes of all kinds.
+    pub(super) fn changes(&self) -> impl Stream<Item = (&'static str, Change)> {
+        stream::poll_fn(move |context| {
             self.reader.register(context.waker());
             for (kind, (_, changes)) in self.kinds().iter_mut() {
                 if let Poll::Ready(Some(change)) = changes.poll_next_unpin(context) {
-                    return Poll::Ready((*kind, change));
+                    return Poll::Ready(Some((*kind, change)));
                 }
             }
             Poll::Pending
         })
-        .await
     }
 }
 
