@@ -11,9 +11,11 @@ use clock::Env;
 use distribution::services::export::{self, FeatureGate, View};
 use distribution::services::{self, ServiceId};
 use distribution::{Action, Plan};
+use futures::stream::{self, BoxStream, StreamExt as _};
+use kubeio::controller::{Controller, changes};
 use kubeio::{
-    Cache, CacheOptions, CancellationToken, Change, Changes, Client, DeleteOptions, ListOptions, ObjectKey,
-    Outcome, Patch, Queue, QueueOptions,
+    Cache, CacheOptions, CancellationToken, Change, Client, DeleteOptions, ListOptions, ObjectKey, Outcome,
+    Patch, Queue, QueueOptions,
 };
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -100,11 +102,21 @@ impl Exports {
             base: Duration::from_millis(100),
             max: Duration::from_secs(30),
         });
-        tokio::select! {
-            biased;
-            () = self.handle_changes(&informers, &queue) => {}
-            () = queue.serve(WORKERS, stop, |id| self.reconcile(&informers, id)) => {}
-        }
+        let member = Mutex::new(stream::pending().boxed());
+        let member = || member.lock().expect("no holder panics");
+        Controller::for_queue(&queue, WORKERS)
+            .watches_changes(&informers.exports, |change| {
+                self.update_watches(&informers, &mut member());
+                vec![ServiceId::new(&change.key.namespace, &change.key.name)]
+            })
+            .watches(&informers.copies, |it| Vec::from_iter(ServiceId::from_labels(it)))
+            .on_event(stream::poll_fn(|cx| member().poll_next_unpin(cx)), |change| {
+                let is_exported = |id: &ServiceId| informers.exports.get_key(&key(id)).is_some();
+                let ids = exported_by(&change).into_iter().filter(is_exported);
+                ids.for_each(|id| queue.add(id));
+            })
+            .serve(stop, |id| self.reconcile(&informers, id))
+            .await;
     }
 
     fn watch(&self, resource: &ApiResource, project: fn(Value) -> Value) -> Cache {
@@ -115,32 +127,8 @@ impl Exports {
         Cache::start(self.member.clone(), resource.clone(), options)
     }
 
-    /// Handles cache changes forever.
-    async fn handle_changes(&self, informers: &Informers, queue: &Queue<ServiceId>) {
-        let (mut exports, mut copies) = (informers.exports.subscribe(), informers.copies.subscribe());
-        let mut sources: Option<[Changes; 2]> = None;
-        loop {
-            let ids = tokio::select! {
-                biased;
-                change = exports.next() => {
-                    self.update_watches(informers, &mut sources);
-                    vec![ServiceId::new(change.key.namespace, change.key.name)]
-                }
-                change = copies.next() => states(&change).filter_map(ServiceId::from_labels).collect(),
-                change = next(&mut sources) => {
-                    let ids = exported_by(&change);
-                    let is_exported = |id: &ServiceId| informers.exports.get_key(&key(id)).is_some();
-                    ids.into_iter().filter(is_exported).collect()
-                }
-            };
-            for id in ids {
-                queue.add(id);
-            }
-        }
-    }
-
     /// Starts the member's watches if an export exists, and stops them otherwise.
-    fn update_watches(&self, informers: &Informers, changes: &mut Option<[Changes; 2]>) {
+    fn update_watches(&self, informers: &Informers, events: &mut BoxStream<'static, Change>) {
         let mut member = informers.member.lock().expect("no holder panics");
         let any = !informers.exports.list().is_empty();
         if any && member.is_none() {
@@ -148,11 +136,11 @@ impl Exports {
                 services: self.watch(&kubernetes::SERVICES, service_view),
                 slices: self.watch(&kubernetes::ENDPOINT_SLICES, slice_view),
             };
-            *changes = Some([sources.services.subscribe(), sources.slices.subscribe()]);
+            *events = stream::select(changes(&sources.services), changes(&sources.slices)).boxed();
             *member = Some(sources);
         } else if !any {
             *member = None;
-            *changes = None;
+            *events = stream::pending().boxed();
         }
     }
 
@@ -339,25 +327,12 @@ fn key(id: &ServiceId) -> ObjectKey {
     ObjectKey::new(&id.namespace, &id.name)
 }
 
-fn states(change: &Change) -> impl Iterator<Item = &Value> {
-    change.old.iter().chain(&change.new).map(|it| &**it)
-}
-
-/// Returns the next change to a Service or EndpointSlice in the member. Never returns while they are not watched.
-async fn next(changes: &mut Option<[Changes; 2]>) -> Change {
-    match changes {
-        None => std::future::pending().await,
-        Some([services, slices]) => tokio::select! {
-            change = services.next() => change,
-            change = slices.next() => change,
-        },
-    }
-}
-
 /// Returns the Services that a changed object belongs or belonged to.
 fn exported_by(change: &Change) -> Vec<ServiceId> {
     let namespace = &change.key.namespace;
-    let of_slice = states(change).filter_map(|it| meta::label(it, services::SERVICE_NAME));
+    let of_slice = change
+        .states()
+        .filter_map(|it| meta::label(it, services::SERVICE_NAME));
     let mut ids: Vec<ServiceId> = of_slice.map(|name| ServiceId::new(namespace, name)).collect();
     if ids.is_empty() {
         ids.push(ServiceId::new(namespace, &change.key.name));
