@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::entry::{self, Digest};
-use api::{annotations, apps, clusters, labels, payloads};
+use api::{annotations, apps, clusters, kubernetes, labels, payloads, rollouts};
 use distribution::Feed;
 use distribution::feed::obsolete;
+use kubeio::controller::Controller;
 use kubeio::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
 
 use super::indexes::{feed_key, subscription_key};
-use super::{Deployer, Job, Watches};
+use super::{Deployer, Job};
 use crate::index::IndexKey;
 
 /// The delay per bound cluster for batching cluster reports, since each reconcile of a Subscription visits all its
@@ -32,27 +33,24 @@ const DELETION: &str = "/metadata/deletionTimestamp";
 const FINALIZERS: &str = "/metadata/finalizers";
 
 impl Deployer {
-    /// Handles cache changes forever.
-    pub(super) async fn handle_changes(&self, mut watches: Watches) {
-        loop {
-            tokio::select! {
-                biased;
-                change = watches.subscriptions.next() => self.on_subscription(&change),
-                change = watches.bases.next() => self.on_base(&change),
-                change = watches.descriptions.next() => self.on_description(&change),
-                change = watches.manifests.next() => self.on_template(&change, Job::Manifest),
-                change = watches.charts.next() => self.on_template(&change, Job::Chart),
-                change = watches.releases.next() => self.on_release(&change),
-                change = watches.globalizations.next() => self.on_policy(&change),
-                change = watches.localizations.next() => self.on_policy(&change),
-                change = watches.inventories.next() => self.on_inventory(&change),
-                change = watches.clusters.next() => self.on_cluster(&change),
-                change = watches.namespaces.next() => self.on_namespace(&change),
-                change = watches.payloads.next() => self.on_payload(&change),
-                change = watches.rollouts.next() => self.on_rollout(&change),
-                change = watches.revisions.next() => self.on_revision(&change),
-            }
-        }
+    /// Returns the controller with its handlers, in order of priority.
+    pub(super) fn controller(&self, workers: usize) -> Controller<'_, Job, ()> {
+        let cache = |resource| self.shared.cache(&resource);
+        Controller::for_queue(&self.queue, workers)
+            .on_change(cache(apps::SUBSCRIPTIONS), |it| self.on_subscription(it))
+            .on_change(cache(apps::BASES), |it| self.on_base(it))
+            .on_change(cache(apps::DESCRIPTIONS), |it| self.on_description(it))
+            .on_change(cache(apps::MANIFESTS), |it| self.on_template(it, Job::Manifest))
+            .on_change(cache(apps::HELM_CHARTS), |it| self.on_template(it, Job::Chart))
+            .on_change(cache(apps::HELM_RELEASES), |it| self.on_release(it))
+            .on_change(cache(apps::GLOBALIZATIONS), |it| self.on_policy(it))
+            .on_change(cache(apps::LOCALIZATIONS), |it| self.on_policy(it))
+            .on_change(cache(apps::FEED_INVENTORIES), |it| self.on_inventory(it))
+            .on_change(cache(clusters::MANAGED_CLUSTERS), |it| self.on_cluster(it))
+            .on_change(cache(kubernetes::NAMESPACES), |it| self.on_namespace(it))
+            .on_change(cache(payloads::PAYLOADS), |it| self.on_payload(it))
+            .on_change(cache(rollouts::ROLLOUTS), |it| self.on_rollout(it))
+            .on_change(cache(kubernetes::SECRETS), |it| self.on_revision(it))
     }
 
     fn on_subscription(&self, change: &Change) {

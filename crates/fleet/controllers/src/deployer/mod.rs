@@ -1,6 +1,6 @@
 //! Reconciles Subscription → Base → Description → status by executing `distribution`'s plans.
 //!
-//! One task maps the changes of all caches to jobs ([`route`]), and workers reconcile those ([`reconcile`]). Plans are
+//! [`handlers`] map the changes of all caches to jobs, and workers reconcile those ([`reconcile`]). Plans are
 //! level-triggered, so it does not matter which changes, or how many, queued a job.
 
 mod handlers;
@@ -17,12 +17,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::entry::Digest;
-use api::{apps, clusters, kubernetes, payloads, rollouts};
 use distribution::protection::InUse;
 use distribution::replicas::CustomKinds;
 use distribution::version::Version;
-use kubeio::{Changes, ObjectKey, Queue, QueueOptions};
-use machinery::ApiResource;
+use kubeio::{ObjectKey, Queue, QueueOptions};
 use runtime::CancellationToken;
 
 use crate::config::Config;
@@ -109,44 +107,6 @@ pub(crate) async fn run(
         rejected_size: AtomicUsize::new(usize::MAX),
         versions: Mutex::default(),
     };
-    let subscribe = |resource: &ApiResource| shared.cache(resource).subscribe();
-    let changes = Watches {
-        subscriptions: subscribe(&apps::SUBSCRIPTIONS),
-        bases: subscribe(&apps::BASES),
-        descriptions: subscribe(&apps::DESCRIPTIONS),
-        manifests: subscribe(&apps::MANIFESTS),
-        charts: subscribe(&apps::HELM_CHARTS),
-        releases: subscribe(&apps::HELM_RELEASES),
-        globalizations: subscribe(&apps::GLOBALIZATIONS),
-        localizations: subscribe(&apps::LOCALIZATIONS),
-        inventories: subscribe(&apps::FEED_INVENTORIES),
-        clusters: subscribe(&clusters::MANAGED_CLUSTERS),
-        namespaces: subscribe(&kubernetes::NAMESPACES),
-        payloads: subscribe(&payloads::PAYLOADS),
-        rollouts: subscribe(&rollouts::ROLLOUTS),
-        revisions: subscribe(&kubernetes::SECRETS),
-    };
-    tokio::select! {
-        biased;
-        () = deployer.handle_changes(changes) => {}
-        () = deployer.queue.serve(config.workers, stop, |job| deployer.reconcile(job)) => {}
-    }
-}
-
-/// The change streams of every watched kind.
-struct Watches {
-    subscriptions: Changes,
-    bases: Changes,
-    descriptions: Changes,
-    manifests: Changes,
-    charts: Changes,
-    releases: Changes,
-    globalizations: Changes,
-    localizations: Changes,
-    inventories: Changes,
-    clusters: Changes,
-    namespaces: Changes,
-    payloads: Changes,
-    rollouts: Changes,
-    revisions: Changes,
+    let controller = deployer.controller(config.workers);
+    controller.serve(stop, |job| deployer.reconcile(job)).await;
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use api::apps;
 use distribution::{base, release};
+use kubeio::Change;
 use machinery::meta;
 use runtime::CancellationToken;
 use serde_json::Value;
@@ -17,6 +18,12 @@ use crate::shared::Shared;
 /// Runs until the token is cancelled.
 pub(crate) async fn run(shared: &Shared, stop: &CancellationToken) {
     tokio::join!(verify::run(shared, stop), pull_secrets::run(shared, stop));
+}
+
+/// Returns whether an object was created or deleted, or its spec changed.
+fn is_edit(change: &Change) -> bool {
+    let generation = |it: &Value| (meta::uid(it).to_owned(), meta::generation(it));
+    change.old.as_deref().map(generation) != change.new.as_deref().map(generation)
 }
 
 /// Returns the HelmChart, after overrides, that a HelmRelease was rendered from, or `None` if the release or its

@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::{annotations, apps, kubernetes, names, reasons};
 use charts::spec::{self, PULL_SECRET_KEYS};
 use distribution::release::pull_secret_name;
+use kubeio::controller::Controller;
 use kubeio::{Cache, CacheOptions, DeleteOptions, ObjectKey, Outcome, Patch, Queue, QueueOptions};
 use machinery::meta::{self, OwnerReference};
 use runtime::CancellationToken;
@@ -128,21 +129,12 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
     };
     let queue = shared.context.queue("chart_pull_secrets", options);
     let watches = SecretWatches::new(queue.clone());
-    let mut changes = shared.cache(&apps::HELM_RELEASES).subscribe();
-    let route = async {
-        loop {
-            let change = changes.next().await;
-            let generation = |it: &Value| (meta::uid(it).to_owned(), meta::generation(it));
-            if change.old.as_deref().map(generation) != change.new.as_deref().map(generation) {
-                queue.add(change.key);
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        () = route => {}
-        () = queue.serve(WORKERS, stop, |key| reconcile(shared, &watches, key)) => {}
-    }
+    Controller::for_queue(&queue, WORKERS)
+        .watches_changes(shared.cache(&apps::HELM_RELEASES), |change| {
+            Vec::from_iter(super::is_edit(change).then(|| change.key.clone()))
+        })
+        .serve(stop, |key| reconcile(shared, &watches, key))
+        .await;
 }
 
 async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> Outcome {

@@ -7,11 +7,13 @@ use api::{apps, reasons};
 use charts::output;
 use charts::spec::Source;
 use distribution::{Feed, chart};
+use kubeio::controller::Controller;
 use kubeio::{Change, ObjectKey, Outcome, Patch, QueueOptions};
 use machinery::meta;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
+use super::is_edit;
 use super::pull_secrets::SecretWatches;
 use crate::shared::Shared;
 
@@ -26,36 +28,22 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
         stop,
         secrets: SecretWatches::new(queue.clone()),
     };
-    let [mut charts, mut global, mut local] = [apps::HELM_CHARTS, apps::GLOBALIZATIONS, apps::LOCALIZATIONS]
-        .map(|it| shared.cache(&it).subscribe());
-    let is_edit = |change: &Change| {
-        let generation = |it: &Value| (meta::uid(it).to_owned(), meta::generation(it));
-        change.old.as_deref().map(generation) != change.new.as_deref().map(generation)
-    };
-    let overridden = |change: Change| {
+    let overridden = |change: &Change| {
         let feeds = change.states().map(|it| Feed::from_value(&it["spec"]["feed"]));
-        for feed in feeds.filter(|it| it.is_chart() && is_edit(&change)) {
-            queue.add(ObjectKey::new(feed.namespace, feed.name));
-        }
+        let charts = feeds.filter(|it| it.is_chart() && is_edit(change));
+        charts.map(|it| ObjectKey::new(it.namespace, it.name)).collect()
     };
-    let route = async {
-        loop {
-            tokio::select! {
-                biased;
-                change = charts.next() => if is_edit(&change) {
-                    queue.forget(&change.key);
-                    queue.add(change.key);
-                },
-                change = global.next() => overridden(change),
-                change = local.next() => overridden(change),
+    Controller::for_queue(&queue, shared.helm.options().concurrency * 2)
+        .on_change(shared.cache(&apps::HELM_CHARTS), |change| {
+            if is_edit(change) {
+                queue.forget(&change.key);
+                queue.add(change.key.clone());
             }
-        }
-    };
-    tokio::select! {
-        biased;
-        () = route => {}
-        () = queue.serve(shared.helm.options().concurrency * 2, stop, |key| verifier.reconcile(key)) => {}
-    }
+        })
+        .watches_changes(shared.cache(&apps::GLOBALIZATIONS), overridden)
+        .watches_changes(shared.cache(&apps::LOCALIZATIONS), overridden)
+        .serve(stop, |key| verifier.reconcile(key))
+        .await;
 }
 
 struct Verifier<'a> {

@@ -11,7 +11,6 @@ use distribution::{Action, Plan, Target};
 use jiff::Timestamp;
 use kubeio::{ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::meta;
-use runtime::CancellationToken;
 use serde_json::Value;
 
 use crate::shared::Shared;
@@ -22,7 +21,7 @@ pub(super) struct DeliveryErrors {
     /// The connection error of each member, by cluster namespace.
     errors: Mutex<BTreeMap<String, String>>,
     /// The Descriptions whose status may need an update.
-    queue: Queue<ObjectKey>,
+    pub(super) queue: Queue<ObjectKey>,
 }
 
 impl DeliveryErrors {
@@ -58,10 +57,6 @@ impl DeliveryErrors {
         }
     }
 
-    pub(super) fn enqueue(&self, description: ObjectKey) {
-        self.queue.add(description);
-    }
-
     /// Queues every Description in a namespace.
     pub(super) fn enqueue_namespace(&self, namespace: &str) {
         for description in self.shared.cache(&apps::DESCRIPTIONS).list_namespace(namespace) {
@@ -69,14 +64,7 @@ impl DeliveryErrors {
         }
     }
 
-    /// Reports errors until `stop` is cancelled.
-    pub(super) async fn serve(&self, stop: &CancellationToken) {
-        self.queue
-            .serve(super::WORKERS, stop, |key| self.reconcile(key))
-            .await;
-    }
-
-    async fn reconcile(&self, key: ObjectKey) -> Outcome {
+    pub(super) async fn reconcile(&self, key: ObjectKey) -> Outcome {
         let Some(description) = self.shared.cache(&apps::DESCRIPTIONS).get_key(&key) else {
             return Outcome::Done;
         };

@@ -11,13 +11,14 @@ pub mod route;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ::deployer::contents::Store;
 use ::deployer::{Contents, Deployer, DeployerConfig, Metrics, Mode, demand};
 use api::{apps, clusters, kubernetes, names};
 use distribution::sync;
+use kubeio::controller::Controller;
 use kubeio::{Bounds, Cache, CacheOptions, Changes, ObjectKey};
 use runtime::{CancellationToken, Chain};
 use sealing::KeyRing;
@@ -48,11 +49,9 @@ pub(crate) async fn run(
     keys: &Arc<KeyRing>,
     stop: &CancellationToken,
 ) {
-    let mut members = shared.cache(&clusters::MANAGED_CLUSTERS).subscribe();
-    let mut namespaces = shared.cache(&kubernetes::NAMESPACES).subscribe();
-    let mut descriptions = shared.cache(&apps::DESCRIPTIONS).subscribe();
+    let members = shared.cache(&clusters::MANAGED_CLUSTERS);
     let errors = Arc::new(DeliveryErrors::new(shared));
-    let mut pusher = Pusher {
+    let pusher = Mutex::new(Pusher {
         shared: Arc::clone(shared),
         errors: Arc::clone(&errors),
         metrics: metrics.clone(),
@@ -60,32 +59,26 @@ pub(crate) async fn run(
         demand: Arc::new(demand::Reader::new(shared.client.clone())),
         pushed: BTreeMap::new(),
         tasks: JoinSet::new(),
-    };
-    let watch_loop = async {
-        loop {
-            tokio::select! {
-                biased;
-                change = members.next() => {
-                    let deployer = |cluster| Option::map(cluster, sync::deployer_of);
-                    if deployer(change.old.as_deref()) != deployer(change.new.as_deref()) {
-                        errors.enqueue_namespace(&change.key.namespace);
-                    }
-                    pusher.sync(&change.key);
-                }
-                change = namespaces.next() => {
-                    for cluster in shared.cache(&clusters::MANAGED_CLUSTERS).list_namespace(&change.key.name) {
-                        pusher.sync(&ObjectKey::from_object(&cluster));
-                    }
-                }
-                change = descriptions.next() => errors.enqueue(change.key),
+    });
+    let sync = |key: &ObjectKey| pusher.lock().expect("no holder panics").sync(key);
+    Controller::for_queue(&errors.queue, WORKERS)
+        .workers_first()
+        .on_change(members, |change| {
+            let deployer = |cluster| Option::map(cluster, sync::deployer_of);
+            if deployer(change.old.as_deref()) != deployer(change.new.as_deref()) {
+                errors.enqueue_namespace(&change.key.namespace);
             }
-        }
-    };
-    tokio::select! {
-        biased;
-        () = errors.serve(stop) => {}
-        () = watch_loop => {}
-    }
+            sync(&change.key);
+        })
+        .on_change(shared.cache(&kubernetes::NAMESPACES), |change| {
+            for cluster in members.list_namespace(&change.key.name) {
+                sync(&ObjectKey::from_object(&cluster));
+            }
+        })
+        .reconciles(shared.cache(&apps::DESCRIPTIONS))
+        .serve(stop, |key| errors.reconcile(key))
+        .await;
+    let pusher = pusher.into_inner().expect("no holder panics");
     pusher.stop().await;
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use api::{clusters, kubernetes, labels, names, secret};
 use distribution::{EventKind, Next};
+use kubeio::controller::Controller;
 use kubeio::{Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Chain};
@@ -48,22 +49,15 @@ async fn run_approver(shared: &Shared, workers: usize, stop: &CancellationToken)
         let name = plan::is_open(it).then(|| IndexKey::Cluster(plan::cluster_name(it).to_owned()));
         name.into_iter().collect()
     });
-    let route = async {
-        let mut requests = shared.cache(&clusters::REGISTRATION_REQUESTS).subscribe();
-        loop {
-            let change = requests.next().await;
+    Controller::for_queue(&queue, workers)
+        .watches_changes(shared.cache(&clusters::REGISTRATION_REQUESTS), |change| {
             // Otherwise the index would retain old states of requests until the next one is open.
             open.catch_up();
-            if let Some(request) = change.new.filter(|request| plan::is_open(request)) {
-                queue.add(plan::cluster_name(&request).to_owned());
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        () = route => {}
-        () = queue.serve(workers, stop, |name| reconcile(shared, &open, &queue, name)) => {}
-    }
+            let request = change.new.as_deref().filter(|it| plan::is_open(it));
+            Vec::from_iter(request.map(|it| plan::cluster_name(it).to_owned()))
+        })
+        .serve(stop, |name| reconcile(shared, &open, &queue, name))
+        .await;
 }
 
 /// Reconciles every open request for a cluster name, oldest first.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use api::{clusters, kubernetes, labels, names};
 use distribution::{EventKind, Next};
+use kubeio::controller::Controller;
 use kubeio::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Chain};
@@ -28,23 +29,30 @@ const FINGERPRINT: &str = "fingerprint";
 /// Runs until the token is cancelled.
 pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &CancellationToken) {
     let grants = Grants::start(shared);
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => return,
-        () = grants.ready() => {}
-    }
-    let queue = shared.context.queue(
-        "cluster_credentials",
-        QueueOptions {
-            base: Duration::from_millis(100),
-            max: Duration::from_mins(1),
-        },
-    );
-    tokio::select! {
-        biased;
-        () = grants.handle_changes(shared, &queue) => {}
-        () = queue.serve(workers, stop, |key| reconcile(shared, &grants, &queue, key)) => {}
-    }
+    let options = QueueOptions {
+        base: Duration::from_millis(100),
+        max: Duration::from_mins(1),
+    };
+    let queue = shared.context.queue("cluster_credentials", options);
+    let requests = shared.cache(&clusters::REGISTRATION_REQUESTS);
+    let granted = |change: &Change| request_of(meta::label(change.object(), labels::CLUSTER_ID));
+    Controller::for_queue(&queue, workers)
+        .reconciles(requests)
+        .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
+            request_of(change.object()["spec"]["clusterId"].as_str())
+        })
+        .on_change(&grants.ca, |_| {
+            for request in requests.list() {
+                queue.add(ObjectKey::from_object(&request));
+            }
+        })
+        .watches_changes(&grants.cluster_roles, granted)
+        .watches_changes(&grants.cluster_role_bindings, granted)
+        .watches_changes(&grants.roles, granted)
+        .watches_changes(&grants.role_bindings, granted)
+        .watches_changes(&grants.tokens, granted)
+        .serve(stop, |key| reconcile(shared, &grants, &queue, key))
+        .await;
 }
 
 /// The caches of the objects granted to approved clusters.
@@ -99,58 +107,6 @@ impl Grants {
         }
     }
 
-    fn all(&self) -> [&Cache; 5] {
-        let Self {
-            cluster_roles,
-            cluster_role_bindings,
-            roles,
-            role_bindings,
-            tokens,
-            ca: _,
-        } = self;
-        [cluster_roles, cluster_role_bindings, roles, role_bindings, tokens]
-    }
-
-    async fn ready(&self) {
-        for cache in self.all() {
-            cache.ready().await;
-        }
-    }
-
-    /// Queues the affected request for every change, forever.
-    async fn handle_changes(&self, shared: &Shared, queue: &Queue<ObjectKey>) {
-        let mut requests = shared.cache(&clusters::REGISTRATION_REQUESTS).subscribe();
-        let mut members = shared.cache(&clusters::MANAGED_CLUSTERS).subscribe();
-        let mut ca = self.ca.subscribe();
-        let [mut first, mut second, mut third, mut fourth, mut fifth] = self.all().map(Cache::subscribe);
-        loop {
-            let change = tokio::select! {
-                biased;
-                change = requests.next() => {
-                    queue.add(change.key);
-                    continue;
-                }
-                change = members.next() => {
-                    let id = change.object()["spec"]["clusterId"].as_str().unwrap_or_default();
-                    queue.add(ObjectKey::new("", names::for_cluster(id)));
-                    continue;
-                }
-                _ = ca.next() => {
-                    for request in shared.cache(&clusters::REGISTRATION_REQUESTS).list() {
-                        queue.add(ObjectKey::from_object(&request));
-                    }
-                    continue;
-                }
-                change = first.next() => change,
-                change = second.next() => change,
-                change = third.next() => change,
-                change = fourth.next() => change,
-                change = fifth.next() => change,
-            };
-            queue.add(request_of(&change));
-        }
-    }
-
     /// Returns whether the caches show everything that an approved request needs.
     fn is_up_to_date(&self, shared: &Shared, request: &Value) -> bool {
         let name = meta::name(request);
@@ -187,10 +143,10 @@ impl Grants {
     }
 }
 
-/// Returns the key of the request of the cluster that an object belongs to.
-fn request_of(change: &Change) -> ObjectKey {
-    let id = meta::label(change.object(), labels::CLUSTER_ID).unwrap_or_default();
-    ObjectKey::new("", names::for_cluster(id))
+/// Returns the key of a cluster's request.
+fn request_of(cluster_id: Option<&str>) -> Vec<ObjectKey> {
+    let name = names::for_cluster(cluster_id.unwrap_or_default());
+    vec![ObjectKey::new("", name)]
 }
 
 async fn reconcile(shared: &Shared, grants: &Grants, queue: &Queue<ObjectKey>, key: ObjectKey) -> Outcome {
