@@ -4,46 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::gates::{self, GateError};
+use api::install::Controller;
 use api::settle;
 use distribution::protection::InUse;
 use distribution::replicas::CustomKinds;
 use kubeio::ElectorConfig;
-
-/// A controller that `--controllers` can enable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Controller {
-    /// `crrapprover`.
-    Approver,
-    /// `clusterlifecycle`.
-    Lifecycle,
-    /// `deployer`.
-    Deployer,
-    /// `serviceimport`.
-    ServiceImport,
-    /// `clusterdiscovery`.
-    ClusterDiscovery,
-}
-
-impl Controller {
-    pub const ALL: [Self; 5] = [
-        Self::Approver,
-        Self::Lifecycle,
-        Self::Deployer,
-        Self::ServiceImport,
-        Self::ClusterDiscovery,
-    ];
-
-    /// Returns the controller's name in `--controllers`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Approver => "crrapprover",
-            Self::Lifecycle => "clusterlifecycle",
-            Self::Deployer => "deployer",
-            Self::ServiceImport => "serviceimport",
-            Self::ClusterDiscovery => "clusterdiscovery",
-        }
-    }
-}
 
 /// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -131,7 +96,10 @@ impl Config {
             };
             if name == "*" {
                 set.extend(Controller::ALL);
-            } else if let Some(controller) = Controller::ALL.into_iter().find(|it| it.name() == name) {
+            } else if let Some(controller) = Controller::ALL
+                .into_iter()
+                .find(|it| it.registration().name == name)
+            {
                 set.insert(controller);
             } else {
                 return Err(ConfigError::UnknownController(arg.to_owned()));

@@ -11,7 +11,7 @@
 //! | `serviceimport` | ServiceImport → Service with the endpoints of all exporting clusters ([`services`]) |
 //!
 //! Decisions are pure functions in `distribution` or in this crate's `plan` modules. The controllers watch, call those
-//! functions and execute the plans. The entry point is [`run`].
+//! functions and execute the plans. [`Controller::registration`] has their watches and RBAC. The entry point is [`run`].
 
 mod config;
 pub mod deployer;
@@ -35,7 +35,8 @@ use kubeio::Client;
 use kubeio::controller::{Context, Manager};
 use runtime::CancellationToken;
 
-pub use config::{Config, ConfigError, Controller};
+pub use api::install::Controller;
+pub use config::{Config, ConfigError};
 pub use distribution::replicas::CustomKind;
 
 use crate::seal::Sealer;
@@ -91,51 +92,43 @@ fn run_with_election(
 }
 
 async fn run_term(config: &Config, clients: &Clients, context: Context) {
-    let (client, env, stop) = (context.client(), context.env(), context.stop());
     let shared = Arc::new(Shared::start(&context, config));
-    let is_enabled = |controller| config.controllers.contains(&controller);
     tokio::select! {
         biased;
-        () = stop.cancelled() => return,
+        () = context.stop().cancelled() => return,
         () = shared.ready() => {}
     }
-    let approver = async {
-        if is_enabled(Controller::Approver) {
-            registration::run(&shared, config.workers, stop).await;
-        }
-    };
-    let lifecycle = async {
-        if is_enabled(Controller::Lifecycle) {
-            lifecycle::run(&shared, config.workers).await;
-        }
-    };
-    let deployer = async {
-        if is_enabled(Controller::Deployer) {
+    // Unlike `join_all`, this rotates which is polled first, so a busy controller does not starve the others.
+    let [a, b, c, d, e] = Controller::ALL.map(|it| run_controller(it, config, clients, &shared));
+    tokio::join!(a, b, c, d, e);
+}
+
+async fn run_controller(controller: Controller, config: &Config, clients: &Clients, shared: &Arc<Shared>) {
+    if !config.controllers.contains(&controller) {
+        return;
+    }
+    let stop = shared.context.stop();
+    match controller {
+        Controller::Approver => registration::run(shared, config.workers, stop).await,
+        Controller::Lifecycle => lifecycle::run(shared, config.workers).await,
+        Controller::Deployer => {
             let sealer = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                sealer = Sealer::load(client, env) => Arc::new(sealer),
+                sealer = Sealer::load(&shared.client, &shared.env) => Arc::new(sealer),
             };
             tokio::join!(
-                deployer::run(&shared, config, &sealer, stop),
-                push::run(&shared, &config.metrics, &sealer.ring, stop),
-                helm_charts::run(&shared, stop)
+                deployer::run(shared, config, &sealer, stop),
+                push::run(shared, &config.metrics, &sealer.ring, stop),
+                helm_charts::run(shared, stop)
             );
         }
-    };
-    let imports = async {
-        if config.imports_services() {
-            services::run(&shared, config.workers).await;
-        } else if is_enabled(Controller::ServiceImport) {
-            services::clean_up(&shared, stop).await;
+        Controller::ServiceImport if config.imports_services() => services::run(shared, config.workers).await,
+        Controller::ServiceImport => services::clean_up(shared, stop).await,
+        Controller::ClusterDiscovery => {
+            if let Some(client) = &clients.cluster_api {
+                discovery::run(&shared.context.for_cluster(client.clone())).await;
+            }
         }
-    };
-    let discovery = async {
-        if let Some(client) = &clients.cluster_api
-            && is_enabled(Controller::ClusterDiscovery)
-        {
-            discovery::run(&context.for_cluster(client.clone())).await;
-        }
-    };
-    tokio::join!(approver, lifecycle, deployer, imports, discovery);
+    }
 }

@@ -1,9 +1,10 @@
 //! What all controllers of a process share: the runtime's context, and the informers that start with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api::{apps, clusters, kubernetes, labels, mcs, payloads, rollouts};
+use api::install::Controller;
+use api::{kubernetes, labels, mcs, payloads, rollouts};
 use clock::Env;
 use kubeio::controller::{Context, Plan, is_stale};
 use kubeio::{Cache, CacheOptions, Client, Error, ListOptions, Outcome};
@@ -36,52 +37,18 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Starts all informers.
+    /// Starts the informers of all controllers, enabled or not, except those for Services while none are imported.
     pub(crate) fn start(context: &Context, config: &Config) -> Self {
-        let cluster_namespaces = format!("{}={}", labels::CREATED_BY, labels::CREATED_BY_AGENT);
-        let kinds = [
-            (apps::SUBSCRIPTIONS, CacheOptions::default()),
-            (apps::BASES, CacheOptions::default()),
-            (apps::DESCRIPTIONS, CacheOptions::default()),
-            (apps::MANIFESTS, CacheOptions::default()),
-            (apps::HELM_CHARTS, CacheOptions::default()),
-            (apps::HELM_RELEASES, CacheOptions::default()),
-            (apps::GLOBALIZATIONS, CacheOptions::default()),
-            (apps::LOCALIZATIONS, CacheOptions::default()),
-            (apps::FEED_INVENTORIES, CacheOptions::default()),
-            (clusters::MANAGED_CLUSTERS, CacheOptions::default()),
-            (clusters::REGISTRATION_REQUESTS, CacheOptions::default()),
-            (kubernetes::NAMESPACES, CacheOptions::labels(cluster_namespaces)),
-            (rollouts::ROLLOUTS, CacheOptions::default()),
-            (
-                kubernetes::SECRETS,
-                CacheOptions {
-                    namespace: Some(config.reserved_namespace.clone()),
-                    ..CacheOptions::labels(labels::REVISION)
-                },
-            ),
-        ];
-        let marked = CacheOptions::labels(labels::MULTI_CLUSTER_SERVICE_NAME);
-        let service_kinds = SERVICE_RESOURCES.map(|resource| {
-            let all = resource == mcs::SERVICE_IMPORTS;
-            (
-                resource,
-                if all {
-                    CacheOptions::default()
-                } else {
-                    marked.clone()
-                },
-            )
-        });
-        let payloads = CacheOptions::namespace(payloads::NAMESPACE);
-        let kinds = kinds.into_iter().chain([(payloads::PAYLOADS, payloads)]);
-        let start = |(resource, options): (ApiResource, CacheOptions)| {
-            let project = projection(&resource);
-            let options = CacheOptions { project, ..options };
+        let watches = Controller::ALL
+            .into_iter()
+            .flat_map(|it| it.registration().watches);
+        let mut kinds: BTreeSet<ApiResource> = watches.collect();
+        kinds.retain(|it| config.imports_services() || !SERVICE_RESOURCES.contains(it));
+        let start = |resource: ApiResource| {
+            let options = informer_options(&resource, config);
             (resource.plural.to_string(), context.informer(resource, options))
         };
-        let service_kinds = service_kinds.into_iter().filter(|_| config.imports_services());
-        let caches = kinds.chain(service_kinds).map(start).collect();
+        let caches = kinds.into_iter().map(start).collect();
         Self {
             client: context.client().clone(),
             env: context.env().clone(),
@@ -168,13 +135,21 @@ impl Shared {
     }
 }
 
-/// Returns the function that trims objects of a kind before they are cached.
-fn projection(resource: &ApiResource) -> fn(Value) -> Value {
-    if *resource == payloads::PAYLOADS {
-        project_payload
-    } else {
-        project
-    }
+/// Returns which objects of a kind are cached, and how they are trimmed.
+fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
+    let selected = match &*resource.plural {
+        "namespaces" => CacheOptions::labels(format!("{}={}", labels::CREATED_BY, labels::CREATED_BY_AGENT)),
+        "secrets" => CacheOptions {
+            namespace: Some(config.reserved_namespace.clone()),
+            ..CacheOptions::labels(labels::REVISION)
+        },
+        "services" | "endpointslices" => CacheOptions::labels(labels::MULTI_CLUSTER_SERVICE_NAME),
+        "payloads" => CacheOptions::namespace(payloads::NAMESPACE),
+        _ => CacheOptions::default(),
+    };
+    let is_payload = *resource == payloads::PAYLOADS;
+    let project = if is_payload { project_payload } else { project };
+    CacheOptions { project, ..selected }
 }
 
 /// Drops a chunk's data, because only its existence matters.

@@ -1,5 +1,7 @@
 //! The manifests of a hub cluster.
 
+pub(super) mod controllers;
+
 use serde_json::{Value, json};
 
 use super::{
@@ -9,15 +11,13 @@ use super::{
 use crate::labels::NODE_PREFIX;
 use crate::names::{
     BOOTSTRAP_GROUP, CHILD_DEPLOYER_SECRET, CONTROLLERS, HUB, HUB_PROXY, JOIN_GROUP, RESERVED_NAMESPACE,
-    ROOT_CA_CONFIG_MAP, SCHEDULER, SYSTEM_NAMESPACE,
+    SCHEDULER, SYSTEM_NAMESPACE,
 };
 
 const APPS: &str = "apps.clusternet.io";
 const CLUSTERS: &str = "clusters.clusternet.io";
-const MULTI_CLUSTER: &str = "multicluster.x-k8s.io";
 const PAYLOADS: &str = "apps.tombolo.io";
 const PROXIES: &str = "proxies.clusternet.io";
-const ROLLOUTS: &str = "apps.tombolo.io";
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 const JOINING: &str = "clusternet:system:joining";
 /// The hub's container port if its Service port is below 1024, which would require a capability.
@@ -80,7 +80,7 @@ pub fn roles(options: &HubClusterOptions) -> Vec<Value> {
     objects.extend([HUB, SCHEDULER, CONTROLLERS, HUB_PROXY].map(service_account));
     objects.extend(registration());
     objects.extend(scheduler());
-    objects.extend(controllers());
+    objects.push(controllers::role());
     objects.extend(hub());
     objects.extend(proxy_users(options));
     for account in [HUB, SCHEDULER, CONTROLLERS] {
@@ -151,87 +151,6 @@ fn scheduler() -> Vec<Value> {
             // Predictors are queried through the tunnels.
             rule(&[PROXIES], &["sockets/proxy"], &["create"]),
             // Authorizes requests for its metrics.
-            reviews(),
-            events(),
-        ],
-    )]
-}
-
-/// Returns the controllers' permissions, including those that they grant to each member's ServiceAccount, because RBAC
-/// lets a user grant only what it holds.
-fn controllers() -> Vec<Value> {
-    let apps = [
-        "subscriptions",
-        "bases",
-        "descriptions",
-        "manifests",
-        "helmcharts",
-        "helmreleases",
-        "localizations",
-        "globalizations",
-        "feedinventories",
-    ];
-    let statuses = [
-        "subscriptions/status",
-        "descriptions/status",
-        "helmcharts/status",
-        "helmreleases/status",
-    ];
-    let finalizers: Vec<String> = apps
-        .iter()
-        .map(|resource| format!("{resource}/finalizers"))
-        .collect();
-    let finalizers: Vec<&str> = finalizers.iter().map(String::as_str).collect();
-    vec![cluster_role(
-        CONTROLLERS,
-        vec![
-            rule(&[APPS], &apps, WRITE),
-            rule(&[APPS], &statuses, &["get", "list", "watch", "update", "patch"]),
-            rule(&[APPS], &finalizers, &["update"]),
-            rule(&[PAYLOADS], &["payloads"], WRITE),
-            rule(&[ROLLOUTS], &["rollouts"], &["get", "list", "watch", "patch"]),
-            rule(&[ROLLOUTS], &["rollouts/status"], &["patch"]),
-            rule(
-                &[CLUSTERS],
-                &["managedclusters", "clusterregistrationrequests"],
-                WRITE,
-            ),
-            rule(
-                &[CLUSTERS],
-                &["managedclusters/status", "clusterregistrationrequests/status"],
-                &["get", "list", "watch", "update", "patch"],
-            ),
-            rule(
-                &[CLUSTERS],
-                &[
-                    "managedclusters/finalizers",
-                    "clusterregistrationrequests/finalizers",
-                ],
-                &["update"],
-            ),
-            rule(&[""], &["namespaces", "serviceaccounts", "secrets"], WRITE),
-            // The CA that members must trust.
-            named_rule(&[""], &["configmaps"], &[ROOT_CA_CONFIG_MAP], READ),
-            // Granted to members, each of which renews its own token.
-            rule(&[""], &["serviceaccounts/token"], &["create"]),
-            rule(
-                &[RBAC_GROUP],
-                &["roles", "rolebindings", "clusterroles", "clusterrolebindings"],
-                WRITE,
-            ),
-            rule(&[MULTI_CLUSTER], &["serviceimports"], READ),
-            rule(&[MULTI_CLUSTER], &["serviceimports/status"], &["update", "patch"]),
-            rule(&[""], &["services"], WRITE),
-            rule(&["discovery.k8s.io"], &["endpointslices"], WRITE),
-            rule(&["discovery.k8s.io"], &["endpointslices"], &["deletecollection"]),
-            // Cleans up the Events that an expelled member leaves behind.
-            rule(&[""], &["events"], &["list", "delete"]),
-            rule(
-                &[PROXIES],
-                &["sockets", "sockets/proxy", "sockets/payloads", "sockets/demand"],
-                WRITE,
-            ),
-            // Authorizes requests for their metrics.
             reviews(),
             events(),
         ],

@@ -9,6 +9,7 @@ mod member;
 use serde_json::{Value, json};
 
 pub use agent::{AgentOptions, BOOTSTRAP_SECRET, agent, bootstrap_secret};
+pub use hub_cluster::controllers::{Controller, Registration};
 pub use hub_cluster::{HubClusterOptions, hub_cluster, join_account, roles};
 pub use member::{GroupResources, MemberOptions, member};
 

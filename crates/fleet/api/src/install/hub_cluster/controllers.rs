@@ -1,0 +1,168 @@
+//! The table of the hub's controllers: name, watches and RBAC rules. The `controllers` crate runs them.
+
+use machinery::ApiResource;
+use serde_json::Value;
+
+use super::{APPS, CLUSTERS, PAYLOADS, PROXIES, RBAC_GROUP, READ, WRITE, events};
+use crate::install::{cluster_role, named_rule, reviews, rule};
+use crate::{apps, clusters, kubernetes, mcs, names, payloads, rollouts};
+
+const MULTI_CLUSTER: &str = "multicluster.x-k8s.io";
+const ROLLOUTS: &str = "apps.tombolo.io";
+const STATUS: &[&str] = &["get", "list", "watch", "update", "patch"];
+
+/// A controller that `--controllers` can enable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Controller {
+    Approver,
+    Lifecycle,
+    Deployer,
+    ServiceImport,
+    ClusterDiscovery,
+}
+
+/// A controller's row in the table.
+#[derive(Debug)]
+pub struct Registration {
+    /// Its name in `--controllers`.
+    pub name: &'static str,
+    /// The kinds that it reads from the shared informers.
+    pub watches: Vec<ApiResource>,
+    /// What it adds to the one ClusterRole of all controllers. A rule that several need is listed only once.
+    rules: Vec<Value>,
+}
+
+impl Controller {
+    pub const ALL: [Self; 5] = [
+        Self::Approver,
+        Self::Lifecycle,
+        Self::Deployer,
+        Self::ServiceImport,
+        Self::ClusterDiscovery,
+    ];
+
+    pub fn registration(self) -> Registration {
+        match self {
+            Self::Approver => approver(),
+            Self::Lifecycle => lifecycle(),
+            Self::Deployer => deployer(),
+            Self::ServiceImport => service_import(),
+            // It works in the Cluster API management cluster, with that cluster's kubeconfig.
+            Self::ClusterDiscovery => Registration {
+                name: "clusterdiscovery",
+                watches: Vec::new(),
+                rules: Vec::new(),
+            },
+        }
+    }
+}
+
+pub(super) fn role() -> Value {
+    let rules = Controller::ALL.into_iter().flat_map(|it| it.registration().rules);
+    // Reviews authorize requests for the metrics.
+    cluster_role(names::CONTROLLERS, rules.chain([reviews(), events()]).collect())
+}
+
+/// Returns the rules for managing resources, with their finalizers.
+fn manage(group: &str, resources: &[&str]) -> [Value; 2] {
+    let mut finalizers = rule(&[group], &[], &["update"]);
+    finalizers["resources"] = resources.iter().map(|it| format!("{it}/finalizers")).collect();
+    [rule(&[group], resources, WRITE), finalizers]
+}
+
+fn approver() -> Registration {
+    let rbac = ["roles", "rolebindings", "clusterroles", "clusterrolebindings"];
+    let sockets = ["sockets", "sockets/proxy", "sockets/payloads", "sockets/demand"];
+    let mut rules = vec![
+        rule(&[CLUSTERS], &["clusterregistrationrequests/status"], STATUS),
+        rule(&[""], &["namespaces", "serviceaccounts", "secrets"], WRITE),
+        rule(&[RBAC_GROUP], &rbac, WRITE),
+        // The CA that members must trust.
+        named_rule(&[""], &["configmaps"], &[names::ROOT_CA_CONFIG_MAP], READ),
+        // These are granted to members, and RBAC lets a user grant only what it holds.
+        rule(&[""], &["serviceaccounts/token"], &["create"]),
+        rule(&[PROXIES], &sockets, WRITE),
+    ];
+    rules.extend(manage(
+        CLUSTERS,
+        &["managedclusters", "clusterregistrationrequests"],
+    ));
+    Registration {
+        name: "crrapprover",
+        watches: vec![clusters::REGISTRATION_REQUESTS, clusters::MANAGED_CLUSTERS],
+        rules,
+    }
+}
+
+fn lifecycle() -> Registration {
+    Registration {
+        name: "clusterlifecycle",
+        watches: vec![
+            clusters::MANAGED_CLUSTERS,
+            kubernetes::NAMESPACES,
+            apps::SUBSCRIPTIONS,
+            apps::BASES,
+            apps::DESCRIPTIONS,
+        ],
+        rules: vec![
+            rule(&[CLUSTERS], &["managedclusters/status"], STATUS),
+            // Cleans up the Events that an expelled member leaves behind.
+            rule(&[""], &["events"], &["list", "delete"]),
+        ],
+    }
+}
+
+fn deployer() -> Registration {
+    let mut watches = vec![
+        apps::SUBSCRIPTIONS,
+        apps::BASES,
+        apps::DESCRIPTIONS,
+        apps::MANIFESTS,
+        apps::HELM_CHARTS,
+        apps::HELM_RELEASES,
+        apps::LOCALIZATIONS,
+        apps::GLOBALIZATIONS,
+        apps::FEED_INVENTORIES,
+    ];
+    let statuses = [
+        "subscriptions/status",
+        "descriptions/status",
+        "helmcharts/status",
+        "helmreleases/status",
+    ];
+    let mut rules = vec![
+        rule(&[APPS], &statuses, STATUS),
+        rule(&[PAYLOADS], &["payloads"], WRITE),
+        rule(&[ROLLOUTS], &["rollouts"], &["get", "list", "watch", "patch"]),
+        rule(&[ROLLOUTS], &["rollouts/status"], &["patch"]),
+    ];
+    let managed: Vec<&str> = watches.iter().map(|it| &*it.plural).collect();
+    rules.extend(manage(APPS, &managed));
+    watches.extend([payloads::PAYLOADS, rollouts::ROLLOUTS, kubernetes::SECRETS]);
+    watches.extend([clusters::MANAGED_CLUSTERS, kubernetes::NAMESPACES]);
+    Registration {
+        name: "deployer",
+        watches,
+        rules,
+    }
+}
+
+fn service_import() -> Registration {
+    let mut watches = vec![
+        mcs::SERVICE_IMPORTS,
+        kubernetes::SERVICES,
+        kubernetes::ENDPOINT_SLICES,
+    ];
+    watches.extend([clusters::MANAGED_CLUSTERS, kubernetes::NAMESPACES]);
+    Registration {
+        name: "serviceimport",
+        watches,
+        rules: vec![
+            rule(&[MULTI_CLUSTER], &["serviceimports"], READ),
+            rule(&[MULTI_CLUSTER], &["serviceimports/status"], &["update", "patch"]),
+            rule(&[""], &["services"], WRITE),
+            rule(&["discovery.k8s.io"], &["endpointslices"], WRITE),
+            rule(&["discovery.k8s.io"], &["endpointslices"], &["deletecollection"]),
+        ],
+    }
+}
