@@ -188,10 +188,6 @@ fn typed(mut subscription: serde_json::Value) -> serde_json::Value {
     subscription
 }
 
-fn figure(value: f64, goal: f64) -> String {
-    format!("{value:.0}{}", if value > goal { " (MISSED)" } else { "" })
-}
-
 /// A row for each page, after it has been complete once.
 async fn pages(visitor: &Visitor, pages: &[(&str, &str, &str)]) -> anyhow::Result<String> {
     let mut text = String::new();
@@ -214,8 +210,8 @@ async fn pages(visitor: &Visitor, pages: &[(&str, &str, &str)]) -> anyhow::Resul
             );
             times.push(start.elapsed().as_secs_f64() * 1e3);
         }
-        let [median, most] = [0.5, 0.9].map(|share| figure(quantile(&times, share), 100.0));
-        writeln!(text, "| {title} | {median} | {most} | {} |", figure(first, 100.0))?;
+        let [median, most] = [0.5, 0.9].map(|share| quantile(&times, share));
+        writeln!(text, "| {title} | {median:.0} | {most:.0} | {first:.0} |")?;
     }
     Ok(text)
 }
@@ -261,9 +257,8 @@ async fn changes(visitor: &Visitor, hub: &Client, searched: &Members) -> anyhow:
         searched.change_one(round);
         Ok(format!("pod-{round}<"))
     };
-    let mut text = format!(
-        "\n| from a change until an open page has it, ms (goal: 1,000) | slowest of {CHANGES} |\n|---|--:|\n"
-    );
+    let mut text =
+        format!("\n| from a change until an open page has it, ms | slowest of {CHANGES} |\n|---|--:|\n");
     for (title, delay) in [
         (
             "a new Subscription, on the overview",
@@ -284,12 +279,12 @@ async fn changes(visitor: &Visitor, hub: &Client, searched: &Members) -> anyhow:
             visitor.delay(PAGES[2].1, feed).await?,
         ),
     ] {
-        writeln!(text, "| {title} | {} |", figure(delay, 1_000.0))?;
+        writeln!(text, "| {title} | {delay:.0} |")?;
     }
     Ok(text)
 }
 
-/// Measures 1,000 clusters and writes the page of figures. `small` measures 50, and writes nothing.
+/// Measures 1,000 clusters and writes its section of the performance page. `small` measures 50, and writes nothing.
 #[expect(clippy::print_stdout, reason = "the figures are the output")]
 pub(crate) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
     let clusters = match parts {
@@ -309,8 +304,7 @@ pub(crate) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
     );
     let _agents = fill(&hub, clusters, &searched, scratch).await?;
     let visitor = Visitor::log_in(&scratch.join("hub")).await?;
-    let mut text =
-        "\n| page, ms (goal: 100) | median | 9 of 10 | first view |\n|---|--:|--:|--:|\n".to_owned();
+    let mut text = "\n| page, ms | median | 9 of 10 | first view |\n|---|--:|--:|--:|\n".to_owned();
     text += &pages(&visitor, &PAGES).await?;
     let changes = changes(&visitor, &hub, &searched).await?;
     // The last changes have left the application with feeds that have no template.
@@ -327,20 +321,12 @@ pub(crate) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
     text += &changes;
     writeln!(
         text,
-        "\n| `up --demo` | | goal |\n|---|--:|--:|\n| until its last line, ms | {} | 5,000 |\n| peak memory with the console open, MB | {} | 120 |",
-        figure(seconds * 1e3, 5_000.0),
-        figure(megabytes, 120.0),
+        "\n| `up --demo` | |\n|---|--:|\n| until its last line, ms | {:.0} |\n| peak memory with the console open, MB | {megabytes:.0} |",
+        seconds * 1e3,
     )?;
     print!("{text}");
     if parts.is_empty() {
-        crate::page::write(
-            "console-figures.md",
-            "the console and the demo",
-            "console",
-            "console.md#performance",
-            "One run",
-            &text,
-        )?;
+        crate::page::write("console", "One run", &text)?;
     }
     Ok(())
 }

@@ -1,52 +1,24 @@
-//! Figures with goals of their own, one a line.
+//! A table with one column of figures.
 
-/// What is to be reached.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Goal {
-    AtMost(f64),
-    AtLeast(f64),
-    None,
-}
+use crate::report::shown;
 
-/// A list of figures that is printed as it grows, and as a table at the end.
+/// Rows that are printed as they are added, and as a table at the end.
 #[derive(Debug, Default)]
-pub(crate) struct Figures(Vec<(String, f64, Goal)>);
+pub(crate) struct Figures(Vec<String>);
 
 impl Figures {
     #[expect(clippy::print_stderr, reason = "progress of a run of minutes")]
-    pub(crate) fn add(&mut self, title: impl Into<String>, figure: f64, goal: Goal) {
-        let title = title.into();
+    pub(crate) fn add(&mut self, title: impl std::fmt::Display, figure: f64) {
         eprintln!("{title}: {figure:.2}");
-        self.0.push((title, figure, goal));
+        self.0.push(format!("| {title} | {} |\n", shown(Some(figure))));
     }
 
+    /// Prints the table as Markdown, and returns it.
     #[expect(clippy::print_stdout, reason = "the result of a command line tool")]
-    pub(crate) fn print(&self) {
-        let width = self
-            .0
-            .iter()
-            .map(|(title, ..)| title.chars().count())
-            .max()
-            .unwrap_or_default();
-        println!("{:width$} {:>10}   {:10}", "", "tombolo", "goal");
-        for (title, figure, goal) in &self.0 {
-            let (goal, verdict) = match goal {
-                Goal::AtMost(most) => (format!("<= {most}"), Some(figure <= most)),
-                Goal::AtLeast(least) => (format!(">= {least}"), Some(figure >= least)),
-                Goal::None => (String::new(), None),
-            };
-            let verdict = match verdict {
-                Some(true) => "reached",
-                Some(false) => "MISSED",
-                None => "",
-            };
-            let digits = if *figure < 10.0 {
-                2
-            } else {
-                usize::from(*figure < 1_000.0)
-            };
-            println!("{title:width$} {figure:>10.digits$}   {goal:10} {verdict}");
-        }
+    pub(crate) fn print(&self) -> String {
+        let table = format!("\n| | Tombolo |\n|---|--:|\n{}", self.0.concat());
+        print!("{table}");
+        table
     }
 }
 

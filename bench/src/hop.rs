@@ -24,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use tunnel::client::{self, ClientConfig, ClientState};
 use tunnel::{BoxIo, Connector as _, Dialer, DialerError, Limits, Registry, TlsConnector};
 
-use crate::figures::{Figures, Goal, quantile};
+use crate::figures::{Figures, quantile};
 use crate::servers::{self, Process};
 use crate::tunnels::bootstrap_token;
 
@@ -43,8 +43,7 @@ pub(crate) async fn run(scratch: &Path) -> anyhow::Result<()> {
     let mut figures = Figures::default();
     one_hop(&mut figures).await?;
     whole_way(scratch, &mut figures).await?;
-    figures.print();
-    Ok(())
+    crate::page::write("hop", "One run", &figures.print())
 }
 
 /// Keys for `localhost`, made for this run.
@@ -117,7 +116,7 @@ async fn one_hop(figures: &mut Figures) -> anyhow::Result<()> {
     let stream = connector.connect("localhost", port, true).await?;
     let direct = tokio::spawn(rate(stream)).await??;
     plain.abort();
-    figures.add("one TLS connection, MB/s", direct, Goal::None);
+    figures.add("one TLS connection, MB/s", direct);
 
     let registry = Registry::new(Env::system(), Limits::default());
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -145,12 +144,8 @@ async fn one_hop(figures: &mut Figures) -> anyhow::Result<()> {
     let stream = registry.dial(id, "tcp", "source:1")?;
     let through = tokio::spawn(rate(stream)).await??;
     stop.cancel();
-    figures.add("one stream through a tunnel, MB/s", through, Goal::None);
-    figures.add(
-        "  of the TLS connection's, %",
-        through / direct * 100.0,
-        Goal::AtLeast(80.0),
-    );
+    figures.add("one stream through a tunnel, MB/s", through);
+    figures.add("… % of the TLS connection", through / direct * 100.0);
     Ok(())
 }
 
@@ -245,33 +240,19 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
         child.create(&CONFIG_MAPS, Some(NAMESPACE), &object).await?;
     }
     let (direct, indirect) = (lists(&child).await?, lists(&through).await?);
-    figures.add(
-        "lists of 2.6 MB directly from the member, MB/s",
-        direct,
-        Goal::None,
-    );
-    figures.add("  through hub and tunnel, MB/s", indirect, Goal::None);
-    figures.add(
-        "  of the straight way's, %",
-        indirect / direct * 100.0,
-        Goal::AtLeast(35.0),
-    );
+    figures.add("lists of 2.6 MB directly from the member, MB/s", direct);
+    figures.add("… through hub and tunnel, MB/s", indirect);
+    figures.add("… % of direct", indirect / direct * 100.0);
     let (direct, indirect) = (gets(&child).await?, gets(&through).await?);
-    figures.add("a get directly from the member, ms", direct, Goal::None);
+    figures.add("a get directly from the member, ms", direct);
+    figures.add("… added by hub and tunnel, ms", indirect - direct);
     figures.add(
-        "  added by hub and tunnel, ms",
-        indirect - direct,
-        Goal::AtMost(0.5),
-    );
-    figures.add(
-        "one agent's memory, MB",
+        "the memory of one `tombolo-node agent`, MB",
         agent.memory_kib("VmRSS")? * 1_024.0 / 1e6,
-        Goal::AtMost(15.0),
     );
     figures.add(
-        "  of it not mapped from files",
+        "… of which not file-backed, MB",
         agent.memory_kib("RssAnon")? * 1_024.0 / 1e6,
-        Goal::None,
     );
     Ok(())
 }

@@ -29,21 +29,21 @@ const LIMIT: Duration = Duration::from_mins(10);
 const IDLE: Duration = Duration::from_secs(20);
 const EDITS: usize = 100;
 
-/// The rows of the table: title, decimals, and the most that reaches the goal.
-const ROWS: [(&str, usize, Option<f64>); 9] = [
-    ("start until all are imported and synced, s", 1, Some(10.0)),
-    ("processor time of the dock until then, s", 1, None),
-    ("processor time of the API server until then, s", 1, None),
-    ("writes to either side in 20 s without a change", 0, Some(0.0)),
-    ("processor time of the dock in those 20 s, s", 2, None),
-    ("edit of a desired value until EdgeX has it, median, ms", 1, None),
-    ("the same, slowest of 100, ms", 1, Some(200.0)),
-    ("peak resident memory of the dock, MB", 1, Some(50.0)),
-    ("the same after a restart, MB", 1, Some(50.0)),
+/// The rows of the table, with their decimals.
+const ROWS: [(&str, usize); 9] = [
+    ("start until all are imported and synced, s", 1),
+    ("processor time of the dock until then, s", 1),
+    ("processor time of the API server until then, s", 1),
+    ("writes to either side in 20 s without a change", 0),
+    ("processor time of the dock in those 20 s, s", 2),
+    ("edit of a desired value until EdgeX has it, median, ms", 1),
+    ("the same, slowest of 100, ms", 1),
+    ("peak resident memory of the dock, MB", 1),
+    ("the same after a restart, MB", 1),
 ];
 type Figures = [f64; ROWS.len()];
 
-/// Measures 5,000 devices and writes the page of figures. `small` measures 200, and writes nothing.
+/// Measures 5,000 devices and writes its section of the performance page. `small` measures 200, and writes nothing.
 #[expect(clippy::print_stdout, reason = "the figures are the output")]
 pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let devices = match parts {
@@ -62,35 +62,15 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
                 .with_context(|| format!("with {kind:?}"))?,
         );
     }
-    let mut text = format!(
-        "\n| {devices} devices | with `tombolo up` | with kube-apiserver + etcd | goal |\n|---|--:|--:|---|\n"
-    );
-    for (row, (title, decimals, goal)) in ROWS.into_iter().enumerate() {
-        write!(text, "| {title} |")?;
-        for figure in columns.iter().map(|it| it[row]) {
-            let verdict = if goal.is_some_and(|most| figure > most) {
-                " (MISSED)"
-            } else {
-                ""
-            };
-            write!(text, " {figure:.decimals$}{verdict} |")?;
-        }
-        writeln!(
-            text,
-            " {} |",
-            goal.map(|most| format!("at most {most}")).unwrap_or_default()
-        )?;
+    let mut text =
+        format!("\n| {devices} devices | with `tombolo up` | with kube-apiserver + etcd |\n|---|--:|--:|\n");
+    for (row, (title, decimals)) in ROWS.into_iter().enumerate() {
+        let [ours, real] = [columns[0][row], columns[1][row]];
+        writeln!(text, "| {title} | {ours:.decimals$} | {real:.decimals$} |")?;
     }
     print!("{text}");
     if parts.is_empty() {
-        crate::page::write(
-            "device-figures.md",
-            "devices",
-            "iot",
-            "devices.md#figures",
-            "One run",
-            &text,
-        )?;
+        crate::page::write("iot", "One run", &text)?;
     }
     Ok(())
 }

@@ -70,56 +70,28 @@ pub(crate) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
     );
     let recovery = network.recovery(rounds).await?;
 
-    let mut text = "\n| | Tombolo | wireguard-go | goal | verdict |\n|---|--:|--:|---|---|\n".to_owned();
-    let mut row = |title: &str, (ours, theirs): (f64, Option<f64>), goal: &str, is_reached: Option<bool>| {
+    let mut text = "\n| | Tombolo | wireguard-go |\n|---|--:|--:|\n".to_owned();
+    let mut row = |title: &str, (ours, theirs): (f64, Option<f64>)| {
         let theirs = theirs.map_or_else(|| "-".to_owned(), |it| format!("{it:.1}"));
-        let verdict = is_reached.map_or("", |is_reached| if is_reached { "reached" } else { "MISSED" });
-        writeln!(text, "| {title} | {ours:.1} | {theirs} | {goal} | {verdict} |")
+        writeln!(text, "| {title} | {ours:.1} | {theirs} |")
     };
-    row(
-        "one TCP stream, median, Mbit/s",
-        rate,
-        "at least 1.2 times",
-        rate.1.map(|it| rate.0 >= 1.2 * it),
-    )?;
-    let is_small = memory.1.map(|it| 3.0 * memory.0 <= it);
-    row(
-        "peak resident memory of the larger end, MiB",
-        memory,
-        "at most 1/3",
-        is_small,
-    )?;
-    for (title, seconds) in [
+    row("one TCP stream, median, Mbit/s", rate)?;
+    row("peak resident memory of the larger end, MiB", memory)?;
+    let outages = [
         "a restart of the public endpoint",
         "a restart of the endpoint behind NAT",
         "an election",
-    ]
-    .iter()
-    .zip(recovery)
-    {
-        row(
-            &format!("outage at {title}, worst, s"),
-            (seconds, None),
-            "at most 5",
-            Some(seconds <= 5.0),
-        )?;
+    ];
+    for (title, seconds) in outages.iter().zip(recovery) {
+        row(&format!("outage at {title}, worst, s"), (seconds, None))?;
     }
     row(
         "planning 200 Gateways with 5,000 nodes, median, ms",
         (planning, None),
-        "under 50",
-        Some(planning < 50.0),
     )?;
     print!("{text}");
     if parts.is_empty() && peer.is_some() {
-        crate::page::write(
-            "network-figures.md",
-            "the pod network",
-            "raven",
-            "network.md#performance",
-            &format!("{rounds} rounds"),
-            &text,
-        )?;
+        crate::page::write("raven", &format!("{rounds} rounds"), &text)?;
     }
     Ok(())
 }

@@ -18,10 +18,10 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use crate::agents::{self, Arrival, NAMESPACE, VERSION, cluster_name};
-use crate::figures::{Figures, Goal, quantile};
+use crate::figures::{Figures, quantile};
 use crate::servers::{self, Process};
 
-/// As many as the goals speak of.
+/// The number of clusters in the run that writes the performance page.
 pub(crate) const CLUSTERS: usize = 5_000;
 /// Objects that each cluster gets: 30,000 in all.
 const OBJECTS: usize = 6;
@@ -188,11 +188,7 @@ pub(crate) async fn await_ready(kubeconfig: &Path) -> anyhow::Result<Client> {
 /// Runs everything with this many clusters.
 pub(crate) async fn run(count: usize, scratch: &Path) -> anyhow::Result<()> {
     let mut figures = Figures::default();
-    figures.add(
-        "open files that one process may have",
-        open_files()?,
-        Goal::AtLeast(3.0 * count as f64),
-    );
+    figures.add("open files that one process may have", open_files()?);
     let hub = Hub::start(scratch).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let empty_kib = hub.process.memory_kib("VmRSS")?;
@@ -203,9 +199,8 @@ pub(crate) async fn run(count: usize, scratch: &Path) -> anyhow::Result<()> {
     let start = Instant::now();
     await_tunnels(&hub, count).await?;
     figures.add(
-        format!("{count} clusters joined, with live tunnels, after s"),
+        "all clusters joined, with live tunnels, s",
         start.elapsed().as_secs_f64(),
-        Goal::None,
     );
     let before = Times::of(&hub, &agents)?;
     tokio::time::sleep(REST).await;
@@ -215,18 +210,17 @@ pub(crate) async fn run(count: usize, scratch: &Path) -> anyhow::Result<()> {
         ("agents", after.agents - before.agents),
     ] {
         let share = seconds / REST.as_secs_f64() * 100.0;
-        figures.add(format!("  idle {who}, % of one core"), share, Goal::None);
+        figures.add(format!("idle {who}, % of one core"), share);
     }
     let per_cluster = (hub.process.memory_kib("VmRSS")? - empty_kib) * 1_024.0 / 1_000.0 / count as f64;
-    figures.add(
-        "hub's memory per idle cluster, KB",
-        per_cluster,
-        Goal::AtMost(200.0),
-    );
+    figures.add("hub memory per idle cluster, KB", per_cluster);
 
     changes(&hub, &agents, count, &mut figures).await?;
     drop(restart(hub, &agents, scratch, count, &mut figures).await?);
-    figures.print();
+    let table = figures.print();
+    if count == CLUSTERS {
+        crate::page::write("tunnels", "One run", &table)?;
+    }
     Ok(())
 }
 
@@ -256,9 +250,8 @@ async fn changes(hub: &Hub, agents: &Agents, count: usize, figures: &mut Figures
         .await?;
     let moments = agents.await_version(&object_name(OBJECTS - 1), "1", count, start)?;
     figures.add(
-        format!("{} objects are where they belong, after s", OBJECTS * count),
+        format!("{} objects delivered, s", OBJECTS * count),
         quantile(&moments, 1.0),
-        Goal::None,
     );
     await_settled(hub, count).await?;
 
@@ -266,16 +259,14 @@ async fn changes(hub: &Hub, agents: &Agents, count: usize, figures: &mut Figures
     let start = hub.update(&object_name(0), "2").await?;
     let moments = agents.await_version(&object_name(0), "2", count, start)?;
     figures.add(
-        "one object's change reaches half of them after s",
+        "one object's change reaches half of the clusters, s",
         quantile(&moments, 0.5),
-        Goal::None,
     );
-    figures.add("  all of them", quantile(&moments, 1.0), Goal::AtMost(5.0));
+    figures.add("… all of them, s", quantile(&moments, 1.0));
     let after = Times::of(hub, agents)?;
     figures.add(
-        "  the agents' share of the CPU time, %",
+        "… the agents' share of the CPU time, %",
         after.share_since(&before),
-        Goal::None,
     );
     await_settled(hub, count).await?;
 
@@ -306,11 +297,10 @@ async fn changes(hub: &Hub, agents: &Agents, count: usize, figures: &mut Figures
         moments.extend(agents.await_version(&object_name(1), &version, 1, start)?);
     }
     figures.add(
-        "a change for one cluster arrives after s, median",
+        "a change for one cluster arrives, median, s",
         quantile(&moments, 0.5),
-        Goal::None,
     );
-    figures.add("  99 of 100", quantile(&moments, 0.99), Goal::AtMost(1.0));
+    figures.add("… p99, s", quantile(&moments, 0.99));
     Ok(())
 }
 
@@ -328,24 +318,15 @@ async fn restart(
     let start = agents::now();
     let hub = Hub::start(scratch).await?;
     figures.add(
-        "killed hub answers again after s",
+        "a killed hub answers again, s",
         agents::now().saturating_sub(start).as_secs_f64(),
-        Goal::None,
     );
     hub.update(&object_name(2), "2").await?;
     let first = agents.await_version(&object_name(2), "2", 1, start)?;
-    figures.add(
-        "  first change is served after s",
-        quantile(&first, 0.0),
-        Goal::AtMost(10.0),
-    );
+    figures.add("… serves its first change, s", quantile(&first, 0.0));
     let begin = Instant::now();
     await_tunnels(&hub, count).await?;
-    figures.add(
-        "  all tunnels are back after s more",
-        begin.elapsed().as_secs_f64(),
-        Goal::None,
-    );
+    figures.add("… all tunnels are back, further s", begin.elapsed().as_secs_f64());
     await_settled(&hub, count).await?;
     tokio::time::sleep(REST).await;
     let again = agents
@@ -353,11 +334,7 @@ async fn restart(
         .into_iter()
         .filter(|it| it.name != object_name(2))
         .count();
-    figures.add(
-        "  objects that were written again",
-        again as f64,
-        Goal::AtMost(0.0),
-    );
+    figures.add("… objects rewritten", again as f64);
     Ok(hub)
 }
 

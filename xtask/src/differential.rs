@@ -17,7 +17,7 @@ pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
     // As `test` builds it, so that nothing is built twice.
     let build = "build --quiet --locked --workspace --tests --bin differential";
     shell::run(&mut shell::cargo(&build.split(' ').collect::<Vec<_>>()))?;
-    let everything = ["run", "--report", "docs/differential.md"];
+    let everything = ["run", "--report", "tests/reports/differential.md"];
     let mut suite = Command::new(shell::target().join("debug/differential"));
     suite
         .args(if arguments.is_empty() {

@@ -21,7 +21,7 @@ use self::cloud::{CONFIG_MAPS, Cloud, SECRETS};
 use self::link::Link;
 use self::node::{Node, Program};
 use crate::client::Target;
-use crate::figures::{Goal, quantile};
+use crate::figures::quantile;
 
 const POOL: &str = "bench";
 const TIME_LIMIT: Duration = Duration::from_mins(2);
@@ -54,7 +54,7 @@ const SMALL: Size = Size {
     phase: Duration::from_secs(1),
 };
 
-/// A full run with YurtHub writes the page of figures.
+/// A full run with YurtHub writes its section of the performance page.
 #[expect(clippy::print_stdout, reason = "the figures are the output")]
 pub(crate) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let size = match arguments {
@@ -72,14 +72,7 @@ pub(crate) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
     text += &bench.with_pods().await.context("a node with pods")?;
     print!("{text}");
     if arguments.is_empty() && peer.is_some() {
-        crate::page::write(
-            "edge-figures.md",
-            "the edge proxy",
-            "edge",
-            "performance.md#the-edge-proxy",
-            "One run",
-            &text,
-        )?;
+        crate::page::write("edge", "One run", &text)?;
     }
     Ok(())
 }
@@ -131,30 +124,17 @@ impl Bench<'_> {
             );
         }
         let (services, updates) = (self.size.services, self.size.services / 2);
-        let theirs = |row: usize, factor: f64| columns.get(1).map(|column| column[row] * factor);
-        let rows = [
-            ("resident when idle, MB".into(), Goal::AtMost(15.0)),
-            (
-                format!("resident with {services} Services of 50 endpoints and 5 clients, MB"),
-                theirs(1, 0.25).map_or(Goal::None, Goal::AtMost),
-            ),
-            ("peak resident until then, MB".into(), Goal::None),
-            (
-                format!("p99 from write to watch event in a burst of {updates} updates, ms"),
-                theirs(3, 0.2).map_or(Goal::None, Goal::AtMost),
-            ),
-            (
-                "cached gets a second, offline".into(),
-                theirs(4, 5.0).map_or(Goal::None, Goal::AtLeast),
-            ),
+        let titles = [
+            "resident when idle, MB".into(),
+            format!("resident with {services} Services of 50 endpoints and 5 clients, MB"),
+            "peak resident until then, MB".into(),
+            format!("p99 from write to watch event in a burst of {updates} updates, ms"),
+            "cached gets a second, offline".into(),
         ];
-        let mut text = "\n| | Tombolo | YurtHub | goal | verdict |\n|---|--:|--:|---|---|\n".to_owned();
-        for (row, (title, goal)) in rows.into_iter().enumerate() {
-            let (ours, theirs) = (
-                columns[0][row],
-                theirs(row, 1.0).map_or("-".into(), |it| format!("{it:.1}")),
-            );
-            writeln!(text, "| {title} | {ours:.1} | {theirs} | {} |", judge(ours, goal))?;
+        let mut text = "\n| | Tombolo | YurtHub |\n|---|--:|--:|\n".to_owned();
+        for (row, title) in titles.into_iter().enumerate() {
+            let theirs = columns.get(1).map_or("-".into(), |it| format!("{:.1}", it[row]));
+            writeln!(text, "| {title} | {:.1} | {theirs} |", columns[0][row])?;
         }
         Ok(text)
     }
@@ -222,50 +202,33 @@ impl Bench<'_> {
             (
                 "p99 in the same burst with one watch straight on the API server, ms".into(),
                 floor,
-                Goal::None,
             ),
-            (
-                "gets a second straight from the API server".into(),
-                direct,
-                Goal::None,
-            ),
-            (
-                "forwarded gets, % of that".into(),
-                100.0 * forwarded / direct,
-                Goal::AtLeast(80.0),
-            ),
+            ("gets a second straight from the API server".into(), direct),
+            ("forwarded gets, % of that".into(), 100.0 * forwarded / direct),
             (
                 format!(
                     "start to ready, offline with {} stored objects, ms",
                     10 * services
                 ),
                 ready,
-                Goal::AtMost(200.0),
             ),
             (
                 "the first list of Services and EndpointSlices, kB from the cloud".into(),
                 list / 1e3,
-                Goal::None,
             ),
             (
                 "catching up after an outage in which 1 % changed, % of that".into(),
                 100.0 * catch_up / list,
-                Goal::AtMost(5.0),
             ),
             (
                 format!("{nodes} nodes without a leader, kB from the cloud"),
                 without / 1e3,
-                Goal::None,
             ),
-            (
-                "with a leader, % of that".into(),
-                100.0 * with / without,
-                Goal::AtMost(100.0 / 15.0),
-            ),
+            ("with a leader, % of that".into(), 100.0 * with / without),
         ];
-        let mut text = "\n| | Tombolo | goal | verdict |\n|---|--:|---|---|\n".to_owned();
-        for (title, figure, goal) in rows {
-            writeln!(text, "| {title} | {figure:.1} | {} |", judge(figure, goal))?;
+        let mut text = "\n| | Tombolo |\n|---|--:|\n".to_owned();
+        for (title, figure) in rows {
+            writeln!(text, "| {title} | {figure:.1} |")?;
         }
         Ok(text)
     }
@@ -397,19 +360,6 @@ impl Bench<'_> {
         }
         Ok(link.take_bytes())
     }
-}
-
-/// The cells "goal" and "verdict".
-fn judge(figure: f64, goal: Goal) -> String {
-    let (sign, limit, is_reached) = match goal {
-        Goal::AtMost(limit) => ("≤", limit, figure <= limit),
-        Goal::AtLeast(limit) => ("≥", limit, figure >= limit),
-        Goal::None => return "|".into(),
-    };
-    format!(
-        "{sign} {limit:.1} | {}",
-        if is_reached { "reached" } else { "MISSED" }
-    )
 }
 
 /// Repeats an attempt until it succeeds. The pause grows with the time waited, so it adds at most 5 % to a timing.

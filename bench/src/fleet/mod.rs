@@ -1,9 +1,9 @@
 //! The fleet: how soon a scheduler has bound many waiting Subscriptions to many clusters, and what a decision alone
 //! takes.
 //!
-//! On a real parent (etcd, with its sync, and kube-apiserver) ours and, if `TOMBOLO_CLUSTERNET_BIN` names the folder with
+//! On a Kubernetes hub (etcd, with its sync, and kube-apiserver) ours and, if `TOMBOLO_CLUSTERNET_BIN` names the folder with
 //! it, Clusternet's `clusternet-scheduler` with its client's limits lifted; each finds the same objects on a parent of its
-//! own. On the embedded parent its own scheduler.
+//! own. On the embedded hub its own scheduler.
 
 mod binding;
 mod data;
@@ -22,11 +22,11 @@ use crate::servers::{self, Kind, Server, Up};
 enum Part {
     /// Decisions alone.
     Placement,
-    /// The embedded parent.
+    /// The embedded hub.
     Embedded,
-    /// Ours on a real parent.
+    /// Ours on a Kubernetes hub.
     Real,
-    /// Clusternet's on a real parent.
+    /// Clusternet's on a Kubernetes hub.
     Clusternet,
 }
 
@@ -41,7 +41,7 @@ impl Part {
     }
 }
 
-/// Measures the named parts, all of them without names, and prints the table.
+/// Measures the named parts, or all. A run of all with Clusternet writes its section of the performance page.
 pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let clusternet = std::env::var_os("TOMBOLO_CLUSTERNET_BIN").map(PathBuf::from);
     let mut parts = names
@@ -83,7 +83,7 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
                     .await
                     .context("Clusternet's")?;
                 table.add(Figure::Seconds, Kind::Kubernetes, found.seconds);
-                // What the embedded parent is held against.
+                // What the embedded hub is held against.
                 table.add(Figure::EmbeddedSeconds, Kind::Kubernetes, found.seconds);
                 table.add(
                     Figure::ProcessorSeconds,
@@ -94,7 +94,10 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
             }
         }
     }
-    table.print();
+    let table = table.print();
+    if names.is_empty() && clusternet.is_some() {
+        crate::page::write("fleet", "One run", &table)?;
+    }
     Ok(())
 }
 
@@ -105,7 +108,7 @@ struct Taken {
     peak_mb: f64,
 }
 
-/// Fills a real parent, then starts a scheduler and waits.
+/// Fills a Kubernetes hub, then starts a scheduler and waits.
 async fn real(
     realkube: &Path,
     scratch: &Path,
@@ -133,7 +136,7 @@ async fn real(
     Ok(taken)
 }
 
-/// Fills an embedded parent that has no scheduler, then starts it again with its own.
+/// Fills an embedded hub that has no scheduler, then starts it again with its own.
 async fn embedded(scratch: &Path, table: &mut Table) -> anyhow::Result<()> {
     let filling = Server::up(scratch, Up::WithoutScheduler).await?;
     let expected = data::fill(&filling.target, data::Definitions::There).await?;

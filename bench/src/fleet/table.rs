@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::report::{Goal, shown};
+use crate::report::shown;
 use crate::servers::Kind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,40 +39,23 @@ impl Figure {
 
     fn title(self) -> &'static str {
         match self {
-            Self::Seconds => "etcd+apiserver: all bound, s",
-            Self::ProcessorSeconds => "  the scheduler's CPU time, s",
-            Self::PeakMb => "  its peak memory, MB",
+            Self::Seconds => "on Kubernetes: all bound, s",
+            Self::ProcessorSeconds => "… the scheduler's CPU time, s",
+            Self::PeakMb => "… its peak memory, MB",
             Self::EmbeddedSeconds => "embedded hub: all bound, s",
-            Self::EmbeddedProcessorSeconds => "  CPU time of the whole process, s",
-            Self::ReplicationMicros => "decision, replicated to all of 5,000, us",
-            Self::ReplicationFewMicros => "  to 500 of them, us",
-            Self::DynamicMicros => "  divided by room, the usual sample, us",
-            Self::DynamicAllMicros => "  divided by room among all of them, us",
-            Self::ChangeMicros => "a cluster is relabelled: index, us",
-            Self::ChangeWakes => "  Subscriptions of 2,000 looked at",
-            Self::ChangeDecides => "  of these it really concerns",
-        }
-    }
-
-    fn goal(self) -> Goal {
-        match self {
-            Self::Seconds => Goal::TimesLess(10.0),
-            Self::PeakMb => Goal::TimesLess(2.0),
-            Self::EmbeddedSeconds => Goal::TimesLess(30.0),
-            Self::ReplicationMicros => Goal::AtMost(100.0),
-            Self::DynamicMicros => Goal::AtMost(500.0),
-            Self::ProcessorSeconds
-            | Self::EmbeddedProcessorSeconds
-            | Self::ReplicationFewMicros
-            | Self::DynamicAllMicros
-            | Self::ChangeMicros
-            | Self::ChangeWakes
-            | Self::ChangeDecides => Goal::None,
+            Self::EmbeddedProcessorSeconds => "… CPU time of the whole process, s",
+            Self::ReplicationMicros => "decision: replicate to all 5,000 clusters, µs",
+            Self::ReplicationFewMicros => "… to 500 of them, µs",
+            Self::DynamicMicros => "… divide by capacity, default sample, µs",
+            Self::DynamicAllMicros => "… divide by capacity, all clusters, µs",
+            Self::ChangeMicros => "a cluster is relabelled: index update, µs",
+            Self::ChangeWakes => "… Subscriptions requeued, of 2,000",
+            Self::ChangeDecides => "… of which really affected",
         }
     }
 }
 
-/// Figures of ours and of Clusternet's, which is listed under the parent that it needs.
+/// Figures by scheduler. Clusternet's are under [`Kind::Kubernetes`], the hub that it needs.
 #[derive(Debug, Default)]
 pub(super) struct Table(BTreeMap<(Figure, Kind), f64>);
 
@@ -84,33 +67,28 @@ impl Table {
         } else {
             "clusternet"
         };
-        eprintln!("{whose}: {}: {value:.2}", figure.title().trim());
+        eprintln!("{whose}: {}: {value:.2}", figure.title());
         self.0.insert((figure, kind), value);
     }
 
+    /// Prints the table as Markdown, and returns it.
     #[expect(clippy::print_stdout, reason = "the result of a command line tool")]
-    pub(super) fn print(&self) {
-        println!(
-            "3,000 ready clusters, 2,000 waiting Subscriptions of 300 clusters each; all on one machine"
-        );
-        println!(
-            "{:40} {:>10} {:>10} {:>9}   {:8}",
-            "", "tombolo", "clusternet", "x theirs", "goal"
-        );
-        for figure in Figure::ALL {
+    pub(super) fn print(&self) -> String {
+        let rows = Figure::ALL.map(|figure| {
             let of = |kind: Kind| self.0.get(&(figure, kind)).copied();
             let (ours, theirs) = (of(Kind::Tombolo), of(Kind::Kubernetes));
             let ratio = ours.zip(theirs).map(|(ours, theirs)| theirs / ours);
-            let goal = figure.goal();
-            println!(
-                "{:40} {:>10} {:>10} {:>9}   {:8} {}",
+            format!(
+                "| {} | {} |\n",
                 figure.title(),
-                shown(ours),
-                shown(theirs),
-                shown(ratio),
-                goal.text(),
-                goal.verdict(ours, ratio, None),
-            );
-        }
+                [ours, theirs, ratio].map(shown).join(" | ")
+            )
+        });
+        let table = format!(
+            "\n| | Tombolo | Clusternet | ratio |\n|---|--:|--:|--:|\n{}",
+            rows.concat()
+        );
+        print!("{table}");
+        table
     }
 }

@@ -53,7 +53,7 @@ const ROWS: [(&str, usize); 6] = [
 ];
 type Figures = [f64; ROWS.len()];
 
-/// Measures both sizes and, with Yurt-Manager, writes the page of figures. `small` measures only a tenth.
+/// Measures both sizes and, with Yurt-Manager, writes its section of the performance page. `small` measures only a tenth.
 #[expect(clippy::print_stdout, reason = "the figures are the output")]
 pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let size = match parts {
@@ -77,14 +77,7 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
     let text = table(size, tenth, ours, theirs)?;
     print!("{text}");
     if parts.is_empty() && peer.is_some() {
-        crate::page::write(
-            "pool-figures.md",
-            "node pools",
-            "pools",
-            "performance.md#node-pools",
-            "One run",
-            &text,
-        )?;
+        crate::page::write("pools", "One run", &text)?;
     }
     Ok(())
 }
@@ -96,29 +89,16 @@ fn table(
     theirs: Option<Figures>,
 ) -> anyhow::Result<String> {
     let mut text = format!(
-        "\n| {} nodes in {} pools, {} YurtAppSets of {} pools | Tombolo at a tenth | Tombolo | Yurt-Manager | goal | verdict |\n|---|--:|--:|--:|---|---|\n",
+        "\n| {} nodes in {} pools, {} YurtAppSets of {} pools | Tombolo at a tenth | Tombolo | Yurt-Manager |\n|---|--:|--:|--:|\n",
         size.nodes(),
         size.pools,
         size.sets,
         size.pools_per_set,
     );
-    let share = |row: usize, divisor: f64| theirs.map(|theirs| ours[row] * divisor <= theirs[row]);
-    let goals = [
-        ("no later", share(0, 1.0)),
-        ("at most 1/5", share(1, 5.0)),
-        ("at most 1/4", share(2, 4.0)),
-        ("", None),
-        ("none", Some(ours[4] < 1.0)),
-        ("", None),
-    ];
-    for (row, ((name, decimals), (goal, is_reached))) in ROWS.into_iter().zip(goals).enumerate() {
+    for (row, (name, decimals)) in ROWS.into_iter().enumerate() {
         let [tenth, ours, theirs] = [tenth, Some(ours), theirs]
             .map(|it| it.map_or_else(|| "-".to_owned(), |it| format!("{:.decimals$}", it[row])));
-        let verdict = is_reached.map_or("", |is_reached| if is_reached { "reached" } else { "MISSED" });
-        writeln!(
-            text,
-            "| {name} | {tenth} | {ours} | {theirs} | {goal} | {verdict} |"
-        )?;
+        writeln!(text, "| {name} | {tenth} | {ours} | {theirs} |")?;
     }
     Ok(text)
 }

@@ -29,7 +29,7 @@ const PORT: u16 = 17_300;
 const POSTGRES_PORT: &str = "17302";
 const SYNC_LIMIT: Duration = Duration::from_mins(15);
 
-/// Runs the parts `postgres` and `sqlite`, or both; a run of both with Clusterpedia writes the page of figures.
+/// Runs the parts `postgres` and `sqlite`, or both; a run of both with Clusterpedia writes its section of the performance page.
 #[expect(clippy::print_stdout, reason = "the figures are the output")]
 pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     if let Some(unknown) = parts.iter().find(|part| !["postgres", "sqlite"].contains(part)) {
@@ -55,14 +55,7 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
     }
     print!("{text}");
     if parts.is_empty() && peer.is_some() {
-        crate::page::write(
-            "search-figures.md",
-            "search",
-            "search",
-            "performance.md#search",
-            "One run",
-            &text,
-        )?;
+        crate::page::write("search", "One run", &text)?;
     }
     Ok(())
 }
@@ -71,12 +64,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn verdict(is_reached: bool) -> &'static str {
-    if is_reached { "reached" } else { "MISSED" }
-}
-
 fn comparison(ours: [f64; 5], theirs: Option<[f64; 5]>) -> anyhow::Result<String> {
-    let mut text = "\n| PostgreSQL, 10 clusters of 10,000 pods | Tombolo | Clusterpedia | times better | goal | verdict |\n|---|--:|--:|--:|---|---|\n".to_owned();
+    let mut text = "\n| PostgreSQL, 10 clusters of 10,000 pods | Tombolo | Clusterpedia | times better |\n|---|--:|--:|--:|\n".to_owned();
     let names = [
         "first sync, s",
         "peak resident memory in it, MB",
@@ -88,35 +77,33 @@ fn comparison(ours: [f64; 5], theirs: Option<[f64; 5]>) -> anyhow::Result<String
         match theirs.map(|theirs| theirs[index]) {
             Some(theirs) => writeln!(
                 text,
-                "| {name} | {ours:.2} | {theirs:.2} | {:.1} | 5 | {} |",
-                theirs / ours,
-                verdict(theirs >= 5.0 * ours)
+                "| {name} | {ours:.2} | {theirs:.2} | {:.1} |",
+                theirs / ours
             )?,
-            None => writeln!(text, "| {name} | {ours:.2} | - | - | 5 | |")?,
+            None => writeln!(text, "| {name} | {ours:.2} | - | - |")?,
         }
     }
     Ok(text)
 }
 
 fn growth(small: [f64; 12], large: [f64; 12]) -> anyhow::Result<String> {
-    let mut text = "\n| SQLite, 100 clusters | 100,000 pods | 1,000,000 pods | goal | verdict |\n|---|--:|--:|---|---|\n".to_owned();
+    let mut text = "\n| SQLite, 100 clusters | 100,000 pods | 1,000,000 pods |\n|---|--:|--:|\n".to_owned();
     let rows = [
-        ("first sync, s", 119.0),
-        ("a page of 500 by label, ms", 20.0),
-        ("a get, ms", 2.0),
-        ("`find` by image, up to 500, ms", 100.0),
-        ("`find status:CrashLoopBackOff`, up to 500, ms", 100.0),
-        ("`find status:Running`, 500, ms", 100.0),
-        ("`find is:unhealthy`, up to 500, ms", 100.0),
-        ("`find --count-by image`, ms", 1_000.0),
-        ("the last hour's history after the first sync, ms", 200.0),
-        ("longest delay to a watch at 2,000 changes / s, ms", 1_000.0),
-        ("the last hour's history after 20,000 changes, 500, ms", 200.0),
-        ("peak resident memory, MB", 173.0),
+        "first sync, s",
+        "a page of 500 by label, ms",
+        "a get, ms",
+        "`find` by image, up to 500, ms",
+        "`find status:CrashLoopBackOff`, up to 500, ms",
+        "`find status:Running`, 500, ms",
+        "`find is:unhealthy`, up to 500, ms",
+        "`find --count-by image`, ms",
+        "the last hour's history after the first sync, ms",
+        "longest delay to a watch at 2,000 changes / s, ms",
+        "the last hour's history after 20,000 changes, 500, ms",
+        "peak resident memory, MB",
     ];
-    for (((name, goal), small), large) in rows.into_iter().zip(small).zip(large) {
-        let verdict = verdict(large <= goal);
-        writeln!(text, "| {name} | {small:.2} | {large:.2} | {goal} | {verdict} |")?;
+    for ((name, small), large) in rows.into_iter().zip(small).zip(large) {
+        writeln!(text, "| {name} | {small:.2} | {large:.2} |")?;
     }
     Ok(text)
 }

@@ -102,7 +102,13 @@ async fn run(suite: &Suite, options: Run) -> Result<bool> {
     let report = suite.run(options.seeds).await?;
     writeln!(stdout(), "{report}")?;
     if let Some((file, api_flags)) = options.report.zip(options.api_flags) {
-        std::fs::write(file, report.markdown(&api_flags))?;
+        let git = std::process::Command::new("git")
+            .args(["describe", "--always", "--dirty"])
+            .output()?;
+        std::fs::write(
+            file,
+            report.markdown(String::from_utf8(git.stdout)?.trim(), &api_flags),
+        )?;
     }
     let is_clean = report.is_clean();
     if options.record {

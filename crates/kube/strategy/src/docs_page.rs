@@ -1,4 +1,4 @@
-//! Keeps `docs/kinds.md` current: compares this crate's strategies with the rules that Kubernetes has.
+//! Keeps `docs/reference/kinds.md` current: compares this crate's strategies with the rules that Kubernetes has.
 
 use machinery::builtin::{Resource, resources};
 
@@ -127,7 +127,7 @@ Generated from the records in `crates/kube/strategy` by `UPDATE_EXPECT=1 cargo t
 
 `done`: the embedded API server has such rules for the kind. `-`: Kubernetes 1.34, with its default feature gates, has
 none. `not done`: Kubernetes has them, but they are not implemented. `tests/differential` checks that the responses are
-the same; known differences are in [differences.md](differences.md). Every kind has its metadata and the types of its
+the same; known differences are in [kube-apiserver.md](kube-apiserver.md). Every kind has its metadata and the types of its
 fields checked, and a `status` subresource keeps spec and status apart.
 ";
 
@@ -172,8 +172,11 @@ fn the_page_of_kinds_is_current() {
             subresources.join(", ")
         ));
     }
-    expect_test::expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/kinds.md")]
-        .assert_eq(&(lines.join("\n") + "\n"));
+    expect_test::expect_file![concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../docs/reference/kinds.md"
+    )]
+    .assert_eq(&(lines.join("\n") + "\n"));
 }
 
 #[test]

@@ -200,7 +200,7 @@ pub enum FlagError {
     #[error("--feature-gates: {0:?} is not NAME=true or NAME=false")]
     Syntax(String),
     /// There is no such gate.
-    #[error("--feature-gates: unknown gate {0:?}; docs/search.md lists them")]
+    #[error("--feature-gates: unknown gate {0:?}; the gates are {known}", known = Gates::default().by_name().map(|(name, _)| name).join(", "))]
     Unknown(String),
     /// A flag of forwarding is set without its gate.
     #[error("the flags of forwarding need --feature-gates=AllowProxyRequestToClusters=true")]
@@ -227,22 +227,44 @@ impl Gates {
             let syntax = || FlagError::Syntax(pair.to_owned());
             let (name, value) = pair.split_once('=').ok_or_else(syntax)?;
             let value = value.trim().to_ascii_lowercase().parse().map_err(|_| syntax())?;
-            *match name.trim() {
-                "PruneManagedFields" => &mut gates.prune_managed_fields,
-                "PruneLastAppliedConfiguration" => &mut gates.prune_last_applied_configuration,
-                "AllowSyncAllCustomResources" => &mut gates.allow_sync_all_custom_resources,
-                "AllowSyncAllResources" => &mut gates.allow_sync_all_resources,
-                "IgnoreSyncLease" => &mut gates.ignore_sync_lease,
-                "ClusterAuthenticationFromSecret" => &mut gates.cluster_authentication_from_secret,
-                "AllowProxyRequestToClusters" => &mut gates.allow_proxy_request_to_clusters,
-                "AllowRawSQLQuery" => &mut gates.allow_raw_sql_query,
-                "AllowParameterizedSQLQuery" => &mut gates.allow_parameterized_sql_query,
-                "RemainingItemCount" => &mut gates.remaining_item_count,
-                name if WITHOUT_EFFECT.contains(&name) => continue,
-                name => return Err(FlagError::Unknown(name.to_owned())),
-            } = value;
+            let name = name.trim();
+            match gates.by_name().into_iter().find(|(known, _)| *known == name) {
+                Some((_, gate)) => *gate = value,
+                None if WITHOUT_EFFECT.contains(&name) => {}
+                None => return Err(FlagError::Unknown(name.to_owned())),
+            }
         }
         Ok(gates)
+    }
+
+    fn by_name(&mut self) -> [(&'static str, &mut bool); 10] {
+        [
+            ("PruneManagedFields", &mut self.prune_managed_fields),
+            (
+                "PruneLastAppliedConfiguration",
+                &mut self.prune_last_applied_configuration,
+            ),
+            (
+                "AllowSyncAllCustomResources",
+                &mut self.allow_sync_all_custom_resources,
+            ),
+            ("AllowSyncAllResources", &mut self.allow_sync_all_resources),
+            ("IgnoreSyncLease", &mut self.ignore_sync_lease),
+            (
+                "ClusterAuthenticationFromSecret",
+                &mut self.cluster_authentication_from_secret,
+            ),
+            (
+                "AllowProxyRequestToClusters",
+                &mut self.allow_proxy_request_to_clusters,
+            ),
+            ("AllowRawSQLQuery", &mut self.allow_raw_sql_query),
+            (
+                "AllowParameterizedSQLQuery",
+                &mut self.allow_parameterized_sql_query,
+            ),
+            ("RemainingItemCount", &mut self.remaining_item_count),
+        ]
     }
 }
 
@@ -292,6 +314,8 @@ mod tests {
         };
         assert_eq!(gates, Ok(expected));
         assert_eq!(Gates::parse("Nope=true"), Err(FlagError::Unknown("Nope".into())));
+        let message = FlagError::Unknown("Nope".into()).to_string();
+        assert!(message.contains("are PruneManagedFields, Prune"), "{message}");
         assert_eq!(
             Gates::parse("IgnoreSyncLease"),
             Err(FlagError::Syntax("IgnoreSyncLease".into()))

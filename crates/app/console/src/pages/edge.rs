@@ -60,10 +60,11 @@ pub(super) async fn sections(
     );
     let is_empty = |it: &Loaded<Objects>| matches!(it, Some(Ok(objects)) if objects.is_empty());
     if [&pools, &sets, &gateways, &devices].into_iter().all(is_empty) {
-        let hint = "No node pools, gateways or devices. With the component edge installed, try:";
+        let hint =
+            "No node pools, gateways or devices. With the component edge installed, start with a NodePool:";
         return vec![Section::new(
             "Node pools",
-            [Block::hint(hint, "kubectl apply -f examples/edge")],
+            [Block::hint(hint, "kubectl explain nodepools.spec")],
         )];
     }
     if let Some(Err(error)) = &pools {
@@ -100,8 +101,8 @@ pub(super) async fn sections(
             "Node pools",
             pools,
             (
-                "There are none. For an example:",
-                "kubectl apply -f examples/edge",
+                "There are none. To see the fields of a NodePool:",
+                "kubectl explain nodepools.spec",
             ),
             &|all| pool_table(all, &nodes, cluster, location),
         ),
@@ -109,8 +110,8 @@ pub(super) async fn sections(
             "Workloads per pool",
             sets,
             (
-                "There is no YurtAppSet. For an example:",
-                "kubectl apply -f examples/edge",
+                "There is no YurtAppSet. To see its fields:",
+                "kubectl explain yurtappsets.spec",
             ),
             &|all| set_table(all, cluster, location),
         ),
@@ -118,7 +119,7 @@ pub(super) async fn sections(
             "Gateways",
             gateways,
             (
-                "No Gateway connects the regions. Create one for each (docs/network.md), and check with",
+                "No Gateway connects the regions. Create one for each, and check with",
                 "tombolo raven diagnose",
             ),
             &|all| network::blocks(all, &reports, now, location),

@@ -385,7 +385,7 @@ async fn logs(
         _ => link("Current run", location.with("previous", "")),
     };
     let needs_gate = member.is_none() && matches!(log, Some(Err(_)));
-    let hint = needs_gate.then(|| Block::text("This cluster is not a member of the fleet, so its logs need search's forwarding (docs/search.md)."));
+    let hint = needs_gate.then(|| Block::text("This cluster is not a member of the fleet, so its logs need search's feature gate AllowProxyRequestToClusters."));
     let show = |log: Value| {
         vec![if log == "" {
             Block::text("The log is empty.")

@@ -201,8 +201,8 @@ fn rollouts(report: &Report, snapshot: &Snapshot, location: &Location) -> Vec<Bl
         return vec![Block::text("You may not list Rollouts.")];
     } else if all().next().is_none() {
         return vec![Block::hint(
-            "No application is delivered in waves. To add a Rollout:",
-            "tombolo apply -f examples/rollout",
+            "No application is delivered in waves. To see the fields of a Rollout:",
+            "kubectl explain rollouts.spec",
         )];
     } else if open.is_empty() {
         return vec![Block::text("No rollout is under way.")];

@@ -378,7 +378,7 @@ pub(crate) struct KubeconfigArgs {
     #[arg(required_unless_present_any = ["search", "node", "templates"])]
     pub(crate) cluster: Option<String>,
     /// For kubectl, Helm and other tools to manage templates. Templates have no status or pods: use `tombolo status`
-    /// instead of `helm --wait`. It contains your own credential. See docs/templates.md.
+    /// instead of `helm --wait`. It contains your own credential.
     #[arg(long, conflicts_with_all = ["cluster", "search", "node"])]
     pub(crate) templates: bool,
     /// With --templates: add what is created to this Subscription's feeds, and show only what was written that way.

@@ -149,7 +149,7 @@ pub(crate) enum ClientCommand {
     /// Each problem comes with its cause, down to why a pod does not start, and with the command to run next. Exit code: 0 if
     /// there are only warnings, 1 if there are errors, 2 if the hub cannot be read.
     Status(StatusArgs),
-    /// List or label member clusters.
+    /// List, label, cordon or remove member clusters.
     Clusters(ClustersArgs),
     /// Explain why a Subscription is or is not scheduled to each cluster.
     Explain(ExplainArgs),
@@ -167,7 +167,7 @@ pub(crate) enum ClientCommand {
     Logs(MemberArgs),
     /// Forward local ports to a pod in a member cluster.
     PortForward(MemberArgs),
-    /// Prints what a cluster needs to join; with --edge, makes this machine an edge node.
+    /// Print what a cluster needs to join; with --edge, make this machine an edge node.
     Join(JoinArgs),
     /// Remove a member cluster from the fleet and clean up both sides, or revert an edge node (--edge).
     Leave(LeaveArgs),
@@ -179,13 +179,14 @@ pub(crate) enum ClientCommand {
     Backup(BackupArgs),
     /// Restore a backup into a new data directory for `tombolo up`.
     ///
-    /// Objects in member clusters that the backup does not know are kept until you release them: see docs/recovery.md.
+    /// Objects in member clusters that the backup does not know are kept until you remove the annotation
+    /// clusters.tombolo.io/hold-orphans from their ManagedCluster.
     Restore(RestoreArgs),
     /// Test an import policy against objects from files.
     ///
-    /// It needs no cluster, and explains each result. Exit code 1 if the policy fails. See docs/import.md.
+    /// It needs no cluster, and explains each result. Exit code 1 if the policy fails.
     Import(ImportArgs),
-    /// Prints the manifests that install the hub on a Kubernetes cluster.
+    /// Print the manifests that install the hub on a Kubernetes cluster.
     Install(InstallArgs),
     /// Print only the CRDs.
     Crds(ComponentArgs),

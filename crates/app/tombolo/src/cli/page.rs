@@ -1,4 +1,4 @@
-//! Generates the command-line reference, `docs/cli.md`, from `--help`.
+//! Generates the command-line reference, `docs/reference/cli.md`, from `--help`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -35,8 +35,8 @@ fn page() -> String {
     root.build();
     sections(&mut text, "tombolo", &root);
     text.push_str(
-        "\n## Flags of the daemons that the roles replace\n\nThe roles take these too, so that a command line goes on working; they do \
-         nothing, and the log says so.\n\n| flags | of | because |\n|---|---|---|\n",
+        "\n## Ignored flags\n\nThe roles accept these flags of the programs that they replace, so that existing command lines keep \
+         working. They have no effect, and each logs a warning.\n\n| flags | of | because |\n|---|---|---|\n",
     );
     for FlagGroup {
         flags,
@@ -57,14 +57,14 @@ fn page() -> String {
 
 #[test]
 fn page_is_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/cli.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/cli.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, page()).expect("the page can be written");
     }
     let found = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == page(),
-        "docs/cli.md is stale: run `cargo xtask codegen cli`"
+        "docs/reference/cli.md is stale: run `cargo xtask codegen cli`"
     );
 }
 

@@ -15,7 +15,7 @@ use super::roles::RoleArgs;
 pub(crate) struct PoolsArgs {
     #[command(flatten)]
     pub(crate) role: RoleArgs,
-    /// The controllers to run: NAME enables one, -NAME disables it, and * enables all others (see docs/pools.md).
+    /// The controllers to run: NAME enables one, -NAME disables it, and * enables all others.
     #[arg(
         long,
         value_name = "LIST",

@@ -111,7 +111,7 @@ pub(crate) struct ControllersArgs {
     #[arg(long, value_name = "KIND")]
     pub(crate) replica_path: Vec<controllers::CustomKind>,
     /// The kubeconfig of a Cluster API management cluster. Its workload clusters join automatically, as configured in
-    /// its Secret capi-system/clusternet-cluster-api (see docs/cluster-api.md).
+    /// its Secret capi-system/clusternet-cluster-api.
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CLUSTER_API_KUBECONFIG")]
     pub(crate) cluster_api_kubeconfig: Option<PathBuf>,
     /// How long edits of a delivered Subscription must pause before they take effect, such as 250ms or 2s; 0 for no

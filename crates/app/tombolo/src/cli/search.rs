@@ -79,7 +79,7 @@ pub(crate) struct SearchArgs {
     /// Accept kubeconfigs in objects that run programs or read files. Whoever writes one then controls this process.
     #[arg(long)]
     allow_unsafe_kubeconfigs: bool,
-    /// Authorize each query by cluster, namespace and resource (see docs/search.md).
+    /// Authorize each query by cluster, namespace and resource, with RBAC rules of the group search.tombolo.io.
     #[arg(long)]
     authorize_objects: bool,
     /// How long the history of changes is kept; 0 turns it off.

@@ -59,7 +59,7 @@ fn rejections_costs_and_results_match_kube_apiserver() {
     for line in include_str!("../data/cel.jsonl").lines() {
         let recorded: Value = serde_json::from_str(line).unwrap();
         let ours = evaluate(&subject, recorded["rule"].as_str().unwrap());
-        // Refused here too, but `reverse` is not undeclared: lists have it (see docs/differences.md).
+        // Refused here too, but `reverse` is not undeclared: lists have it (see docs/reference/kube-apiserver.md).
         if recorded["rule"] == "self.show[self.s.reverse()]" && ours["refused"].is_string() {
             continue;
         }

@@ -1,4 +1,4 @@
-//! A PlatformAdmin, and the steps of docs/devices.md with the ServiceAccount that it creates.
+//! A PlatformAdmin, and the steps of docs/edge/devices.md with the ServiceAccount that it creates.
 
 use e2e::{Process, contains, free_ports, tombolo, wait_for};
 use serde_json::json;
