@@ -32,7 +32,7 @@ pub use cache::{Cache, CacheOptions, Change, Changes};
 pub use client::{Bounds, Client, ListResult};
 pub use elect::{Elector, ElectorConfig, Leadership};
 pub use error::{BoxError, Error};
-pub use https::{Connection, Dialer, Trust};
+pub use https::{BundleVerifier, Connection, Dialer, Trust};
 pub use key::ObjectKey;
 pub use kubeconfig::{ConfigOverrides, Kubeconfig, Target};
 pub use mapper::{Discovered, Discovery, Mapper};

@@ -312,15 +312,15 @@ pub(crate) fn ca_bundle(field: &Value) -> Option<String> {
 
 /// Trusts exactly some authorities, or those of the machine if none are given; shows `identity` if there is one.
 pub(crate) fn tls_config(ca_pem: Option<&str>, identity: Option<&Identity>) -> Result<ClientConfig, Error> {
-    let mut roots = RootCertStore::empty();
     let Some(pem) = ca_pem else {
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         return Ok(pki::client_config_with_roots(roots, identity)?);
     };
-    let mut config = pki::client_config_with_roots(roots, identity)?;
-    config
-        .dangerous()
-        .set_certificate_verifier(Arc::new(pki::CaBundle::new(pem)?));
+    let mut config = pki::client_config_with_roots(pki::roots(pem)?, identity)?;
+    let cas = pki::certificates(pem)?.iter().map(|der| der.to_vec()).collect();
+    let verifier = kubeio::BundleVerifier::new(cas).expect("`roots` found a valid trust anchor");
+    config.dangerous().set_certificate_verifier(verifier);
     Ok(config)
 }
 

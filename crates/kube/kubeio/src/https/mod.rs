@@ -26,6 +26,7 @@ pub use self::dial::Dialer;
 use self::pool::Pool;
 pub(crate) use self::pool::{Dedicated, NotSent};
 pub(crate) use self::proxy::Proxy;
+pub use self::tls::BundleVerifier;
 use crate::error::{BoxError, Error};
 use crate::transport::{Body, Transport};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::Uri;
 use kube::client::ConfigExt as _;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
@@ -58,10 +58,8 @@ pub(super) fn for_server(config: &kube::Config) -> Result<ClientConfig, BoxError
     if let Some(cas) = anonymous.root_cert.filter(|cas| !cas.is_empty())
         && config.root_cert_file.is_none()
     {
-        let chains =
-            WebPkiServerVerifier::builder_with_provider(root_store(&cas).into(), provider()).build()?;
-        let verifier = Arc::new(BundleVerifier { cas, chains });
-        tls.dangerous().set_certificate_verifier(verifier);
+        tls.dangerous()
+            .set_certificate_verifier(BundleVerifier::new(cas)?);
     }
     Ok(tls)
 }
@@ -97,11 +95,24 @@ pub(super) fn client_certificate(chain: &[u8], key: &[u8]) -> Result<Arc<Certifi
     Ok(Arc::new(CertifiedKey::new(chain, key)))
 }
 
-/// Also accepts a server certificate that is itself in the CA bundle, such as one from `openssl req -x509`.
+/// Verifies a server against a CA bundle. It also accepts a server certificate that is itself in the bundle: those from
+/// `openssl req -x509` are marked as CAs, which Web PKI rules reject.
 #[derive(Debug)]
-struct BundleVerifier {
+pub struct BundleVerifier {
     cas: Vec<Vec<u8>>,
     chains: Arc<WebPkiServerVerifier>,
+}
+
+impl BundleVerifier {
+    /// Takes DER certificates.
+    ///
+    /// # Errors
+    /// None of them is a valid trust anchor.
+    pub fn new(cas: Vec<Vec<u8>>) -> Result<Arc<Self>, VerifierBuilderError> {
+        let chains =
+            WebPkiServerVerifier::builder_with_provider(root_store(&cas).into(), provider()).build()?;
+        Ok(Arc::new(Self { cas, chains }))
+    }
 }
 
 impl ServerCertVerifier for BundleVerifier {

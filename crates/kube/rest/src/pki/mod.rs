@@ -1,7 +1,6 @@
 //! The certificates and keys of an embedded control plane: created on the first start, loaded and renewed on later
 //! ones. Files go through [`clock::disk::Disk`], which gives them mode 0600. The entry type is [`Pki`].
 
-mod bundle;
 mod files;
 mod issue;
 mod kubeconfig;
@@ -14,12 +13,11 @@ use clock::Env;
 use clock::disk::Disk;
 use jiff::{SignedDuration, Timestamp};
 
-pub use bundle::CaBundle;
 pub use issue::{Authority, Identity};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use rotation::{Phase, Step};
 pub use tls::{ServingCertificate, client_config, provider, server_config};
-pub use tls::{client_config_with_roots, roots};
+pub use tls::{certificates, client_config_with_roots, roots};
 
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 pub const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
