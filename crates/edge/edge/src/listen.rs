@@ -9,11 +9,9 @@ use std::time::Duration;
 use http::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rest::listen::{Handle, Limits};
-use rest::throttled_log::ThrottledLog;
+use rest::listen::{Handle, Limits, serve_connections};
 use rest::{Body, Peer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 
 /// Where a request came in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,38 +45,20 @@ pub(crate) async fn serve_plain(
     handler: Arc<dyn Handle>,
     limits: Limits,
 ) {
-    let (mut connections, complaint) = (JoinSet::new(), ThrottledLog::default());
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            Some(_) = connections.join_next() => continue,
-            accepted = listener.borrow().accept() => accepted,
-        };
-        match accepted {
-            Ok((_, address)) if connections.len() >= limits.connections => {
-                complaint.warn("too many connections are open: a new one is closed", &address);
-            }
-            Ok((stream, address)) => {
-                let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-                connections.spawn(serve_connection(stream, address, Arc::clone(&handler), limits));
-            }
-            Err(error) => {
-                complaint.warn("connections cannot be accepted", &error);
-                // Most often descriptors ran out, and others must close theirs first.
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    }
+    let serve = |stream, address| serve_connection(stream, address, Arc::clone(&handler), limits);
+    serve_connections(listener.borrow(), limits, serve).await;
 }
 
 /// A request extension: both ends of the connection are loopback addresses.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OverLoopback;
 
-async fn serve_connection(stream: TcpStream, address: SocketAddr, handler: Arc<dyn Handle>, limits: Limits) {
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "cannot set TCP_NODELAY");
-    }
+async fn serve_connection(
+    stream: TcpStream,
+    address: SocketAddr,
+    handler: Arc<dyn Handle>,
+    limits: Limits,
+) -> hyper::Result<()> {
     let local = stream.local_addr().map(|local| local.ip().to_canonical());
     let over_loopback = address.ip().is_loopback() && local.is_ok_and(|ip| ip.is_loopback());
     let peer = Peer {
@@ -98,7 +78,5 @@ async fn serve_connection(stream: TcpStream, address: SocketAddr, handler: Arc<d
         .header_read_timeout(limits.header_timeout)
         .max_buf_size(limits.header_bytes as usize);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = connection.with_upgrades().await {
-        tracing::debug!(%error, peer = %address, "a connection ended early");
-    }
+    connection.with_upgrades().await
 }

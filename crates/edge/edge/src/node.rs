@@ -137,7 +137,11 @@ async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<
     spawn(
         tasks,
         "proxy",
-        serve_plain(kubelet, Arc::clone(&plain), Limits::default()),
+        serve_plain(
+            kubelet,
+            Arc::clone(&plain),
+            Limits::default().with_reserved_descriptors(),
+        ),
     );
     if let Some(pods) = pods {
         spawn(tasks, "proxy for pods", serve_plain(pods, plain, shared_limits()));

@@ -19,10 +19,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kubeio::{Body, BoxError, Client};
+use rest::listen::{Limits, serve_connections};
 use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 
 /// The request size limit. kube-apiserver accepts 3 MiB.
 const REQUEST_LIMIT: usize = 8 << 20;
@@ -54,30 +54,26 @@ impl Gateway {
         })
     }
 
-    /// Serves until accepting fails. Dropping the future closes every connection.
-    pub(crate) async fn serve(&self, cluster: &Client) -> io::Error {
-        let mut connections = JoinSet::new();
-        loop {
-            let stream = match self.listener.accept().await {
-                Ok((stream, _)) => stream,
-                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
-                Err(error) => return error,
-            };
-            // Ignore a failure, which only affects latency.
-            let _unset = stream.set_nodelay(true);
-            while connections.try_join_next().is_some() {}
-            let (cluster, prefix) = (cluster.clone(), Arc::clone(&self.prefix));
-            let service = service_fn(move |request| {
-                let (cluster, prefix) = (cluster.clone(), Arc::clone(&prefix));
-                async move {
-                    let response = forward(&cluster, &prefix, request).await;
-                    let unreachable =
-                        |error: BoxError| failure(StatusCode::BAD_GATEWAY, &Chain(&*error).to_string());
-                    Ok::<_, Infallible>(response.unwrap_or_else(unreachable))
-                }
-            });
-            connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
-        }
+    /// Never returns. Dropping the future closes every connection.
+    pub(crate) async fn serve(&self, cluster: &Client) {
+        serve_connections(
+            &self.listener,
+            Limits::default().with_reserved_descriptors(),
+            |stream, _| {
+                let (cluster, prefix) = (cluster.clone(), Arc::clone(&self.prefix));
+                let service = service_fn(move |request| {
+                    let (cluster, prefix) = (cluster.clone(), Arc::clone(&prefix));
+                    async move {
+                        let response = forward(&cluster, &prefix, request).await;
+                        let unreachable =
+                            |error: BoxError| failure(StatusCode::BAD_GATEWAY, &Chain(&*error).to_string());
+                        Ok::<_, Infallible>(response.unwrap_or_else(unreachable))
+                    }
+                });
+                http1::Builder::new().serve_connection(TokioIo::new(stream), service)
+            },
+        )
+        .await;
     }
 }
 
@@ -174,7 +170,7 @@ mod tests {
         };
         tokio::select! {
             () = requests => {}
-            error = gateway.serve(&cluster) => panic!("{error}"),
+            () = gateway.serve(&cluster) => panic!("the gateway stopped"),
         }
     }
 }

@@ -229,7 +229,7 @@ impl Helm {
                 Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
                 other => other.map(drop),
             },
-            error = gateway.serve(cluster) => Err(error.into()),
+            () = gateway.serve(cluster) => unreachable!("it serves until it is dropped"),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The TLS listener: accepts connections, bounds the resources that unauthenticated clients can hold, and passes each
-//! request to a [`Handle`]. The entry point is [`serve`].
+//! request to a [`Handle`]. The entry point is [`serve`]; other servers accept through [`serve_connections`].
 
 mod bind;
 mod connections;
@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
@@ -33,6 +33,7 @@ use crate::throttled_log::ThrottledLog;
 use crate::user::Peer;
 
 pub use bind::bind;
+pub use connections::serve_connections;
 
 /// The number of body bytes that an HTTP/2 client may send ahead of the reader.
 const STREAM_WINDOW: u32 = 128 * 1024;
@@ -82,6 +83,15 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// For a listener that must answer while others exhaust the file descriptors, such as that of the probes.
+    #[must_use]
+    pub fn with_reserved_descriptors(self) -> Self {
+        Self {
+            descriptors: usize::MAX,
+            ..self
+        }
+    }
+
     fn for_file_limit(files: usize) -> Self {
         let descriptors = files - (files / 8).min(256);
         let connections = descriptors.min(MAX_CONNECTIONS);
@@ -117,7 +127,7 @@ async fn accept(
     limits: Limits,
     shutdown: CancellationToken,
 ) {
-    let tasks = TaskTracker::new();
+    let (limiter, tasks) = (connections::Limiter::default(), TaskTracker::new());
     let acceptor = Arc::new(Acceptor {
         handler,
         tls: TlsAcceptor::from(tls),
@@ -125,40 +135,18 @@ async fn accept(
         shutdown: shutdown.clone(),
         abort: CancellationToken::new(),
         handshakes: Handshakes::default(),
-        connections: Mutex::default(),
-        overload_log: ThrottledLog::default(),
         protocol_log: ThrottledLog::default(),
         too_large_log: Arc::default(),
     });
     loop {
-        let accepted = tokio::select! {
+        let (stream, address, permit) = tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
-            accepted = listener.accept() => accepted,
+            accepted = limiter.accept(&listener, &limits) => accepted,
         };
-        let (stream, address) = match accepted {
-            // A dual-stack listener reports IPv4 clients as mapped IPv6 addresses.
-            Ok((stream, address)) => (
-                stream,
-                SocketAddr::new(address.ip().to_canonical(), address.port()),
-            ),
-            Err(error) => {
-                acceptor.overload_log.warn("cannot accept connections", &error);
-                // Usually file descriptors ran out, so wait for some to be closed.
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            }
-        };
-        let descriptor = stream.as_raw_fd().unsigned_abs() as usize;
-        if !acceptor.connections().admit(address.ip(), descriptor, &limits) {
-            acceptor
-                .overload_log
-                .warn("too many open connections: closing a new one", &address);
-            continue;
-        }
         let (ticket, evicted) = acceptor.handshakes.begin(limits.handshakes);
         if evicted {
-            acceptor.overload_log.warn(
+            limiter.log.warn(
                 "too many TLS handshakes in progress: closing the oldest",
                 &address,
             );
@@ -166,7 +154,7 @@ async fn accept(
         let acceptor = acceptor.clone();
         tasks.spawn(async move {
             acceptor.serve_connection(stream, address, ticket).await;
-            acceptor.connections().close(address.ip());
+            drop(permit);
         });
         // After a restart the whole fleet reconnects at once. Waiting in the kernel's backlog is free, whereas
         // thousands of handshake tasks would delay every request in flight.
@@ -189,21 +177,12 @@ struct Acceptor {
     /// Closes connections immediately.
     abort: CancellationToken,
     handshakes: Handshakes,
-    connections: Mutex<connections::Connections>,
-    overload_log: ThrottledLog,
     protocol_log: ThrottledLog,
     too_large_log: Arc<ThrottledLog>,
 }
 
 impl Acceptor {
-    fn connections(&self) -> MutexGuard<'_, connections::Connections> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn serve_connection(&self, stream: TcpStream, address: SocketAddr, ticket: Ticket) {
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "a connection's delay cannot be switched off");
-        }
         let id = ticket.id;
         let stream = tokio::select! {
             biased;
@@ -429,7 +408,7 @@ impl Handshakes {
             id: self.next.fetch_add(1, Ordering::Relaxed),
             evicted: CancellationToken::new(),
         };
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.locked();
         let oldest = if running.len() >= limit.max(1) {
             running.pop_first()
         } else {
@@ -446,7 +425,7 @@ impl Handshakes {
 
     /// Returns `false` if the handshake was already evicted.
     fn finish(&self, id: u64) -> bool {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.locked();
         running.remove(&id).is_some()
     }
 }

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,11 +12,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 
 use crate::Body;
+use crate::listen::{Limits, serve_connections};
 
-/// One more closes them all, so idle connections cannot starve the probes.
 const MAX_CONNECTIONS: usize = 512;
 
 /// Handles a request whose body has been read.
@@ -49,21 +47,17 @@ pub async fn serve_async(listener: TcpListener, body_limit: usize, handle: Handl
             })
         }
     };
-    let mut connections = JoinSet::new();
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            continue;
-        };
-        while connections.try_join_next().is_some() {}
-        if connections.len() >= MAX_CONNECTIONS {
-            connections.shutdown().await;
-        }
-        let mut builder = http1::Builder::new();
+    let limits = Limits {
+        connections: MAX_CONNECTIONS,
+        ..Limits::default()
+    };
+    serve_connections(&listener, limits.with_reserved_descriptors(), |stream, _| {
         // With a timer, an idle connection is closed after 30 s.
-        builder.timer(TokioTimer::new());
-        connections.spawn(builder.serve_connection(TokioIo::new(stream), service_fn(service.clone())));
-    }
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .serve_connection(TokioIo::new(stream), service_fn(service.clone()))
+    })
+    .await;
 }
 
 pub fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {

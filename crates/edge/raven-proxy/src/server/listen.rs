@@ -11,17 +11,15 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rest::listen::{Limits, serve_connections};
 use rest::{Body, BoxError, Peer};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tunnel::BoxIo;
 
 use super::Server;
 
-/// Open connections of one listener. More wait in the kernel's queue.
-const CONNECTIONS: usize = 20_000;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a request's headers, and between requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -37,28 +35,19 @@ pub(super) struct Caller {
 
 type Handler = fn(Arc<Server>, Request<Body>, Caller) -> BoxFuture<'static, Response<Body>>;
 
-/// Accepts connections for ever. They end when the server is stopped.
+/// Never returns. The connections end when the server is stopped.
 pub(super) async fn serve(
     listener: TcpListener,
     tls: Option<Arc<ServerConfig>>,
     server: &Arc<Server>,
     handler: Handler,
 ) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
-    while let Ok(permit) = room.clone().acquire_owned().await {
-        let Ok((socket, _)) = listener.accept().await else {
-            // Most often the file descriptors have run out.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            continue;
-        };
+    serve_connections(&listener, Limits::default(), |socket, _| {
         let connection = serve_connection(socket, tls.clone(), server.clone(), handler);
-        tokio::spawn(server.stop.clone().run_until_cancelled_owned(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "a caller's connection ended early");
-            }
-            drop(permit);
-        }));
-    }
+        let connection = server.stop.clone().run_until_cancelled_owned(connection);
+        connection.map(|result| result.unwrap_or(Ok(())))
+    })
+    .await;
 }
 
 async fn serve_connection(
@@ -67,7 +56,6 @@ async fn serve_connection(
     server: Arc<Server>,
     handler: Handler,
 ) -> Result<(), BoxError> {
-    socket.set_nodelay(true)?;
     let mut caller = Caller::default();
     caller.peer.address = socket.peer_addr().ok();
     let socket: BoxIo = match tls {
