@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use rest::plain;
+use rest::{health, plain};
 use tokio::sync::watch;
 
 type Reports = watch::Receiver<(Report, Option<String>)>;
@@ -24,18 +24,15 @@ pub(crate) async fn serve(address: SocketAddr, reports: Option<Reports>) {
         tokio::time::sleep(Duration::from_secs(10)).await;
     };
     plain::serve(listener, 0, move |request| {
-        let text = "text/plain; charset=utf-8";
-        let (code, kind, body) = match (request.uri().path(), &reports) {
-            ("/healthz" | "/readyz", _) => (StatusCode::OK, text, "ok".to_owned()),
-            ("/metrics", Some(reports)) => (StatusCode::OK, text, metrics(&reports.borrow().0)),
+        let (content_type, body) = match (request.uri().path(), &reports) {
+            ("/metrics", Some(reports)) => ("text/plain; charset=utf-8", metrics(&reports.borrow().0)),
             ("/report", Some(reports)) => (
-                StatusCode::OK,
                 "application/json",
                 serde_json::json!(reports.borrow().0).to_string(),
             ),
-            _ => (StatusCode::NOT_FOUND, text, "not found".to_owned()),
+            (path, _) => return health::probe(path, None),
         };
-        plain::respond(code, kind, body)
+        plain::respond(StatusCode::OK, content_type, body)
     })
     .await;
 }

@@ -1,9 +1,10 @@
 //! `/healthz`, `/livez` and `/readyz`, with `?verbose`, `?exclude=NAME` and a path for each check, as Kubernetes has
-//! them.
+//! them. Roles that replace a controller-runtime program answer with the simpler [`probe`].
 
 use std::fmt;
 use std::sync::{Arc, RwLock};
 
+use bytes::Bytes;
 use clock::RwLockExt as _;
 use futures::future::BoxFuture;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -132,6 +133,20 @@ impl Health {
             plain(StatusCode::OK, "ok".to_owned())
         })
     }
+}
+
+/// Answers `/healthz`, `/readyz` (503 with the reason while `unready`), and 404 for any other path.
+pub fn probe(path: &str, unready: Option<&str>) -> Response<Bytes> {
+    let (status, text) = match (path, unready) {
+        ("/readyz", Some(reason)) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+        ("/healthz" | "/readyz", _) => (StatusCode::OK, "ok"),
+        _ => (StatusCode::NOT_FOUND, "not found"),
+    };
+    let mut response = crate::plain::respond(status, "text/plain; charset=utf-8", text.to_owned());
+    response
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    response
 }
 
 /// Returns whether a path is a health endpoint.
