@@ -42,14 +42,13 @@ impl Browser {
     ///
     /// # Panics
     /// When it does not start, or `chromedriver` is missing and `CI` is set.
-    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
     pub fn start(test: &str, folder: &Path) -> Option<Self> {
         if Command::new("chromedriver").arg("--version").output().is_err() {
             assert!(
                 std::env::var_os("CI").is_none_or(|ci| ci.is_empty()),
                 "{test}: chromedriver is missing"
             );
-            eprintln!("SKIPPED {test}: it needs Debian's chromium and chromium-driver");
+            testkit::skip("needs Debian's chromium and chromium-driver");
             return None;
         }
         let port = free_ports();

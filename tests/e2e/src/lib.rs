@@ -53,7 +53,6 @@ impl Bench {
     ///
     /// # Panics
     /// When something is missing and `CI` is set.
-    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
     pub fn find(test: &str) -> Option<Self> {
         let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
         let (binary, realkube) = (variable("TOMBOLO_BINARY"), variable("TOMBOLO_REALKUBE"));
@@ -70,7 +69,7 @@ impl Bench {
             !ci,
             "{test}: TOMBOLO_BINARY and TOMBOLO_REALKUBE must be set in CI"
         );
-        eprintln!("SKIPPED {test}: run it with `cargo xtask test`, which builds what it needs");
+        testkit::skip("run it with `cargo xtask test`, which builds what it needs");
         None
     }
 

@@ -28,7 +28,6 @@ impl Site {
     ///
     /// # Panics
     /// When the test fails inside, or when it cannot run and `CI` is set.
-    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
     pub fn enter(test: &str, variables: &[(&str, &str)]) -> Option<Self> {
         let bench = Bench::find(test)?;
         if let Some(folder) = std::env::var_os(INSIDE).map(PathBuf::from) {
@@ -38,9 +37,9 @@ impl Site {
         let needs = "test $(id -u) = 0 && unshare --net --pid --fork true && test -x /usr/lib/cni/bridge && \
                      hash containerd runc iptables busybox";
         if try_run(Command::new("bash").args(["-c", needs])).is_err() {
-            let why = format!("{test}: real nodes need root and the packages that .ci/run installs");
+            let why = "real nodes need root and the packages that .ci/run installs";
             assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{why}");
-            eprintln!("SKIPPED {why}");
+            testkit::skip(why);
             return None;
         }
         // Not in /tmp, where overlayfs may not work. The pids in it mean nothing outside the site.
@@ -67,14 +66,11 @@ impl Site {
     ///
     /// # Panics
     /// As [`Site::enter`] does.
-    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
     pub fn enter_with_image(test: &str, variables: &[(&str, &str)]) -> Option<Self> {
         let Some(archive) = std::env::var_os("TOMBOLO_IMAGE") else {
-            let why = format!(
-                "{test}: TOMBOLO_IMAGE is not set; `cargo xtask test` sets it where nft is installed"
-            );
+            let why = "TOMBOLO_IMAGE is not set; `cargo xtask test` sets it where nft is installed";
             assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{why}");
-            eprintln!("SKIPPED {why}");
+            testkit::skip(why);
             return None;
         };
         let archive = std::fs::canonicalize(archive).expect("TOMBOLO_IMAGE names a file");

@@ -1,7 +1,11 @@
-//! What the crates' tests share: replaying fuzz bodies over a committed corpus on a stable toolchain. It is a
-//! development dependency only, and depends on nothing.
+//! What the crates' tests share: reporting skips, and replaying fuzz bodies over a committed corpus on a stable
+//! toolchain. It is a development dependency only, and depends on nothing.
+
+mod skip;
 
 use std::path::Path;
+
+pub use skip::{SKIP_LOG, compat_data, report_skip, skip};
 
 /// Pieces that parsers of numbers, JSON, selectors, paths and frames stumble over.
 const PIECES: [&[u8]; 28] = [

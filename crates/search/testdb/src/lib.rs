@@ -42,7 +42,6 @@ impl Engine {
     ///
     /// # Panics
     /// In CI, which installs it, if that fails.
-    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
     pub fn is_installed(self) -> bool {
         if std::env::var_os("CI").is_some_and(|value| !value.is_empty()) {
             let output = self.run(&["install"]);
@@ -50,10 +49,7 @@ impl Engine {
         }
         let is_found = self.run(&["find"]).status.success();
         if !is_found {
-            eprintln!(
-                "SKIPPED a test of {self:?}: run tests/realkube/{}.sh install",
-                self.name()
-            );
+            testkit::skip(&format!("needs `tests/realkube/{}.sh install`", self.name()));
         }
         is_found
     }

@@ -1,6 +1,6 @@
 //! Kubernetes' own end-to-end tests on the embedded control plane.
 //!
-//! With `TOMBOLO_CONFORMANCE=all` all chosen tests run, and `docs/conformance.md` is written. `short` leaves out the long
+//! With `TOMBOLO_CONFORMANCE=all` all chosen tests run, and `tests/reports/conformance.md` is written. `short` leaves out the long
 //! ones; any other value runs those that have it in their names.
 
 mod page;
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use selection::Choice;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/conformance.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../reports/conformance.md");
 
 /// So many tests share a cluster at a time: they mostly wait.
 const SIDE_BY_SIDE: usize = 12;
@@ -55,10 +55,9 @@ struct Ending {
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
 fn the_end_to_end_tests_of_kubernetes_pass() {
     let Ok(wish) = std::env::var("TOMBOLO_CONFORMANCE") else {
-        return eprintln!("SKIPPED conformance: run it with `cargo xtask conformance`");
+        return testkit::skip("run it with `cargo xtask conformance`");
     };
     let Some(bench) = Bench::find("conformance") else {
         return;
@@ -88,7 +87,11 @@ fn the_end_to_end_tests_of_kubernetes_pass() {
     });
     assert!(!endings.is_empty(), "no chosen test is called {wish:?}");
     if wish.as_deref() == Some("all") {
-        std::fs::write(PAGE, page::page(&chosen, |name| &endings[name].state)).unwrap();
+        std::fs::write(
+            PAGE,
+            page::title() + &page::page(&chosen, |name| &endings[name].state),
+        )
+        .unwrap();
     }
     let failed = endings.iter().filter(|(_, ending)| ending.state != "passed");
     let failed: Vec<String> = failed
@@ -101,10 +104,12 @@ fn the_end_to_end_tests_of_kubernetes_pass() {
         endings.len(),
         failed.join("\n\n")
     );
-    let current = std::fs::read_to_string(PAGE).unwrap() == page::page(&chosen, |_| "passed");
+    let current = std::fs::read_to_string(PAGE)
+        .unwrap()
+        .ends_with(&page::page(&chosen, |_| "passed"));
     assert!(
         current,
-        "docs/conformance.md is stale, or tells of failures: run `cargo xtask conformance`"
+        "tests/reports/conformance.md is stale, or lists failures: run `cargo xtask conformance`"
     );
 }
 

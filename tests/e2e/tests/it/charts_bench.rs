@@ -1,5 +1,5 @@
 //! `cargo xtask bench helm`: 20 releases through the fleet against 20 direct `helm install` calls, into one real member.
-//! It writes its table into docs/helm.md.
+//! It writes its table into docs/reference/performance.md.
 
 #![allow(clippy::print_stdout, reason = "the result of a command line tool")]
 
@@ -20,7 +20,7 @@ const MARKS: [&str; 2] = ["<!-- written by cargo xtask bench helm -->\n", "<!-- 
 #[test]
 fn helm_bench() -> anyhow::Result<()> {
     if std::env::var_os("TOMBOLO_BENCH_HELM").is_none() {
-        println!("SKIPPED helm_bench: run it with `cargo xtask bench helm`");
+        testkit::skip("run it with `cargo xtask bench helm`");
         return Ok(());
     }
     let Some(bench) = Bench::find("helm_bench") else {
@@ -66,20 +66,21 @@ fn helm_bench() -> anyhow::Result<()> {
         format!("| {title} | {median:.1} s | {least:.1} to {most:.1} s |\n")
     };
     let table = format!(
-        "| {RELEASES} releases, {CONCURRENCY} at a time, {} cores | median of {ROUNDS} | range |\n|---|---|---|\n{}{}| ratio (goal: at most 1.2) | {:.2} | |\n",
+        "| {RELEASES} releases, {CONCURRENCY} at a time, {} cores | median of {ROUNDS} | range |\n|---|---|---|\n{}{}| ratio | {:.2} | |\n",
         std::thread::available_parallelism()?,
         row("`helm install --repo`", spread(&mut alone)),
         row("Tombolo, from `kubectl create` to `Applied`", spread(&mut ours)),
         fleet / direct,
     );
     print!("{table}");
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/helm.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/performance.md");
     let text = std::fs::read_to_string(&page)?;
     let [begin, end] = MARKS;
     let parts = text
         .split_once(begin)
         .and_then(|(before, rest)| Some((before, rest.split_once(end)?.1)));
-    let (before, after) = parts.ok_or_else(|| anyhow::anyhow!("docs/helm.md lacks {MARKS:?}"))?;
+    let (before, after) =
+        parts.ok_or_else(|| anyhow::anyhow!("docs/reference/performance.md lacks {MARKS:?}"))?;
     Ok(std::fs::write(
         page,
         format!("{before}{begin}\n{table}\n{end}{after}"),

@@ -315,18 +315,13 @@ fn an_operator_is_pushed() {
 /// The files that `TOMBOLO_APPLICATIONS` lists; `cargo xtask applications` runs this in a network namespace, because the
 /// member calls their webhooks and aggregated APIs.
 #[test]
-#[expect(
-    clippy::print_stderr,
-    reason = "a skipped test must be seen, and so must progress"
-)]
+#[expect(clippy::print_stderr, reason = "progress must be seen")]
 fn other_peoples_applications() {
     let (Some(files), Some(bench)) = (
         std::env::var_os("TOMBOLO_APPLICATIONS"),
         Bench::find("other_peoples_applications"),
     ) else {
-        return eprintln!(
-            "SKIPPED other_peoples_applications: run it with `cargo xtask applications FILE...`"
-        );
+        return testkit::skip("run it with `cargo xtask applications FILE...`");
     };
     let fleet = Fleet::start(&bench, "applications", &[]);
     for file in std::env::split_paths(&files) {

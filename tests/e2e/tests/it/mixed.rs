@@ -104,7 +104,7 @@ fn a_fleet_goes_over_part_by_part_and_back() {
 }
 
 /// Clusternet's agent reads its token out of the answer to its request at each start, and there is none while ours renews its
-/// own. The step that `docs/migration.md` names.
+/// own. The step that `docs/migrate/clusternet.md` names.
 fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
     let selector = format!("-l {}={cluster}", api::labels::CLUSTER_NAME);
     admin.run(&format!(
@@ -188,18 +188,16 @@ fn find(test: &str, parts: &[Part]) -> Option<(Bench, Vec<Make>)> {
             Part::Controllers => "TOMBOLO_CLUSTERNET_CONTROLLER_MANAGER",
             Part::Agent(_) => "TOMBOLO_CLUSTERNET_AGENT",
         };
-        makes.push(Make::Clusternet(clusternet(test, variable)?));
+        makes.push(Make::Clusternet(clusternet(variable)?));
     }
     Some((bench, makes))
 }
 
 /// A program of Clusternet's, or says why the test is skipped.
-fn clusternet(test: &str, variable: &str) -> Option<PathBuf> {
+fn clusternet(variable: &str) -> Option<PathBuf> {
     let program = std::env::var_os(variable).filter(|program| !program.is_empty());
     if program.is_none() {
-        say(&format!(
-            "SKIPPED {test}: {variable} does not say where Clusternet's program is"
-        ));
+        testkit::skip(&format!("needs Clusternet's program in {variable}"));
     }
     program.map(PathBuf::from)
 }
@@ -481,7 +479,7 @@ fn clusternets_kubectl_plugin_works_with_our_hub() {
     let Some(bench) = Bench::find(test) else {
         return;
     };
-    let Some(program) = clusternet(test, "TOMBOLO_CLUSTERNET_KUBECTL") else {
+    let Some(program) = clusternet("TOMBOLO_CLUSTERNET_KUBECTL") else {
         return;
     };
     let up = Up::start(&bench, &["--demo"]);

@@ -265,7 +265,6 @@ struct Postgres(Command);
 
 impl Postgres {
     /// With its URL. CI installs PostgreSQL; elsewhere a machine without it gives `None`.
-    #[expect(clippy::print_stderr, reason = "a skipped test must be seen")]
     fn start(folder: &Path) -> Option<(Self, String)> {
         const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../realkube/postgres.sh");
         let is_ci = std::env::var_os("CI").is_some();
@@ -275,7 +274,7 @@ impl Postgres {
             .unwrap();
         if !found.status.success() {
             assert!(!is_ci, "{found:?}");
-            eprintln!("SKIPPED search on PostgreSQL: run tests/realkube/postgres.sh install");
+            testkit::skip("needs `tests/realkube/postgres.sh install`");
             return None;
         }
         let port = free_ports().to_string();

@@ -25,17 +25,10 @@ fn crds_hold_every_fact_of_openyurts() {
 }
 
 #[test]
-#[allow(clippy::print_stderr, reason = "a test that is skipped says so")]
 fn tables_are_current() {
-    let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(
-        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared"),
-        PathBuf::from,
-    );
-    let folder = shared.join("compat/crds/openyurt");
-    if !folder.is_dir() {
-        eprintln!("SKIPPED: tables_are_current: {} is missing", folder.display());
+    let Some(folder) = testkit::compat_data("crds/openyurt") else {
         return;
-    }
+    };
     for crd in edge_api::crds() {
         let (plural, group) = meta::name(&crd).split_once('.').unwrap();
         let text = std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).unwrap();

@@ -37,7 +37,6 @@ fn validate(requests: &[Value]) -> Option<Vec<Value>> {
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(clippy::print_stderr, reason = "a test that is skipped says so")]
 async fn edgex_takes_every_body_and_loses_no_field() {
     let world = World::start(Site::simulated(0)).await;
     let _dock = world.dock();
@@ -96,7 +95,7 @@ async fn edgex_takes_every_body_and_loses_no_field() {
     requests.push(json!({"route": "PATCH device", "body": [{"apiVersion": "v3", "device": {"name": "a", "adminState": ""}}]}));
     let Some(mut verdicts) = validate(&requests) else {
         assert!(std::env::var_os("CI").is_none(), "go is missing");
-        return eprintln!("SKIPPED: edgex_takes_every_body_and_loses_no_field: go is missing");
+        return testkit::skip("needs Go");
     };
     assert_eq!(verdicts.len(), requests.len());
     assert!(

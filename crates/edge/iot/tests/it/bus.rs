@@ -61,7 +61,6 @@ fn event(action: &str, name: &str) -> Value {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "a test that is skipped says so")]
 async fn events_arrive_between_rounds_and_polling_takes_over_without_them() {
     let port = TcpListener::bind("127.0.0.1:0")
         .unwrap()
@@ -70,7 +69,7 @@ async fn events_arrive_between_rounds_and_polling_takes_over_without_them() {
         .port();
     let Some(broker) = mosquitto(port) else {
         assert!(std::env::var_os("CI").is_none(), "mosquitto is missing");
-        return eprintln!("SKIPPED: events_arrive_between_rounds: mosquitto is missing");
+        return testkit::skip("needs mosquitto");
     };
     let world = World::start(Site::simulated(0)).await;
     world

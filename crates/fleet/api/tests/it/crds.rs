@@ -75,17 +75,10 @@ fn stored_crds_are_current() {
 }
 
 #[test]
-#[allow(clippy::print_stderr, reason = "a test that is skipped says so")]
 fn tables_are_current() {
-    let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(
-        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared"),
-        PathBuf::from,
-    );
-    let folder = shared.join("compat/crds/clusternet");
-    if !folder.is_dir() {
-        eprintln!("SKIPPED: tables_are_current: {} is not there", folder.display());
+    let Some(folder) = testkit::compat_data("crds/clusternet") else {
         return;
-    }
+    };
     for crd in api::crds().into_iter().filter(|crd| !is_tombolo_only(crd)) {
         let (plural, group) = name(&crd).split_once('.').expect("a definition's name has a dot");
         let text =

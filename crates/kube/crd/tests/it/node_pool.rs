@@ -3,7 +3,6 @@
 #![allow(unreachable_pub, reason = "`kind!` declares public types")]
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 
 use crd::{Column, Conversion, Crd, Scope, Version};
 use k8s_openapi::api::core::v1::Taint;
@@ -103,16 +102,11 @@ pub(crate) const NODE_POOLS: Crd<'static> = Crd {
     clippy::disallowed_methods,
     reason = "OpenYurt's CRD is a file outside the project"
 )]
-#[allow(clippy::print_stderr, reason = "a skipped test must be seen")]
 fn has_the_facts_and_the_conversion_of_openyurts_crd() {
-    let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(
-        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared"),
-        PathBuf::from,
-    );
-    let path = shared.join("compat/crds/openyurt/apps.openyurt.io_nodepools.yaml");
-    let Ok(text) = std::fs::read_to_string(&path) else {
-        return eprintln!("SKIPPED: cannot read {}", path.display());
+    let Some(path) = testkit::compat_data("crds/openyurt/apps.openyurt.io_nodepools.yaml") else {
+        return;
     };
+    let text = std::fs::read_to_string(path).unwrap();
     let openyurt = &codec::yaml::parse(&text).unwrap()[0];
     let ours = NODE_POOLS.generate().unwrap();
     let [expected, found] = [openyurt, &ours].map(crd::facts::derive);

@@ -1,27 +1,15 @@
 //! Compares our OpenAPI documents with those recorded from kube-apiserver v1.34.0, if the recording is present.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "the record is a file that gzip unpacks"
-)]
+#![expect(clippy::disallowed_types, reason = "the record is a file that gzip unpacks")]
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::process::Command;
 
 use machinery::{builtin, openapi};
 use serde_json::{Map, Value};
 
-#[expect(clippy::print_stdout, reason = "a test that skips itself says so")]
 fn recorded(name: &str) -> Option<Value> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../../../shared/compat/openapi")
-        .join(name);
-    if !path.exists() {
-        println!("skipped: {name} is not on this machine");
-        return None;
-    }
+    let path = testkit::compat_data("openapi")?.join(name);
     let output = Command::new("gzip")
         .arg("-dc")
         .arg(path)

@@ -28,7 +28,6 @@ impl Drop for Process {
 }
 
 /// Builds the Go program, or says that there is no Go.
-#[expect(clippy::print_stderr, reason = "a skipped test has to say so")]
 fn build() -> Option<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interop");
     // One file per process: tests of one run share it, other runs do not write to it while it runs.
@@ -40,7 +39,7 @@ fn build() -> Option<PathBuf> {
             std::env::var_os("CI").is_none(),
             "the tests against the original tunnel library need Go"
         );
-        eprintln!("SKIPPED: the tests against the original tunnel library need Go, which is not installed");
+        testkit::skip("needs Go");
         return None;
     }
     BUILT.call_once(|| {

@@ -1,7 +1,6 @@
 //! A host cluster with RBAC, on which the controllers run with exactly the rules that are shipped.
 
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -257,17 +256,8 @@ pub(crate) fn policy(name: &str, changes: Value) -> Value {
 }
 
 /// One of the policies that Clusterpedia ships, if they are on this machine.
-#[allow(clippy::print_stderr, reason = "a test that is skipped says so")]
 pub(crate) fn shipped_policy(name: &str) -> Option<Value> {
-    let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(
-        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared"),
-        PathBuf::from,
-    );
-    let folder = shared.join("compat/examples/clusterpedia/import-policies");
-    if !folder.is_dir() {
-        eprintln!("SKIPPED: the policy {name}: {} is missing", folder.display());
-        return None;
-    }
+    let folder = testkit::compat_data("examples/clusterpedia/import-policies")?;
     let text = std::fs::read_to_string(folder.join(format!("{name}.yaml"))).unwrap();
     Some(codec::yaml::parse_one(&text).unwrap())
 }

@@ -1,0 +1,52 @@
+//! Skipping a test so that it is seen: on standard error, and in the list that `cargo xtask test` ends with.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "what a test can run depends on the machine"
+)]
+
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+/// The variable that names the file to which [`skip`] appends. Each line is a reason, a tab and what was skipped.
+pub const SKIP_LOG: &str = "TOMBOLO_SKIP_LOG";
+
+/// Reports that the current test, or a part of it, is skipped. Call it on the test's own thread, which has its name.
+pub fn skip(reason: &str) {
+    let package = std::env::var("CARGO_PKG_NAME").unwrap_or_default();
+    let test = format!("{package} {}", std::thread::current().name().unwrap_or_default());
+    let log = std::env::var_os(SKIP_LOG).map(PathBuf::from);
+    report_skip(log.as_deref(), test.trim(), reason);
+}
+
+/// Reports a skipped test or step, and appends it to `log`.
+///
+/// # Panics
+/// When the log cannot be written.
+pub fn report_skip(log: Option<&Path>, what: &str, reason: &str) {
+    // Unlike `eprintln!`, this is not captured by the test harness.
+    let _closed_pipe = writeln!(std::io::stderr(), "SKIPPED {what}: {reason}");
+    if let Some(log) = log {
+        // One write, so that the lines of parallel tests do not interleave.
+        let line = format!("{reason}\t{what}\n");
+        let file = OpenOptions::new().create(true).append(true).open(log);
+        file.and_then(|mut file| file.write_all(line.as_bytes()))
+            .unwrap_or_else(|error| panic!("{}: {error}", log.display()));
+    }
+}
+
+/// Finds other projects' test data in `../shared/compat`, or in `$TOMBOLO_SHARED/compat`. Skips the test if it is missing.
+pub fn compat_data(path: &str) -> Option<PathBuf> {
+    let beside_workspace = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared");
+    let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(beside_workspace, PathBuf::from);
+    let found = shared.join("compat").join(path);
+    if !found.exists() {
+        skip(&format!(
+            "needs compat/{path} in ../shared or TOMBOLO_SHARED (see CONTRIBUTING.md)"
+        ));
+        return None;
+    }
+    Some(found)
+}
