@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime};
 use anyhow::{Context as _, bail};
 
 use crate::background::Background;
-use crate::{check, differential, image, realkube, shell};
+use crate::{check, codegen, differential, image, realkube, shell};
 
 /// How long fresh seeds are simulated.
 const SIMULATION_SECONDS: u64 = 60;
@@ -171,6 +171,7 @@ fn start_kubernetes_build() -> anyhow::Result<Option<Background>> {
 }
 
 fn real_kubernetes() -> anyhow::Result<()> {
+    shell::step("the tables of built-in types", codegen::check_builtin)?;
     shell::step("the differential suite", || {
         differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
     })?;

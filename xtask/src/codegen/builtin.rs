@@ -1,16 +1,16 @@
-//! The tables of built-in types and resources, out of what a kube-apiserver v1.34.0 answered (`../shared/compat`).
+//! The tables of built-in types and resources, from the documents of the pinned kube-apiserver.
 //! Facts only: no descriptions.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, bail};
 use serde_json::{Map, Value};
 
+use super::apiserver::ApiServer;
+
 const TYPES_HEAD: &str = "\
-# Types of the built-in API of Kubernetes v1.34. Written by `cargo xtask codegen types` out of ../shared/compat/openapi:
+# Types of the built-in API of Kubernetes v1.34. Written by `cargo xtask codegen types` out of kube-apiserver's answers:
 # do not edit. `= ALIAS PACKAGE`, then a line for each type: NAME, `#` an atomic map, `@GROUP/VERSION/KIND` where it is
 # a kind; then its fields NAME:TYPE (`*` after the name: required) with `;`-separated facts, or `=TYPE` for what is no
 # struct. TYPE: s string, i int32, l int64, t bool, d double, b base64, time, o object, a anything, q quantity,
@@ -20,38 +20,22 @@ const TYPES_HEAD: &str = "\
 
 const RESOURCES_HEAD: &str = "\
 # Built-in resources of Kubernetes v1.34 in the order of discovery. Written by `cargo xtask codegen resources` out of
-# ../shared/compat/openapi: do not edit. `= GROUP/VERSION`, then a line for each resource: PLURAL SINGULAR KIND SCOPE
+# kube-apiserver's answers: do not edit. `= GROUP/VERSION`, then a line for each resource: PLURAL SINGULAR KIND SCOPE
 # (n namespaced, c cluster) SHORTNAMES CATEGORIES (`-` for none) VERBS, then NAME:[GROUP/VERSION/]KIND:VERBS for each
 # subresource. VERBS: c create, d delete, x deletecollection, g get, l list, p patch, u update, w watch.
 ";
 
-/// A file of recorded answers; an error where the folder is not there.
-fn recorded(name: &str) -> anyhow::Result<Value> {
-    let path = folder().join(name);
-    if !path.exists() {
-        bail!(
-            "{} is not there: the recorded answers are not part of the project",
-            path.display()
-        );
-    }
-    let output = Command::new("gzip")
-        .arg("-dc")
-        .arg(&path)
-        .output()
-        .context("running gzip")?;
-    serde_json::from_slice(&output.stdout).with_context(|| path.display().to_string())
-}
-
-/// Where the recorded answers are, on a machine that has them.
-pub(super) fn folder() -> PathBuf {
-    super::workspace().join("../shared/compat/openapi")
-}
-
 /// Makes the table of types.
-pub(super) fn types() -> anyhow::Result<String> {
-    let documents = recorded("kubernetes-1.34-openapi-v3.json.gz")?;
+pub(super) fn types(server: &ApiServer) -> anyhow::Result<String> {
+    let index = server.get("/openapi/v3")?;
+    let paths = index["paths"]
+        .as_object()
+        .context("the documents by path")?
+        .keys();
+    let documents = paths.map(|path| server.get(&format!("/openapi/v3/{path}")));
+    let documents = documents.collect::<anyhow::Result<Vec<_>>>()?;
     let mut schemas: BTreeMap<&str, &Value> = BTreeMap::new();
-    for document in documents.as_object().context("the documents by path")?.values() {
+    for document in &documents {
         if let Some(found) = document.pointer("/components/schemas").and_then(Value::as_object) {
             schemas.extend(found.iter().map(|(name, schema)| (name.as_str(), schema)));
         }
@@ -221,13 +205,10 @@ fn facts(schema: &Value, line: &mut String) -> anyhow::Result<()> {
 }
 
 /// Makes the table of resources.
-pub(super) fn resources() -> anyhow::Result<String> {
+pub(super) fn resources(server: &ApiServer) -> anyhow::Result<String> {
     let mut out = String::from(RESOURCES_HEAD);
-    for file in [
-        "kubernetes-1.34-discovery-api.json.gz",
-        "kubernetes-1.34-discovery-apis.json.gz",
-    ] {
-        let groups = recorded(file)?;
+    for path in ["/api", "/apis"] {
+        let groups = server.get(path)?;
         for group in groups["items"].as_array().context("groups")? {
             let name = group["metadata"]["name"].as_str().unwrap_or_default();
             for version in group["versions"].as_array().context("versions")? {

@@ -1,38 +1,32 @@
 //! Writes the tables of facts that the crates carry, each derived from what Kubernetes itself publishes.
 
+mod apiserver;
 mod builtin;
 mod go;
 mod protobuf;
 
-use std::path::{Path, PathBuf};
+use anyhow::{Context, bail, ensure};
 
-use anyhow::{Context, bail};
+use self::apiserver::ApiServer;
+use crate::{lints, realkube, shell};
 
-use crate::{lints, shell};
+/// A table's name on the command line, and its file.
+type Table = (&'static str, &'static str);
+type FromApiServer = fn(&ApiServer) -> anyhow::Result<String>;
 
-/// A table: its name on the command line, where it goes, and what makes it.
-struct Table {
-    name: &'static str,
-    file: &'static str,
-    make: fn() -> anyhow::Result<String>,
-}
+/// The table that is derived from Go modules.
+const PROTOBUF: Table = ("protobuf", "crates/kube/codec/src/protobuf/table.txt");
 
-const TABLES: [Table; 3] = [
-    Table {
-        name: "protobuf",
-        file: "crates/kube/codec/src/protobuf/table.txt",
-        make: protobuf::table,
-    },
-    Table {
-        name: "types",
-        file: "crates/kube/machinery/src/builtin/types.txt",
-        make: builtin::types,
-    },
-    Table {
-        name: "resources",
-        file: "crates/kube/machinery/src/builtin/resources.txt",
-        make: builtin::resources,
-    },
+/// The tables that are derived from a running kube-apiserver.
+const BUILTIN: [(Table, FromApiServer); 2] = [
+    (
+        ("types", "crates/kube/machinery/src/builtin/types.txt"),
+        builtin::types,
+    ),
+    (
+        ("resources", "crates/kube/machinery/src/builtin/resources.txt"),
+        builtin::resources,
+    ),
 ];
 
 /// Pages and tables that a crate's own test writes when it is asked to: name, variable, package.
@@ -48,73 +42,65 @@ const LINTS: &str = "lints";
 
 /// Writes one table, or all of them.
 pub(crate) fn run(which: Option<&str>) -> anyhow::Result<()> {
-    let names = TABLES
-        .iter()
-        .map(|table| table.name)
-        .chain(BY_TEST.iter().map(|(name, _, _)| *name))
-        .chain([LINTS]);
-    let known: Vec<&str> = names.collect();
+    let mut known = vec![PROTOBUF.0, LINTS];
+    known.extend(BUILTIN.map(|((name, _), _)| name));
+    known.extend(BY_TEST.map(|(name, _, _)| name));
     if let Some(name) = which.filter(|name| !known.contains(name)) {
         bail!("no table is named {name:?}; there are: {}", known.join(", "));
     }
-    if which.is_none_or(|wanted| wanted == LINTS) {
+    let is_wanted = |name: &str| which.is_none_or(|wanted| wanted == name);
+    if is_wanted(LINTS) {
         lints::write()?;
     }
-    for (_, variable, package) in BY_TEST
-        .iter()
-        .filter(|(name, _, _)| which.is_none_or(|wanted| wanted == *name))
-    {
+    for (_, variable, package) in BY_TEST.iter().filter(|(name, _, _)| is_wanted(name)) {
         let mut write = shell::cargo(&["test", "--quiet", "--package", package, "current"]);
         shell::run(write.env(variable, "1"))?;
     }
-    for table in TABLES
-        .iter()
-        .filter(|table| which.is_none_or(|name| name == table.name))
-    {
-        let text = (table.make)().with_context(|| format!("making the table {:?}", table.name))?;
-        let path = workspace().join(table.file);
-        std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
+    if is_wanted(PROTOBUF.0) {
+        write(PROTOBUF, protobuf::table())?;
+    }
+    let builtin = Vec::from_iter(BUILTIN.into_iter().filter(|((name, _), _)| is_wanted(name)));
+    if !builtin.is_empty() {
+        realkube::build(&["etcd", "kube-apiserver"])?;
+        let server = ApiServer::start()?;
+        for (table, make) in builtin {
+            write(table, make(&server))?;
+        }
     }
     Ok(())
 }
 
-/// The workspace's folder.
-fn workspace() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .map(Path::to_owned)
-        .unwrap_or_default()
+fn write((name, file): Table, made: anyhow::Result<String>) -> anyhow::Result<()> {
+    let text = made.with_context(|| format!("making the table {name:?}"))?;
+    std::fs::write(shell::root().join(file), text).with_context(|| format!("writing {file}"))
+}
+
+/// Fails if the tables of built-in types differ from what kube-apiserver serves. Its binaries must be there.
+pub(crate) fn check_builtin() -> anyhow::Result<()> {
+    let server = ApiServer::start()?;
+    BUILTIN
+        .into_iter()
+        .try_for_each(|(table, make)| check(table, &make(&server)?))
+}
+
+fn check((name, file): Table, made: &str) -> anyhow::Result<()> {
+    let committed = std::fs::read_to_string(shell::root().join(file))?;
+    ensure!(
+        made == committed,
+        "{file} is stale: run `cargo xtask codegen {name}`"
+    );
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Each table is what its sources say, on a machine that has the sources.
     #[test]
-    fn tables_are_current() {
-        let has_go = std::process::Command::new("go").arg("version").output().is_ok();
-        for table in TABLES {
-            let has_sources = if table.name == "protobuf" {
-                has_go
-            } else {
-                builtin::folder().exists()
-            };
-            if !has_sources {
-                crate::shell::say(&format!(
-                    "skipped: the sources of the table {:?} are not on this machine",
-                    table.name
-                ));
-                continue;
-            }
-            let made = (table.make)().expect(table.name);
-            let committed = std::fs::read_to_string(workspace().join(table.file)).expect(table.file);
-            assert!(
-                made == committed,
-                "{} is stale: run `cargo xtask codegen {}`",
-                table.file,
-                table.name
-            );
+    fn the_protobuf_table_is_current() {
+        if !shell::has("go", "version") {
+            return testkit::skip("needs Go");
         }
+        check(PROTOBUF, &protobuf::table().unwrap()).unwrap();
     }
 }
