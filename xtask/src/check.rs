@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::{shell, tidy};
+use crate::{shell, skipped, tidy};
 
 /// Checks the named crates, or the whole workspace if there are none.
 pub(crate) fn run(crates: &[&str]) -> anyhow::Result<()> {
@@ -26,7 +26,7 @@ pub(crate) fn style(crates: &[&str]) -> anyhow::Result<()> {
 /// Lints the console's script and checks its types. Nothing else needs Node.js.
 pub(crate) fn script() -> anyhow::Result<()> {
     if !shell::has("npm", "--version") && !shell::in_ci() {
-        shell::say("SKIPPED: the checks of the console's script need npm");
+        skipped::step("the checks of the console's script", "needs npm");
         return Ok(());
     }
     let folder = shell::target().join("script");

@@ -11,6 +11,7 @@ mod image;
 mod lints;
 mod realkube;
 mod shell;
+mod skipped;
 mod test;
 mod tidy;
 
@@ -29,7 +30,7 @@ const USAGE: &str = "cargo xtask COMMAND
   screenshots         the console's pages in target/screenshots, and the README's picture
   dist [--target T]   archives of both programs with checksums, in target/archives
   image [...]         the container image as an OCI archive, without Docker; `--help` for its options
-  codegen [NAME]      derives tables from ../shared and from Go modules, the CRDs, the command line's page and the
+  codegen [NAME]      derives tables from the pinned Kubernetes, the CRDs, the command line's page and the
                       lints of crates that decide
   tidy                the house rules alone
   realkube DIR        puts the pinned Kubernetes binaries into DIR/bin

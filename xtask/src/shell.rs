@@ -9,6 +9,8 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail};
 
+use crate::skipped;
+
 /// The workspace's root.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -53,10 +55,15 @@ pub(crate) fn print_times(start: Instant) {
     ));
 }
 
-/// `cargo` with arguments, in the workspace's root.
+/// `cargo` with arguments, in the workspace's root. Its tests report their skips to the log, if there is one.
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments).current_dir(root());
+    command.envs(
+        Some(skipped::log())
+            .filter(|log| log.exists())
+            .map(|log| (testkit::SKIP_LOG, log)),
+    );
     command
 }
 

@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime};
 use anyhow::{Context as _, bail};
 
 use crate::background::Background;
-use crate::{check, codegen, differential, image, realkube, shell};
+use crate::{check, codegen, differential, image, realkube, shell, skipped};
 
 /// How long fresh seeds are simulated.
 const SIMULATION_SECONDS: u64 = 60;
@@ -23,8 +23,11 @@ const OWN_NETWORK: &str = r#"target."cfg(all())".runner = "tests/realkube/own-ne
 
 pub(crate) fn run() -> anyhow::Result<()> {
     let start = Instant::now();
+    skipped::clear()?;
     let outcome = steps();
     shell::print_times(start);
+    let log = std::fs::read_to_string(skipped::log())?;
+    shell::say(&format!("\n{}", skipped::summary(&log)));
     outcome
 }
 
@@ -160,9 +163,7 @@ fn start_kubernetes_build() -> anyhow::Result<Option<Background>> {
         if shell::in_ci() {
             bail!("Go is missing, and CI is set: the real-Kubernetes tests may not be skipped");
         }
-        shell::say(
-            "SKIPPED: the tests against real Kubernetes, and those against the original tunnel library, need Go, which is not on this machine",
-        );
+        skipped::step("all tests against real Kubernetes", "needs Go");
         return Ok(None);
     }
     let binaries = [&realkube::CLUSTER[..], &realkube::PROGRAMS, &realkube::NODE].concat();
@@ -186,10 +187,10 @@ fn real_kubernetes() -> anyhow::Result<()> {
         let parallel = shell::run(command().args(["--skip", "serial::"]));
         parallel.and(shell::run(command().args(["--test-threads=1", "serial::"])))
     })?;
-    shell::say(&format!(
-        "Of the differential suite the seeds {DIFFERENTIAL_SEEDS} ran, and none of Kubernetes' own tests. After a change \
-         of crates/plane or crates/kube, run `cargo xtask differential` and `cargo xtask conformance`."
-    ));
+    skipped::step(
+        &format!("the differential suite beyond the seeds {DIFFERENTIAL_SEEDS}"),
+        "run it with `cargo xtask differential`",
+    );
     Ok(())
 }
 
