@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
-use kubeio::controller::{Context, Manager};
+use kubeio::controller::{Context, Controller, Manager};
 use kubeio::{CancellationToken, Queue, QueueOptions};
 use rest::plain::respond;
 use serde_json::{Map, Value};
@@ -116,30 +116,23 @@ impl Dock {
             due: Mutex::default(),
             unsaved: Mutex::default(),
         };
-        let (term, stop) = (&term, term.context.stop());
-        let synced = join_all(term.objects.iter().map(Objects::ready));
-        if stop.run_until_cancelled(synced).await.is_some() {
-            let routes = Kind::ALL.map(|kind| {
-                term.objects(kind)
-                    .route(move |name| term.queue.add((kind, name.into())))
-            });
-            tokio::select! {
-                biased;
-                _ = futures::future::join5(join_all(routes), term.warn_of_missing_pool(), term.poll(), term.sweep(), term.listen()) => {}
-                () = term.queue.serve(WORKERS, stop, |key| term.reconcile(key)) => {}
-            }
+        let mut controller = Controller::for_queue(&term.queue, WORKERS);
+        for kind in Kind::ALL {
+            controller = term.objects(kind).watch(kind, controller);
         }
+        controller
+            .alongside(term.warn_of_missing_pool())
+            .alongside(term.poll())
+            .alongside(term.sweep())
+            .alongside(term.listen())
+            .serve(term.context.stop(), |key| term.reconcile(key))
+            .await;
         *lock(&self.problem) = None;
     }
 
     /// Answers `/healthz` and `/readyz`. It is ready while core-metadata and core-command answer.
     pub fn probe(&self, request: &Request<Bytes>) -> Response<Bytes> {
-        let (status, text) = match (request.uri().path(), lock(&self.problem).clone()) {
-            ("/readyz", Some(problem)) => (StatusCode::SERVICE_UNAVAILABLE, problem),
-            ("/healthz" | "/readyz", _) => (StatusCode::OK, "ok".to_owned()),
-            _ => (StatusCode::NOT_FOUND, "not found".to_owned()),
-        };
-        respond(status, "text/plain; charset=utf-8", text)
+        rest::health::probe(request.uri().path(), lock(&self.problem).as_deref())
     }
 
     /// Answers `/metrics`, and the probes.

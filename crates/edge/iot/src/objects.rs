@@ -5,12 +5,14 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Mutex, MutexGuard};
 
 use edge_api::device::{NAME_ANNOTATION, NAME_LABEL};
+use kubeio::controller::Controller;
 use kubeio::{Bounds, Cache, CacheOptions, Changes, Client};
 use machinery::meta;
 use serde_json::Value;
 use twin::{Kind, extras, names, properties, status};
 
 use crate::Config;
+use crate::dock::Key;
 
 /// Objects in a page of a list, which is parsed whole.
 const PAGE: u32 = 100;
@@ -124,20 +126,18 @@ impl Objects {
         }
     }
 
-    pub(crate) async fn ready(&self) {
-        self.cache.ready().await;
-    }
-
-    /// Calls `wake` with the EdgeX name of each object that appears, goes or is edited. Never returns.
-    pub(crate) async fn route(&self, wake: impl Fn(&str)) {
-        let mut changes = self.cache.subscribe();
-        loop {
-            let change = changes.next().await;
+    /// Makes `controller` reconcile the EdgeX name of each object that appears, goes or is edited.
+    pub(crate) fn watch<'a>(
+        &self,
+        kind: Kind,
+        controller: Controller<'a, Key, ()>,
+    ) -> Controller<'a, Key, ()> {
+        controller.watches_changes(&self.cache, move |change| {
             let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().and_then(Entry::own));
-            if old.map(|it| it.intent) != new.map(|it| it.intent) {
-                old.into_iter().chain(new).for_each(|it| wake(&it.edgex_name));
-            }
-        }
+            let is_edit = old.map(|it| it.intent) != new.map(|it| it.intent);
+            let edited = old.into_iter().chain(new).filter(|_| is_edit);
+            edited.map(|it| (kind, it.edgex_name.clone())).collect()
+        })
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
