@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use kubeio::controller::{Context, Controller, Manager};
@@ -76,10 +77,6 @@ pub(crate) struct Term<'a> {
     pub(crate) unsaved: Mutex<BTreeMap<String, Map<String, Value>>>,
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder panics")
-}
-
 impl Dock {
     /// A dock that does not run yet.
     pub fn new(config: Config, edgex: EdgeX, manager: Manager) -> Self {
@@ -95,13 +92,13 @@ impl Dock {
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         // A replica that waits for the Lease is ready, so that a rolling update can go on.
         if self.manager.election.is_none() {
-            *lock(&self.problem) = Some("starting".to_owned());
+            *self.problem.locked() = Some("starting".to_owned());
         }
         Box::pin(async move { self.manager.run(&shutdown, |context| self.lead(context)).await })
     }
 
     async fn lead(&self, context: Context) {
-        *lock(&self.problem) =
+        *self.problem.locked() =
             Some("waiting for the API server to list Devices, DeviceServices and DeviceProfiles".to_owned());
         let term = Term {
             dock: self,
@@ -127,12 +124,12 @@ impl Dock {
             .alongside(term.listen())
             .serve(term.context.stop(), |key| term.reconcile(key))
             .await;
-        *lock(&self.problem) = None;
+        *self.problem.locked() = None;
     }
 
     /// Answers `/healthz` and `/readyz`. It is ready while core-metadata and core-command answer.
     pub fn probe(&self, request: &Request<Bytes>) -> Response<Bytes> {
-        rest::health::probe(request.uri().path(), lock(&self.problem).as_deref())
+        rest::health::probe(request.uri().path(), self.problem.locked().as_deref())
     }
 
     /// Answers `/metrics`, and the probes.
@@ -151,6 +148,6 @@ impl Term<'_> {
     }
 
     pub(crate) fn listed(&self, kind: Kind) -> MutexGuard<'_, Listed> {
-        lock(&self.listed[kind as usize])
+        self.listed[kind as usize].locked()
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use http::{HeaderValue, Method, Request, header};
 use kubeio::Client;
 use machinery::raw::{self, Fields};
@@ -153,7 +154,7 @@ impl EdgeX {
             source,
         })?;
         value.set_sensitive(true);
-        *self.authorization.lock().expect("no holder panics") = Some(value);
+        *self.authorization.locked() = Some(value);
         Ok(())
     }
 
@@ -162,7 +163,7 @@ impl EdgeX {
         let name = "tombolo_iot_edgex_requests_total";
         let mut text =
             format!("# HELP {name} Requests to EdgeX; code 0 had no response.\n# TYPE {name} counter\n");
-        for ((service, method, code), count) in &*self.requests.lock().expect("no holder panics") {
+        for ((service, method, code), count) in &*self.requests.locked() {
             writeln!(
                 text,
                 "{name}{{service=\"{service}\",method=\"{method}\",code=\"{code}\"}} {count}"
@@ -182,7 +183,7 @@ impl EdgeX {
         limit: usize,
     ) -> Result<Bytes, Error> {
         let mut request = Request::builder().method(method).uri(format!("/api/v3/{path}"));
-        if let Some(value) = &*self.authorization.lock().expect("no holder panics") {
+        if let Some(value) = &*self.authorization.locked() {
             request = request.header(header::AUTHORIZATION, value);
         }
         if method != Method::GET.as_str() {
@@ -200,8 +201,7 @@ impl EdgeX {
         let status = response.as_ref().map_or(0, |it| it.status().as_u16());
         *self
             .requests
-            .lock()
-            .expect("no holder panics")
+            .locked()
             .entry((service.name, method, status))
             .or_default() += 1;
         let body = response

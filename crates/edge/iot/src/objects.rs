@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Mutex, MutexGuard};
 
+use clock::MutexExt as _;
 use edge_api::device::{NAME_ANNOTATION, NAME_LABEL};
 use kubeio::controller::Controller;
 use kubeio::{Bounds, Cache, CacheOptions, Changes, Client};
@@ -141,7 +142,7 @@ impl Objects {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        let mut index = self.index.lock().expect("no holder panics");
+        let mut index = self.index.locked();
         while let Some(change) = index.changes.try_next() {
             let [old, new] = [&change.old, &change.new].map(|it| {
                 let stored = it.as_deref()?.own()?;

@@ -3,12 +3,13 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use runtime::Chain;
 use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until};
 use twin::Kind;
 
 use crate::Scope;
-use crate::dock::{Term, WORKERS, lock};
+use crate::dock::{Term, WORKERS};
 use crate::edgex::{Error, Listing};
 
 /// While system events arrive, one round in this many lists, for the events that were lost.
@@ -44,7 +45,7 @@ impl Term<'_> {
             }
             let problem = token.and(outcome).and(edgex.ping_command().await).err();
             let problem = problem.map(|error| Chain(&error).to_string());
-            if std::mem::replace(&mut *lock(&self.dock.problem), problem.clone()) != problem {
+            if std::mem::replace(&mut *self.dock.problem.locked(), problem.clone()) != problem {
                 match problem {
                     Some(error) => tracing::warn!(error, "EdgeX is unavailable"),
                     None => tracing::info!("EdgeX is available"),
@@ -93,7 +94,7 @@ impl Term<'_> {
                 while self.queue.len() + self.busy.load(Relaxed) >= WORKERS / 2 {
                     sleep(YIELD).await;
                 }
-                lock(&self.due).insert(name.clone());
+                self.due.locked().insert(name.clone());
                 self.queue.add((Kind::Device, name));
                 sleep(pace).await;
             }

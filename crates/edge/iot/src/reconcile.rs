@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use clock::MutexExt as _;
 use kubeio::controller::{EventKind, is_stale};
 use kubeio::{DeleteOptions, Outcome, Patch};
 use machinery::json::list;
@@ -13,7 +14,7 @@ use twin::properties::{self, Property, Report};
 use twin::status::{self, Findings, Problem, UNAVAILABLE};
 use twin::{Kind, extras, names};
 
-use crate::dock::{Key, Term, lock};
+use crate::dock::{Key, Term};
 use crate::{Scope, edgex};
 
 const READ_FAILED: &str = "ReadFailed";
@@ -42,7 +43,7 @@ impl Term<'_> {
     }
 
     async fn reconcile_name(&self, kind: Kind, name: &str) -> Result<Outcome, kubeio::Error> {
-        let is_due = kind == Kind::Device && lock(&self.due).remove(name);
+        let is_due = kind == Kind::Device && self.due.locked().remove(name);
         let mut remote = self.read_remote(kind, name).await;
         let objects = self.objects(kind).find(name);
         if let (Remote::Found(theirs), []) = (&remote, objects.as_slice()) {
@@ -329,7 +330,7 @@ impl Term<'_> {
 
     /// Removes the finalizer first, so that the deletion cannot reach an object that EdgeX has created since.
     async fn release(&self, kind: Kind, mut object: Value) -> Result<(), kubeio::Error> {
-        lock(&self.unsaved).remove(meta::uid(&object));
+        self.unsaved.locked().remove(meta::uid(&object));
         if meta::remove_finalizer(&mut object, kind.finalizer()) {
             object = self.patch_finalizers(kind, &object).await?;
         }
@@ -363,7 +364,7 @@ impl Term<'_> {
                 .await?;
         }
         if findings.properties.is_some() {
-            lock(&self.unsaved).remove(meta::uid(object));
+            self.unsaved.locked().remove(meta::uid(object));
         }
         Ok(())
     }
@@ -372,7 +373,7 @@ impl Term<'_> {
     async fn sync_properties(&self, object: &Value, remote: &Value, problem: Option<&Problem>) -> Report {
         let (uid, device) = (meta::uid(object), names::edgex_name(object));
         let mut report = Report::new(object);
-        if let Some(unsaved) = lock(&self.unsaved).get(uid) {
+        if let Some(unsaved) = self.unsaved.locked().get(uid) {
             report.values.clone_from(unsaved);
         }
         // A spec that locks the device counts even if EdgeX has not taken it.
@@ -416,7 +417,7 @@ impl Term<'_> {
                 }
             }
         }
-        let mut unsaved = lock(&self.unsaved);
+        let mut unsaved = self.unsaved.locked();
         if has_written || unsaved.contains_key(uid) {
             unsaved.insert(uid.to_owned(), report.values.clone());
         }

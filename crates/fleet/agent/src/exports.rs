@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::{finalizers, kubernetes, labels, mcs};
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use distribution::services::export::{self, FeatureGate, View};
 use distribution::services::{self, ServiceId};
 use distribution::{Action, Plan};
@@ -103,7 +103,7 @@ impl Exports {
             max: Duration::from_secs(30),
         });
         let member = Mutex::new(stream::pending().boxed());
-        let member = || member.lock().expect("no holder panics");
+        let member = || member.locked();
         Controller::for_queue(&queue, WORKERS)
             .watches_changes(&informers.exports, |change| {
                 self.update_watches(&informers, &mut member());
@@ -129,7 +129,7 @@ impl Exports {
 
     /// Starts the member's watches if an export exists, and stops them otherwise.
     fn update_watches(&self, informers: &Informers, events: &mut BoxStream<'static, Change>) {
-        let mut member = informers.member.lock().expect("no holder panics");
+        let mut member = informers.member.locked();
         let any = !informers.exports.list().is_empty();
         if any && member.is_none() {
             let sources = MemberCaches {
@@ -146,7 +146,7 @@ impl Exports {
 
     async fn reconcile(&self, informers: &Informers, id: ServiceId) -> Outcome {
         let export = informers.exports.get_key(&key(&id));
-        let sources = informers.member.lock().expect("no holder panics").clone();
+        let sources = informers.member.locked().clone();
         let (mut exported, mut slices) = (None, Vec::new());
         if export.as_ref().is_some_and(|export| !meta::is_deleting(export)) {
             // The export may be queued before the member's watches have been started.

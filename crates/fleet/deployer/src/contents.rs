@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use api::entry::{Digest, Entry, Reference};
 use api::feed::Feed;
 use api::payloads::{self, PAYLOADS};
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use kubeio::{Client, ObjectKey};
 use runtime::Chain;
@@ -106,11 +107,7 @@ impl Contents {
     }
 
     async fn payload(&self, description: &ObjectKey, reference: &Reference) -> Result<Value, ContentError> {
-        let cached = self
-            .cache
-            .lock()
-            .expect("no holder panics")
-            .get(&reference.digest);
+        let cached = self.cache.locked().get(&reference.digest);
         if let Some(bytes) = cached {
             return parse(&bytes, &reference.object);
         }
@@ -128,10 +125,7 @@ impl Contents {
             )));
         }
         let object = parse(&bytes, &reference.object)?;
-        self.cache
-            .lock()
-            .expect("no holder panics")
-            .put(actual, Arc::from(bytes));
+        self.cache.locked().put(actual, Arc::from(bytes));
         Ok(object)
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use api::{apps, finalizers};
 use charts::spec::Target;
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
 use kubeio::controller::Controller;
 use kubeio::{
@@ -229,7 +229,7 @@ impl Deployer {
     }
 
     fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().expect("no holder panics")
+        self.records.locked()
     }
 
     /// Returns whether the member has a Description with this key.

@@ -1,9 +1,10 @@
 //! Watches the kinds that Descriptions use, for as long as one uses them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use kubeio::{Cache, CacheOptions, CancellationToken, Client, ObjectKey, Queue};
 use machinery::{ApiResource, Gvk};
 use serde_json::Value;
@@ -46,15 +47,11 @@ impl Watches {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Gvk, Watched>> {
-        self.watched.lock().expect("no holder panics")
-    }
-
     /// Watches an object's kind for a Description. A Job may finish and be cleaned up within a second, so a new watch of
     /// such a kind is given time to start.
     pub(crate) async fn add(&self, user: &ObjectKey, id: &ObjectId, resource: &ApiResource) {
         let starting = {
-            let mut all = self.lock();
+            let mut all = self.watched.locked();
             let is_new = !all.contains_key(&id.kind);
             let watched = all
                 .entry(id.kind.clone())
@@ -71,7 +68,7 @@ impl Watches {
 
     /// Sets the kinds that a Description uses. Starts watches for new kinds and stops those that are no longer used.
     pub(crate) fn set(&self, user: &ObjectKey, kinds: &BTreeMap<Gvk, ApiResource>) {
-        let mut watched = self.lock();
+        let mut watched = self.watched.locked();
         for (kind, resource) in kinds {
             watched
                 .entry(kind.clone())
@@ -99,7 +96,7 @@ impl Watches {
             let id = ObjectId::from_object(&view);
             if finished::runs_once(&id) && plan::owner(&view).is_some() {
                 let status = finished::observed_status(&view);
-                recorded.lock().expect("no holder panics").insert(id.key, status);
+                recorded.locked().insert(id.key, status);
             }
             view
         };
@@ -135,34 +132,34 @@ impl Watches {
 
     /// Returns the cached object: `None` if the watch has not synced, `Some(None)` if no such labelled object exists.
     pub(crate) fn get(&self, id: &ObjectId) -> Option<Option<Arc<Value>>> {
-        let watched = self.lock();
+        let watched = self.watched.locked();
         let cache = &watched.get(&id.kind)?.cache;
         cache.is_ready().then(|| cache.get_key(&id.key))
     }
 
     /// Returns the number of times the watch of an object's kind has listed, or `None` if it has not synced.
     pub(crate) fn list_count(&self, id: &ObjectId) -> Option<usize> {
-        let watched = self.lock();
+        let watched = self.watched.locked();
         let cache = &watched.get(&id.kind)?.cache;
         cache.is_ready().then(|| cache.list_count())
     }
 
     /// Returns the last `observedStatus` that the watch saw for a Job or Pod.
     pub(crate) fn last_status(&self, id: &ObjectId) -> Option<Value> {
-        let statuses = Arc::clone(&self.lock().get(&id.kind)?.statuses);
-        statuses.lock().expect("no holder panics").get(&id.key).cloned()
+        let statuses = Arc::clone(&self.watched.locked().get(&id.kind)?.statuses);
+        statuses.locked().get(&id.key).cloned()
     }
 
     /// Forgets the last status of an object that is no longer desired.
     pub(crate) fn forget_status(&self, id: &ObjectId) {
-        if let Some(watched) = self.lock().get(&id.kind) {
-            watched.statuses.lock().expect("no holder panics").remove(&id.key);
+        if let Some(watched) = self.watched.locked().get(&id.kind) {
+            watched.statuses.locked().remove(&id.key);
         }
     }
 
     /// Returns the cached objects that name a Description as their owner.
     pub(crate) fn owned(&self, description: &ObjectKey) -> Vec<ObjectId> {
-        let watched = self.lock();
+        let watched = self.watched.locked();
         let objects = watched.values().flat_map(|watched| watched.cache.list());
         objects
             .filter(|object| plan::owner(object).as_ref() == Some(description))
@@ -172,7 +169,8 @@ impl Watches {
 
     /// Returns whether the watches of all kinds that a Description uses have synced. If not, drift must be polled for.
     pub(crate) fn is_synced(&self, user: &ObjectKey) -> bool {
-        self.lock()
+        self.watched
+            .locked()
             .values()
             .all(|watched| !watched.users.contains(user) || watched.cache.is_ready())
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use api::{annotations, names};
+use clock::MutexExt as _;
 use kubeio::{Client, Error, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -74,10 +75,7 @@ impl<'a> Writer<'a> {
         let warnings = Arc::new(Mutex::new(BTreeSet::new()));
         let collected = Arc::clone(&warnings);
         let member = member.clone().with_warning_handler(move |text| {
-            collected
-                .lock()
-                .expect("no holder panics")
-                .insert(text.to_owned());
+            collected.locked().insert(text.to_owned());
         });
         Self {
             member,
@@ -88,13 +86,7 @@ impl<'a> Writer<'a> {
     }
 
     fn finish(self, object: Value) -> Written {
-        let warnings = self
-            .warnings
-            .lock()
-            .expect("no holder panics")
-            .iter()
-            .cloned()
-            .collect();
+        let warnings = self.warnings.locked().iter().cloned().collect();
         Written { object, warnings }
     }
 

@@ -10,6 +10,7 @@ use api::chart_version;
 use charts::archive;
 use charts::command::{self, Trust};
 use charts::spec::Source;
+use clock::MutexExt as _;
 use kubeio::CancellationToken;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
@@ -45,12 +46,12 @@ impl PullCache {
     /// Drops a chart that failed to deploy: it may be repaired and published under the same version.
     pub(crate) fn forget(&self, chart: &Chart) {
         let holds_it = |slot: &Slot| matches!(slot.get(), Some((Ok(it), _)) if std::ptr::eq(&**it, chart));
-        let mut slots = self.0.lock().expect("no holder panics");
+        let mut slots = self.0.locked();
         slots.retain(|_, (slot, _)| !holds_it(slot));
     }
 
     fn slot(&self, source: &Source) -> Slot {
-        let mut slots = self.0.lock().expect("no holder panics");
+        let mut slots = self.0.locked();
         slots.retain(|source, (slot, _)| match slot.get() {
             Some((pulled, ended)) => {
                 (pulled.is_ok() && chart_version::is_exact(&source.version)) || ended.elapsed() < SHORT_TTL

@@ -14,7 +14,7 @@ use api::apps;
 use charts::spec::Target;
 use charts::status::State;
 use charts::workload::Workload;
-use clock::{Backoff, Env};
+use clock::{Backoff, Env, MutexExt as _};
 use deployer::Deployer;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -197,7 +197,7 @@ struct Controller<'a> {
 
 impl Controller<'_> {
     fn records(&self) -> MutexGuard<'_, BTreeMap<String, Record>> {
-        self.records.lock().expect("no holder panics")
+        self.records.locked()
     }
 
     async fn run(&self) {

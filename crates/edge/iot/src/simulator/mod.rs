@@ -9,13 +9,12 @@ use std::hash::RandomState;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use clock::MutexExt as _;
 use http::{Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use rest::plain::respond;
 use serde_json::{Value, json};
 use twin::Kind;
-
-use crate::dock::lock;
 
 /// The largest request body that it takes, in bytes.
 pub const BODY_LIMIT: usize = 4 << 20;
@@ -85,7 +84,7 @@ impl Simulator {
         let segments = Vec::from_iter(decoded.iter().map(|it| &**it));
         let answer = match segments.as_slice() {
             ["ping"] => Some(Ok(success(json!({"serviceName": "simulator"})))),
-            segments => route(&mut lock(&self.0), segments, request),
+            segments => route(&mut self.0.locked(), segments, request),
         };
         let (code, body) = match answer {
             Some(Ok(answer)) => answer,

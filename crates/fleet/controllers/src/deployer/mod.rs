@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::entry::Digest;
+use clock::MutexExt as _;
 use distribution::protection::InUse;
 use distribution::replicas::CustomKinds;
 use distribution::version::Version;
@@ -77,7 +78,7 @@ pub(crate) struct Deployer {
 
 impl Deployer {
     fn indexes(&self) -> MutexGuard<'_, Indexes> {
-        self.indexes.lock().expect("no holder panics")
+        self.indexes.locked()
     }
 }
 

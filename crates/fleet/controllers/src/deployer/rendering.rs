@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
+use clock::MutexExt as _;
 use kubeio::ObjectKey;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,31 +27,27 @@ pub(super) struct Rendering {
 }
 
 impl Rendering {
-    fn states(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, State>> {
-        self.states.lock().expect("no holder panics")
-    }
-
     pub(super) fn generations(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, i64>> {
-        self.generations.lock().expect("no holder panics")
+        self.generations.locked()
     }
 
     /// Records an edit to something that a Base is rendered from.
     pub(super) fn edited(&self, base: &ObjectKey) {
-        if let Some(state) = self.states().get_mut(base) {
+        if let Some(state) = self.states.locked().get_mut(base) {
             *state = State::Edited;
         }
     }
 
     /// Records that a reconcile of a Base is about to read the caches.
     pub(super) fn begin(&self, base: &ObjectKey) {
-        if let Some(state @ State::Edited) = self.states().get_mut(base) {
+        if let Some(state @ State::Edited) = self.states.locked().get_mut(base) {
             *state = State::Rendering;
         }
     }
 
     /// Records that the reconcile has written the Descriptions. Returns whether this made the Base current.
     pub(super) fn finish(&self, base: &ObjectKey) -> bool {
-        let mut states = self.states();
+        let mut states = self.states.locked();
         let state = states.entry(base.clone()).or_insert(State::Current);
         let caught_up = *state == State::Rendering;
         if caught_up {
@@ -61,13 +58,14 @@ impl Rendering {
 
     /// Forgets a deleted Base.
     pub(super) fn forget(&self, base: &ObjectKey) {
-        self.states().remove(base);
+        self.states.locked().remove(base);
         self.generations().remove(base);
     }
 
     /// Whether a Base has edits that its Descriptions do not show.
     pub(super) fn is_outdated(&self, base: &ObjectKey) -> bool {
-        self.states()
+        self.states
+            .locked()
             .get(base)
             .is_some_and(|state| *state != State::Current)
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::{apps, clusters, kubernetes, reasons, rollouts};
+use clock::MutexExt as _;
 use distribution::base::{self, Content};
 use distribution::deferred::{self, EffectiveOverrides};
 use distribution::division::Division;
@@ -243,7 +244,7 @@ impl Deployer {
 
     fn version(&self, name: &str, subscription: &Value) -> Result<Arc<Version>, String> {
         let key = (meta::uid(subscription).to_owned(), name.to_owned());
-        let lock_cache = || self.versions.lock().expect("no holder panics");
+        let lock_cache = || self.versions.locked();
         if let Some(version) = lock_cache().get(&key) {
             return Ok(Arc::clone(version));
         }

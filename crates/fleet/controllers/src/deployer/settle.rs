@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::apps;
 use api::change_set::{completed, count};
+use clock::MutexExt as _;
 use clock::settle::{Settling, Window};
 use distribution::Feed;
 use distribution::change_set::{self, ChangeSetState};
@@ -43,11 +44,11 @@ impl Settle {
     }
 
     fn edits(&self) -> MutexGuard<'_, Settling<String>> {
-        self.edits.lock().expect("no holder panics")
+        self.edits.locked()
     }
 
     fn waiting(&self) -> MutexGuard<'_, SchedulerWaits> {
-        self.waiting.lock().expect("no holder panics")
+        self.waiting.locked()
     }
 
     /// Records an edit to a Subscription or to something it distributes.

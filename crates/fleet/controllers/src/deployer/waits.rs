@@ -2,7 +2,9 @@
 //! stopped, in another.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
+
+use clock::MutexExt as _;
 
 use super::Job;
 
@@ -11,13 +13,9 @@ use super::Job;
 pub(super) struct Waits(Mutex<BTreeMap<String, BTreeSet<Job>>>);
 
 impl Waits {
-    fn inner(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<Job>>> {
-        self.0.lock().expect("no holder panics")
-    }
-
     /// Registers a job that may have to wait. Call this before reading anything, so that no report is missed.
     pub(super) fn begin(&self, subscription: &str, job: &Job) {
-        let mut inner = self.inner();
+        let mut inner = self.0.locked();
         inner
             .entry(subscription.to_owned())
             .or_default()
@@ -26,7 +24,7 @@ impl Waits {
 
     /// Unregisters a job that has nothing to wait for.
     pub(super) fn end(&self, subscription: &str, job: &Job) {
-        let mut inner = self.inner();
+        let mut inner = self.0.locked();
         if let Some(jobs) = inner.get_mut(subscription) {
             jobs.remove(job);
             if jobs.is_empty() {
@@ -37,6 +35,6 @@ impl Waits {
 
     /// Removes and returns the waiting jobs. They register again when they run.
     pub(super) fn take(&self, subscription: &str) -> BTreeSet<Job> {
-        self.inner().remove(subscription).unwrap_or_default()
+        self.0.locked().remove(subscription).unwrap_or_default()
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api::{annotations, apps, kubernetes, names, reasons};
 use charts::spec::{self, PULL_SECRET_KEYS};
+use clock::MutexExt as _;
 use distribution::release::pull_secret_name;
 use kubeio::controller::Controller;
 use kubeio::{Cache, CacheOptions, DeleteOptions, ObjectKey, Outcome, Patch, Queue, QueueOptions};
@@ -67,11 +68,11 @@ impl SecretWatches {
             return named.map(|_| None).map_err(|error| error.to_string());
         };
         let cache = {
-            let mut secrets = self.secrets.lock().expect("no holder panics");
+            let mut secrets = self.secrets.locked();
             let watch = secrets
                 .entry(key.clone())
                 .or_insert_with(|| self.watch(shared, &key));
-            watch.users.lock().expect("no holder panics").insert(user.clone());
+            watch.users.locked().insert(user.clone());
             watch.cache.clone()
         };
         let listed = tokio::time::timeout(SYNC_TIMEOUT, cache.ready()).await;
@@ -88,13 +89,10 @@ impl SecretWatches {
 
     /// Unregisters a user from every Secret except `kept`.
     pub(super) fn release(&self, user: &ObjectKey, kept: Option<&ObjectKey>) {
-        self.secrets
-            .lock()
-            .expect("no holder panics")
-            .retain(|key, watch| {
-                let mut users = watch.users.lock().expect("no holder panics");
-                Some(key) == kept || !(users.remove(user) && users.is_empty())
-            });
+        self.secrets.locked().retain(|key, watch| {
+            let mut users = watch.users.locked();
+            Some(key) == kept || !(users.remove(user) && users.is_empty())
+        });
     }
 
     fn watch(&self, shared: &Shared, key: &ObjectKey) -> Watch {
@@ -109,7 +107,7 @@ impl SecretWatches {
         task.spawn(async move {
             loop {
                 changes.next().await;
-                for user in task_users.lock().expect("no holder panics").iter() {
+                for user in task_users.locked().iter() {
                     queue.add(user.clone());
                 }
             }

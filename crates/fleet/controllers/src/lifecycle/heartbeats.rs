@@ -4,9 +4,10 @@
 //! one.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use kubeio::ObjectKey;
 use tokio::time::Instant;
 
@@ -15,13 +16,9 @@ use tokio::time::Instant;
 pub(crate) struct Heartbeats(Mutex<BTreeMap<ObjectKey, (Option<String>, Instant)>>);
 
 impl Heartbeats {
-    fn inner(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, (Option<String>, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns how long ago a cluster's current heartbeat was first seen.
     pub(crate) fn age(&self, cluster: &ObjectKey, report: Option<&str>, now: Instant) -> Duration {
-        let mut inner = self.inner();
+        let mut inner = self.0.locked();
         match inner.get(cluster) {
             Some((known, since)) if known.as_deref() == report => now.saturating_duration_since(*since),
             Some(_) | None => {
@@ -33,7 +30,7 @@ impl Heartbeats {
 
     /// Forgets a deleted cluster.
     pub(crate) fn forget(&self, cluster: &ObjectKey) {
-        self.inner().remove(cluster);
+        self.0.locked().remove(cluster);
     }
 }
 

@@ -1,11 +1,12 @@
 //! Reports on each Description why the hub cannot deliver to a cluster whose agent does not apply.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ::deployer::outcome::{self, Problem, Progress};
 use api::{apps, clusters, finalizers, reasons};
+use clock::MutexExt as _;
 use distribution::sync::{self, PushBlocked};
 use distribution::{Action, Plan, Target};
 use jiff::Timestamp;
@@ -39,13 +40,9 @@ impl DeliveryErrors {
         }
     }
 
-    fn errors(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.errors.lock().expect("no holder panics")
-    }
-
     /// Sets or clears the connection error of the member with this cluster namespace.
     pub(super) fn set(&self, namespace: &str, error: Option<String>) {
-        let mut errors = self.errors();
+        let mut errors = self.errors.locked();
         let is_new = errors.get(namespace) != error.as_ref();
         match error {
             Some(error) => errors.insert(namespace.to_owned(), error),
@@ -73,7 +70,7 @@ impl DeliveryErrors {
             .cache(&clusters::MANAGED_CLUSTERS)
             .list_namespace(&key.namespace);
         let deployer = members.first().map(|cluster| sync::deployer_of(cluster));
-        let error = self.errors().get(&key.namespace).cloned();
+        let error = self.errors.locked().get(&key.namespace).cloned();
         let Some(message) =
             deployer.and_then(|deployer| delivery_error(deployer, error, meta::is_deleting(&description)))
         else {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use ::deployer::contents::Store;
 use ::deployer::{Contents, Deployer, DeployerConfig, Metrics, Mode, demand};
 use api::{apps, clusters, kubernetes, names};
+use clock::MutexExt as _;
 use distribution::sync;
 use kubeio::controller::Controller;
 use kubeio::{Bounds, Cache, CacheOptions, Changes, ObjectKey};
@@ -60,7 +61,7 @@ pub(crate) async fn run(
         pushed: BTreeMap::new(),
         tasks: JoinSet::new(),
     });
-    let sync = |key: &ObjectKey| pusher.lock().expect("no holder panics").sync(key);
+    let sync = |key: &ObjectKey| pusher.locked().sync(key);
     Controller::for_queue(&errors.queue, WORKERS)
         .workers_first()
         .on_change(members, |change| {

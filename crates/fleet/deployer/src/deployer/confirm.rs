@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::{apps, clusters};
 use charts::spec::Target;
+use clock::MutexExt as _;
 use distribution::base::{base_name, description_names};
 use futures::FutureExt as _;
 use kubeio::{ListOptions, ObjectKey};
@@ -103,7 +104,7 @@ impl Deployer {
             }
         }
         if !results.iter().any(|(_, result)| result.is_unfinished()) {
-            self.waiting_since.lock().expect("no holder panics").remove(key);
+            self.waiting_since.locked().remove(key);
         }
         results
     }
@@ -130,7 +131,7 @@ impl Deployer {
             ..cached
         });
         if !needs.undecided.is_empty() {
-            let mut since = self.waiting_since.lock().expect("no holder panics");
+            let mut since = self.waiting_since.locked();
             if since
                 .entry(cached.owner.clone())
                 .or_insert_with(Instant::now)

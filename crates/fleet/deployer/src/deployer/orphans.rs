@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use api::annotations::HOLD_ORPHANS;
 use api::{apps, clusters, reasons};
-use clock::Backoff;
+use clock::{Backoff, MutexExt as _};
 use kubeio::{Change, EventType, ListOptions, ObjectKey, Outcome};
 use machinery::meta;
 use runtime::Chain;
@@ -51,7 +51,7 @@ pub(super) struct RemovalCandidates {
 
 impl Orphans {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.locked()
     }
 
     /// Records the objects of a Description that was deleted or replaced.
@@ -192,8 +192,8 @@ impl Deployer {
 
     /// Removes the orphans of a Description that is not in the cache, once the hub confirms its deletion.
     pub(super) async fn prune(&self, key: &ObjectKey, mode: Mode) -> Result<Outcome, kubeio::Error> {
-        self.last_event.lock().expect("no holder panics").remove(key);
-        self.reported.lock().expect("no holder panics").remove(key);
+        self.last_event.locked().remove(key);
+        self.reported.locked().remove(key);
         self.records().remove(key);
         let mut ids = self.orphans.get(key);
         ids.extend(self.applier.watches.owned(key));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::{apps, reasons};
+use clock::MutexExt as _;
 use kubeio::{EventType, ObjectKey, Patch};
 use machinery::meta;
 use serde_json::Value;
@@ -51,7 +52,7 @@ impl Deployer {
     /// Remembers the `manifestStatuses` of a Description or status patch as this deployer's view of the member.
     pub(super) fn remember_reported(&self, key: &ObjectKey, description: &Value) {
         let hash = hash_of(&description["status"]["manifestStatuses"]);
-        let mut reported = self.reported.lock().expect("no holder panics");
+        let mut reported = self.reported.locked();
         if reported.get(key).is_none_or(|it| it.hash != hash) {
             let overwritten = 0;
             reported.insert(key.clone(), Reported { hash, overwritten });
@@ -61,7 +62,7 @@ impl Deployer {
     /// Returns the requeue delay if a Description's `manifestStatuses` differ from the last report. That happens when
     /// another writer reported, or when an older report from this deployer arrived late.
     pub(super) fn delay_if_overwritten(&self, key: &ObjectKey, description: &Value) -> Option<Duration> {
-        let mut reported = self.reported.lock().expect("no holder panics");
+        let mut reported = self.reported.locked();
         let hash = hash_of(&description["status"]["manifestStatuses"]);
         let reported = reported.get_mut(key).filter(|it| it.hash != hash)?;
         let delay = OVERWRITTEN_DELAY.saturating_mul(1 << reported.overwritten.min(16));
@@ -103,11 +104,7 @@ impl Deployer {
                 .join("; "),
         };
         let summary = format!("{} {text}", meta::generation(description));
-        let previous = self
-            .last_event
-            .lock()
-            .expect("no holder panics")
-            .insert(key.clone(), summary.clone());
+        let previous = self.last_event.locked().insert(key.clone(), summary.clone());
         if previous.as_ref() == Some(&summary) {
             return;
         }

@@ -14,7 +14,7 @@ use charts::spec::{self, DesiredRelease, Source, SpecError, Target};
 use charts::status::{self, Failure, State};
 use charts::stored::{self, StoredRevision};
 use charts::{archive, markers, output};
-use clock::Backoff;
+use clock::{Backoff, MutexExt as _};
 use futures::future::BoxFuture;
 use kubeio::{EventType, ListOptions, Outcome, Patch};
 use machinery::meta;
@@ -85,10 +85,7 @@ struct Lock<'a>(&'a Mutex<Vec<Target>>, Vec<Target>);
 
 impl Drop for Lock<'_> {
     fn drop(&mut self) {
-        self.0
-            .lock()
-            .expect("no holder panics")
-            .retain(|it| !self.1.contains(it));
+        self.0.locked().retain(|it| !self.1.contains(it));
     }
 }
 
@@ -128,7 +125,7 @@ impl Controller<'_> {
             .into_iter()
             .chain(Target::claimed_by(release))
             .collect();
-        let mut locked = self.locks.lock().expect("no holder panics");
+        let mut locked = self.locks.locked();
         if targets.iter().any(|it| locked.contains(it)) {
             return None;
         }

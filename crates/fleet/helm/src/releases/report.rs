@@ -1,13 +1,14 @@
 //! The status of Helm Descriptions, kept current by watches of the releases' workloads.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 
 use api::apps;
 use charts::status::{self, Entry, State};
 use charts::workload::{self, Workload};
+use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use futures::task::AtomicWaker;
@@ -32,10 +33,6 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    fn kinds(&self) -> MutexGuard<'_, BTreeMap<&'static str, (Cache, BoxStream<'static, Change>)>> {
-        self.kinds.lock().expect("no holder panics")
-    }
-
     fn cache(&self, member: &Client, workload: &Workload) -> Cache {
         let start = || {
             let options = CacheOptions {
@@ -47,7 +44,8 @@ impl Watches {
             self.reader.wake();
             (cache, changes)
         };
-        self.kinds()
+        self.kinds
+            .locked()
             .entry(&workload.resource.kind)
             .or_insert_with(start)
             .0
@@ -57,7 +55,8 @@ impl Watches {
     /// Stops the watches that no release needs.
     pub(super) fn retain(&self, records: &BTreeMap<String, Record>) {
         let workloads = || records.values().flat_map(|record| &record.workloads);
-        self.kinds()
+        self.kinds
+            .locked()
             .retain(|kind, _| workloads().any(|(it, _)| it.resource.kind == *kind));
     }
 
@@ -65,7 +64,7 @@ impl Watches {
     pub(super) fn changes(&self) -> impl Stream<Item = (&'static str, Change)> {
         stream::poll_fn(move |context| {
             self.reader.register(context.waker());
-            for (kind, (_, changes)) in self.kinds().iter_mut() {
+            for (kind, (_, changes)) in self.kinds.locked().iter_mut() {
                 if let Poll::Ready(Some(change)) = changes.poll_next_unpin(context) {
                     return Poll::Ready(Some((*kind, change)));
                 }

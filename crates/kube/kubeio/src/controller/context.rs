@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -102,7 +102,7 @@ impl Context {
     /// Returns the informer for a resource. Callers with equal options share one list and watch, which stops with the
     /// last clone. It keeps retrying while the resource is not served.
     pub fn informer(&self, resource: ApiResource, options: CacheOptions) -> Cache {
-        let mut informers = self.informers();
+        let mut informers = self.informers.locked();
         informers.retain(|_, all| {
             all.retain(|(_, informer)| informer.upgrade().is_some());
             !all.is_empty()
@@ -130,7 +130,7 @@ impl Context {
             return;
         }
         let informers: Vec<Cache> = {
-            let all = self.informers();
+            let all = self.informers.locked();
             let of_resource = all.get(resource).into_iter().flatten();
             of_resource
                 .filter_map(|(_, informer)| informer.upgrade())
@@ -139,9 +139,5 @@ impl Context {
         for (informer, object) in informers.iter().zip(std::iter::repeat_n(object, informers.len())) {
             informer.put(object);
         }
-    }
-
-    fn informers(&self) -> MutexGuard<'_, Informers> {
-        self.informers.lock().expect("no holder panics")
     }
 }

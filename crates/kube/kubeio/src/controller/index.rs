@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use clock::MutexExt as _;
 use serde_json::Value;
 
 use crate::{Cache, Changes, ObjectKey};
@@ -72,7 +73,7 @@ impl<K: Ord, V: Clone> Index<K, V> {
     }
 
     fn current(&self) -> MutexGuard<'_, State<K, V>> {
-        let mut state = self.state.lock().expect("no holder panics");
+        let mut state = self.state.locked();
         while let Some(change) = state.changes.try_next() {
             for key in change.old.iter().flat_map(|old| (self.keys)(old)) {
                 if let Some(objects) = state.objects.get_mut(&key) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use clock::MutexExt as _;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -35,7 +36,7 @@ struct Series {
 
 impl Series {
     fn running(&self) -> MutexGuard<'_, Vec<Instant>> {
-        self.running.lock().expect("no holder panics")
+        self.running.locked()
     }
 
     fn running_seconds(&self) -> impl Iterator<Item = f64> {
@@ -55,7 +56,7 @@ impl Metrics {
 
     /// Returns the series for a name, which one queue uses at a time. Counters persist across leadership terms.
     pub(super) fn queue(&self, name: &'static str) -> QueueMetrics {
-        let mut queues = self.queues.lock().expect("no holder panics");
+        let mut queues = self.queues.locked();
         let series = queues.entry(name).or_insert_with(|| {
             Arc::new(Series {
                 depth: Gauge::default(),
@@ -76,7 +77,7 @@ impl Metrics {
         help: &str,
         metric: impl Fn(&Series) -> M,
     ) -> fmt::Result {
-        let queues = self.queues.lock().expect("no holder panics");
+        let queues = self.queues.locked();
         let Some(any) = queues.values().next() else {
             return Ok(());
         };
