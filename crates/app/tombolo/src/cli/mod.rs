@@ -4,6 +4,7 @@ mod console;
 mod daemon;
 mod examples;
 mod fleet;
+mod groups;
 mod import;
 mod leading;
 mod local;
@@ -54,9 +55,9 @@ pub(crate) struct Cli {
     pub(crate) global: GlobalArgs,
 }
 
-/// Returns the command definition with its examples.
+/// Returns the command definition with its examples and its grouped help.
 pub(crate) fn command() -> clap::Command {
-    examples::add(Cli::command())
+    groups::add(examples::add(Cli::command()))
 }
 
 impl Cli {
