@@ -1,5 +1,7 @@
 //! The house rules that no compiler checks: layers, sizes, words, licences, sources, duplicates.
 
+mod links;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -437,6 +439,19 @@ fn file_problems() -> anyhow::Result<Vec<String>> {
             if content.contains(word) {
                 problems.push(format!("{path} names a path of somebody's machine: {word}"));
             }
+        }
+        if path.ends_with(".md") {
+            // Folders and images exist, but have no text.
+            let read = |file: PathBuf| {
+                file.exists()
+                    .then(|| std::fs::read_to_string(file).unwrap_or_default())
+            };
+            let broken = links::broken(&shell::root().join(&path), &content, read);
+            problems.extend(
+                broken
+                    .iter()
+                    .map(|link| format!("{path} has a broken link: {link}")),
+            );
         }
         if !path.ends_with(".rs") {
             continue;
