@@ -332,10 +332,10 @@ fn images(value: &[Symbol]) -> Result<Filter, String> {
             )?;
             running.push(Filter::all(vec![test(vec![image]).into(), runs]));
         } else {
-            if !named.is_empty()
-                && pattern(one)
-                    .as_exact()
-                    .is_some_and(|it| crate::compare::version(it).is_some())
+            if plain(value).contains(':')
+                && !named.is_empty()
+                && !text.contains(':')
+                && crate::compare::version(&text).is_some()
             {
                 return Err("a comma separates images, not tags: write image:nginx:1.26,nginx:1.27".into());
             }
