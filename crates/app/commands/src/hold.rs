@@ -37,7 +37,7 @@ pub(crate) fn command_id(verb: &str, objects: impl Iterator<Item = String>) -> S
 /// The writes that a command is about to make.
 #[derive(Default)]
 pub(crate) struct PlannedWrites<'a> {
-    /// The command's ID; see [`command`].
+    /// The command's ID; see [`command_id`].
     pub(crate) command: String,
     /// The objects that it creates, changes or deletes.
     pub(crate) changes: Vec<&'a Value>,

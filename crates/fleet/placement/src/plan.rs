@@ -416,8 +416,8 @@ enum Rejection<'a> {
         plugin: Plugin,
         taint: &'a Taint,
     },
-    /// See [`Verdict::Unsteady`].
-    Unsteady,
+    /// See [`Verdict::Unstable`].
+    Unstable,
 }
 
 impl Rejection<'_> {
@@ -427,7 +427,7 @@ impl Rejection<'_> {
                 plugin: *plugin,
                 reason: format!("cluster(s) had taint {taint}, that the subscription didn't tolerate"),
             },
-            Self::Unsteady => Verdict::Unstable,
+            Self::Unstable => Verdict::Unstable,
         }
     }
 }
@@ -470,7 +470,7 @@ impl<'a> Evaluation<'a> {
             let cluster = clusters.cluster(slot);
             let key = &cluster.key;
             if outages.is_recovering(key) && !subscription.bound.contains(key) {
-                evaluation.rejected.push((slot, Rejection::Unsteady));
+                evaluation.rejected.push((slot, Rejection::Unstable));
                 continue;
             }
             // No filter rejects a cluster without taints.
