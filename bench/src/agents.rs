@@ -71,11 +71,11 @@ pub(crate) fn now() -> Duration {
 }
 
 /// Runs until the process is killed.
-pub(crate) async fn run(count: usize, url: &str, token: &str, authority: &Path) -> anyhow::Result<()> {
-    let authority = std::fs::read_to_string(authority)?;
+pub(crate) async fn run(count: usize, url: &str, token: &str, ca_file: &Path) -> anyhow::Result<()> {
+    let ca_pem = std::fs::read_to_string(ca_file)?;
     let parent = HttpsHub {
         url: url.to_owned(),
-        ca_pem: Some(authority),
+        ca_pem: Some(ca_pem),
     };
     let stop = CancellationToken::new();
     stream::iter(0..count)

@@ -25,7 +25,7 @@ use crate::figures::quantile;
 use crate::search::members::Members;
 use crate::search::{count, import, until};
 use crate::servers::{self, Process};
-use crate::tunnels::{Agents, LISTEN, await_ready, bootstrap_token, write_authority};
+use crate::tunnels::{Agents, LISTEN, await_ready, bootstrap_token, write_ca};
 
 const TEMPLATES: ApiResource = ApiResource::namespaced("shadow", "v1alpha1", "configmaps", "ConfigMap");
 /// Pods in each searched cluster.
@@ -160,7 +160,7 @@ impl Visitor {
 
 /// Joins the members, delivers the application, and fills search.
 async fn fill(hub: &Client, clusters: usize, searched: &Members, scratch: &Path) -> anyhow::Result<Agents> {
-    write_authority(&scratch.join("hub/kubeconfig"), &scratch.join("authority.pem"))?;
+    write_ca(&scratch.join("hub/kubeconfig"), &scratch.join("ca.pem"))?;
     let agents = Agents::start(clusters, &bootstrap_token(hub).await?, scratch)?;
     let mut feeds = Vec::new();
     for name in (0..OBJECTS).map(|index| format!("object-{index}")) {

@@ -209,21 +209,21 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
             .iter()
             .find(|it| it.kind == machinery::meta::kind(&object))
             .context("a kind that is known")?;
-        let home = Some(machinery::meta::namespace(&object)).filter(|it| !it.is_empty());
-        match child.create(resource, home, &object).await {
+        let namespace = Some(machinery::meta::namespace(&object)).filter(|it| !it.is_empty());
+        match child.create(resource, namespace, &object).await {
             Err(error) if !error.is_already_exists() => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }
     }
     let token = bootstrap_token(&hub).await?;
-    crate::tunnels::write_authority(&hub_kubeconfig, &scratch.join("authority.pem"))?;
+    crate::tunnels::write_ca(&hub_kubeconfig, &scratch.join("ca.pem"))?;
     let mut command = Command::new(servers::tombolo_node()?);
     command
         .args(["agent", "--cluster-reg-name", "child", "--secure-port", "0"])
         .args(["--cluster-reg-parent-url", &format!("https://{HUB}")])
         .args(["--cluster-reg-token", &token])
         .arg("--cluster-reg-parent-ca")
-        .arg(scratch.join("authority.pem"))
+        .arg(scratch.join("ca.pem"))
         .arg("--kubeconfig")
         .arg(&child_kubeconfig);
     let agent = Process::start(&mut command, scratch)?;

@@ -55,8 +55,8 @@ fn main() -> ExitCode {
             Ok(count) => runtime.block_on(the_tunnels(count)),
             Err(_) => Err(anyhow::anyhow!("{count:?} is no number of clusters")),
         },
-        ["agents", count, url, token, authority] => match count.parse() {
-            Ok(count) => runtime.block_on(agents::run(count, url, token, &PathBuf::from(authority))),
+        ["agents", count, url, token, ca_file] => match count.parse() {
+            Ok(count) => runtime.block_on(agents::run(count, url, token, &PathBuf::from(ca_file))),
             Err(_) => Err(anyhow::anyhow!("{count:?} is no number of agents")),
         },
         ["fleet", parts @ ..] => runtime.block_on(the_fleet(parts)),

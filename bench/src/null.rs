@@ -23,9 +23,9 @@ use crate::phases::{LISTED, object};
 /// Serves on a free port until it is killed; writes `folder/kubeconfig` first.
 pub(crate) async fn serve(folder: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(folder)?;
-    let mut authority = CertificateParams::new(Vec::new())?;
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let issuer = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
+    let mut ca = CertificateParams::new(Vec::new())?;
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let issuer = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
     let leaf = |name: &str| -> anyhow::Result<_> {
         let key = KeyPair::generate()?;
         Ok((

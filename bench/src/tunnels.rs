@@ -55,7 +55,7 @@ impl Agents {
         let log = std::fs::File::create(scratch.join("agents.log"))?;
         let mut process = Command::new(std::env::current_exe()?)
             .args(["agents", &count.to_string(), &format!("https://{LISTEN}"), token])
-            .arg(scratch.join("authority.pem"))
+            .arg(scratch.join("ca.pem"))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(log)
@@ -194,7 +194,7 @@ pub(crate) async fn run(count: usize, scratch: &Path) -> anyhow::Result<()> {
     let empty_kib = hub.process.memory_kib("VmRSS")?;
 
     let token = bootstrap_token(&hub.client).await?;
-    write_authority(&scratch.join("hub/kubeconfig"), &scratch.join("authority.pem"))?;
+    write_ca(&scratch.join("hub/kubeconfig"), &scratch.join("ca.pem"))?;
     let agents = Agents::start(count, &token, scratch)?;
     let start = Instant::now();
     await_tunnels(&hub, count).await?;
@@ -270,19 +270,19 @@ async fn changes(hub: &Hub, agents: &Agents, count: usize, figures: &mut Figures
     );
     await_settled(hub, count).await?;
 
-    let homes = homes(hub).await?;
+    let cluster_namespaces = cluster_namespaces(hub).await?;
     let mut moments = Vec::new();
     for round in 0..SINGLE_CHANGES {
         let index = round * 7_919 % count;
-        let home = homes
+        let cluster_namespace = cluster_namespaces
             .iter()
             .find(|(name, _)| *name == cluster_name(index))
-            .map(|(_, home)| home.as_str())
+            .map(|(_, cluster_namespace)| cluster_namespace.as_str())
             .context("every cluster has a namespace")?;
         let version = format!("single-{round}");
         let localization = json!({
             "apiVersion": LOCALIZATIONS.api_version(), "kind": LOCALIZATIONS.kind,
-            "metadata": {"name": format!("single-{round}"), "namespace": home},
+            "metadata": {"name": format!("single-{round}"), "namespace": cluster_namespace},
             "spec": {
                 "overridePolicy": "ApplyNow", "priority": 500 + round % 500,
                 "feed": {"apiVersion": "v1", "kind": "ConfigMap", "namespace": NAMESPACE, "name": object_name(1)},
@@ -292,7 +292,7 @@ async fn changes(hub: &Hub, agents: &Agents, count: usize, figures: &mut Figures
         });
         let start = agents::now();
         hub.client
-            .create(&LOCALIZATIONS, Some(home), &localization)
+            .create(&LOCALIZATIONS, Some(cluster_namespace), &localization)
             .await?;
         moments.extend(agents.await_version(&object_name(1), &version, 1, start)?);
     }
@@ -407,7 +407,7 @@ async fn await_settled(hub: &Hub, count: usize) -> anyhow::Result<()> {
 }
 
 /// Names and dedicated namespaces.
-async fn homes(hub: &Hub) -> anyhow::Result<Vec<(String, String)>> {
+async fn cluster_namespaces(hub: &Hub) -> anyhow::Result<Vec<(String, String)>> {
     let all = hub
         .client
         .list_all(&MANAGED_CLUSTERS, None, &ListOptions::default())
@@ -439,11 +439,11 @@ pub(crate) async fn bootstrap_token(client: &Client) -> anyhow::Result<String> {
     Ok(format!("{id}.{secret}"))
 }
 
-/// Takes a hub's authority out of its kubeconfig.
-pub(crate) fn write_authority(kubeconfig: &Path, file: &Path) -> anyhow::Result<()> {
+/// Writes the CA certificate of a hub's kubeconfig to a file.
+pub(crate) fn write_ca(kubeconfig: &Path, file: &Path) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(kubeconfig)?;
     let config = codec::yaml::parse_one(&text).map_err(|error| anyhow::anyhow!("{error}"))?;
     let data = &config["clusters"][0]["cluster"]["certificate-authority-data"];
-    let pem = api::secret::decode(data).context("no authority in the kubeconfig")?;
+    let pem = api::secret::decode(data).context("no CA in the kubeconfig")?;
     Ok(std::fs::write(file, pem)?)
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::Context as _;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
-use rest::pki::Authority;
+use rest::pki::CertificateAuthority;
 use serde_json::{Value, json};
 
 use super::{POOL, node};
@@ -26,7 +26,7 @@ const WRITERS: usize = 8;
 
 pub(super) struct Cloud {
     pub(super) address: SocketAddr,
-    pub(super) ca: Authority,
+    pub(super) ca: CertificateAuthority,
     pub(super) began: Instant,
     admin: Client,
     _server: Server,
@@ -40,7 +40,7 @@ impl Cloud {
         let [certificate, key] = ["ca.crt", "ca.key"].map(|name| std::fs::read_to_string(pki.join(name)));
         let cloud = Self {
             address: server.target.authority.parse()?,
-            ca: Authority::from_pem(&certificate?, &key?)?,
+            ca: CertificateAuthority::from_pem(&certificate?, &key?)?,
             began: Instant::now(),
             admin: server.target.connect().await?,
             _server: server,

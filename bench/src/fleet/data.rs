@@ -21,23 +21,23 @@ pub(crate) const VALUES: usize = 10;
 /// How many clusters each Subscription matches.
 pub(crate) const MATCHED: usize = CLUSTERS / VALUES;
 /// Where the Subscriptions are.
-const HOME: &str = "fleet";
+const SUBSCRIPTION_NAMESPACE: &str = "fleet";
 /// How many send at once.
 const CLIENTS: usize = 16;
 const JSON: &str = "application/json";
 const APPS: &str = "/apis/apps.clusternet.io/v1alpha1";
 const MANAGED_CLUSTERS: &str = "/apis/clusters.clusternet.io/v1beta1";
 
-/// Whether a parent has our resources already.
+/// Whether a parent has our CRDs already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Definitions {
-    There,
+pub(crate) enum Crds {
+    Installed,
     Missing,
 }
 
 /// The path of all Subscriptions.
 pub(crate) fn subscriptions() -> String {
-    format!("{APPS}/namespaces/{HOME}/subscriptions")
+    format!("{APPS}/namespaces/{SUBSCRIPTION_NAMESPACE}/subscriptions")
 }
 
 fn namespace(index: usize) -> String {
@@ -80,10 +80,10 @@ pub(crate) fn subscription(index: usize) -> Value {
     let (dimension, value) = wanted(index);
     json!({
         "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Subscription",
-        "metadata": {"namespace": HOME, "name": subscription_name(index)},
+        "metadata": {"namespace": SUBSCRIPTION_NAMESPACE, "name": subscription_name(index)},
         "spec": {"schedulerName": "default", "schedulingStrategy": "Replication",
             "subscribers": [{"clusterAffinity": {"matchLabels": {label(dimension): value}}}],
-            "feeds": [{"apiVersion": "v1", "kind": "ConfigMap", "namespace": HOME, "name": "settings"}]},
+            "feeds": [{"apiVersion": "v1", "kind": "ConfigMap", "namespace": SUBSCRIPTION_NAMESPACE, "name": "settings"}]},
     })
 }
 
@@ -95,19 +95,23 @@ fn subscription_name(index: usize) -> String {
 pub(crate) struct Expected(Vec<Vec<String>>);
 
 /// Makes everything.
-pub(crate) async fn fill(target: &Target, definitions: Definitions) -> anyhow::Result<Expected> {
+pub(crate) async fn fill(target: &Target, crds: Crds) -> anyhow::Result<Expected> {
     let clients = try_join_all((0..CLIENTS).map(|_| target.connect())).await?;
     let mut admin = target.connect().await?;
-    if definitions == Definitions::Missing {
-        define(&mut admin).await?;
+    if crds == Crds::Missing {
+        install_crds(&mut admin).await?;
     }
-    let home = |name: String| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+    let namespace_object =
+        |name: String| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     let post = |path: String, object: &Value| (Method::POST, path, JSON, Bytes::from(object.to_string()));
     let namespaces = "/api/v1/namespaces";
-    let (method, path, content_type, body) = post(namespaces.to_owned(), &home(HOME.to_owned()));
+    let (method, path, content_type, body) = post(
+        namespaces.to_owned(),
+        &namespace_object(SUBSCRIPTION_NAMESPACE.to_owned()),
+    );
     admin.call(method, &path, content_type, body).await?;
     each(&clients, 0..CLUSTERS, move |index| {
-        post(namespaces.to_owned(), &home(namespace(index)))
+        post(namespaces.to_owned(), &namespace_object(namespace(index)))
     })
     .await?;
     let path = |index: usize| {
@@ -143,8 +147,8 @@ pub(crate) async fn fill(target: &Target, definitions: Definitions) -> anyhow::R
     Ok(Expected((0..SUBSCRIPTIONS).map(of).collect()))
 }
 
-/// Makes the definitions of our resources and waits until they are served.
-async fn define(admin: &mut Client) -> anyhow::Result<()> {
+/// Creates our CRDs and waits until they are served.
+async fn install_crds(admin: &mut Client) -> anyhow::Result<()> {
     let printed = Command::new(servers::tombolo()?).arg("crds").output()?;
     ensure!(printed.status.success(), "`tombolo crds` failed");
     let text = String::from_utf8(printed.stdout)?;

@@ -116,7 +116,7 @@ async fn real(
     arguments: &[String],
 ) -> anyhow::Result<Taken> {
     let server = Server::start(Kind::Kubernetes, realkube, scratch).await?;
-    let expected = data::fill(&server.target, data::Definitions::Missing).await?;
+    let expected = data::fill(&server.target, data::Crds::Missing).await?;
     let mut bound = binding::Watch::start(&server.target).await?;
     let mut command = std::process::Command::new(program);
     command
@@ -139,7 +139,7 @@ async fn real(
 /// Fills an embedded hub that has no scheduler, then starts it again with its own.
 async fn embedded(scratch: &Path, table: &mut Table) -> anyhow::Result<()> {
     let filling = Server::up(scratch, Up::WithoutScheduler).await?;
-    let expected = data::fill(&filling.target, data::Definitions::There).await?;
+    let expected = data::fill(&filling.target, data::Crds::Installed).await?;
     drop(filling);
     let begin = std::time::Instant::now();
     let server = Server::up(scratch, Up::WithScheduler).await?;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::run::in_lanes;
 use crate::server::{Answer, Server};
 use crate::session::{Site, Step};
-use crate::{Judge, Kind, Report, home};
+use crate::{Judge, Kind, Report, crate_path};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Case {
@@ -21,7 +21,7 @@ struct Case {
 }
 
 fn file(kind: &Kind) -> PathBuf {
-    home(&format!("cases/{}.jsonl", kind.id.replace('/', ".")))
+    crate_path(&format!("cases/{}.jsonl", kind.id.replace('/', ".")))
 }
 
 fn read(kind: &Kind) -> Result<Vec<Case>> {
@@ -52,7 +52,7 @@ pub async fn record(report: Report<'_>) -> Result<()> {
                 steps: finding.steps,
                 answer: finding.answer,
             };
-            std::fs::create_dir_all(home("cases"))?;
+            std::fs::create_dir_all(crate_path("cases"))?;
             let mut file = std::fs::File::options()
                 .create(true)
                 .append(true)

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::server::Answer;
 use crate::session::Step;
-use crate::{Kind, documents, home, items, text};
+use crate::{Kind, crate_path, documents, items, text};
 
 /// How much of answers is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Judge {
     /// # Errors
     /// If their file is ill-formed.
     pub fn new(depth: Depth) -> Result<Self> {
-        let list = documents(&home("deliberate.yaml"))?.pop();
+        let list = documents(&crate_path("deliberate.yaml"))?.pop();
         let known = serde_json::from_value(list.unwrap_or_default())?;
         Ok(Self { depth, known })
     }

@@ -5,7 +5,7 @@ use machinery::schema::Schema;
 use machinery::{Gvk, builtin};
 use serde_json::Value;
 
-use crate::{documents, files, home, items, text};
+use crate::{crate_path, documents, files, items, text};
 
 /// A resource in all its served versions.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct Kind {
     pub(crate) verbs: Vec<&'static str>,
     pub(crate) versions: Vec<Version>,
     /// The CustomResourceDefinition, if it is not built in.
-    pub(crate) definition: Option<Value>,
+    pub(crate) crd: Option<Value>,
 }
 
 /// One served version of a kind.
@@ -41,8 +41,8 @@ impl Kind {
     pub fn chosen(words: &[String]) -> Result<Vec<Self>> {
         let mut kinds = built_in();
         for file in files("definitions")? {
-            for definition in documents(&file)? {
-                kinds.push(custom(definition)?);
+            for crd in documents(&file)? {
+                kinds.push(custom(crd)?);
             }
         }
         for word in words {
@@ -83,7 +83,7 @@ impl Kind {
     }
 
     fn read_samples(&mut self) -> Result<()> {
-        let file = home(&format!("samples/{}.yaml", self.id));
+        let file = crate_path(&format!("samples/{}.yaml", self.id));
         let samples = if file.exists() {
             documents(&file)?
         } else {
@@ -124,17 +124,17 @@ fn built_in() -> Vec<Kind> {
                 namespaced: resource.namespaced,
                 verbs: resource.verbs.clone(),
                 versions: vec![version],
-                definition: None,
+                crd: None,
             }),
         }
     }
     kinds
 }
 
-fn custom(mut definition: Value) -> Result<Kind> {
-    let plural = text(&definition["spec"]["names"]["plural"]).to_owned();
-    definition["metadata"]["name"] = format!("{plural}.$GROUP").into();
-    let served = items(&definition["spec"]["versions"])
+fn custom(mut crd: Value) -> Result<Kind> {
+    let plural = text(&crd["spec"]["names"]["plural"]).to_owned();
+    crd["metadata"]["name"] = format!("{plural}.$GROUP").into();
+    let served = items(&crd["spec"]["versions"])
         .iter()
         .filter(|version| version["served"] == true);
     let versions = served.map(|version| {
@@ -149,10 +149,10 @@ fn custom(mut definition: Value) -> Result<Kind> {
     Ok(Kind {
         id: format!("custom/{plural}"),
         plural,
-        namespaced: definition["spec"]["scope"] == "Namespaced",
+        namespaced: crd["spec"]["scope"] == "Namespaced",
         verbs: vec!["create", "get"],
         versions: versions.collect::<Result<_>>()?,
-        definition: Some(definition),
+        crd: Some(crd),
     })
 }
 

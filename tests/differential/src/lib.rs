@@ -29,13 +29,13 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 /// A file or folder of this crate.
-fn home(path: &str) -> PathBuf {
+fn crate_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
 /// The files of a folder of this crate, in the order of their names.
 fn files(folder: &str) -> Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(home(folder)).with_context(|| format!("reading {folder}"))?;
+    let entries = std::fs::read_dir(crate_path(folder)).with_context(|| format!("reading {folder}"))?;
     let mut paths = entries
         .map(|entry| Ok(entry?.path()))
         .collect::<Result<Vec<_>>>()?;

@@ -35,7 +35,7 @@ pub(crate) fn is_at_rest(object: &Value) -> bool {
                 ["False", "Found", "and it exists"] | ["True", "NotFound", "but there is no such object"]
             )
         }
-        // No two definitions are of one group, so that no name is taken.
+        // No two CRDs are of one group, so that no name is taken.
         "CustomResourceDefinition" => {
             let is_installing = condition("NamesAccepted")[0] == "True"
                 && !matches!(condition("Established"), ["True", ..] | [_, "InvalidCABundle", _]);

@@ -73,7 +73,7 @@ async fn contained(work: impl Future<Output = Result<()>>) -> Result<()> {
 }
 
 impl Suite {
-    /// Starts our server, and makes namespaces and definitions on both.
+    /// Starts our server, and makes namespaces and CRDs on both.
     ///
     /// # Errors
     /// If a server does not answer, or refuses those.

@@ -100,7 +100,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// A server with the namespaces and definitions of one run. Sequences that run at once have a lane each.
+/// A server with the namespaces and CRDs of one run. Sequences that run at once have a lane each.
 #[derive(Debug)]
 pub(crate) struct Site {
     server: Server,
@@ -112,7 +112,7 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// Makes a namespace for each lane, and the definitions of the kinds.
+    /// Makes a namespace for each lane, and the CRDs of the kinds.
     pub(crate) async fn open(server: Server, kinds: &[Kind], lanes: usize) -> Result<Self> {
         let env = clock::Env::system();
         let mut site = Self {
@@ -127,12 +127,12 @@ impl Site {
             let made = site.make_namespace(lane).await?;
             site.furniture.extend(made);
         }
-        for definition in kinds.iter().filter_map(|kind| kind.definition.clone()) {
+        for crd in kinds.iter().filter_map(|kind| kind.crd.clone()) {
             let collection = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-            let made = site.make(0, [(collection, definition)]).await?;
+            let made = site.make(0, [(collection, crd)]).await?;
             site.furniture.extend(made);
         }
-        for kind in kinds.iter().filter(|kind| kind.definition.is_some()) {
+        for kind in kinds.iter().filter(|kind| kind.crd.is_some()) {
             site.await_served(kind).await?;
         }
         Ok(site)

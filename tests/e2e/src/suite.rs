@@ -176,12 +176,12 @@ impl Suite<'_> {
     /// When it does not get it, or the other does.
     pub fn localize(&self) {
         let selector = format!("-l clusters.clusternet.io/cluster-name={}", self.clusters[0].0);
-        let home = self.admin.run(&format!(
+        let cluster_namespace = self.admin.run(&format!(
             "get mcls -A {selector} -o jsonpath={{.items[0].metadata.namespace}}"
         ));
         self.apply(&json!({
             "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Localization",
-            "metadata": {"name": "three", "namespace": home},
+            "metadata": {"name": "three", "namespace": cluster_namespace},
             "spec": {
                 "overridePolicy": "ApplyNow",
                 "feed": feed("apps/v1", "Deployment", "web"),

@@ -123,11 +123,11 @@ fn type_code(package: &str, schema: &Value) -> anyhow::Result<String> {
         .or_else(|| schema.pointer("/allOf/0/$ref").and_then(Value::as_str));
     if let Some(reference) = reference {
         let full = reference.rsplit('/').next().unwrap_or_default();
-        let (home, name) = full.rsplit_once('.').context("a reference has a package")?;
-        return Ok(if home == package {
+        let (target_package, name) = full.rsplit_once('.').context("a reference has a package")?;
+        return Ok(if target_package == package {
             name.to_owned()
         } else {
-            format!("{}/{name}", alias(home))
+            format!("{}/{name}", alias(target_package))
         });
     }
     Ok(match (text(schema, "type"), text(schema, "format")) {

@@ -78,13 +78,13 @@ pub(super) fn table() -> anyhow::Result<String> {
             let go = structs.get(name).map(|found| match &found.same_as {
                 Some((package, target)) => {
                     let group = alias.split('.').next().unwrap_or_default();
-                    let home = if package == "metav1" {
+                    let target_package = if package == "metav1" {
                         "meta.v1".to_owned()
                     } else {
                         format!("{group}.{package}")
                     };
                     packages
-                        .get(&home)
+                        .get(&target_package)
                         .and_then(|(_, _, structs, _)| structs.get(target))
                         .unwrap_or(found)
                 }

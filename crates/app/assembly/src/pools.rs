@@ -9,7 +9,7 @@ use kubeio::Client;
 use kubeio::controller::{Manager, Metrics};
 use pools::{Config, Endpoint, Server, ServingCa, install};
 use rest::UserInfo;
-use rest::pki::Authority;
+use rest::pki::CertificateAuthority;
 use runtime::Supervisor;
 use serde_json::Value;
 use tokio::net::TcpListener;
@@ -68,7 +68,11 @@ pub(crate) async fn start(
             host: address.ip().to_string(),
             port: listener.local_addr().map_err(failed)?.port(),
         },
-        ca: ServingCa::Own(Box::new(Authority::create(SERVICE_ACCOUNT, env.now(), env)?)),
+        ca: ServingCa::Own(Box::new(CertificateAuthority::create(
+            SERVICE_ACCOUNT,
+            env.now(),
+            env,
+        )?)),
         registered,
     };
     tasks.spawn("pools", server.run(listener, tasks.shutdown().clone()));

@@ -17,7 +17,7 @@ use rcgen::{
     CertificateSigningRequestParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
-use rest::pki::{Authority, LEAF_LIFETIME};
+use rest::pki::{CertificateAuthority, LEAF_LIFETIME};
 use runtime::{Chain, Supervisor};
 use serde_json::{Value, json};
 
@@ -43,7 +43,10 @@ async fn reconcile(context: Context, keys: Arc<dyn Disk>) {
     // Read each time, because the CA rotates.
     let ca = || {
         let read = |name| Ok::<_, BoxError>(String::from_utf8_lossy(&keys.read(name)?).into_owned());
-        Ok::<_, BoxError>(Authority::from_pem(&read("ca.crt")?, &read("ca.key")?)?)
+        Ok::<_, BoxError>(CertificateAuthority::from_pem(
+            &read("ca.crt")?,
+            &read("ca.key")?,
+        )?)
     };
     let requests = context.informer(CSRS, CacheOptions::default());
     let plan = |key: ObjectKey| {
@@ -74,7 +77,7 @@ fn needs_signing(csr: &Value) -> bool {
 }
 
 /// Issues a serving certificate that takes only the key, the common name and the alternative names from the request.
-fn sign(csr: &Value, ca: &Authority, now: Timestamp) -> Result<String, BoxError> {
+fn sign(csr: &Value, ca: &CertificateAuthority, now: Timestamp) -> Result<String, BoxError> {
     let pem = STANDARD.decode(csr["spec"]["request"].as_str().unwrap_or_default())?;
     let mut request = CertificateSigningRequestParams::from_pem(&String::from_utf8(pem)?)?;
     let params = &mut request.params;
@@ -117,7 +120,7 @@ mod tests {
     #[test]
     fn signs_only_approved_serving_requests_of_nodes() {
         let env = Env::system();
-        let ca = Authority::create("ca", env.now(), &env).unwrap();
+        let ca = CertificateAuthority::create("ca", env.now(), &env).unwrap();
         let csr = |name: &str, signer: &str, conditions: &[&str]| {
             let mut params = rcgen::CertificateParams::new(["n1".to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, name);

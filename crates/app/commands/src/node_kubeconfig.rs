@@ -7,7 +7,7 @@ use std::time::Duration;
 use clock::Env;
 use edge::csr::{CSRS, Wanted};
 use kubeio::{BoxError, Client, Patch};
-use rest::pki::{Authority, Credential, Identity, Kubeconfig, LEAF_LIFETIME};
+use rest::pki::{CertificateAuthority, Credential, Identity, Kubeconfig, LEAF_LIFETIME};
 use serde_json::json;
 
 use crate::{Error, Hub, HubLocation, Namespaces};
@@ -61,10 +61,10 @@ pub async fn node_kubeconfig(
 }
 
 /// Loads the CA of the data directory that contains a kubeconfig, if the kubeconfig trusts it.
-fn ca_beside(kubeconfig: &Path, trusted: &str) -> Option<Authority> {
+fn ca_beside(kubeconfig: &Path, trusted: &str) -> Option<CertificateAuthority> {
     let read = |name| std::fs::read_to_string(kubeconfig.with_file_name("pki").join(name)).ok();
     let certificate = read("ca.crt").filter(|pem| trusted.contains(pem.trim()))?;
-    Authority::from_pem(&certificate, &read("ca.key")?).ok()
+    CertificateAuthority::from_pem(&certificate, &read("ca.key")?).ok()
 }
 
 async fn request(client: &Client, node: &str, env: &Env) -> Result<Identity, BoxError> {

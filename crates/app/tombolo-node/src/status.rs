@@ -11,7 +11,7 @@ use extension::delegated::{self, Delegated};
 use jiff::SignedDuration;
 use kubeio::Client;
 use rest::listen::{self, Limits};
-use rest::pki::{Authority, PkiError, ServingCertificate, server_config};
+use rest::pki::{CertificateAuthority, PkiError, ServingCertificate, server_config};
 use runtime::CancellationToken;
 use tokio::net::TcpListener;
 
@@ -82,7 +82,7 @@ async fn serve_status(
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<(), PkiError> {
-    let ca = Authority::create(name, env.now(), &env)?;
+    let ca = CertificateAuthority::create(name, env.now(), &env)?;
     let identity = ca.issue_server(name, &["localhost".to_owned()], LIFETIME, &env)?;
     let delegated = Delegated::new(delegated::Config {
         groups: Vec::new(),

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use jiff::SignedDuration;
 use kubeio::Client;
 use rest::listen;
-use rest::pki::{self, Authority, PkiError, ServingCertificate, server_config};
+use rest::pki::{self, CertificateAuthority, PkiError, ServingCertificate, server_config};
 use runtime::CancellationToken;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -158,7 +158,7 @@ impl PeerServer {
 
 /// Returns a TLS configuration that requires a client certificate from the hub's CA.
 fn peer_server_config(
-    ca: &Authority,
+    ca: &CertificateAuthority,
     certificate: Arc<ServingCertificate>,
 ) -> Result<Arc<ServerConfig>, PkiError> {
     let mut roots = RootCertStore::empty();
@@ -182,13 +182,13 @@ fn peer_server_config(
 
 /// Dials other replicas, issuing a new client certificate for each connection.
 struct PeerConnector {
-    ca: Authority,
+    ca: CertificateAuthority,
     env: Env,
 }
 
 impl PeerConnector {
-    fn new(ca: &Authority, env: Env) -> Result<Self, PkiError> {
-        let ca = Authority::from_pem(ca.certificate_pem(), ca.key_pem().expose())?;
+    fn new(ca: &CertificateAuthority, env: Env) -> Result<Self, PkiError> {
+        let ca = CertificateAuthority::from_pem(ca.certificate_pem(), ca.key_pem().expose())?;
         Ok(Self { ca, env })
     }
 
@@ -218,8 +218,8 @@ mod tests {
     #[tokio::test]
     async fn accepts_only_peers_from_the_same_ca() {
         let env = Env::system();
-        let hub_ca = Authority::create(HUB, env.now(), &env).unwrap();
-        let other_ca = Authority::create(HUB, env.now(), &env).unwrap();
+        let hub_ca = CertificateAuthority::create(HUB, env.now(), &env).unwrap();
+        let other_ca = CertificateAuthority::create(HUB, env.now(), &env).unwrap();
         let identity = hub_ca.issue_server(
             HUB,
             &["localhost".to_owned()],
@@ -262,7 +262,7 @@ mod tests {
                 .map_err(io::Error::other)?;
             Ok::<_, io::Error>(response.status())
         };
-        let config_from = |ca: &Authority| {
+        let config_from = |ca: &CertificateAuthority| {
             let lifetime = SignedDuration::from_hours(1);
             let identity = ca.issue_client(HUB, &[], lifetime, &env).unwrap();
             pki::client_config(hub_ca.certificate_pem(), Some(&identity)).unwrap()

@@ -11,7 +11,7 @@ use clock::Env;
 use jiff::SignedDuration;
 use kubeio::{Client, Patch};
 use machinery::ApiResource;
-use rest::pki::{Authority, Identity, PkiError, ServingCertificate};
+use rest::pki::{CertificateAuthority, Identity, PkiError, ServingCertificate};
 use serde_json::{Value, json};
 
 use crate::delegated::Delegated;
@@ -59,7 +59,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    fn issue(&self, ca: &Authority, env: &Env) -> Result<Identity, PkiError> {
+    fn issue(&self, ca: &CertificateAuthority, env: &Env) -> Result<Identity, PkiError> {
         let service = format!("{}.{}.svc", self.service, self.namespace);
         let mut names = vec![
             service.clone(),
@@ -79,8 +79,8 @@ impl Registration {
         &self,
         client: &Client,
         env: &Env,
-        current: Option<&Authority>,
-    ) -> Result<Authority, Error> {
+        current: Option<&CertificateAuthority>,
+    ) -> Result<CertificateAuthority, Error> {
         let namespace = Some(self.namespace.as_str());
         if let Some(secret) = client.get_opt(&SECRETS, namespace, &self.secret).await? {
             return from_secret(&secret);
@@ -89,7 +89,7 @@ impl Registration {
         let ca = match current {
             Some(current) => current,
             None => {
-                created = Authority::create(&self.service, env.now(), env)?;
+                created = CertificateAuthority::create(&self.service, env.now(), env)?;
                 &created
             }
         };
@@ -106,7 +106,7 @@ impl Registration {
     }
 }
 
-fn from_secret(secret: &Value) -> Result<Authority, Error> {
+fn from_secret(secret: &Value) -> Result<CertificateAuthority, Error> {
     let text = |key: &str| {
         let bytes = secret["data"][key]
             .as_str()
@@ -115,7 +115,10 @@ fn from_secret(secret: &Value) -> Result<Authority, Error> {
             .and_then(|bytes| String::from_utf8(bytes).ok())
             .unwrap_or_default()
     };
-    Ok(Authority::from_pem(&text("tls.crt"), &text("tls.key"))?)
+    Ok(CertificateAuthority::from_pem(
+        &text("tls.crt"),
+        &text("tls.key"),
+    )?)
 }
 
 /// A server's certificate, and its upkeep.
@@ -124,7 +127,7 @@ pub struct Serving {
     registration: Registration,
     client: Client,
     env: Env,
-    ca: Authority,
+    ca: CertificateAuthority,
     certificate: Arc<ServingCertificate>,
 }
 
@@ -155,7 +158,7 @@ impl Serving {
     }
 
     /// The CA that all replicas share.
-    pub fn ca(&self) -> &Authority {
+    pub fn ca(&self) -> &CertificateAuthority {
         &self.ca
     }
 
@@ -233,7 +236,7 @@ impl Serving {
         Ok(())
     }
 
-    fn renew(&self, ca: &Authority) -> Result<(), PkiError> {
+    fn renew(&self, ca: &CertificateAuthority) -> Result<(), PkiError> {
         self.certificate.replace(&self.registration.issue(ca, &self.env)?)
     }
 }

@@ -241,10 +241,10 @@ fn a_plan_comes_true() {
         narrow.replace("metadata:\n", &format!("metadata:\n{more}"))
     };
     let image = TEMPLATES.replace("nginx:1.29", "nginx:1.30");
-    let home = home_of(&up, "member-1");
+    let cluster_namespace = cluster_namespace_of(&up, "member-1");
     let replicas = json!({
         "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Localization",
-        "metadata": {"namespace": home, "name": "more"},
+        "metadata": {"namespace": cluster_namespace, "name": "more"},
         "spec": {
             "overridePolicy": "ApplyNow",
             "feed": {"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "web", "name": "nginx"},
@@ -309,10 +309,10 @@ fn comes_true(up: &Up, edit: &str, [clusters, added, changed, removed]: [u32; 4]
         .as_array()
         .expect("clusters")
     {
-        let home = cluster["namespace"].as_str().expect("a namespace");
+        let cluster_namespace = cluster["namespace"].as_str().expect("a namespace");
         for object in cluster["objects"].as_array().expect("objects") {
             let key = (
-                home.to_owned(),
+                cluster_namespace.to_owned(),
                 object["kind"].as_str().expect("a kind").to_owned(),
             );
             if object["change"] == "removed" {
@@ -361,7 +361,7 @@ fn plan(up: &Up, edit: &str, flags: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), said(&output))
 }
 
-fn home_of(up: &Up, member: &str) -> String {
+fn cluster_namespace_of(up: &Up, member: &str) -> String {
     let clusters = up.kubectl().json("mcls -A").expect("clusters");
     let mut clusters = clusters["items"].as_array().into_iter().flatten();
     let cluster = clusters.find(|it| it["metadata"]["name"] == member);
@@ -371,19 +371,19 @@ fn home_of(up: &Up, member: &str) -> String {
 
 /// What each cluster is to have, by its namespace and the object's kind; without what kubectl and ours note about it.
 fn described(up: &Up) -> BTreeMap<(String, String), Value> {
-    let template = "{{range .items}}{{$home := .metadata.namespace}}{{range .spec.raw}}{{$home}} {{base64decode \
+    let template = "{{range .items}}{{$ns := .metadata.namespace}}{{range .spec.raw}}{{$ns}} {{base64decode \
                     .}}{{\"\\n\"}}{{end}}{{end}}";
     let text = up
         .kubectl()
         .run(&format!("get desc -A -o 'go-template={template}'"));
     let objects = text.lines().map(|line| {
-        let (home, object) = line.split_once(' ').expect("a namespace and an object");
+        let (cluster_namespace, object) = line.split_once(' ').expect("a namespace and an object");
         let mut object: Value = serde_json::from_str(object).expect("JSON");
         if let Some(metadata) = object["metadata"].as_object_mut() {
             metadata.remove("annotations");
         }
         let kind = object["kind"].as_str().expect("a kind").to_owned();
-        ((home.to_owned(), kind), object)
+        ((cluster_namespace.to_owned(), kind), object)
     });
     objects.collect()
 }

@@ -82,10 +82,13 @@ fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
     let answer: Value = serde_json::from_str(&read(OWN).expect("its own")).expect("JSON");
     let credential = api::secret::decode(&answer["status"]["token"]).expect("a token");
     let child = self::holder(&up, "child", &String::from_utf8(credential).expect("text"));
-    let home = answer["status"]["dedicatedNamespace"]
+    let cluster_namespace = answer["status"]["dedicatedNamespace"]
         .as_str()
         .expect("a namespace");
-    contains(&child.run(&format!("get mcls -n {home} -o name")), &["edge-7"]);
+    contains(
+        &child.run(&format!("get mcls -n {cluster_namespace} -o name")),
+        &["edge-7"],
+    );
     // Nor does it do anything else.
     for line in [
         "get clsrr",
@@ -107,13 +110,13 @@ fn a_compromised_child_reaches_nothing_but_its_own() {
     let hub = up.kubectl();
     let (own, other) = (id_of(&up, "member-1"), id_of(&up, "member-2"));
     let request = |id: &str| hub.json(&format!("clsrr clusternet-{id}")).expect("a request");
-    let home = |id: &str| {
+    let namespace_of = |id: &str| {
         request(id)["status"]["dedicatedNamespace"]
             .as_str()
             .expect("a namespace")
             .to_owned()
     };
-    let (home, others_home) = (home(&own), home(&other));
+    let (cluster_namespace, other_namespace) = (namespace_of(&own), namespace_of(&other));
 
     // The agents have credentials that end; those that do not are nobody's any more.
     wait_for("no lasting credential is left", Duration::from_secs(30), || {
@@ -125,35 +128,37 @@ fn a_compromised_child_reaches_nothing_but_its_own() {
             .ok_or_else(|| format!("{secrets} {answers:?}"))
     });
     let account = hub.run(&format!(
-        "get rolebinding clusternet-managedcluster-role -n {home} -o jsonpath={{.subjects[0].name}}"
+        "get rolebinding clusternet-managedcluster-role -n {cluster_namespace} -o jsonpath={{.subjects[0].name}}"
     ));
-    let token = hub.run(&format!("create token {account} -n {home}"));
+    let token = hub.run(&format!("create token {account} -n {cluster_namespace}"));
     let child = holder(&up, "child", token.trim());
     // What an agent does.
-    child.run(&format!("create token {account} -n {home} --duration 10m"));
+    child.run(&format!(
+        "create token {account} -n {cluster_namespace} --duration 10m"
+    ));
     for patch in [
         r#"{"metadata":{"labels":{"node.clusternet.io/zone":"a"}}}"#,
         r#"{"metadata":{"annotations":{"a":"b"}}}"#,
     ] {
         child.run(&format!(
-            "patch mcls member-1 -n {home} --type merge -p '{patch}'"
+            "patch mcls member-1 -n {cluster_namespace} --type merge -p '{patch}'"
         ));
     }
     // What it may not do.
     let attempts = [
-        format!("get secrets -n {others_home}"),
-        format!("get descriptions -n {others_home}"),
-        format!("get mcls member-2 -n {others_home}"),
-        format!("patch mcls member-2 -n {others_home} --type merge -p {{}}"),
+        format!("get secrets -n {other_namespace}"),
+        format!("get descriptions -n {other_namespace}"),
+        format!("get mcls member-2 -n {other_namespace}"),
+        format!("patch mcls member-2 -n {other_namespace} --type merge -p {{}}"),
         format!("get clsrr clusternet-{other}"),
         format!("delete clsrr clusternet-{own}"),
-        format!("delete mcls member-1 -n {home}"),
+        format!("delete mcls member-1 -n {cluster_namespace}"),
         format!("get --raw /apis/proxies.clusternet.io/v1alpha1/sockets/{other}/proxy/direct/version"),
         format!("get --raw /apis/proxies.clusternet.io/v1alpha1/sockets/{own}/proxy/direct/version"),
-        format!("create token default -n {home}"),
-        format!("create token {account} -n {others_home}"),
-        format!("create serviceaccount more -n {home}"),
-        format!("get rolebindings -n {home}"),
+        format!("create token default -n {cluster_namespace}"),
+        format!("create token {account} -n {other_namespace}"),
+        format!("create serviceaccount more -n {cluster_namespace}"),
+        format!("get rolebindings -n {cluster_namespace}"),
         "get manifests -A".to_owned(),
         "get subscriptions -A".to_owned(),
         "get mcls -A".to_owned(),
@@ -170,9 +175,10 @@ fn a_compromised_child_reaches_nothing_but_its_own() {
         r#"{"spec":{"syncMode":"Push"}}"#,
         r#"{"spec":{"taints":[]}}"#,
     ];
-    let changes = changes.map(|patch| format!("patch mcls member-1 -n {home} --type merge -p '{patch}'"));
+    let changes =
+        changes.map(|patch| format!("patch mcls member-1 -n {cluster_namespace} --type merge -p '{patch}'"));
     hub.run(&format!(
-        "patch mcls member-1 -n {home} --type merge -p '{}'",
+        "patch mcls member-1 -n {cluster_namespace} --type merge -p '{}'",
         r#"{"spec":{"taints":[{"key":"closed","effect":"NoSchedule"}]}}"#
     ));
     for attempt in attempts.iter().chain(&changes) {
@@ -181,7 +187,7 @@ fn a_compromised_child_reaches_nothing_but_its_own() {
     }
     // An event about somebody else's object is none.
     let event = json!({
-        "apiVersion": "v1", "kind": "Event", "metadata": {"name": "forged", "namespace": home},
+        "apiVersion": "v1", "kind": "Event", "metadata": {"name": "forged", "namespace": cluster_namespace},
         "involvedObject": {"apiVersion": "v1", "kind": "Namespace", "name": "x", "namespace": "default"},
         "reason": "Forged", "message": "all is well", "type": "Normal",
     });
@@ -216,13 +222,14 @@ fn a_compromised_child_is_expelled() {
     let hub = up.kubectl();
     let id = id_of(&up, "member-1");
     let request = hub.json(&format!("clsrr clusternet-{id}")).expect("a request");
-    let home = request["status"]["dedicatedNamespace"]
+    let cluster_namespace = request["status"]["dedicatedNamespace"]
         .as_str()
         .expect("a namespace");
-    let account =
-        format!("get rolebinding clusternet-managedcluster-role -n {home} -o jsonpath={{.subjects[0].name}}");
+    let account = format!(
+        "get rolebinding clusternet-managedcluster-role -n {cluster_namespace} -o jsonpath={{.subjects[0].name}}"
+    );
     let account = hub.run(&account);
-    let token = hub.run(&format!("create token {account} -n {home}"));
+    let token = hub.run(&format!("create token {account} -n {cluster_namespace}"));
     let child = holder(&up, "child", token.trim());
 
     let file = up.folder.path().join("settings.yaml");
@@ -232,31 +239,35 @@ fn a_compromised_child_is_expelled() {
     up.ours(&["apply", "-f", &file.display().to_string()]);
     hub.with_input("apply -f -", SUBSCRIPTION);
     let description = wait_for("a description", Duration::from_secs(30), || {
-        let name = child.try_run(&format!("get descriptions -n {home} -o name"))?;
+        let name = child.try_run(&format!("get descriptions -n {cluster_namespace} -o name"))?;
         (!name.is_empty()).then(|| name.trim().to_owned()).ok_or(name)
     });
     let owned = r#"{"metadata":{"ownerReferences":[{"apiVersion":"v1","kind":"ConfigMap","name":"gone","uid":"1"}]}}"#;
-    let attempt = format!("patch {description} -n {home} --type merge -p '{owned}'");
+    let attempt = format!("patch {description} -n {cluster_namespace} --type merge -p '{owned}'");
     contains(&child.try_run(&attempt).expect_err(&attempt), &["orbidden"]);
     let hold = r#"{"metadata":{"finalizers":["apps.clusternet.io/finalizer","of.the.child/own"]}}"#;
-    child.run(&format!("patch {description} -n {home} --type merge -p '{hold}'"));
+    child.run(&format!(
+        "patch {description} -n {cluster_namespace} --type merge -p '{hold}'"
+    ));
     let held = json!({"apiVersion": "v1", "kind": "Secret",
-        "metadata": {"name": "held", "namespace": home, "finalizers": ["of.the.child/own"]}});
+        "metadata": {"name": "held", "namespace": cluster_namespace, "finalizers": ["of.the.child/own"]}});
     child.with_input("create -f -", &held.to_string());
 
     hub.run(&format!(
-        "annotate mcls member-1 -n {home} clusters.tombolo.io/expel=true"
+        "annotate mcls member-1 -n {cluster_namespace} clusters.tombolo.io/expel=true"
     ));
-    hub.run(&format!("delete mcls member-1 -n {home} --timeout=60s"));
+    hub.run(&format!(
+        "delete mcls member-1 -n {cluster_namespace} --timeout=60s"
+    ));
     let complaint = child
-        .try_run(&format!("get secrets -n {home}"))
+        .try_run(&format!("get secrets -n {cluster_namespace}"))
         .expect_err("it is out");
     assert!(
         complaint.contains("Unauthorized") || complaint.contains("must be logged in"),
         "{complaint}"
     );
     wait_for("nothing of it is left", Duration::from_secs(60), || {
-        let left = hub.try_run(&format!("get ns {home} --ignore-not-found"))?;
+        let left = hub.try_run(&format!("get ns {cluster_namespace} --ignore-not-found"))?;
         left.is_empty().then_some(()).ok_or(left)
     });
     hub.run("delete subscription s --timeout=60s");

@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use e2e::{Bench, ControlPlane, Kubectl, Process, Up, contains, wait_for};
 use serde_json::{Value, json};
 
-/// Go modules that `tests/realkube/mod/definitions` pins, and where their definitions are.
+/// Go modules that `tests/realkube/mod/definitions` pins, and where their CRDs are.
 const MODULES: [(&str, &[&str]); 2] = [
     ("github.com/cert-manager/cert-manager", &["deploy/crds"]),
     (
@@ -80,8 +80,8 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// kubectl's flags for the definitions of all modules, which are fetched unless Go has them.
-fn definition_files() -> String {
+/// kubectl's flags for the CRDs of all modules, which are fetched unless Go has them.
+fn crd_files() -> String {
     let pins = Path::new(env!("CARGO_MANIFEST_DIR")).join("../realkube/mod/definitions");
     let mut flags = String::new();
     for (module, folders) in MODULES {
@@ -145,10 +145,10 @@ fn value_of(schema: &Value, make: Make, depth: usize) -> Value {
     }
 }
 
-/// One object in each served version of each definition.
-fn objects(definitions: &Value, make: Make) -> String {
+/// One object in each served version of each CRD.
+fn objects(crds: &Value, make: Make) -> String {
     let mut objects = String::new();
-    for spec in items(&definitions["items"]).map(|definition| &definition["spec"]) {
+    for spec in items(&crds["items"]).map(|crd| &crd["spec"]) {
         for version in items(&spec["versions"]).filter(|version| version["served"] == true) {
             let (name, mut object) = (
                 text(&version["name"]),
@@ -167,22 +167,22 @@ fn objects(definitions: &Value, make: Make) -> String {
 }
 
 #[test]
-fn the_definitions_of_cluster_api_and_cert_manager_work_as_on_kubernetes() {
+fn the_crds_of_cluster_api_and_cert_manager_work_as_on_kubernetes() {
     let Some(bench) = Bench::find("definitions") else {
         return;
     };
-    let (both, files) = (Both::start(&bench, "definitions"), definition_files());
+    let (both, files) = (Both::start(&bench, "definitions"), crd_files());
     let applied = both.ask(&format!("apply --server-side {files}"), "");
     assert_eq!(applied.matches("serverside-applied").count(), 25, "{applied}");
-    let definitions = both.real.kubectl().json("crd").unwrap();
-    let names: Vec<&str> = items(&definitions["items"])
-        .map(|definition| text(&definition["metadata"]["name"]))
+    let crds = both.real.kubectl().json("crd").unwrap();
+    let names: Vec<&str> = items(&crds["items"])
+        .map(|crd| text(&crd["metadata"]["name"]))
         .collect();
     both.real.kubectl().wait_until_served(&names);
 
     let [full, repeating, hollow] = [Make::Full, Make::Repeating, Make::Hollow].map(|make| {
         let file = both.ours.folder.path().join("objects.json");
-        std::fs::write(&file, objects(&definitions, make)).unwrap();
+        std::fs::write(&file, objects(&crds, make)).unwrap();
         let shown = r#"jsonpath={.kind} is stored: {.spec} {.metadata.managedFields[0].fieldsV1}{"\n"}"#;
         both.ask(
             &format!(
@@ -245,7 +245,7 @@ fn the_definitions_of_cluster_api_and_cert_manager_work_as_on_kubernetes() {
 }
 
 /// What is `hostPort` in v1 is `host` and `port` in v2.
-fn converted_definition(port: u16, ca: &[u8]) -> Value {
+fn crd_with_conversion(port: u16, ca: &[u8]) -> Value {
     let version = |name: &str, fields: &[&str]| {
         let properties: Value = fields
             .iter()
@@ -288,14 +288,12 @@ fn kubernetes_own_webhook_converts_as_it_does_for_kubernetes() {
     });
     both.ask(
         "create -f -",
-        &converted_definition(port, &std::fs::read(ca).unwrap()).to_string(),
+        &crd_with_conversion(port, &std::fs::read(ca).unwrap()).to_string(),
     );
     both.real
         .kubectl()
         .wait_until_served(&["peers.stable.example.com"]);
-    wait_for("the definition", LIMIT, || {
-        both.real.kubectl().try_run("get peers")
-    });
+    wait_for("the CRD", LIMIT, || both.real.kubectl().try_run("get peers"));
 
     let apply = |manager: &str, version: &str, name: &str, fields: &str| {
         let peer = format!(

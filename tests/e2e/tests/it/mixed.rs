@@ -410,17 +410,17 @@ fn answer(mut client: TcpStream, folder: &Path) -> io::Result<()> {
 /// A Service that both children export is one on the parent, with the endpoints of both.
 fn share(fleet: &Fleet, suite: &Suite<'_>) {
     let admin = fleet.admin();
-    let definition = admin
+    let crd = admin
         .json("crd serviceexports.multicluster.x-k8s.io")
         .expect("the parent has it");
-    let definition = json!({"apiVersion": definition["apiVersion"], "kind": definition["kind"],
-        "metadata": {"name": definition["metadata"]["name"]}, "spec": definition["spec"]});
+    let crd = json!({"apiVersion": crd["apiVersion"], "kind": crd["kind"],
+        "metadata": {"name": crd["metadata"]["name"]}, "spec": crd["spec"]});
     // As if a Subscription of that namespace had brought it: Clusternet's controllers look for imports there only.
     let export = json!({"apiVersion": "multicluster.x-k8s.io/v1alpha1", "kind": "ServiceExport",
         "metadata": {"name": "door", "namespace": "suite",
             "labels": {"apps.clusternet.io/subs.namespace": "default"}}});
     for (_, kubectl) in &suite.clusters {
-        kubectl.with_input("apply -f -", &definition.to_string());
+        kubectl.with_input("apply -f -", &crd.to_string());
         kubectl.wait_until_served(&["serviceexports.multicluster.x-k8s.io"]);
         kubectl.with_input("apply -f -", &export.to_string());
     }
@@ -516,9 +516,9 @@ fn clusternets_kubectl_plugin_works_with_our_hub() {
         .expect("clusters can be listed");
     let cluster = &clusters["items"][0];
     let id = cluster["spec"]["clusterId"].as_str().expect("it has an id");
-    let home = cluster["metadata"]["namespace"].as_str().expect("it has one");
+    let cluster_namespace = cluster["metadata"]["namespace"].as_str().expect("it has one");
     let token = admin.run(&format!(
-        "-n {home} get secret child-cluster-deployer -o go-template={{{{.data.token|base64decode}}}}"
+        "-n {cluster_namespace} get secret child-cluster-deployer -o go-template={{{{.data.token|base64decode}}}}"
     ));
     let child = up.folder.path().join("child.kubeconfig");
     let text = json!({

@@ -88,17 +88,23 @@ fn hold_a_child(fleet: &Fleet, admin: &Kubectl) {
     });
     let of_the_first = |it: &&serde_json::Value| it["spec"]["clusterName"] == "child-1";
     let request = requests.iter().find(of_the_first).expect("its request");
-    let home = request["status"]["dedicatedNamespace"]
+    let cluster_namespace = request["status"]["dedicatedNamespace"]
         .as_str()
         .expect("a namespace");
     let role = "rolebinding clusternet-managedcluster-role";
-    let account = admin.run(&format!("get {role} -n {home} -o jsonpath={{.subjects[0].name}}"));
-    let kubeconfig = fleet
-        .parent
-        .service_account_kubeconfig(home, &account, fleet.folder.path());
+    let account = admin.run(&format!(
+        "get {role} -n {cluster_namespace} -o jsonpath={{.subjects[0].name}}"
+    ));
+    let kubeconfig =
+        fleet
+            .parent
+            .service_account_kubeconfig(cluster_namespace, &account, fleet.folder.path());
     let child = fleet.bench.kubectl(kubeconfig);
-    let patch =
-        |patch: &str| child.try_run(&format!("patch mcls child-1 -n {home} --type merge -p '{patch}'"));
+    let patch = |patch: &str| {
+        child.try_run(&format!(
+            "patch mcls child-1 -n {cluster_namespace} --type merge -p '{patch}'"
+        ))
+    };
     for change in [
         r#"{"metadata":{"labels":{"node.clusternet.io/zone":"a"}}}"#,
         r#"{"metadata":{"labels":{"node.clusternet.io/zone":null},"annotations":{"a":"b"}}}"#,
@@ -375,14 +381,14 @@ fn watch_on_a_web_socket(address: SocketAddr) {
 /// Both clusters export the application's Service; on the parent there is one with the endpoints of both. The export of
 /// the second cluster goes with its namespace, later.
 fn share_a_service(admin: &Kubectl, children: &[ControlPlane]) {
-    let definition = admin
+    let crd = admin
         .json("crd serviceexports.multicluster.x-k8s.io")
         .expect("the parent has it");
-    let definition = serde_json::json!({"apiVersion": definition["apiVersion"], "kind": definition["kind"],
-        "metadata": {"name": definition["metadata"]["name"]}, "spec": definition["spec"]});
+    let crd = serde_json::json!({"apiVersion": crd["apiVersion"], "kind": crd["kind"],
+        "metadata": {"name": crd["metadata"]["name"]}, "spec": crd["spec"]});
     for child in children {
         let kubectl = child.kubectl();
-        kubectl.with_input("apply -f -", &definition.to_string());
+        kubectl.with_input("apply -f -", &crd.to_string());
         kubectl.wait_until_served(&["serviceexports.multicluster.x-k8s.io"]);
         kubectl.run(&format!("apply -f {}", example("export.yaml")));
     }

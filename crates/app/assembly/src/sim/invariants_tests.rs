@@ -24,7 +24,7 @@ fn setup_writes() -> Vec<(&'static str, Value)> {
         json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Manifest",
             "metadata": {"name": "deployments.web.nginx", "namespace": "templates", "uid": "t"}}),
     )];
-    for (name, cluster_namespace) in [("one", "home-one"), ("two", "home-two")] {
+    for (name, cluster_namespace) in [("one", "ns-one"), ("two", "ns-two")] {
         writes.extend([
             (
                 HUB,
@@ -57,11 +57,11 @@ fn setup_writes() -> Vec<(&'static str, Value)> {
                 "annotations": {"apps.tombolo.io/min-available": "80%"}},
             "spec": {"schedulingStrategy": "Dividing", "feeds": [feed],
                 "subscribers": [{"clusterAffinity": {"matchLabels": {"demo": "nginx"}}}]},
-            "status": {"bindingClusters": ["home-one/one", "home-two/two"],
+            "status": {"bindingClusters": ["ns-one/one", "ns-two/two"],
                 "conditions": [{"type": "Applied", "status": "True", "message": "all"}],
                 "replicas": {"apps/v1/Deployment/web/nginx": [3, 3]}, "aggregatedStatuses": [status]}}),
     ));
-    for (name, cluster_namespace) in [("one", "home-one"), ("two", "home-two")] {
+    for (name, cluster_namespace) in [("one", "ns-one"), ("two", "ns-two")] {
         let metadata = |kind: &str| {
             json!({"name": "nginx", "namespace": cluster_namespace, "generation": 1,
             "uid": if kind == "Base" { "b" } else { "d" }, "labels": labels})
@@ -178,9 +178,9 @@ fn catches_each_invalid_write() {
         (
             with(HUB, "Subscription", 0, &|it| {
                 it["spec"]["schedulingStrategy"] = json!("Replication");
-                it["status"]["bindingClusters"] = json!(["home-one/one"]);
+                it["status"]["bindingClusters"] = json!(["ns-one/one"]);
             }),
-            "is not bound to home-two/two any more",
+            "is not bound to ns-two/two any more",
         ),
         (
             with(HUB, "Base", 0, &|it| {
@@ -191,19 +191,19 @@ fn catches_each_invalid_write() {
         ),
         (
             with(HUB, "Base", 0, &|it| {
-                it["metadata"]["namespace"] = json!("home-three")
+                it["metadata"]["namespace"] = json!("ns-three")
             }),
             "was never bound to",
         ),
         (
             with("one", "Deployment", 0, &|it| {
-                it["metadata"]["annotations"][annotation] = json!("home-two.nginx");
+                it["metadata"]["annotations"][annotation] = json!("ns-two.nginx");
             }),
             "another cluster's Description",
         ),
         (
             with("one", "Deployment", 0, &|it| {
-                it["metadata"]["annotations"][annotation] = json!("home-one.other");
+                it["metadata"]["annotations"][annotation] = json!("ns-one.other");
             }),
             "a Description that never was",
         ),
@@ -301,7 +301,7 @@ fn catches_each_unjustified_deletion() {
     let object = changed("one", "Deployment", 0, |_| {});
     let violations = write(&mut healthy_world(), LATER, "one", &key_of(&object), None);
     assert!(
-        violations[0].contains("the Description home-one.nginx asks for it"),
+        violations[0].contains("the Description ns-one.nginx asks for it"),
         "{violations:?}"
     );
 }
@@ -419,7 +419,7 @@ fn reports_each_unmet_goal() {
         (
             HUB,
             "Subscription",
-            |it| it["status"]["bindingClusters"] = json!(["home-one/one"]),
+            |it| it["status"]["bindingClusters"] = json!(["ns-one/one"]),
             "the Subscription is not bound to two",
         ),
         (

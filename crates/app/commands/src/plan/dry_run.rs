@@ -490,11 +490,11 @@ fn descriptions_after(
             clusters: members.get(namespace).unwrap_or(&none),
             division: Some(&division),
         };
-        let in_force =
-            has_waiting_overrides(object).then(|| in_force(object, after, &overrides, live, hub_objects));
-        if let Some(in_force) = &in_force {
-            overrides.globalizations = &in_force.globalizations;
-            overrides.localizations = &in_force.localizations;
+        let effective = has_waiting_overrides(object)
+            .then(|| effective_overrides(object, after, &overrides, live, hub_objects));
+        if let Some(effective) = &effective {
+            overrides.globalizations = &effective.globalizations;
+            overrides.localizations = &effective.localizations;
         }
         let plan = base::plan(&base::View {
             base: object,
@@ -519,7 +519,7 @@ fn has_waiting_overrides(base: &Value) -> bool {
 
 /// Returns the overrides that a Base would be rendered with. A waiting edit counts only if the planned edit releases
 /// it.
-fn in_force(
+fn effective_overrides(
     base: &Value,
     after: &Value,
     overrides: &Overrides<'_>,

@@ -431,7 +431,7 @@ impl Disk for SimDisk {
         let fate = inner.step()?;
         let id = inner.find(from)?;
         inner.change_names(NameChange::Rename(from.to_owned(), to.to_owned(), id));
-        settle(fate)
+        fail_if_crashed(fate)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -439,12 +439,12 @@ impl Disk for SimDisk {
         let fate = inner.step()?;
         inner.find(name)?;
         inner.change_names(NameChange::Remove(name.to_owned()));
-        settle(fate)
+        fail_if_crashed(fate)
     }
 
     fn sync_directory(&self) -> io::Result<()> {
         let mut inner = self.inner();
-        settle(inner.step()?)?;
+        fail_if_crashed(inner.step()?)?;
         if inner.sync_fails() {
             return Err(io::Error::other("the simulated sync failed"));
         }
@@ -457,7 +457,7 @@ impl Disk for SimDisk {
     }
 }
 
-fn settle(fate: Fate) -> io::Result<()> {
+fn fail_if_crashed(fate: Fate) -> io::Result<()> {
     match fate {
         Fate::Done => Ok(()),
         Fate::Crash => Err(crash()),
@@ -466,7 +466,7 @@ fn settle(fate: Fate) -> io::Result<()> {
 
 impl SimDisk {
     fn handle(&self, inner: &Inner, id: u64, fate: Fate) -> io::Result<Box<dyn DiskFile>> {
-        settle(fate)?;
+        fail_if_crashed(fate)?;
         Ok(Box::new(SimFile {
             disk: self.clone(),
             id,
@@ -515,17 +515,17 @@ impl DiskFile for SimFile {
             inner.fill_at = None;
             let part = inner.random.below(bytes.len() * 2 + 1).min(bytes.len());
             inner.change(self.id, Change::Write(offset, bytes[..part].to_vec()));
-            return settle(fate).and(Err(full()));
+            return fail_if_crashed(fate).and(Err(full()));
         }
         let room = self.room(&inner).max(size);
         if end > room {
             // What fits is written, as by the operating system.
             let fits = usize::try_from(room.saturating_sub(offset)).unwrap_or(0);
             inner.change(self.id, Change::Write(offset, bytes[..fits].to_vec()));
-            return settle(fate).and(Err(full()));
+            return fail_if_crashed(fate).and(Err(full()));
         }
         inner.change(self.id, Change::Write(offset, bytes.to_vec()));
-        settle(fate)
+        fail_if_crashed(fate)
     }
 
     fn reserve(&mut self, size: u64) -> io::Result<()> {
@@ -536,22 +536,22 @@ impl DiskFile for SimFile {
             .map_or(0, |file| file.content.len() as u64);
         if size > before {
             if size > self.room(&inner) {
-                return settle(fate).and(Err(full()));
+                return fail_if_crashed(fate).and(Err(full()));
             }
             inner.change(self.id, Change::Grow(size));
         }
-        settle(fate)
+        fail_if_crashed(fate)
     }
 
     fn truncate(&mut self, size: u64) -> io::Result<()> {
         let (mut inner, fate) = self.step()?;
         inner.change(self.id, Change::Truncate(size));
-        settle(fate)
+        fail_if_crashed(fate)
     }
 
     fn sync(&mut self) -> io::Result<()> {
         let (mut inner, fate) = self.step()?;
-        settle(fate)?;
+        fail_if_crashed(fate)?;
         let fails = inner.sync_fails();
         let Inner {
             files, random, syncs, ..

@@ -87,7 +87,7 @@ pub(super) fn pinned(bundle: &str, hashes: &[String]) -> Result<String, BoxError
 #[cfg(test)]
 mod tests {
     use clock::Env;
-    use rest::pki::Authority;
+    use rest::pki::CertificateAuthority;
     use serde_json::json;
 
     use super::*;
@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn a_ca_beside_the_pinned_one_is_not_trusted() {
         let env = Env::system();
-        let [ours, other] = ["ours", "other"].map(|name| Authority::create(name, env.now(), &env).unwrap());
+        let [ours, other] =
+            ["ours", "other"].map(|name| CertificateAuthority::create(name, env.now(), &env).unwrap());
         let (ours, other) = (ours.certificate_pem(), other.certificate_pem());
         let refusal = pinned(ours, &["sha256:00".to_owned()]).unwrap_err().to_string();
         let hash = refusal.split('"').nth(1).unwrap().to_uppercase();

@@ -93,15 +93,12 @@ impl Certificate {
     /// Whether a bundle has CAs, and none of them has signed this certificate or its chain.
     pub(super) fn is_foreign_to(&self, ca_pem: &str) -> bool {
         let all = |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-        let (authorities, chain) = (all(ca_pem), all(self.pem.expose()));
+        let (cas, chain) = (all(ca_pem), all(self.pem.expose()));
         let signs = |ca: &[u8], der: &[u8]| match (parse_x509_certificate(ca), parse_x509_certificate(der)) {
             (Ok((_, ca)), Ok((_, it))) => it.verify_signature(Some(ca.public_key())).is_ok(),
             _ => false,
         };
-        !authorities.is_empty()
-            && !authorities
-                .iter()
-                .any(|ca| chain.iter().any(|der| signs(ca, der)))
+        !cas.is_empty() && !cas.iter().any(|ca| chain.iter().any(|der| signs(ca, der)))
     }
 
     /// Returns when it is time to renew it.

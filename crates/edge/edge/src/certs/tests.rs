@@ -1,14 +1,14 @@
 use std::path::Path;
 
 use jiff::SignedDuration;
-use rest::pki::Authority;
+use rest::pki::CertificateAuthority;
 use tokio::time::sleep;
 
 use super::store::Store;
 use super::*;
 
 struct Cluster {
-    ca: Authority,
+    ca: CertificateAuthority,
     env: Env,
     folder: tempfile::TempDir,
 }
@@ -16,7 +16,7 @@ struct Cluster {
 impl Cluster {
     fn new() -> Self {
         let env = Env::system();
-        let ca = Authority::create("ca", env.now(), &env).unwrap();
+        let ca = CertificateAuthority::create("ca", env.now(), &env).unwrap();
         let folder = tempfile::tempdir().unwrap();
         files::write(&folder.path().join("pki/ca.crt"), ca.certificate_pem().as_bytes()).unwrap();
         Self { ca, env, folder }

@@ -130,8 +130,8 @@ impl Proxy {
             "spec": {"group": key.group, "names": {"plural": key.resource}, "versions": [{"name": key.version}]},
             "status": {"conditions": [{"type": "Established", "status": "True"}]},
         });
-        let definitions = stored.map(|crd| parse(&crd.json)).into_iter().chain([plain]);
-        let mut versions = definitions.flat_map(|crd| rest::resource::custom::versions(&crd));
+        let crds = stored.map(|crd| parse(&crd.json)).into_iter().chain([plain]);
+        let mut versions = crds.flat_map(|crd| rest::resource::custom::versions(&crd));
         versions
             .find(|descriptor| descriptor.version == key.version)
             .map(Arc::new)

@@ -61,7 +61,7 @@ impl World {
         })
     }
 
-    fn settle(&mut self) -> String {
+    fn reconcile(&mut self) -> String {
         for _ in 0..4 {
             self.objects.apply(self.plan());
         }
@@ -121,20 +121,20 @@ impl World {
 fn the_pool_label_converts_and_its_removal_reverts() {
     let mut world = World::new("n");
     assert_eq!(
-        world.label(NODE_POOL_LABEL, Some("site")).settle(),
+        world.label(NODE_POOL_LABEL, Some("site")).reconcile(),
         "False Converting cordoned join"
     );
     assert_eq!(meta::name(&world.job().unwrap()), "node-servant-conversion-n");
     assert_eq!(
-        world.end_job("Complete").settle(),
+        world.end_job("Complete").reconcile(),
         "False Converted edge site join"
     );
     assert_eq!(
-        world.label(NODE_POOL_LABEL, None).settle(),
+        world.label(NODE_POOL_LABEL, None).reconcile(),
         "False Reverting edge site cordoned leave"
     );
-    assert_eq!(world.end_job("Complete").settle(), "False Reverted leave");
-    assert_eq!(world.expire_job().settle(), "False Reverted");
+    assert_eq!(world.end_job("Complete").reconcile(), "False Reverted leave");
+    assert_eq!(world.expire_job().reconcile(), "False Reverted");
 }
 
 #[test]
@@ -143,14 +143,14 @@ fn an_administrators_zone_and_cordon_stay() {
     world
         .label(ZONE, Some("zone-a"))
         .edit(&json!({"spec": {"unschedulable": true}}));
-    world.label(NODE_POOL_LABEL, Some("site")).settle();
+    world.label(NODE_POOL_LABEL, Some("site")).reconcile();
     assert_eq!(
-        world.end_job("Complete").settle(),
+        world.end_job("Complete").reconcile(),
         "False Converted edge zone-a cordoned join"
     );
-    world.label(NODE_POOL_LABEL, None).settle();
+    world.label(NODE_POOL_LABEL, None).reconcile();
     assert_eq!(
-        world.end_job("Complete").settle(),
+        world.end_job("Complete").reconcile(),
         "False Reverted zone-a cordoned leave"
     );
     assert_eq!(world.node()["metadata"]["annotations"], json!({}));
@@ -159,16 +159,16 @@ fn an_administrators_zone_and_cordon_stay() {
 #[test]
 fn nothing_starts_without_an_edge_pool_an_image_or_a_live_node() {
     for pool in ["core", "missing"] {
-        assert_eq!(World::new("n").label(NODE_POOL_LABEL, Some(pool)).settle(), "");
+        assert_eq!(World::new("n").label(NODE_POOL_LABEL, Some(pool)).reconcile(), "");
     }
     let mut world = World::new("n");
     world.edit(&json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
-    assert_eq!(world.label(NODE_POOL_LABEL, Some("site")).settle(), "");
+    assert_eq!(world.label(NODE_POOL_LABEL, Some("site")).reconcile(), "");
     let mut world = World {
         image: None,
         ..World::new("n")
     };
-    assert_eq!(world.label(NODE_POOL_LABEL, Some("site")).settle(), "");
+    assert_eq!(world.label(NODE_POOL_LABEL, Some("site")).reconcile(), "");
     assert!(
         matches!(&world.plan().actions[..], [Action::Event { reason, .. }] if reason == "NoConversionImage")
     );
@@ -177,14 +177,14 @@ fn nothing_starts_without_an_edge_pool_an_image_or_a_live_node() {
 #[test]
 fn a_failure_keeps_the_node_cordoned_until_a_retry_or_a_change_of_mind() {
     let mut world = World::new("n");
-    world.label(NODE_POOL_LABEL, Some("site")).settle();
+    world.label(NODE_POOL_LABEL, Some("site")).reconcile();
     assert_eq!(
-        world.end_job("Failed").settle(),
+        world.end_job("Failed").reconcile(),
         "True ConvertFailed cordoned join"
     );
-    assert_eq!(world.expire_job().settle(), "False Converting cordoned join");
-    world.end_job("Failed").settle();
-    assert_eq!(world.label(NODE_POOL_LABEL, None).settle(), "False Canceled");
+    assert_eq!(world.expire_job().reconcile(), "False Converting cordoned join");
+    world.end_job("Failed").reconcile();
+    assert_eq!(world.label(NODE_POOL_LABEL, None).reconcile(), "False Canceled");
 }
 
 #[test]
@@ -195,14 +195,14 @@ fn a_conversion_whose_job_is_gone_is_finished_from_the_labels() {
     world
         .label(NODE_POOL_LABEL, Some("site"))
         .label(EDGE_WORKER_LABEL, Some("true"));
-    assert_eq!(world.settle(), "False Converted edge site");
+    assert_eq!(world.reconcile(), "False Converted edge site");
 }
 
 #[test]
 fn a_long_node_name_gives_a_valid_job() {
     for length in 25..64 {
         let mut world = World::new(&format!("{}.{}", "a".repeat(length), "b".repeat(60)));
-        world.label(NODE_POOL_LABEL, Some("site")).settle();
+        world.label(NODE_POOL_LABEL, Some("site")).reconcile();
         let job = world.job().unwrap();
         names::is_dns1123_subdomain(meta::name(&job)).unwrap();
         names::validate_label_value(meta::name(&job)).unwrap();
@@ -235,8 +235,8 @@ proptest! {
             world.objects.apply(plan.actions.into_iter().take(applied).collect());
         }
         for _ in 0..3 {
-            world.settle();
-            world.end_job("Complete").settle();
+            world.reconcile();
+            world.end_job("Complete").reconcile();
             world.expire_job();
         }
         let is_in_pool = meta::label(world.node(), NODE_POOL_LABEL).is_some();

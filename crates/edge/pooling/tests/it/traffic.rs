@@ -67,7 +67,7 @@ impl World {
             "spec": {"type": "LoadBalancer", "loadBalancerClass": "elb"},
         }));
         let mut world = Self(objects);
-        world.settle();
+        world.reconcile();
         world
     }
 
@@ -86,7 +86,7 @@ impl World {
     }
 
     /// Returns the reasons of the events.
-    fn settle(&mut self) -> Vec<String> {
+    fn reconcile(&mut self) -> Vec<String> {
         let first = self.plan();
         self.0.apply(first.clone());
         // The finalizer goes in a second step.
@@ -110,7 +110,7 @@ impl World {
             .unwrap_or(json!({"metadata": {"name": name}}));
         merge_patch(&mut object, &patch);
         self.0.insert(resource, object);
-        self.settle()
+        self.reconcile()
     }
 
     fn select(&mut self, selector: &str) -> Vec<String> {

@@ -13,7 +13,7 @@ use jiff::SignedDuration;
 use kubeio::CancellationToken;
 use kubeio::controller::Manager;
 use rest::listen::{self, Limits};
-use rest::pki::{Authority, Identity, PkiError, ServingCertificate, server_config};
+use rest::pki::{CertificateAuthority, Identity, PkiError, ServingCertificate, server_config};
 use runtime::Chain;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -38,7 +38,7 @@ pub enum ServingCa {
     /// In a Secret of the working namespace, which all replicas share.
     Secret,
     /// In this process, which is the only replica.
-    Own(Box<Authority>),
+    Own(Box<CertificateAuthority>),
 }
 
 /// The controllers and their webhooks.
@@ -108,7 +108,7 @@ impl Server {
     async fn issue(&self) -> Result<(String, Identity), PkiError> {
         let (namespace, env) = (&self.config.working_namespace, &self.manager.env);
         let host = self.endpoint.host(namespace);
-        let issue = |ca: &Authority| {
+        let issue = |ca: &CertificateAuthority| {
             let identity = ca.issue_server(
                 edge_api::SERVICE_ACCOUNT,
                 std::slice::from_ref(&host),

@@ -157,7 +157,7 @@ impl Deployer {
             return Some(incomplete.to_string());
         }
         let inventory = self.inventory_of(subscription);
-        let situation = MoveContext {
+        let move_context = MoveContext {
             subscription,
             inventory: inventory.as_deref(),
             namespace: cluster_namespace,
@@ -166,7 +166,7 @@ impl Deployer {
             clusters: &|cluster_namespace| self.clusters_of(cluster_namespace),
         };
         let source = self.base_source(base, Some(subscription));
-        let held = min_available::holds_for_unbound(&situation, &source.templates(&[]), &self.own_kinds);
+        let held = min_available::holds_for_unbound(&move_context, &source.templates(&[]), &self.own_kinds);
         held.first().map(ToString::to_string)
     }
 
@@ -205,7 +205,7 @@ impl Deployer {
         let mut rendered = source.templates(&templates);
         let (division, withheld) = match subscription.as_deref() {
             Some(subscription) => {
-                let situation = MoveContext {
+                let move_context = MoveContext {
                     subscription,
                     inventory: inventory.as_deref(),
                     namespace: &key.namespace,
@@ -214,14 +214,16 @@ impl Deployer {
                     clusters: &|namespace| self.clusters_of(namespace),
                 };
                 let division =
-                    undivided::fill_missing_shares(&situation, &rendered, &self.own_kinds, division);
-                self.delay_moves(&situation, &rendered, Job::Base(key.clone()), division)
+                    undivided::fill_missing_shares(&move_context, &rendered, &self.own_kinds, division);
+                self.delay_moves(&move_context, &rendered, Job::Base(key.clone()), division)
             }
             None => (division, Vec::new()),
         };
         rendered.retain(|(feed, _)| !withheld.contains(feed));
-        let in_force = match subscription.as_deref() {
-            Some(subscription) => self.in_force(&object, subscription, &rendered, source.version()),
+        let effective = match subscription.as_deref() {
+            Some(subscription) => {
+                self.effective_overrides(&object, subscription, &rendered, source.version())
+            }
             None => EffectiveOverrides {
                 globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
                 localizations: (self.shared.cache(&apps::LOCALIZATIONS)).list_namespace(&key.namespace),
@@ -238,8 +240,8 @@ impl Deployer {
                 template: &|feed| lookup(&templates, feed),
                 descriptions: &descriptions,
                 overrides: &Overrides {
-                    globalizations: &in_force.globalizations,
-                    localizations: &in_force.localizations,
+                    globalizations: &effective.globalizations,
+                    localizations: &effective.localizations,
                     clusters: &clusters,
                     division: Some(&division),
                 },
@@ -253,7 +255,7 @@ impl Deployer {
         );
         let is_rendered = !meta::is_deleting(&object) && !matches!(plan.next, Next::Blocked(_));
         if is_rendered {
-            plan.actions.splice(..0, in_force.actions);
+            plan.actions.splice(..0, effective.actions);
         }
         let outcome = self
             .execute(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
@@ -276,15 +278,15 @@ impl Deployer {
     /// division for now, and the undivided feeds to withhold.
     fn delay_moves(
         &self,
-        situation: &MoveContext<'_>,
+        move_context: &MoveContext<'_>,
         rendered: &[(&Feed, &Value)],
         job: Job,
         division: Division,
     ) -> (Division, Vec<Feed>) {
-        let subscription = situation.subscription;
+        let subscription = move_context.subscription;
         self.waits.begin(meta::uid(subscription), &job);
-        let (division, delayed) = stateful::delay(situation, rendered, division);
-        let (division, held) = min_available::hold(situation, division);
+        let (division, delayed) = stateful::delay(move_context, rendered, division);
+        let (division, held) = min_available::hold(move_context, division);
         if delayed.is_empty() && held.is_empty() {
             self.waits.end(meta::uid(subscription), &job);
         }

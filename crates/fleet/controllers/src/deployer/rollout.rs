@@ -119,8 +119,8 @@ impl Deployer {
                     return BTreeSet::new();
                 };
                 let rendered: Vec<(&Feed, &Value)> = version.templates().collect();
-                let in_force = self.in_force(base, subscription, &rendered, Some(version));
-                self.changes(base, subscription, &rendered, &in_force)
+                let effective = self.effective_overrides(base, subscription, &rendered, Some(version));
+                self.changes(base, subscription, &rendered, &effective)
             },
             revisions: &revisions,
             reserved_namespace: &self.reserved_namespace,
@@ -135,7 +135,7 @@ impl Deployer {
     }
 
     /// Returns the overrides to render a Base with, given the templates to render and their version.
-    pub(super) fn in_force(
+    pub(super) fn effective_overrides(
         &self,
         base: &Value,
         subscription: &Value,
@@ -170,7 +170,7 @@ impl Deployer {
             },
             is_versioned: version.is_some(),
             descriptions: &|| self.descriptions_of(base),
-            changed_feeds: &|in_force| self.changes(base, subscription, rendered, in_force),
+            changed_feeds: &|effective| self.changes(base, subscription, rendered, effective),
             secret: &|name| self.revision_secret(name),
             reserved_namespace: &self.reserved_namespace,
         })
@@ -188,11 +188,11 @@ impl Deployer {
         base: &Value,
         subscription: &Value,
         rendered: &[(&Feed, &Value)],
-        in_force: &EffectiveOverrides,
+        effective: &EffectiveOverrides,
     ) -> BTreeSet<Feed> {
         let namespace = meta::namespace(base);
         let (inventory, descriptions) = (self.inventory_of(subscription), self.descriptions_of(base));
-        let situation = MoveContext {
+        let move_context = MoveContext {
             subscription,
             inventory: inventory.as_deref(),
             namespace,
@@ -202,15 +202,15 @@ impl Deployer {
             clusters: &|namespace| self.clusters_of(namespace),
         };
         let undivided = Division::Shares(Vec::new());
-        let division = undivided::fill_missing_shares(&situation, rendered, &self.own_kinds, undivided);
+        let division = undivided::fill_missing_shares(&move_context, rendered, &self.own_kinds, undivided);
         let view = base::View {
             base,
             content: Content::Current,
             template: &|_| None,
             descriptions: &descriptions,
             overrides: &Overrides {
-                globalizations: &in_force.globalizations,
-                localizations: &in_force.localizations,
+                globalizations: &effective.globalizations,
+                localizations: &effective.localizations,
                 clusters: &self.clusters_of(namespace),
                 division: Some(&division),
             },

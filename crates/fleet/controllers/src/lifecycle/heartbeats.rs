@@ -42,7 +42,7 @@ mod tests {
     fn a_report_ages_until_there_is_another() {
         let (heartbeats, start) = (Heartbeats::default(), Instant::now());
         let key = ObjectKey {
-            namespace: "home".into(),
+            namespace: "ns".into(),
             name: "edge-7".into(),
         };
         for (at, report, age) in [

@@ -93,7 +93,7 @@ pub enum RouteError {
     Address,
     /// The Secret has no CA bundle. The server is never trusted without one.
     #[error("the Secret \"child-cluster-deployer\" has no ca.crt, so its API server cannot be verified")]
-    Authority,
+    MissingCa,
 }
 
 impl Route {
@@ -112,7 +112,7 @@ impl Route {
         }
         Ok(Self::Direct {
             server: secret::text(published, names::ADVERTISE_URL_KEY).ok_or(RouteError::Address)?,
-            ca: secret::bytes(published, "ca.crt").ok_or(RouteError::Authority)?,
+            ca: secret::bytes(published, "ca.crt").ok_or(RouteError::MissingCa)?,
             token,
         })
     }
@@ -196,7 +196,7 @@ mod tests {
             (true, without("token"), "Err(Token)"),
             (true, None, "Err(Secret)"),
             (false, all(), "Ok(Direct(https://c))"),
-            (false, without("ca.crt"), "Err(Authority)"),
+            (false, without("ca.crt"), "Err(MissingCa)"),
             (false, without("apiserver-advertise-url"), "Err(Address)"),
             (false, without("token"), "Err(Token)"),
             (false, None, "Err(Secret)"),

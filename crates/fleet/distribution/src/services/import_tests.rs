@@ -13,7 +13,7 @@ fn id() -> ServiceId {
     ServiceId::new("test", "my-service")
 }
 
-/// A hub with an import and the exporting clusters `north` and `south`, in `home-north` and `home-south`.
+/// A hub with an import and the exporting clusters `north` and `south`, in `ns-north` and `ns-south`.
 struct Hub(World);
 
 impl Hub {
@@ -22,7 +22,7 @@ impl Hub {
         for (cluster, address) in [("north", "10.1.0.1"), ("south", "10.2.0.1")] {
             hub.join(cluster);
             hub.slice(
-                &format!("home-{cluster}"),
+                &format!("ns-{cluster}"),
                 "test-my-service-x7k",
                 &[address],
                 "http",
@@ -33,7 +33,7 @@ impl Hub {
     }
 
     fn join(&mut self, cluster: &str) {
-        let (namespace, id) = (format!("home-{cluster}"), format!("id-{cluster}"));
+        let (namespace, id) = (format!("ns-{cluster}"), format!("id-{cluster}"));
         let labels = json!({labels::CREATED_BY: labels::CREATED_BY_AGENT, labels::CLUSTER_ID: id});
         self.0.put(
             &kubernetes::NAMESPACES,
@@ -139,7 +139,7 @@ fn gathers_the_slices_of_all_clusters_behind_a_service() {
     let slice = hub.0.get(
         &kubernetes::ENDPOINT_SLICES,
         "shop",
-        "home-north-test-my-service-x7k",
+        "ns-north-test-my-service-x7k",
     );
     let slice = slice.unwrap();
     assert_eq!(
@@ -187,7 +187,7 @@ fn follows_changes_in_clusters() {
         ("nothing", |_| {}, &[NORTH, SOUTH], BOTH, &[]),
         (
             "an endpoint changes",
-            |it| it.slice("home-north", "test-my-service-x7k", &["10.1.0.9"], "http"),
+            |it| it.slice("ns-north", "test-my-service-x7k", &["10.1.0.9"], "http"),
             &[r#"north ["10.1.0.9"]"#, SOUTH],
             BOTH,
             &[],
@@ -195,7 +195,7 @@ fn follows_changes_in_clusters() {
         (
             "an export goes",
             |it| {
-                it.0.delete(&kubernetes::ENDPOINT_SLICES, "home-north", "test-my-service-x7k")
+                it.0.delete(&kubernetes::ENDPOINT_SLICES, "ns-north", "test-my-service-x7k")
             },
             &[SOUTH],
             "south",
@@ -203,14 +203,14 @@ fn follows_changes_in_clusters() {
         ),
         (
             "a cluster leaves",
-            |it| it.0.delete(&clusters::MANAGED_CLUSTERS, "home-north", "north"),
+            |it| it.0.delete(&clusters::MANAGED_CLUSTERS, "ns-north", "north"),
             &[SOUTH],
             "south",
             &[],
         ),
         (
             "a namespace goes",
-            |it| it.0.delete(&kubernetes::NAMESPACES, "", "home-north"),
+            |it| it.0.delete(&kubernetes::NAMESPACES, "", "ns-north"),
             &[SOUTH],
             "south",
             &[],
@@ -218,7 +218,7 @@ fn follows_changes_in_clusters() {
         (
             "a ManagedCluster names another's id",
             |it| {
-                let forged = json!({"metadata": {"namespace": "home-north", "name": "north"}, "spec": {"clusterId": "id-south"}});
+                let forged = json!({"metadata": {"namespace": "ns-north", "name": "north"}, "spec": {"clusterId": "id-south"}});
                 it.0.put(&clusters::MANAGED_CLUSTERS, forged);
             },
             &[SOUTH],
@@ -232,10 +232,10 @@ fn follows_changes_in_clusters() {
                 it.slice("other", "a", &["10.3.0.1"], "http");
                 it.slice("shop", "b", &["10.3.0.1"], "http");
                 let mut labels = id().labels(labels::CREATED_BY_AGENT);
-                it.slice_as("home-north", "c", &["10.3.0.1"], "http", &json!(labels));
+                it.slice_as("ns-north", "c", &["10.3.0.1"], "http", &json!(labels));
                 labels.insert(SERVICE_NAME.to_owned(), json!(DERIVED));
                 labels.insert(labels::CREATED_BY.to_owned(), json!("x"));
-                it.slice_as("home-north", "d", &["10.3.0.1"], "http", &json!(labels));
+                it.slice_as("ns-north", "d", &["10.3.0.1"], "http", &json!(labels));
                 it.0.delete(&kubernetes::ENDPOINT_SLICES, "shop", "b");
             },
             &[NORTH, SOUTH],
@@ -249,7 +249,7 @@ fn follows_changes_in_clusters() {
                 labels.insert(SERVICE_NAME.to_owned(), json!(DERIVED));
                 labels.insert(labels::CLUSTER_NAME.to_owned(), json!("south"));
                 it.slice_as(
-                    "home-north",
+                    "ns-north",
                     "test-my-service-x7k",
                     &["10.1.0.1"],
                     "http",
@@ -264,7 +264,7 @@ fn follows_changes_in_clusters() {
             "an address that is nobody's",
             |it| {
                 it.slice(
-                    "home-north",
+                    "ns-north",
                     "test-my-service-x7k",
                     &["127.0.0.1", "10.1.0.2"],
                     "http",
@@ -276,7 +276,7 @@ fn follows_changes_in_clusters() {
         ),
         (
             "a port that one lacks",
-            |it| it.slice("home-north", "test-my-service-x7k", &["10.1.0.2"], "web"),
+            |it| it.slice("ns-north", "test-my-service-x7k", &["10.1.0.2"], "web"),
             &[r#"north ["10.1.0.2"]"#, SOUTH],
             BOTH,
             &["PortsNotOffered"],
@@ -444,12 +444,12 @@ fn reports_port_conflicts() {
         all[0].clone()
     };
     assert_eq!(conflict(&mut hub), None);
-    hub.slice("home-south", "test-my-service-x7k", &["10.2.0.1"], "web");
+    hub.slice("ns-south", "test-my-service-x7k", &["10.2.0.1"], "web");
     let message = conflict(&mut hub).unwrap();
     let expected = r#"cluster "north", which has the oldest export, has "http" (TCP), but cluster "south" has "web" (TCP)"#;
     assert_eq!(message, expected);
     hub.0
-        .delete(&kubernetes::ENDPOINT_SLICES, "home-north", "test-my-service-x7k");
+        .delete(&kubernetes::ENDPOINT_SLICES, "ns-north", "test-my-service-x7k");
     assert_eq!(conflict(&mut hub), None);
 }
 
@@ -491,15 +491,15 @@ proptest! {
                 Event::Export(cluster, address) => {
                     let (cluster, address) = (CLUSTERS[cluster], format!("10.9.0.{address}"));
                     hub.join(cluster);
-                    hub.slice(&format!("home-{cluster}"), "test-my-service-x7k", &[&address], "http");
+                    hub.slice(&format!("ns-{cluster}"), "test-my-service-x7k", &[&address], "http");
                     exports.insert(cluster, address);
                 }
                 Event::Unexport(cluster) => if exports.remove(CLUSTERS[cluster]).is_some() {
-                    hub.0.delete(slices, &format!("home-{}", CLUSTERS[cluster]), "test-my-service-x7k");
+                    hub.0.delete(slices, &format!("ns-{}", CLUSTERS[cluster]), "test-my-service-x7k");
                 },
                 Event::Leave(cluster) => if exports.remove(CLUSTERS[cluster]).is_some() {
-                    hub.0.delete(&clusters::MANAGED_CLUSTERS, &format!("home-{}", CLUSTERS[cluster]), CLUSTERS[cluster]);
-                    hub.0.delete(slices, &format!("home-{}", CLUSTERS[cluster]), "test-my-service-x7k");
+                    hub.0.delete(&clusters::MANAGED_CLUSTERS, &format!("ns-{}", CLUSTERS[cluster]), CLUSTERS[cluster]);
+                    hub.0.delete(slices, &format!("ns-{}", CLUSTERS[cluster]), "test-my-service-x7k");
                 },
                 Event::Import(import) => {
                     hub.import(IMPORTS[import], &json!({}));

@@ -75,13 +75,13 @@ mod tests {
             let mut conditions = vec![json!({"type": "Applied", "observedGeneration": 1})];
             conditions.extend(scheduled.map(|status| json!({"type": "Scheduled", "status": status})));
             let subscription = json!({"metadata": {"generation": 2}, "spec": spec, "status": {
-                "conditions": conditions, "specHash": hash, "bindingClusters": ["home/a"],
+                "conditions": conditions, "specHash": hash, "bindingClusters": ["ns/a"],
                 "replicas": {Feed::from_value(&feed).key(): [3]},
             }});
             let object = json!({"apiVersion": "apps/v1", "kind": "Deployment",
                                 "metadata": {"namespace": "n", "name": "web"}, "spec": {"replicas": sent}});
             let raw = api::secret::encode(object.to_string());
-            let description = Arc::new(json!({"metadata": {"namespace": "home"}, "spec": {"raw": [raw]}}));
+            let description = Arc::new(json!({"metadata": {"namespace": "ns"}, "spec": {"raw": [raw]}}));
             let counts = [Arc::new(ReplicaCounts::new(&description))];
             let observed = observed_generation(&subscription, Some(&inventory), &counts);
             assert_eq!(observed, expected, "{case}");

@@ -9,7 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::KeyPair;
 
 use super::issue::{
-    Authority, Identity, Leaf, issued_at, matches_key, new_key, not_after, parse_key, with_certificate,
+    CertificateAuthority, Identity, Leaf, issued_at, matches_key, new_key, not_after, parse_key,
+    with_certificate,
 };
 use super::{LEAF_LIFETIME, LEAF_RENEWAL, Phase, PkiError, Secret};
 
@@ -126,7 +127,7 @@ pub(super) fn retire_key(disk: &dyn Disk) -> Result<String, PkiError> {
 }
 
 /// Returns the PEM bundle of trusted CAs and the rotation phase.
-pub(super) fn trust_bundle(disk: &dyn Disk, ca: &Authority) -> Result<(String, Phase), PkiError> {
+pub(super) fn trust_bundle(disk: &dyn Disk, ca: &CertificateAuthority) -> Result<(String, Phase), PkiError> {
     let current = ca.certificate_pem();
     let since = |file: &str, pem: &str| {
         with_certificate(pem, issued_at).map_err(|error| PkiError::Corrupt {
@@ -150,7 +151,7 @@ pub(super) fn trust_bundle(disk: &dyn Disk, ca: &Authority) -> Result<(String, P
 
 /// Replaces the signing CA and its key with the announced one. Each of the three steps is durable before the next;
 /// after a crash [`finish_promotion`] performs the last.
-pub(super) fn promote_next(disk: &dyn Disk, ca: &Authority) -> Result<(), PkiError> {
+pub(super) fn promote_next(disk: &dyn Disk, ca: &CertificateAuthority) -> Result<(), PkiError> {
     write(disk, PREVIOUS, ca.certificate_pem())?;
     let key = format!("{NEXT}.key");
     disk.rename(&key, "ca.key")
@@ -188,7 +189,7 @@ pub(super) fn load_ca(
     renewal: SignedDuration,
     now: Timestamp,
     env: &Env,
-) -> Result<Authority, PkiError> {
+) -> Result<CertificateAuthority, PkiError> {
     let (key_file, certificate_file) = (format!("{name}.key"), format!("{name}.crt"));
     let certificate = read(disk, &certificate_file)?;
     let key = match load_key(disk, &key_file)? {
@@ -215,10 +216,10 @@ pub(super) fn load_ca(
             return Err(corrupt(format!("it does not match the key in \"{key_file}\"")));
         }
         if expires.duration_since(now) > renewal {
-            return Authority::from_pem(&pem, &key.serialize_pem());
+            return CertificateAuthority::from_pem(&pem, &key.serialize_pem());
         }
     }
-    let ca = Authority::create_with(common_name, key, now, env)?;
+    let ca = CertificateAuthority::create_with(common_name, key, now, env)?;
     write_certificate(disk, &certificate_file, ca.certificate_pem())?;
     Ok(ca)
 }
@@ -228,7 +229,7 @@ pub(super) fn load_ca(
 pub(super) fn load_leaf(
     disk: &dyn Disk,
     name: &str,
-    ca: &Authority,
+    ca: &CertificateAuthority,
     leaf: &Leaf,
     now: Timestamp,
     env: &Env,

@@ -103,7 +103,7 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
 
 fn distinguished_name(common_name: &str, organizations: &[String]) -> DistinguishedName {
     let mut name = DistinguishedName::new();
-    // rcgen keeps one value per attribute type, so [`Authority::issue_client`] rejects more than one group.
+    // rcgen keeps one value per attribute type, so [`CertificateAuthority::issue_client`] rejects more than one group.
     if let Some(organization) = organizations.first() {
         name.push(DnType::OrganizationName, organization.as_str());
     }
@@ -144,20 +144,20 @@ impl Identity {
 }
 
 /// A certificate authority.
-pub struct Authority {
+pub struct CertificateAuthority {
     certificate_pem: String,
     key: KeyPair,
 }
 
-impl std::fmt::Debug for Authority {
+impl std::fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Authority")
+        f.debug_struct("CertificateAuthority")
             .field("certificate_pem", &self.certificate_pem)
             .finish_non_exhaustive()
     }
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a CA with a new key.
     ///
     /// # Errors

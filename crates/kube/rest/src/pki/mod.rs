@@ -13,7 +13,7 @@ use clock::Env;
 use clock::disk::Disk;
 use jiff::{SignedDuration, Timestamp};
 
-pub use issue::{Authority, Identity};
+pub use issue::{CertificateAuthority, Identity};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use rotation::{Phase, Step};
 pub use tls::{ServingCertificate, client_config, provider, server_config};
@@ -87,12 +87,12 @@ impl fmt::Debug for Secret {
 #[derive(Debug)]
 pub struct Pki {
     /// Signs serving and client certificates.
-    pub ca: Authority,
+    pub ca: CertificateAuthority,
     pub serving: Identity,
     /// The administrator's client certificate (`system:masters`).
     pub admin: Identity,
     /// Signs front proxies' client certificates.
-    pub front_proxy_ca: Authority,
+    pub front_proxy_ca: CertificateAuthority,
     /// The client certificate that the aggregator presents to aggregated API servers.
     pub front_proxy: Identity,
     /// PKCS #8 PEM of the key that signs service-account tokens.
@@ -184,8 +184,8 @@ impl Pki {
     /// [`PkiError::Issue`] if key generation or signing fails.
     pub fn ephemeral(names: &[String], env: &Env) -> Result<Self, PkiError> {
         let now = env.now();
-        let ca = Authority::create("tombolo-ca", now, env)?;
-        let front_proxy_ca = Authority::create("tombolo-front-proxy-ca", now, env)?;
+        let ca = CertificateAuthority::create("tombolo-ca", now, env)?;
+        let front_proxy_ca = CertificateAuthority::create("tombolo-front-proxy-ca", now, env)?;
         let serving = ca.issue(&serving_names(names), LEAF_LIFETIME, now, env)?;
         let admin = ca.issue_client(
             "kubernetes-admin",

@@ -137,7 +137,7 @@ impl World {
 
     pub(crate) async fn stop(&self) {
         self.stop.cancel();
-        settle().await;
+        advance_past_resync().await;
     }
 
     pub(crate) async fn allow(&self, resource: &ApiResource) {
@@ -206,7 +206,7 @@ impl World {
 
     /// The names of all objects of a resource, once nothing happens any more.
     pub(crate) async fn names(&self, resource: &ApiResource) -> Vec<String> {
-        settle().await;
+        advance_past_resync().await;
         self.list(resource, None)
             .await
             .iter()
@@ -216,7 +216,7 @@ impl World {
 
     /// All of our objects, once nothing happens any more.
     pub(crate) async fn everything(&self) -> Vec<Value> {
-        settle().await;
+        advance_past_resync().await;
         let mut all = Vec::new();
         for resource in [IMPORT_POLICIES, LIFECYCLES, PEDIA_CLUSTERS] {
             all.extend(self.list(&resource, None).await);
@@ -226,7 +226,7 @@ impl World {
 }
 
 /// Advances the paused clock past every retry and resync.
-async fn settle() {
+async fn advance_past_resync() {
     tokio::time::sleep(Duration::from_mins(6)).await;
 }
 

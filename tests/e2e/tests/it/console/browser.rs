@@ -25,7 +25,7 @@ impl Visit {
     }
 
     /// Checks that the page fits both widths and has run no foreign script.
-    fn look(&self, name: &str) {
+    fn check_page(&self, name: &str) {
         self.browser.await_text("#live", "Live");
         for (width, scheme) in [(400, "light"), (1280, "dark"), (1280, "light")] {
             self.browser.emulate(width, scheme);
@@ -119,11 +119,11 @@ fn broken_rollout(visit: &Visit) {
     browser.emulate(1280, "light");
     let color = browser.evaluate("getComputedStyle(document.querySelector('#heading .error .state')).color");
     assert_eq!(color, "rgb(196, 38, 46)");
-    visit.look("application");
+    visit.check_page("application");
     visit.open("/");
     browser.await_text("#problems", "ImagePullBackOff");
     browser.await_text("#rollouts .error", "Failed");
-    visit.look("overview");
+    visit.check_page("overview");
 
     browser.follow("Rollout default/shop failed");
     kubectl.run(r#"patch rollout shop --type=merge -p {"spec":{"progressDeadline":"10m"}}"#);
@@ -138,7 +138,7 @@ fn broken_rollout(visit: &Visit) {
 fn search(visit: &Visit) {
     let browser = &visit.browser;
     visit.open("/search");
-    visit.look("search-empty");
+    visit.check_page("search-empty");
     browser.press("input", "kind:deployment ns:web");
     browser.await_text("#results h2", "3 objects");
     assert_eq!(
@@ -153,15 +153,15 @@ fn search(visit: &Visit) {
         browser.evaluate("document.activeElement.value"),
         "kind:deployment ns:web"
     );
-    visit.look("search");
+    visit.check_page("search");
     browser.follow("nginx");
     browser.await_text("#yaml", "image: nginx:1.29");
     browser.await_text("#dependents", "ReplicaSet");
-    visit.look("deployment");
+    visit.check_page("deployment");
     browser.press("#dependents tr:last-child a", ENTER);
     browser.await_text("#owners", "Deployment");
     browser.await_text("#logs", "simulated by tombolo");
-    visit.look("pod");
+    visit.check_page("pod");
     visit.open("/search?q=staus.phase:Running");
     browser.await_text("#results .warning", "staus.phase");
 }
@@ -174,7 +174,7 @@ fn edge(visit: &Visit) {
     browser.await_text("#node-pools", "2 of 2 ready");
     browser.await_text("#node-pools .ok", "member-3-node-3");
     browser.await_text("#workloads-per-pool .ok", "Ready");
-    visit.look("cluster");
+    visit.check_page("cluster");
     visit.open("/clusters/member-1");
     browser.await_text("#node-pools", "No node pools");
 
@@ -232,7 +232,7 @@ fn edge(visit: &Visit) {
     browser.await_text("#devices", "Opening = 70 (desired 75)");
     browser.await_text("#node-pools .warning", "annex");
     browser.await_text("#node-pools .ok", "");
-    visit.look("hub");
+    visit.check_page("hub");
 }
 
 fn secrets_overrides_and_history(visit: &Visit) {
@@ -273,7 +273,7 @@ fn secrets_overrides_and_history(visit: &Visit) {
     browser.await_text("#placement", "unmatched");
     browser.await_text("#heading .ok", "Available");
     has_no_secret();
-    visit.look("overrides");
+    visit.check_page("overrides");
     browser.press("#undo summary", ENTER);
     browser.await_text("#undo p", "Restore revision 1");
     // Somebody else's change closes the question.
@@ -323,7 +323,7 @@ fn restart_with_default_permissions(visit: &mut Visit) {
         browser.evaluate("document.querySelector('#readiness tbody').innerText.includes('ClusterRole ')"),
         false
     );
-    visit.look("refused");
+    visit.check_page("refused");
 }
 
 fn markup(visit: &Visit) {
@@ -334,11 +334,11 @@ fn markup(visit: &Visit) {
         .with_input("apply -f -", &hostile::start().to_string());
     visit.open("/search?q=kind:pod+cluster:hostile");
     browser.await_text("#results", MARKUP);
-    visit.look("hostile-search");
+    visit.check_page("hostile-search");
     browser.follow("marked");
     browser.await_text("#labels", MARKUP);
     browser.await_text("#events", MARKUP);
-    visit.look("hostile-pod");
+    visit.check_page("hostile-pod");
 
     let container = json!({"name": "c", "image": "busybox", "command": ["echo", MARKUP]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "talker"}, "spec": {"restartPolicy": "Never", "containers": [container]}});
@@ -348,5 +348,5 @@ fn markup(visit: &Visit) {
         .with_input("create -f -", &pod.to_string());
     visit.open("/object?cluster=member-1&apiVersion=v1&kind=Pod&namespace=default&name=talker");
     browser.await_text("#logs", MARKUP);
-    visit.look("hostile-log");
+    visit.check_page("hostile-log");
 }

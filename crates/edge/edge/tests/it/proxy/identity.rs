@@ -343,7 +343,7 @@ async fn a_pod_that_starts_offline_gets_a_local_token_that_also_works_online() {
 async fn a_client_ca_takes_the_place_of_the_cluster_ca_for_followers() {
     let (world, other) = (World::start().await, World::seeded(1).await);
     let mut config = Config::for_node("edge-1", "site");
-    config.client_ca_pem = Some(other.authority.certificate_pem().to_owned());
+    config.client_ca_pem = Some(other.ca.certificate_pem().to_owned());
     let node = world.node_with(config).await;
     for (issuer, code) in [(&other, 200), (&world, 401)] {
         let peer = issuer.certificate("system:node:edge-2", "system:nodes");

@@ -147,7 +147,7 @@ pub(super) fn cloud(world: &Arc<World>, node: &str, link: &Arc<Link>) -> Cloud {
     let user = UserInfo::new(format!("system:node:{node}"), &["system:nodes"]);
     let (world, link) = (world.clone(), link.clone());
     link.state().certificate = world.certificate(&user.name, "system:nodes");
-    let (env, ca) = (world.env.clone(), world.authority.certificate_pem().to_owned());
+    let (env, ca) = (world.env.clone(), world.ca.certificate_pem().to_owned());
     Cloud::from_fn(env, ca, move |identity, request| {
         if let Some(host) = request.uri().host() {
             let certificate = link.state().certificate.clone();

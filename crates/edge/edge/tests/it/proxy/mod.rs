@@ -31,7 +31,7 @@ use edge::proxy::Proxy;
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt as _;
 use mirror::Mirror;
-use rest::pki::Authority;
+use rest::pki::CertificateAuthority;
 use rest::{Body, Caller, Peer, UserInfo};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -58,7 +58,7 @@ struct World {
     incarnation: Mutex<restore::Incarnation>,
     /// How many seconds each node's clock is ahead.
     skews: Arc<Mutex<BTreeMap<String, i64>>>,
-    authority: Authority,
+    ca: CertificateAuthority,
     /// Whose each bearer token is.
     tokens: Mutex<BTreeMap<String, UserInfo>>,
     /// The running proxies by address.
@@ -181,7 +181,7 @@ impl World {
         let world = Arc::new(Self {
             incarnation: Mutex::new(restore::Incarnation::start(SimDisk::new(1), &env).await),
             skews: Arc::default(),
-            authority: Authority::create("ca", env.now(), &env).unwrap(),
+            ca: CertificateAuthority::create("ca", env.now(), &env).unwrap(),
             tokens: Mutex::default(),
             peers: Mutex::default(),
             env,
@@ -260,12 +260,9 @@ impl World {
         let columns = json!([{"name": "Schedule", "type": "string", "jsonPath": ".schedule"}]);
         let versions = json!([{"name": version, "served": true, "storage": true, "schema": schema, "additionalPrinterColumns": columns}]);
         let spec = json!({"group": group, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": versions});
-        let definition = json!({"metadata": {"name": format!("{plural}.{group}")}, "spec": spec});
-        self.create(
-            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-            definition,
-        )
-        .await;
+        let crd = json!({"metadata": {"name": format!("{plural}.{group}")}, "spec": spec});
+        self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
+            .await;
         eventually(async || self.send(format!("/apis/{group}/{version}/{plural}")).await.code == 200).await;
     }
 
@@ -303,7 +300,7 @@ impl World {
 
     fn certificate_for(&self, user: &str, group: &str, lifetime: jiff::SignedDuration) -> Peer {
         let identity = self
-            .authority
+            .ca
             .issue_client(user, &[group.to_owned()], lifetime, &self.env)
             .unwrap();
         Peer {

@@ -310,7 +310,7 @@ async fn replicas_move_while_an_override_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_override_in_force_follows_the_labels_of_clusters() {
+async fn an_effective_override_follows_the_labels_of_clusters() {
     let mut south = setting("later", "old", "ApplyLater");
     south["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "south"}});
     let mut app = App::start(&[south]).await;

@@ -179,12 +179,12 @@ async fn delivers_a_version_whichever_watch_lags() {
 async fn works_on_a_hub_without_the_rollout_crd() {
     let mut fleet = Fleet::start().await;
     fleet.stop().await;
-    let definition = "rollouts.apps.tombolo.io";
+    let crd_name = "rollouts.apps.tombolo.io";
     fleet
-        .delete(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, definition)
+        .delete(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, crd_name)
         .await;
     fleet
-        .await_gone(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, definition)
+        .await_gone(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, crd_name)
         .await;
     fleet.run();
     let namespace = fleet.join("edge-7").await;
