@@ -16,7 +16,6 @@ pub use system::SystemDisk;
 pub trait Disk: Send + Sync + fmt::Debug {
     /// The names in the directory, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// The whole content of a file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
     /// The same, piece by piece.
     fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
@@ -28,7 +27,6 @@ pub trait Disk: Send + Sync + fmt::Debug {
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
     /// Gives a file another name, replacing what had that name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes creations, renames and removals durable. It opens nothing, so it cannot lack a descriptor.
     fn sync_directory(&self) -> io::Result<()>;

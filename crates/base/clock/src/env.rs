@@ -20,9 +20,7 @@ pub trait Random: Send + Sync + fmt::Debug {
 /// Wall time and randomness, handed to everything that needs them. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Env {
-    /// Wall time.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
     pub random: Arc<dyn Random>,
 }
 
@@ -50,7 +48,6 @@ impl Env {
         (env, clock)
     }
 
-    /// Wall time now.
     pub fn now(&self) -> Timestamp {
         self.clock.now()
     }
@@ -115,7 +112,6 @@ impl Clock for SystemClock {
     }
 }
 
-/// The operating system's random number generator.
 #[derive(Debug, Clone, Copy)]
 pub struct OsRandom;
 

@@ -22,7 +22,6 @@ impl SplitMix {
         generator
     }
 
-    /// The next number.
     #[expect(
         clippy::should_implement_trait,
         reason = "it never ends, so it is no iterator"
@@ -46,7 +45,6 @@ impl SplitMix {
     }
 }
 
-/// [`Random`] from a seed.
 #[derive(Debug)]
 pub struct SeededRandom(Mutex<SplitMix>);
 

@@ -58,7 +58,6 @@ impl<K> Default for Settling<K> {
 }
 
 impl<K: Ord + Clone> Settling<K> {
-    /// Notes an edit.
     pub fn edited(&mut self, key: K, window: Window, now: Duration) {
         let before = self.open.get(&key).copied();
         if let Some(before) = &before {
@@ -94,7 +93,6 @@ impl<K: Ord + Clone> Settling<K> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Forgets a key.
     pub fn forget(&mut self, key: &K) {
         if let Some(open) = self.open.remove(key) {
             self.due.remove(&(open.at, key.clone()));

@@ -11,7 +11,6 @@ use crate::limits::{MAX_ALLOCATED_BYTES, MAX_STEPS, MAX_VALUE_DEPTH};
 use crate::text::check_length;
 use crate::value::{Dict, Element, List, Str, Value};
 
-/// Why an operation failed.
 #[derive(Debug)]
 pub(crate) enum Fault {
     /// Go fails too. Some functions swallow this.

@@ -12,11 +12,9 @@ use tracing::Instrument;
 /// A boxed error that can cross tasks.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
-/// A named task that failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{task} failed")]
 pub struct TaskError {
-    /// The task's name.
     pub task: String,
     #[source]
     source: BoxError,

@@ -15,7 +15,6 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// reports, and the lowest level of the protocol crates prints headers, tokens among them.
 const CEILING: &str = "debug,kube_client::client::builder=off";
 
-/// How log lines look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
     /// For people.
