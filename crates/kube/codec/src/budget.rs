@@ -46,10 +46,6 @@ impl MemoryBudget {
         self.0.get() == 0
     }
 
-    /// Adds an item to a list.
-    ///
-    /// # Errors
-    /// [`TooLarge`]
     #[inline]
     pub fn push(&self, items: &mut Vec<Value>, item: Value) -> Result<(), TooLarge> {
         self.take(if items.is_empty() { FIRST_ITEM } else { OTHER_VALUE })?;
@@ -58,9 +54,6 @@ impl MemoryBudget {
     }
 
     /// Sets an entry of a map, and gives what it was.
-    ///
-    /// # Errors
-    /// [`TooLarge`]
     #[inline]
     pub fn insert(
         &self,

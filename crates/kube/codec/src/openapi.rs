@@ -339,7 +339,6 @@ fn message(descriptor: &Message, value: &Value, out: &mut Vec<u8>, depth: usize)
     }
 }
 
-/// A key with its value.
 fn named(number: u32, key: &str, shape: Shape, value: &Value, out: &mut Vec<u8>, depth: usize) {
     wire::nested(out, number, |out| {
         wire::put_bytes(out, 1, key.as_bytes());

@@ -53,7 +53,6 @@ pub struct Leadership {
     pub lost: CancellationToken,
 }
 
-/// A candidate in a leader election.
 #[derive(Debug)]
 pub struct Elector {
     client: Client,

@@ -6,7 +6,6 @@ use machinery::{ApiError, Reason};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The failure of a request.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The server responded with an error status.

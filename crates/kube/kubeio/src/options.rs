@@ -12,14 +12,12 @@ pub struct ListOptions {
     pub field_selector: String,
     /// Page size, 0 for no pages.
     pub limit: u32,
-    /// Token of the next page.
     pub continue_token: String,
     /// Empty for the most recent.
     pub resource_version: String,
 }
 
 impl ListOptions {
-    /// Selects by a label selector.
     pub fn labels(selector: impl Into<String>) -> Self {
         Self {
             label_selector: selector.into(),
@@ -86,7 +84,6 @@ impl WatchOptions {
     }
 }
 
-/// The deletion propagation policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
     /// Dependents are deleted after their owner.
@@ -120,7 +117,6 @@ pub enum DryRun {
 }
 
 impl DeleteOptions {
-    /// Deletes dependents in the background.
     pub fn background() -> Self {
         Self {
             propagation: Some(Propagation::Background),
@@ -153,7 +149,6 @@ impl DeleteOptions {
     }
 }
 
-/// A patch type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Patch {
     /// RFC 6902.
@@ -162,9 +157,7 @@ pub enum Patch {
     Merge,
     /// Kubernetes' strategic merge patch (built-in kinds only).
     Strategic,
-    /// Server-side apply.
     Apply {
-        /// The field manager.
         manager: String,
         /// Take fields over from other managers.
         force: bool,

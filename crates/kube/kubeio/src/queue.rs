@@ -33,7 +33,6 @@ impl Default for QueueOptions {
     }
 }
 
-/// The result of processing an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// Nothing is left to do until something changes.

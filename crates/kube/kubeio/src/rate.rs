@@ -6,7 +6,6 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use tokio::time::Instant;
 
-/// A request rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
     /// The sustained rate, at least 1.

@@ -12,7 +12,6 @@ use crate::client::Client;
 use crate::options::Patch;
 
 const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
-/// Kubernetes' limit for a note.
 const NOTE_LIMIT: usize = 1_024;
 /// The number of queued events beyond which new ones are dropped.
 const BACKLOG: usize = 256;

@@ -127,7 +127,6 @@ fn parse_event(mut event: Value) -> Result<WatchEvent, LineError> {
     }
 }
 
-/// A running watch.
 pub struct WatchStream {
     request: String,
     body: Body,

@@ -163,7 +163,6 @@ pub fn owner_references(object: &Value) -> Vec<OwnerReference> {
         .collect()
 }
 
-/// The owner that is the managing controller.
 pub fn controller(object: &Value) -> Option<OwnerReference> {
     owner_references(object)
         .into_iter()

@@ -102,7 +102,6 @@ impl ApiResource {
         resource
     }
 
-    /// The `apiVersion` of its objects.
     pub fn api_version(&self) -> String {
         join_api_version(&self.group, &self.version)
     }

@@ -69,7 +69,6 @@ impl Reason {
         Self::InsufficientStorage,
     ];
 
-    /// The word in `status.reason`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Unauthorized => "Unauthorized",
@@ -144,11 +143,9 @@ pub struct ApiError {
     pub message: String,
     /// `details.name`, empty if it concerns no named object.
     pub name: String,
-    /// `details.group`.
     pub group: String,
     /// `details.kind`: a plural resource name or a kind.
     pub kind: String,
-    /// `details.uid`.
     pub uid: String,
     /// One for each field at fault.
     pub causes: Vec<Cause>,
@@ -240,7 +237,6 @@ impl ApiError {
         self
     }
 
-    /// The `Status` object.
     pub fn to_value(&self) -> Value {
         let mut status = json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",

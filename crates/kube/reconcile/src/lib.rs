@@ -26,7 +26,6 @@ impl Target {
     }
 }
 
-/// How serious an event is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
     /// All is well.
@@ -61,7 +60,6 @@ pub enum Action {
     Event {
         /// What it is about: an object, or at least its kind and metadata.
         regarding: Value,
-        /// How serious it is.
         kind: EventKind,
         /// In CamelCase.
         reason: String,
@@ -102,7 +100,6 @@ impl Action {
         remove_finalizers(object, &[finalizer]).map(|patch| Self::patch(resource, object, patch))
     }
 
-    /// A deletion of an object.
     pub fn delete(resource: &ApiResource, object: &Value) -> Self {
         Self::Delete {
             resource: resource.clone(),
@@ -110,12 +107,10 @@ impl Action {
         }
     }
 
-    /// A normal event.
     pub fn normal(regarding: &Value, reason: &str, note: impl Into<String>) -> Self {
         Self::event(regarding, EventKind::Normal, reason, note.into())
     }
 
-    /// A warning.
     pub fn warning(regarding: &Value, reason: &str, note: impl Into<String>) -> Self {
         Self::event(regarding, EventKind::Warning, reason, note.into())
     }

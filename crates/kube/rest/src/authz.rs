@@ -161,7 +161,6 @@ pub fn forbidden(group: &str, resource: &str, name: &str, reason: &str) -> ApiEr
     ApiError::new(Reason::Forbidden, message).with_details(group, resource, name)
 }
 
-/// An authorizer's decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
     pub verdict: Verdict,

@@ -14,7 +14,6 @@ use crate::bulk::{FairBudget, LARGE, MinRate, with_guard};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// An HTTP body.
 pub struct Body(Inner);
 
 enum Inner {

@@ -15,7 +15,6 @@ pub trait GroupHandler: Send + Sync {
 
     fn version(&self) -> &str;
 
-    /// Returns the `APIResourceList`.
     fn discovery(&self) -> Value;
 
     /// Returns a value that changes whenever the OpenAPI document does.

@@ -41,7 +41,6 @@ const STREAM_WINDOW: u32 = 128 * 1024;
 /// The connection limit if the process has enough file descriptors.
 const MAX_CONNECTIONS: usize = 20_000;
 
-/// Handles the requests of a listener.
 pub trait Handle: Send + Sync + 'static {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>>;
 }

@@ -40,7 +40,6 @@ pub enum Form {
     Metadata,
 }
 
-/// The result of content negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Accepted {
     pub encoding: Encoding,

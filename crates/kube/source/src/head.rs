@@ -114,7 +114,6 @@ impl PackedHead {
         (0..count).map_while(move |_| reader.text().ok())
     }
 
-    /// A label's value.
     pub fn label(&self, key: &str) -> Option<&str> {
         self.labels()
             .find(|(found, _)| *found == key)

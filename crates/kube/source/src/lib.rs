@@ -33,7 +33,6 @@ pub trait ObjectSource: Send + Sync + fmt::Debug {
     fn write(&self, write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>>;
 }
 
-/// What a list asks for.
 pub struct ListRequest<'a> {
     pub resource: &'a Resource,
     /// Only this namespace; `None` for all (and for cluster-scoped resources).
@@ -61,7 +60,6 @@ pub struct Page {
     pub remaining: Option<usize>,
 }
 
-/// What a watch asks for.
 pub struct WatchRequest<'a> {
     pub resource: &'a Resource,
     /// Only this namespace; `None` for all.
@@ -104,12 +102,10 @@ pub enum Expect {
     Any,
 }
 
-/// What a write does.
 #[derive(Debug)]
 pub enum Change {
     /// Stores this version.
     Put(Draft),
-    /// Removes the object.
     Delete,
 }
 
@@ -119,7 +115,6 @@ pub enum Error {
     /// The key is taken (for [`Expect::Absent`]).
     #[error("{0} already exists")]
     AlreadyExists(Key),
-    /// There is no such object.
     #[error("{0} not found")]
     NotFound(Key),
     /// The newest version is another one.

@@ -167,7 +167,6 @@ impl Object {
     }
 }
 
-/// What happened to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
     /// It is new.
@@ -190,7 +189,6 @@ pub struct Event {
 }
 
 impl Event {
-    /// The revision of the change.
     pub fn revision(&self) -> Revision {
         self.object.revision
     }

@@ -209,7 +209,6 @@ impl DiskFile for AppendOnlyFile {
     }
 }
 
-/// The summary of an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Contents {
     pub info: BackupInfo,
@@ -222,9 +221,6 @@ pub type OpenFolder<'a> = &'a mut dyn FnMut(&str) -> io::Result<Option<Arc<dyn D
 
 /// Reads an archive and writes each folder to the disk that `open` returns; `None` skips a folder. The disks are valid
 /// only once this succeeds, because the checksum comes last.
-///
-/// # Errors
-/// [`ArchiveError`].
 pub fn unpack(from: &mut dyn Read, open: OpenFolder<'_>) -> Result<Contents, ArchiveError> {
     let mut input = Input {
         from,

@@ -31,7 +31,6 @@ impl From<Malformed> for DecodeError {
     }
 }
 
-/// Appends a put record.
 pub(crate) fn put(out: &mut Vec<u8>, object: &Object, encryption: &Encryption) {
     let Some(secret) = encryption.key(&object.key.resource) else {
         begin(out, PUT, &object.key, object.revision);
@@ -82,7 +81,6 @@ pub(crate) fn put_size(object: &Object) -> u64 {
     (json.len() + head.as_bytes().len() + key + NUMBERS) as u64
 }
 
-/// Appends a delete record.
 pub(crate) fn delete(out: &mut Vec<u8>, key: &Key, revision: Revision) {
     begin(out, DELETE, key, revision);
 }

@@ -12,7 +12,6 @@ use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use source::{Resource, Revision};
 
-/// The size of the authentication tag.
 const TAG: usize = 16;
 
 /// The encryption of each resource; by default none. Cheap to clone.

@@ -10,10 +10,8 @@ pub(crate) const VERSION: u32 = 1;
 /// Invalid UTF-8, so it never occurs in JSON, and in ciphertext only by chance.
 const MARK: [u8; 4] = [0xf8, b'f', b'r', 0xff];
 
-/// The size of a frame's prefix.
 pub const FRAME: usize = 12;
 
-/// The size of a file header.
 pub(crate) const HEADER: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -56,7 +56,6 @@ impl Default for Options {
     }
 }
 
-/// Where commits run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// On a dedicated thread; queued writes share a sync.

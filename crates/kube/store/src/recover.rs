@@ -208,7 +208,6 @@ fn newest_snapshot(
     Ok(base)
 }
 
-/// Reads one snapshot file.
 pub(crate) fn load(
     name: &str,
     revision: u64,
@@ -237,7 +236,6 @@ pub(crate) fn load(
     }
 }
 
-/// The state of a log replay.
 pub(crate) struct Replay {
     state: State,
     incarnation: Option<u128>,
@@ -287,7 +285,6 @@ impl Replay {
         Self::new(base, limits)
     }
 
-    /// Replays one segment.
     pub(crate) fn replay(
         &mut self,
         number: u64,

@@ -21,7 +21,6 @@ pub struct Stats {
     pub read_only: bool,
     /// Batches of writes, each with one sync.
     pub batches: u64,
-    /// Bytes appended to the log.
     pub log_bytes: u64,
     pub snapshots: u64,
     /// Snapshots abandoned on a full disk.

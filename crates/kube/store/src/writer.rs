@@ -102,7 +102,6 @@ pub(crate) struct Writer {
     pub(crate) segment: Segment,
     /// The size of the log that no snapshot covers.
     pub(crate) log_bytes: u64,
-    /// The size of the newest snapshot.
     pub(crate) snapshot_size: u64,
     pub(crate) reserve_bytes: u64,
     pub(crate) encryption: Encryption,

@@ -8,7 +8,6 @@ use machinery::field::quote;
 use crate::Field;
 use crate::formats::{self, parse_cidr, parse_ip, unless};
 
-/// The protocols of ports.
 pub(crate) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
 /// Parses a CIDR, and clears the bits beyond its prefix.

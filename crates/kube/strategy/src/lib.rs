@@ -113,10 +113,8 @@ pub struct HiddenFields {
     pub hide: fn(&mut Value),
 }
 
-/// The rules of a kind.
 #[derive(Debug)]
 pub struct Strategy {
-    /// The format of names.
     pub name: formats::Format,
     /// Fills in what is left out, on every write.
     pub default: Option<fn(&mut Value)>,
@@ -206,7 +204,6 @@ impl Strategy {
 
 static PLAIN: Strategy = Strategy::PLAIN;
 
-/// The rules of a built-in resource.
 pub fn for_resource(group: &str, plural: &str) -> &'static Strategy {
     match (group, plural) {
         ("", "pods") => &pod::POD,

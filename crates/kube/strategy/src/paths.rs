@@ -60,7 +60,6 @@ pub(crate) fn fill(value: &mut Value, defaults: &Defaults) {
     }
 }
 
-/// Removes fields.
 pub(crate) fn remove(value: &mut Value, paths: &[&str]) {
     for path in paths {
         let (parent, name) = path.rsplit_once('.').unwrap_or(("", path));

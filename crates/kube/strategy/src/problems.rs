@@ -30,7 +30,6 @@ impl Problems {
         self.push("FieldValueRequired", field, message);
     }
 
-    /// A field's value breaks a rule.
     pub fn invalid(&mut self, field: impl Into<String>, value: &Value, why: impl Display) {
         let value = self.format_value(value);
         self.push(
@@ -59,7 +58,6 @@ impl Problems {
         self.push("FieldValueForbidden", field, format!("Forbidden: {why}"));
     }
 
-    /// A value is there already.
     pub fn duplicate(&mut self, field: impl Into<String>, value: &Value) {
         let value = self.format_value(value);
         self.push("FieldValueDuplicate", field, format!("Duplicate value: {value}"));
@@ -88,7 +86,6 @@ impl Problems {
         }
     }
 
-    /// Takes the warnings out.
     pub fn take_warnings(&mut self) -> Vec<String> {
         std::mem::take(&mut self.warnings)
     }

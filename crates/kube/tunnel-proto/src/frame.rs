@@ -53,11 +53,9 @@ pub struct Frame {
     pub id: i64,
     /// The stream it is about.
     pub conn: ConnId,
-    /// What it asks for.
     pub kind: Kind,
 }
 
-/// Why bytes are not a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// A number is cut off or does not fit 64 bits.
@@ -107,7 +105,6 @@ impl Frame {
         Ok(Self { id, conn, kind })
     }
 
-    /// The message's bytes.
     pub fn encode(&self) -> Bytes {
         let (number, payload): (i64, &[u8]) = match &self.kind {
             Kind::Data(bytes) => (1, bytes),

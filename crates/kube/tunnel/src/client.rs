@@ -41,7 +41,6 @@ pub struct ClientConfig {
     pub cluster_id: String,
     /// Asked before each attempt.
     pub headers: HeaderProvider,
-    /// Bounds of the session.
     pub limits: Limits,
     /// The first wait before reconnecting. Default 500 ms.
     pub backoff_base: Duration,
@@ -84,7 +83,6 @@ impl std::fmt::Debug for ClientConfig {
     }
 }
 
-/// Why an attempt to connect failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The URL cannot be used.
@@ -105,7 +103,6 @@ pub enum ConnectError {
     /// The hub's answer is not a WebSocket.
     #[error("the hub refused the tunnel: HTTP {status}: {message}")]
     Rejected {
-        /// Its status code.
         status: u16,
         /// The start of its answer.
         message: String,
@@ -113,7 +110,6 @@ pub enum ConnectError {
     /// The handshake broke.
     #[error("the WebSocket handshake failed")]
     Handshake(#[source] Box<SocketError>),
-    /// It took too long.
     #[error("the hub did not respond within {} s", CONNECT_DEADLINE.as_secs())]
     TimedOut,
 }

@@ -95,7 +95,6 @@ impl Link {
         result
     }
 
-    /// Ends the session.
     pub(crate) fn close(&self, reason: SessionEnd) {
         self.with(|state| state.session.close(reason));
     }

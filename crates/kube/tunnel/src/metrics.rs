@@ -11,7 +11,6 @@ use prometheus_client::registry::Registry;
 /// What happened since start.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
-    /// Sessions now.
     pub sessions: u64,
     pub sessions_total: u64,
     /// Sessions that a newer one of the same cluster took over.

@@ -51,7 +51,6 @@ pub struct Connected {
     pub stats: Stats,
 }
 
-/// Why no stream could be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialFailure {
     /// The cluster's agent has no tunnel to this hub.
@@ -162,7 +161,6 @@ impl Registry {
         result
     }
 
-    /// Whether a cluster has a tunnel.
     pub fn is_connected(&self, cluster_id: &str) -> bool {
         self.table().sessions.contains_key(cluster_id)
     }
@@ -192,7 +190,6 @@ impl Registry {
         }
     }
 
-    /// Ends all tunnels.
     pub fn close(&self) {
         let links: Vec<Arc<Link>> = self
             .table()

@@ -281,7 +281,6 @@ pub fn encode_watch_event(event: &str, object: &Value) -> Result<Bytes, Error> {
 /// One event of a watch stream as it lies in the stream's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WatchFrame<'a> {
-    /// The event's type.
     pub event: &'a str,
     /// The object, in the form that [`decode()`] takes.
     pub object: &'a [u8],

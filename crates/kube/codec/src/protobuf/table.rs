@@ -121,7 +121,6 @@ impl Field {
 }
 
 impl Message {
-    /// The field with a number.
     pub(super) fn field(&self, number: u32) -> Option<&Field> {
         let guess = usize::try_from(number).ok()?.checked_sub(1)?;
         match self.fields.get(guess) {

@@ -13,7 +13,6 @@ const INDENT: usize = 2;
 /// The longest key, in bytes, that stands on one line with its value.
 const SIMPLE_KEY: usize = 128;
 
-/// Writes one document.
 pub(super) fn document(value: &Value) -> String {
     let mut writer = Writer {
         out: String::new(),

@@ -60,7 +60,6 @@ pub trait AccessReviewer: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Decision, ApiError>>;
 }
 
-/// What a delegated server needs.
 pub struct Config {
     /// The virtual groups that it serves.
     pub groups: Vec<Arc<dyn GroupHandler>>,
@@ -134,7 +133,6 @@ impl Delegated {
         &self.health
     }
 
-    /// What `/metrics` shows.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }

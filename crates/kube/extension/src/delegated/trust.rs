@@ -15,7 +15,6 @@ pub(super) struct Trust {
 }
 
 impl Trust {
-    /// Reads the ConfigMap.
     pub(super) fn from_config_map(config_map: &Value) -> Result<Self, PkiError> {
         let data = &config_map["data"];
         let pem = |key: &str| data[key].as_str().filter(|text| !text.trim().is_empty());

@@ -47,7 +47,6 @@ impl CacheOptions {
             && std::ptr::fn_addr_eq(*project, other.project)
     }
 
-    /// Selects one namespace.
     pub fn namespace(namespace: impl Into<String>) -> Self {
         Self {
             namespace: Some(namespace.into()),
@@ -55,7 +54,6 @@ impl CacheOptions {
         }
     }
 
-    /// Selects by a label selector.
     pub fn labels(selector: impl Into<String>) -> Self {
         Self {
             label_selector: selector.into(),

@@ -47,7 +47,6 @@ impl Context {
         Ok(())
     }
 
-    /// Records an event.
     pub fn record(&self, object: &Value, kind: EventKind, reason: &str, note: &str) {
         let kind = match kind {
             EventKind::Normal => EventType::Normal,

@@ -313,7 +313,6 @@ pub struct Handle<K = ObjectKey> {
 }
 
 impl<K: Ord + Clone + Send + Sync + 'static> Handle<K> {
-    /// Enqueues a key.
     pub fn add(&self, key: K) {
         self.queue.add(key);
     }

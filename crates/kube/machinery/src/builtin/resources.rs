@@ -33,9 +33,7 @@ pub struct Resource {
 pub struct Subresource {
     /// The last word of its URL.
     pub name: &'static str,
-    /// The group of its kind.
     pub group: &'static str,
-    /// The version of its kind.
     pub version: &'static str,
     /// The kind of what is read or written there.
     pub kind: &'static str,
@@ -44,7 +42,6 @@ pub struct Subresource {
 }
 
 impl Resource {
-    /// The `apiVersion` of its objects.
     #[must_use]
     pub fn api_version(&self) -> String {
         crate::resource::join_api_version(self.group, self.version)

@@ -99,7 +99,6 @@ pub(crate) enum Plain {
     IntOrString,
 }
 
-/// The shape of a field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Shape {
     Plain(Plain),
@@ -109,7 +108,6 @@ pub(crate) enum Shape {
     Type(u32),
 }
 
-/// A field of a struct.
 pub(crate) struct Field {
     pub(crate) name: &'static str,
     pub(crate) required: bool,

@@ -137,7 +137,6 @@ impl<'b> Meter<'b> {
         }
     }
 
-    /// How many steps are left.
     pub(super) fn left(&self) -> usize {
         (self.left.work.min(self.budget.left.work) / STEP) as usize
     }
@@ -216,7 +215,6 @@ impl<'b> Meter<'b> {
         Ok(())
     }
 
-    /// A value as text.
     pub(super) fn show(&mut self, value: &Val<'_>) -> Result<String, CelError> {
         self.charge_string(value.max_show_bytes())?;
         Ok(value.show())

@@ -33,7 +33,6 @@ use meter::Patterns;
 pub use text::duration;
 use types::{Node, Type};
 
-/// Why an expression cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CelError {
     /// It does not follow the grammar, or is too long or nested too deep.
@@ -86,7 +85,6 @@ pub struct Scope<'a> {
     pub schema: &'a Schema,
     /// Whether they are whole objects, with `apiVersion`, `kind` and `metadata`.
     pub is_root: bool,
-    /// The names of its variables.
     pub variables: &'a [&'static str],
     /// The names of those that are optional.
     pub optional: &'a [&'static str],

@@ -193,7 +193,6 @@ fn unescape(text: &str) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// A semantic version.
 #[derive(Debug)]
 pub(super) struct Semver {
     pub(super) text: String,

@@ -39,7 +39,6 @@ const TYPES: [&str; 19] = [
     "optional_type",
 ];
 
-/// The type of a name.
 pub(super) fn type_named(name: &str) -> Option<&'static str> {
     TYPES.into_iter().find(|known| *known == name)
 }
@@ -88,7 +87,6 @@ pub(super) enum Val<'a> {
     Optional(Option<Rc<Val<'a>>>),
     /// The name of a format of texts.
     Format(&'static str),
-    /// The name of a type.
     Type(&'static str),
 }
 
@@ -251,7 +249,6 @@ impl<'a> Val<'a> {
         })))
     }
 
-    /// The items of a list.
     pub(super) fn items(&self) -> Option<Vec<Self>> {
         let each = self.each().filter(|_| self.is_list())?;
         Some(each.map(|(_, item)| item).collect())

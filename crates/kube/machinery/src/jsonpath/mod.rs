@@ -15,7 +15,6 @@ pub use template::Template;
 /// How many values one path may find, and visit in between.
 const MAX_RESULTS: usize = 100_000;
 
-/// Why a path cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JsonPathError {
     /// The text is no path.

@@ -136,7 +136,6 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Why an apply was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// Other managers have set some of the fields to something else.

@@ -79,7 +79,6 @@ pub enum PathElement {
 }
 
 impl PathElement {
-    /// A map's key.
     pub fn field(name: &str) -> Self {
         Self::Field(SmolStr::new(name))
     }

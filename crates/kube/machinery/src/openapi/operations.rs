@@ -445,7 +445,6 @@ struct Writer {
 }
 
 impl Writer {
-    /// The media types of objects.
     fn types(&self) -> Vec<&'static str> {
         let mut types = JSON_TYPES.to_vec();
         if !self.custom {

@@ -18,7 +18,6 @@ const SMALLEST: i32 = -9;
 /// Binary amounts are capped here.
 const BINARY_LIMIT: i128 = i64::MAX as i128;
 
-/// Why a text is no quantity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     /// It has another form.
@@ -27,7 +26,6 @@ pub enum QuantityError {
     /// The number has too many digits or none.
     #[error("unable to parse numeric part of quantity")]
     Numeric,
-    /// The suffix is not known.
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }

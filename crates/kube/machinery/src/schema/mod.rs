@@ -77,7 +77,6 @@ pub enum Kind {
     /// A number without a fraction.
     Integer,
     Number,
-    /// `true` or `false`.
     Boolean,
     /// An integer or a text (`x-kubernetes-int-or-string`).
     IntOrString,
@@ -177,7 +176,6 @@ pub struct Schema {
     /// The type's name in OpenAPI (`io.k8s.api.core.v1.Pod`), empty for an inline type.
     pub name: SmolStr,
     pub description: SmolStr,
-    /// `null` is allowed.
     pub nullable: bool,
     /// The known fields of an object.
     pub properties: BTreeMap<SmolStr, Link>,
@@ -266,7 +264,6 @@ pub struct Rules {
     pub one_of: Vec<Link>,
     /// Must not hold.
     pub not: Option<Link>,
-    /// `x-kubernetes-validations`
     pub validations: Vec<Rule>,
 }
 
@@ -288,7 +285,6 @@ impl Schema {
         }
     }
 
-    /// The node of a list's items.
     pub fn item(&self) -> Option<&Schema> {
         self.items.as_deref()
     }

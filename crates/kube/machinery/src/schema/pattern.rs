@@ -66,7 +66,6 @@ impl Pattern {
         &self.text
     }
 
-    /// Whether it is found in a text.
     pub fn is_match(&self, text: &str) -> bool {
         self.regex.is_match(text)
     }

@@ -5,7 +5,6 @@ use std::fmt;
 
 use super::SelectorError;
 
-/// How a field is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FieldOp {
     /// `=` and `==`
@@ -14,7 +13,6 @@ pub enum FieldOp {
     NotEq,
 }
 
-/// One term of a field selector.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FieldRequirement {
     /// The field's path, such as `spec.nodeName`.

@@ -7,7 +7,6 @@ use serde_json::Value;
 use super::{SelectorError, label_parse};
 use crate::names;
 
-/// How a requirement compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LabelOp {
     /// `key=value`
@@ -30,7 +29,6 @@ pub enum LabelOp {
     LessThan,
 }
 
-/// One term of a label selector.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LabelRequirement {
     key: String,

@@ -23,7 +23,6 @@ pub struct ListOptions {
     /// The requested resource version; empty if unset.
     pub revision: String,
     pub version_match: Option<Match>,
-    /// `timeoutSeconds`.
     pub timeout: Option<i64>,
     /// The page size; zero or less means unlimited.
     pub limit: i64,

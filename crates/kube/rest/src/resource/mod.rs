@@ -52,12 +52,10 @@ impl SchemaRef {
 #[derive(Debug, Clone, Default)]
 pub struct Custom {
     pub(crate) columns: Vec<CustomColumn>,
-    /// The deprecation warning.
     pub deprecation: Option<String>,
     /// The schema as the CRD states it.
     pub openapi: Option<Arc<Value>>,
     pub served: bool,
-    /// The CRD's UID.
     pub uid: SmolStr,
     /// The CRD's generation; `None` if it has never had another schema.
     pub generation: Option<i64>,

@@ -88,7 +88,6 @@ fn shape(name: &str) -> Schema {
     schema
 }
 
-/// What an expression is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Condition,

@@ -9,7 +9,6 @@ use super::formats::{annotation_key, label_value, qualified_name, unless};
 const ANNOTATIONS_LIMIT: usize = 256 * 1_024;
 
 impl Field<'_> {
-    /// A map of labels.
     pub fn labels(self) -> Self {
         for (key, value) in self.entries() {
             self.with_text(key, qualified_name)
@@ -18,7 +17,6 @@ impl Field<'_> {
         self
     }
 
-    /// A map of annotations.
     pub fn annotations(self) -> Self {
         let mut size = 0;
         for (key, value) in self.entries() {
@@ -54,7 +52,6 @@ impl Field<'_> {
         self
     }
 
-    /// A list of `Condition`s.
     pub fn conditions(self) -> Self {
         let mut seen = BTreeSet::new();
         for condition in self.items() {

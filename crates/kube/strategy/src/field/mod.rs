@@ -107,7 +107,6 @@ impl<'a> Field<'a> {
             .map(move |index| self.item(index))
     }
 
-    /// The entries of a map.
     pub fn entries(&self) -> impl Iterator<Item = (&str, Field<'_>)> {
         let entries = self.value.as_object().into_iter().flatten();
         entries.map(move |(key, value)| (key.as_str(), self.child(Step::Key(key), value)))
@@ -142,7 +141,6 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// The whole object.
     pub fn root(self) -> Self {
         Self {
             value: self.context.object,
@@ -209,7 +207,6 @@ impl<'a> Field<'a> {
         self.value.as_i64()
     }
 
-    /// Whether it is `true`.
     pub fn is_true(&self) -> bool {
         self.value == true
     }
@@ -262,7 +259,6 @@ impl Field<'_> {
         self.report(|problems| problems.unsupported(self.to_string(), self.value, supported));
     }
 
-    /// `Forbidden`.
     pub fn forbidden(&self, why: impl Display) {
         self.report(|problems| problems.forbidden(self.to_string(), &why.to_string()));
     }
@@ -272,7 +268,6 @@ impl Field<'_> {
         self.report(|problems| problems.duplicate(self.to_string(), self.value));
     }
 
-    /// `Not found`.
     pub fn not_found(&self) {
         self.report(|problems| problems.not_found(self.to_string(), self.value));
     }

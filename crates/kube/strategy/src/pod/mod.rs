@@ -175,7 +175,6 @@ fn each_container(spec: Field, mut rule: impl FnMut(Field)) {
     }
 }
 
-/// The names of a list's items.
 fn names(list: &Value) -> impl Iterator<Item = &str> {
     items(list).map(|item| item["name"].as_str().unwrap_or_default())
 }

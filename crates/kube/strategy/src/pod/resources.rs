@@ -57,7 +57,6 @@ pub(super) fn is_fraction(amount: Field) -> bool {
         .is_some_and(|amount| amount.milli() % 1_000 != 0)
 }
 
-/// The name of any resource.
 pub(crate) fn resource_name(name: &str) -> Vec<String> {
     let problems = qualified_name(name);
     if !problems.is_empty() || name.contains('/') {

@@ -52,7 +52,6 @@ fn weight(preferred: Field) {
     );
 }
 
-/// A `NodeSelector`.
 pub(crate) fn node_selector(selector: Field) {
     selector
         .at("nodeSelectorTerms")
@@ -60,7 +59,6 @@ pub(crate) fn node_selector(selector: Field) {
         .each(node_selector_term);
 }
 
-/// A `NodeSelectorTerm`.
 pub(crate) fn node_selector_term(term: Field) {
     preference(term);
     for requirement in term.at("matchExpressions").items() {
@@ -226,7 +224,6 @@ fn spread(constraints: Field) {
     }
 }
 
-/// A list of `Toleration`s.
 pub(crate) fn tolerations(tolerations: Field) {
     for toleration in tolerations.items() {
         let [key, operator, effect, value] =

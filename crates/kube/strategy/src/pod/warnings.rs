@@ -154,7 +154,6 @@ fn label_key(key: Field) {
     }
 }
 
-/// A `NodeSelectorTerm`.
 pub(crate) fn node_selector_term(term: Field) {
     term.at("matchExpressions")
         .each(|requirement| label_key(requirement.at("key")));

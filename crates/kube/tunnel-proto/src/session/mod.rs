@@ -396,7 +396,6 @@ impl Session {
         self.ended.as_ref()
     }
 
-    /// Counters and sizes.
     pub fn stats(&self) -> Stats {
         Stats {
             conns: self.conns.len(),

@@ -16,10 +16,8 @@ pub enum Role {
     Agent,
 }
 
-/// What a session is made with.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Which end this is.
     pub role: Role,
     /// The cluster id, for error texts.
     pub client_key: String,
@@ -75,7 +73,6 @@ pub enum Event {
     Ended(SessionEnd),
 }
 
-/// Why a stream is over.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
     /// The peer ended it in good order.
@@ -92,7 +89,6 @@ pub enum CloseReason {
     Session(SessionEnd),
 }
 
-/// Why a session is over.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SessionEnd {
     /// The socket was closed by the peer, or lost.
@@ -104,7 +100,6 @@ pub enum SessionEnd {
         /// Since its last message.
         silent_for: Duration,
     },
-    /// The peer broke the protocol.
     #[error("the peer broke the protocol: {0}")]
     Protocol(&'static str),
     /// The peer sent a message that is no frame.
@@ -116,12 +111,10 @@ pub enum SessionEnd {
     /// This end is stopping.
     #[error("this end is stopping")]
     Stopped,
-    /// The socket failed.
     #[error("the connection failed: {0}")]
     Socket(String),
 }
 
-/// Why a stream cannot be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
     /// Only a hub dials.
@@ -136,12 +129,10 @@ pub enum DialError {
     /// The session is full.
     #[error("too many streams in this tunnel (limit {limit})")]
     TooManyConns { limit: usize },
-    /// The session is over.
     #[error("the tunnel is disconnected: {0}")]
     Ended(SessionEnd),
 }
 
-/// What a read gives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Read {
     /// Bytes, at least one.
@@ -152,7 +143,6 @@ pub enum Read {
     Closed(CloseReason),
 }
 
-/// What a write gives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Write {
     /// That many bytes were taken, at least one unless none were offered.
@@ -185,7 +175,6 @@ pub struct Stats {
     pub refused_conns: u64,
     /// Streams ended because the peer ignored Pause.
     pub overflowed_conns: u64,
-    /// Pause frames sent.
     pub pauses_sent: u64,
     /// Error replies not sent because too many waited.
     pub dropped_replies: u64,

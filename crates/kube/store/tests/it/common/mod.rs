@@ -141,7 +141,6 @@ pub(crate) async fn content(store: &Store) -> Expected {
     page.objects.iter().map(entry).collect()
 }
 
-/// The result of running a workload.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Outcome {
     pub(crate) expected: Expected,
