@@ -13,9 +13,7 @@ use crate::json::{items, text};
 pub enum Lookup {
     /// Objects, as a list in the order of their names.
     Objects {
-        /// Their `apiVersion`.
         api_version: SmolStr,
-        /// Their kind.
         kind: SmolStr,
         /// Their namespace, empty for a cluster-scoped kind.
         namespace: SmolStr,
@@ -23,12 +21,7 @@ pub enum Lookup {
         filter: ObjectFilter,
     },
     /// The resource of a kind, as `{resource, namespaced}`; null if the kind is not served.
-    Resource {
-        /// The kind's `apiVersion`.
-        api_version: SmolStr,
-        /// The kind.
-        kind: SmolStr,
-    },
+    Resource { api_version: SmolStr, kind: SmolStr },
     /// The authorizer's answer, as `{allowed, reason, error}`.
     AccessCheck(Box<AccessCheck>),
     /// Five random characters, as generated names end.
@@ -51,17 +44,13 @@ pub enum ObjectFilter {
 pub struct AccessCheck {
     /// Namespace and name of the service account that is asked about, instead of the request's user.
     pub service_account: Option<(SmolStr, SmolStr)>,
-    /// The verb.
     pub verb: SmolStr,
     /// A path that is no resource; with it the fields below do not count.
     pub path: SmolStr,
-    /// The API group.
     pub group: SmolStr,
     /// `RESOURCE` or `RESOURCE/SUBRESOURCE`.
     pub resource: SmolStr,
-    /// The namespace.
     pub namespace: SmolStr,
-    /// The object's name.
     pub name: SmolStr,
 }
 
@@ -70,7 +59,6 @@ pub struct AccessCheck {
 pub enum Stop {
     /// It wants to be called again with this among the facts. Calling it twice does no harm.
     Needs(Lookup),
-    /// The request is refused.
     Denied(Box<ApiError>),
 }
 

@@ -21,7 +21,6 @@ const ANNOTATION_LIMIT: usize = 10 * 1_024;
 /// A ValidatingAdmissionPolicy, compiled.
 #[derive(Debug)]
 pub struct Policy {
-    /// Its name.
     pub name: String,
     /// Which requests it is about.
     pub matcher: Matcher,
@@ -44,7 +43,6 @@ struct Validation {
 /// A ValidatingAdmissionPolicyBinding.
 #[derive(Debug)]
 pub struct Binding {
-    /// The name of its policy.
     pub policy: String,
     name: String,
     matcher: Matcher,
@@ -76,7 +74,6 @@ enum Finding<'a> {
 }
 
 impl Policy {
-    /// Compiles a stored policy.
     pub fn new(policy: &Value) -> Self {
         let spec = &policy["spec"];
         let variable = |variable: &Value| {
@@ -330,7 +327,6 @@ impl Validation {
 }
 
 impl Binding {
-    /// Reads a stored binding.
     pub fn new(binding: &Value) -> Self {
         let spec = &binding["spec"];
         Self {

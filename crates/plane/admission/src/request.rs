@@ -31,11 +31,9 @@ impl Operation {
 /// What stays the same of a request while its object is changed.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// What it does.
     pub operation: Operation,
     /// The resource's group, empty for core.
     pub group: &'a str,
-    /// The resource's plural.
     pub resource: &'a str,
     /// The subresource, empty for none.
     pub subresource: &'a str,

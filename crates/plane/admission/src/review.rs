@@ -10,9 +10,7 @@ use crate::Request;
 /// One way in which a resource is served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint<'a> {
-    /// The group of the path.
     pub group: &'a str,
-    /// The version of the path.
     pub version: &'a str,
     /// The kind of bodies, which for a subresource may be of another group.
     pub kind: Gvk,
@@ -21,7 +19,6 @@ pub struct Endpoint<'a> {
 /// All about a request but its object.
 #[derive(Debug)]
 pub struct Attributes<'a> {
-    /// The request.
     pub request: Request<'a>,
     /// The endpoint that was called, then the equivalent ones.
     pub endpoints: Vec<Endpoint<'a>>,

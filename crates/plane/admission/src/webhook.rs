@@ -18,9 +18,7 @@ const MAX_DIAGNOSTICS: usize = 50;
 /// One webhook of a configuration.
 #[derive(Debug)]
 pub struct Webhook {
-    /// Its name.
     pub name: String,
-    /// The name of its configuration.
     pub configuration: String,
     /// Which requests it is about.
     pub matcher: Matcher,
@@ -38,12 +36,10 @@ pub struct Webhook {
     conditions: Vec<Expression>,
 }
 
-/// What a webhook says.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Yes, with the bytes of a JSON patch, which may be none.
     Allowed(Vec<u8>),
-    /// No.
     Denied(Box<ApiError>),
 }
 

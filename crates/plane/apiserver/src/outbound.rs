@@ -42,7 +42,6 @@ pub enum Error {
     /// The authorities to trust cannot be used.
     #[error("the certificate authorities cannot be used")]
     Trust(#[from] PkiError),
-    /// The Service is not there.
     #[error("service {:?} not found", .0.name)]
     NoService(Key),
     /// The Service has no such port.
@@ -54,7 +53,6 @@ pub enum Error {
     /// Nothing that is ready stands behind the Service's port of this name.
     #[error("no endpoints available for service {:?}", .0.name)]
     NoEndpoints(Key, String),
-    /// The Service cannot be read.
     #[error("the object store does not answer")]
     Source(#[from] source::Error),
     /// Connection, handshake or request failed.

@@ -111,7 +111,6 @@ impl Selection {
         self.fields.exact("metadata.namespace")
     }
 
-    /// Whether it selects an object.
     pub(crate) fn matches(&self, object: &Object) -> bool {
         // They lie behind the labels, which may be many.
         let fields = LazyCell::new(|| object.head.fields());

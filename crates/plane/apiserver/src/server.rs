@@ -42,7 +42,6 @@ use crate::handlers;
 use crate::paths;
 use crate::registry::{Registry, Served};
 
-/// What a server needs.
 pub struct Config {
     /// Where the objects are.
     pub source: Arc<dyn ObjectSource>,
@@ -93,10 +92,8 @@ impl fmt::Debug for Config {
     }
 }
 
-/// Why a server does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The objects cannot be read.
     #[error("the object store does not answer")]
     Source(#[from] source::Error),
 }
@@ -187,7 +184,6 @@ impl ApiServer {
         &self.metrics
     }
 
-    /// Authentication and authorization.
     pub fn auth(&self) -> &AuthFilter {
         &self.auth
     }

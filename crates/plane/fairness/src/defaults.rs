@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-/// The PriorityLevelConfigurations.
 pub fn levels() -> [Value; 3] {
     let limited = |shares: u32, response: Value| {
         json!({"type": "Limited", "limited": {
@@ -23,7 +22,6 @@ pub fn levels() -> [Value; 3] {
     .map(|(name, spec)| object("PriorityLevelConfiguration", name, &spec))
 }
 
-/// The FlowSchemas.
 pub fn schemas() -> [Value; 4] {
     let group = |name: &str| json!({"kind": "Group", "group": {"name": name}});
     let everybody = [group("system:unauthenticated"), group("system:authenticated")];

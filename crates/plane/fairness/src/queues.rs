@@ -22,7 +22,6 @@ pub enum Weight {
     Heavy = 16,
 }
 
-/// Why a request is not answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rejection {
     /// There is no seat for its flow, and the level lets nobody wait.

@@ -6,9 +6,7 @@ use serde_json::Value;
 /// What FlowSchemas see of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// The user's name.
     pub user: &'a str,
-    /// The user's groups.
     pub groups: &'a [String],
     /// As authorization knows it.
     pub verb: &'a str,

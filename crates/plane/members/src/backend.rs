@@ -49,7 +49,6 @@ impl PodBackend for SimulatedPods {
     }
 }
 
-/// A request's query.
 pub(crate) fn query(request: &Request<Body>) -> Query {
     Query::parse(request.uri().query().unwrap_or_default())
 }

@@ -15,9 +15,7 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// What a container says by itself.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LogEvent {
-    /// A line.
     Line(String),
-    /// It ended.
     Exited,
 }
 

@@ -8,13 +8,11 @@ use crate::snapshot::{NODES, Snapshot, condition, name};
 /// A simulated node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSpec {
-    /// Its name.
     pub name: String,
     /// Its cores, a quantity.
     pub cpu: String,
     /// Its memory, a quantity.
     pub memory: String,
-    /// How many pods it takes.
     pub pods: u32,
     /// Labels besides the usual ones.
     pub labels: Vec<(String, String)>,

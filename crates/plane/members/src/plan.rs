@@ -35,7 +35,6 @@ pub(crate) fn quota_message() -> String {
     format!("a simulated cluster has at most {MAX_PODS} pods")
 }
 
-/// The outcome of a pass.
 #[derive(Debug, Clone, PartialEq, Default)]
 #[must_use]
 pub struct Plan {

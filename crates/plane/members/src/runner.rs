@@ -30,11 +30,9 @@ const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 /// A simulated cluster.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Its nodes.
     pub nodes: Vec<NodeSpec>,
 }
 
-/// Why a simulated cluster stops.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A node's name stands twice.

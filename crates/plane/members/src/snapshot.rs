@@ -6,42 +6,26 @@ use jiff::Timestamp;
 use machinery::ApiResource;
 use serde_json::Value;
 
-/// Nodes.
 pub static NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
-/// Pods.
 pub static PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
-/// Deployments.
 pub static DEPLOYMENTS: ApiResource = ApiResource::namespaced("apps", "v1", "deployments", "Deployment");
-/// ReplicaSets.
 pub static REPLICA_SETS: ApiResource = ApiResource::namespaced("apps", "v1", "replicasets", "ReplicaSet");
-/// StatefulSets.
 pub static STATEFUL_SETS: ApiResource = ApiResource::namespaced("apps", "v1", "statefulsets", "StatefulSet");
-/// DaemonSets.
 pub static DAEMON_SETS: ApiResource = ApiResource::namespaced("apps", "v1", "daemonsets", "DaemonSet");
-/// Jobs.
 pub static JOBS: ApiResource = ApiResource::namespaced("batch", "v1", "jobs", "Job");
-/// Disruption budgets.
 pub static DISRUPTION_BUDGETS: ApiResource =
     ApiResource::namespaced("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget");
 
 /// One cluster's objects, each list ordered by namespace and name.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
-    /// Nodes.
     pub nodes: Vec<Arc<Value>>,
-    /// Pods.
     pub pods: Vec<Arc<Value>>,
-    /// Deployments.
     pub deployments: Vec<Arc<Value>>,
-    /// ReplicaSets.
     pub replica_sets: Vec<Arc<Value>>,
-    /// StatefulSets.
     pub stateful_sets: Vec<Arc<Value>>,
-    /// DaemonSets.
     pub daemon_sets: Vec<Arc<Value>>,
-    /// Jobs.
     pub jobs: Vec<Arc<Value>>,
-    /// Disruption budgets.
     pub budgets: Vec<Arc<Value>>,
 }
 
@@ -84,7 +68,6 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
         .is_some_and(|time| !time.is_null())
 }
 
-/// Whether `owner` is the object's controller.
 pub(crate) fn is_controlled_by(object: &Value, owner: &Value) -> bool {
     let uid = uid(owner);
     object
@@ -101,7 +84,6 @@ pub(crate) fn time(object: &Value, pointer: &str) -> Option<Timestamp> {
     text(object, pointer).parse().ok()
 }
 
-/// Whether the pod's Ready condition is True.
 pub(crate) fn is_pod_ready(pod: &Value) -> bool {
     condition(pod, "Ready").is_some_and(|condition| condition["status"] == "True")
 }

@@ -67,7 +67,6 @@ pub(crate) enum Event {
     GoAway,
 }
 
-/// Why a session cannot go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SpdyError {
     #[error("a frame of version {0} instead of 3")]
@@ -205,7 +204,6 @@ impl Session {
         self.frame(RST_STREAM, 0, &frame);
     }
 
-    /// Sends bytes on a stream.
     pub(crate) fn send(&mut self, stream: u32, bytes: &[u8]) {
         for part in bytes.chunks(32 << 10) {
             self.data(stream, 0, part);

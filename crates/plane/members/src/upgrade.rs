@@ -44,7 +44,6 @@ pub(crate) enum Connection {
     WebSocket(Box<WebSocketStream<TokioIo<Upgraded>>>),
 }
 
-/// Why a conversation ended early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SessionError {
     #[error("the connection failed")]

@@ -85,9 +85,7 @@ impl Clock for ManualClock {
 /// A control plane where everybody may do everything.
 #[derive(Debug, Clone)]
 pub struct TestPlane {
-    /// Its server.
     pub server: Arc<ApiServer>,
-    /// A client of it.
     pub client: Client,
 }
 
@@ -124,7 +122,6 @@ impl TestPlane {
         );
     }
 
-    /// Makes namespaces.
     pub async fn create_namespaces(&self, names: &[&str]) {
         for name in names {
             self.create(
@@ -172,7 +169,6 @@ impl TestPlane {
             .unwrap();
     }
 
-    /// Asks for an object's deletion.
     pub async fn delete(&self, resource: &ApiResource, namespace: Option<&str>, name: &str) {
         self.client
             .delete(resource, namespace, name, &DeleteOptions::background())
@@ -180,7 +176,6 @@ impl TestPlane {
             .unwrap();
     }
 
-    /// All objects of a kind.
     pub async fn list(&self, resource: &ApiResource, namespace: Option<&str>) -> Vec<Value> {
         let everything = ListOptions::default();
         self.client
@@ -231,7 +226,6 @@ impl TestPlane {
         panic!("no {} is ever as expected; events {events:#?}", resource.kind);
     }
 
-    /// Waits until an object is gone.
     pub async fn await_deleted(&self, resource: &ApiResource, namespace: Option<&str>, name: &str) {
         let mut last = None;
         let gone = poll_until(async || {

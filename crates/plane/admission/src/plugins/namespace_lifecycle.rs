@@ -8,7 +8,6 @@ use crate::{Operation, Request};
 /// Where a namespace is in its life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// It is not there.
     Missing,
     /// It takes new objects.
     Active,

@@ -10,7 +10,6 @@ use rest::metrics::Metrics;
 
 type Labels = Vec<(&'static str, String)>;
 
-/// How a call of a webhook ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CallOutcome {
     Allowed,
@@ -19,7 +18,6 @@ pub(super) enum CallOutcome {
     FailedClosed,
 }
 
-/// The metrics of admission.
 #[derive(Debug)]
 pub(super) struct AdmissionMetrics {
     durations: Family<Labels, Histogram>,

@@ -91,7 +91,6 @@ impl Chain {
         Ok((has_plugins || configuration.is_some()).then_some(Self(configuration)))
     }
 
-    /// The mutating phase.
     pub(crate) async fn mutate(
         &self,
         call: &mut Call<'_>,
@@ -110,7 +109,6 @@ impl Chain {
         Box::pin(dynamic.mutate(configuration, object)).await
     }
 
-    /// The validating phase.
     pub(crate) async fn validate(
         &self,
         call: &mut Call<'_>,

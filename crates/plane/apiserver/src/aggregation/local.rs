@@ -58,7 +58,6 @@ pub(crate) fn built_in_versions() -> impl Iterator<Item = (&'static str, &'stati
         .filter(|(group, _)| *group != OWN_GROUP)
 }
 
-/// The APIService of a version.
 pub(crate) fn api_service(group: &str, version: &str) -> Value {
     let managed = built_in_priority(group, version).map_or("true", |_| "onstart");
     let priority = priority(group, version);

@@ -24,14 +24,12 @@ pub(crate) use bearer::{LAST_USED, utc_date};
 pub use filter::AuthFilter;
 pub use oidc::{Oidc, OidcConfig, SigningAlgorithm};
 
-/// What authentication needs.
 #[derive(Debug)]
 pub struct Config {
     /// Where service accounts and Secrets are.
     pub source: Arc<dyn ObjectSource>,
     /// Wall time.
     pub env: Env,
-    /// The keys of service-account tokens.
     pub tokens: Arc<TokenKeys>,
     /// The authorities of client certificates, PEM; `None` accepts none.
     pub client_cas_pem: Option<String>,
@@ -161,7 +159,6 @@ impl Authenticator {
         self.certificates.read_locked().clone()
     }
 
-    /// The keys of service-account tokens.
     pub fn tokens(&self) -> &Arc<TokenKeys> {
         &self.tokens
     }

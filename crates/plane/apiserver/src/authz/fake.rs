@@ -21,7 +21,6 @@ struct State {
     closed: bool,
 }
 
-/// See the module.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct FakeSource {
     state: Arc<Mutex<State>>,
@@ -57,7 +56,6 @@ impl FakeSource {
         self.apply(key, Expect::Any, Change::Put(draft)).unwrap();
     }
 
-    /// Removes an object.
     pub(crate) fn remove(&self, resource: &str, namespace: &str, name: &str) {
         let key = Key::new(&Resource::from(resource), namespace, name);
         self.apply(key, Expect::Present, Change::Delete).unwrap();

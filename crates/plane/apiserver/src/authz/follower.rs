@@ -14,7 +14,6 @@ pub(crate) enum Update<'a> {
     Replace(&'a [Arc<Object>]),
     /// An object is there, or has a new version.
     Put(&'a Arc<Object>),
-    /// An object is gone.
     Delete(&'a Key),
 }
 

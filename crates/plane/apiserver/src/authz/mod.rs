@@ -27,11 +27,9 @@ pub(crate) use rules::{missing, path_matches};
 pub struct RoleRef {
     /// `Role` or `ClusterRole`.
     pub kind: String,
-    /// Its name.
     pub name: String,
 }
 
-/// Decides what users may do.
 pub trait Authorizer: Send + Sync + std::fmt::Debug {
     /// Whether a user may do something.
     ///

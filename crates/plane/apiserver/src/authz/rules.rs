@@ -39,7 +39,6 @@ fn null_is_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Ve
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// What a rule is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuleKind {
     /// Objects.
@@ -60,7 +59,6 @@ impl Rule {
             .collect()
     }
 
-    /// The rules that allow everything.
     pub fn everything() -> Vec<Self> {
         let all = || vec!["*".to_owned()];
         vec![
@@ -78,7 +76,6 @@ impl Rule {
         ]
     }
 
-    /// What it is about.
     pub fn kind(&self) -> RuleKind {
         if self.non_resource_urls.is_empty() {
             RuleKind::Resources
@@ -87,7 +84,6 @@ impl Rule {
         }
     }
 
-    /// Whether it allows an action.
     pub fn allows(&self, attributes: &Attributes) -> bool {
         if !has(&self.verbs, &attributes.verb) {
             return false;

@@ -25,7 +25,6 @@ pub struct Bootstrap {
     pub client_cas_pem: Option<String>,
     /// The authorities of front proxies, PEM.
     pub front_proxy_cas_pem: Option<String>,
-    /// The common names of front proxies.
     pub front_proxy_names: Vec<String>,
     /// What the server shows to the backends of APIServices; without it those are only stored.
     pub front_proxy: Option<Arc<ServingCertificate>>,
@@ -50,7 +49,6 @@ pub enum Components {
 pub struct DefaultObject {
     /// `/api/v1/namespaces`.
     pub collection: String,
-    /// The object.
     pub object: Value,
 }
 

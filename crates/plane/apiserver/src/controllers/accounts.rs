@@ -18,7 +18,6 @@ use crate::server::ApiServer;
 const DEFAULT_ACCOUNT: &str = "default";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
-/// See the module.
 pub(super) struct AccountController {
     source: Arc<dyn ObjectSource>,
     api: Loopback,

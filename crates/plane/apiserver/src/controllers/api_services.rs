@@ -21,7 +21,6 @@ use crate::{error, stored};
 /// Between two probes of a backend that is available.
 const PROBE_PERIOD: Duration = Duration::from_secs(30);
 
-/// See the module.
 pub(super) struct ApiServiceController {
     server: Weak<ApiServer>,
     certificate: Arc<ServingCertificate>,

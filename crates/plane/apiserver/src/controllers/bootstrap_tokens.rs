@@ -16,7 +16,6 @@ use crate::authn::bootstrap::{NAMESPACE, SECRET_TYPE, expiration};
 use crate::error;
 use crate::server::ApiServer;
 
-/// See the module.
 pub(super) struct TokenCleaner {
     source: Arc<dyn ObjectSource>,
     api: Loopback,

@@ -13,7 +13,6 @@ use super::workqueue::Requeue;
 /// For so long what it wrote stays.
 const HOLD_OFF: Duration = Duration::from_mins(1);
 
-/// See the module.
 pub(super) struct CaConflict {
     env: clock::Env,
     conflict_log: ThrottledLog,

@@ -13,7 +13,6 @@ use crate::crds::reconcile;
 use crate::error;
 use crate::server::ApiServer;
 
-/// See the module.
 pub(super) struct CrdController(Weak<ApiServer>);
 
 impl CrdController {

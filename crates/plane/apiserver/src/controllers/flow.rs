@@ -22,7 +22,6 @@ const LEVELS: &str = "prioritylevelconfigurations";
 /// Who manages the condition `Dangling`, as in Kubernetes.
 const MANAGER: &str = "api-priority-and-fairness-config-consumer-v1";
 
-/// See the module.
 pub(super) struct FlowController {
     source: Arc<dyn ObjectSource>,
     control: Arc<FlowControl>,

@@ -21,7 +21,6 @@ use crate::stored::parse;
 
 const COLLECTION: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 
-/// See the module.
 pub(super) struct IpAddressController {
     source: Arc<dyn ObjectSource>,
     api: Loopback,

@@ -23,7 +23,6 @@ const SLICES: &str = "discovery.k8s.io/endpointslices";
 /// Where the four objects are.
 pub(super) const RESOURCES: [&str; 4] = [SERVICE_CIDRS, SERVICES, ENDPOINTS, SLICES];
 
-/// See the module.
 pub(super) struct KubernetesService {
     server: Weak<ApiServer>,
     address: SocketAddr,

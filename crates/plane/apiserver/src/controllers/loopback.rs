@@ -24,7 +24,6 @@ pub struct Loopback {
 }
 
 impl Loopback {
-    /// A client of a server.
     pub fn new(server: &Arc<ApiServer>) -> Self {
         Self {
             server: Arc::downgrade(server),

@@ -57,7 +57,6 @@ struct Leftover {
     finalizers: BTreeMap<String, usize>,
 }
 
-/// See the module.
 pub(super) struct NamespaceController {
     source: Arc<dyn ObjectSource>,
     registry: WeakRegistry,

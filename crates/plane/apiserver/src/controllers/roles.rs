@@ -18,7 +18,6 @@ use super::workqueue::{Controller, Requeue};
 use crate::server::ApiServer;
 use crate::{error, stored};
 
-/// See the module.
 pub(super) struct RoleAggregator {
     source: Arc<dyn ObjectSource>,
     api: Loopback,

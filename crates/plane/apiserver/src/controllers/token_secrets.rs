@@ -27,7 +27,6 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// Namespace and name.
 type Name = (SmolStr, SmolStr);
 
-/// See the module.
 pub(super) struct TokenController {
     source: Arc<dyn ObjectSource>,
     api: Loopback,

@@ -76,7 +76,6 @@ impl EndSignal {
     }
 }
 
-/// See the module.
 #[derive(Debug, Clone)]
 pub(crate) struct View {
     shared: Arc<Shared>,
@@ -407,7 +406,6 @@ impl ObjectSource for View {
 
 type NextEvents<'a> = BoxFuture<'a, Result<Vec<Arc<Event>>, Error>>;
 
-/// A watch of a view.
 struct ViewWatch {
     view: View,
     stored: Box<dyn Watch>,

@@ -23,7 +23,6 @@ const LIMIT: usize = 64 << 20;
 /// What a chunk counts besides its bytes: the stream that waits with it.
 const OVERHEAD: usize = 1_024;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     bytes: Mutex<BTreeMap<SmolStr, usize>>,

@@ -21,7 +21,6 @@ use super::too_many_requests;
 type Flow = (SmolStr, SmolStr);
 type Queues = fairness::Queues<Flow, oneshot::Sender<()>>;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Level {
     queues: Mutex<Queues>,
@@ -83,7 +82,6 @@ impl Level {
         Ok(acquire)
     }
 
-    /// Counts a request that is refused.
     pub(super) fn count_rejection(&self, reason: &'static str) {
         *self.rejected.locked().entry(reason).or_default() += 1;
     }

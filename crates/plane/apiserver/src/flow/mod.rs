@@ -170,7 +170,6 @@ impl FlowControl {
         *self.classes.write_locked() = classes;
     }
 
-    /// The class of a request.
     pub(crate) fn classify(&self, info: &RequestInfo, user: &UserInfo) -> Option<Arc<Class>> {
         let request = digest(info, user);
         let classes = self.classes.read_locked();

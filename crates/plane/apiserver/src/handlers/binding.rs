@@ -12,7 +12,6 @@ use strategy::{Problems, pod_parts};
 use super::{Call, admit, metadata, unknown_field_messages};
 use crate::{error, object};
 
-/// Answers a binding.
 pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut binding = call.decode(&body)?;
     metadata::admit_other(call, &mut binding, "v1", "Binding")?;

@@ -21,7 +21,6 @@ const NAME_ATTEMPTS: u32 = 8;
 /// A generated name's first part is cut to this length.
 const MAX_GENERATED_PREFIX: usize = 58;
 
-/// Answers a create.
 pub(super) async fn create(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut object = call.decode(&body)?;
     drop(body);
@@ -32,9 +31,7 @@ pub(super) async fn create(call: &mut Call<'_>, body: Bytes) -> Result<Response<
     outcome.respond(call, StatusCode::CREATED)
 }
 
-/// What a write made.
 pub(super) enum Outcome {
-    /// It is stored.
     Stored(Arc<Object>),
     /// It would have been (dry run), or is gone for good.
     Unstored(Value),

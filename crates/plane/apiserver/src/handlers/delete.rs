@@ -43,7 +43,6 @@ pub(super) enum Deleted {
     DryRun(Value),
 }
 
-/// Answers a delete.
 pub(super) async fn delete(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let options = options(call, &body)?;
     let name = call.info.name.clone();

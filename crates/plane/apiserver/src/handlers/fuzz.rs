@@ -67,7 +67,6 @@ fn check_object(served: &Served, object: Value, edits: &str) {
     }
 }
 
-/// The cells of an object's row.
 fn table_cells(served: &Served, object: &Value) -> Value {
     let now = Timestamp::UNIX_EPOCH;
     let include = IncludeObject::Metadata;

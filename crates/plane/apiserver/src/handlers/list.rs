@@ -47,7 +47,6 @@ impl ContinueToken {
     }
 }
 
-/// Whether a text is a page token.
 pub(crate) fn is_valid_token(text: &str) -> bool {
     ContinueToken::decode(text).is_some()
 }
@@ -92,15 +91,12 @@ pub(super) fn parse_revision(text: &str) -> Result<Revision, ApiError> {
     })
 }
 
-/// What a list found.
 pub(super) enum PageResult {
-    /// A page.
     Page(Page, ListMeta),
     /// The state that its token goes on from is no longer there.
     Expired(Response<Body>),
 }
 
-/// Answers a list.
 pub(super) async fn list(call: &mut Call<'_>) -> Result<Response<Body>, ApiError> {
     let mut options = ListOptions::from_query(false, call.query)?;
     if options.revision == "0" {

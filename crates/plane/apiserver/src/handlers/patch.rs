@@ -18,7 +18,6 @@ use super::{Call, Part, create, managers, metadata, update};
 /// A JSON patch may have this many operations.
 const OPERATIONS_LIMIT: usize = 10_000;
 
-/// The kinds of patches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PatchType {
     Json,
@@ -47,7 +46,6 @@ impl PatchType {
     }
 }
 
-/// Answers a patch.
 pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Result<Response<Body>, ApiError> {
     let kind = PatchType::from_content_type(call.header(header::CONTENT_TYPE), call.served.custom.is_some())?;
     if kind == PatchType::Apply {
@@ -197,7 +195,6 @@ pub(super) fn decode_error(kind: PatchType, object_kind: &str, name: &str, error
     }
 }
 
-/// Answers a server-side apply.
 async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response<Body>, ApiError> {
     let (config, repeated) = decode::decode(BodyFormat::Yaml, body)?;
     call.report_fields(repeated)?;

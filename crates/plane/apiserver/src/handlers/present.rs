@@ -25,7 +25,6 @@ const PROTOBUF_FORM: usize = 0;
 /// The number of an object's metadata as JSON.
 const METADATA_FORM: usize = 1;
 
-/// A stored object.
 pub(super) fn stored(
     call: &Call<'_>,
     status: StatusCode,
@@ -191,7 +190,6 @@ fn item_fields(served: &Served, object: &Object) -> Bytes {
     json.slice(start.flatten().unwrap_or(1)..)
 }
 
-/// A stored object in JSON.
 fn json_of(served: &Served, object: &Object) -> Bytes {
     match object::in_version(served, object) {
         Cow::Borrowed(_) => object.json.clone(),

@@ -18,7 +18,6 @@ const GROUP: &str = "authentication.k8s.io";
 const API_VERSION: &str = "authentication.k8s.io/v1";
 const KIND: &str = "TokenRequest";
 
-/// Answers a review.
 pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut review = call.decode(&body)?;
     metadata::admit(&call.served, call.namespace(), &mut review, None)?;

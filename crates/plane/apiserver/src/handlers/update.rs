@@ -19,7 +19,6 @@ use super::{Call, Part, STRICT_ERROR_PREFIX, admit, managers, metadata, unknown_
 use crate::registry::Served;
 use crate::{allocator, error, object};
 
-/// Answers an update.
 pub(super) async fn replace(
     call: &mut Call<'_>,
     part: Part,

@@ -38,7 +38,6 @@ const MIN_TIMEOUT_SECONDS: u64 = 1_800;
 /// No watch is asked to last longer: a clock has an end.
 const MAX_TIMEOUT_SECONDS: u64 = u32::MAX as u64;
 
-/// Answers a watch.
 pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiError> {
     let options = ListOptions::from_query(true, call.query)?;
     let selection = if call.info.name.is_empty() {

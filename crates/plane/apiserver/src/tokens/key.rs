@@ -20,7 +20,6 @@ use super::{Claims, LEGACY_ISSUER};
 /// How many verified tokens are remembered in each of two generations: every cluster of a fleet comes with its own.
 const CACHE_SIZE: usize = 6_000;
 
-/// Why a token is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// It is longer than any real token.
@@ -35,10 +34,8 @@ pub enum TokenError {
     /// It does not say what a token must.
     #[error("the token is malformed: {0}")]
     Malformed(&'static str),
-    /// It is not valid any more.
     #[error("service account token has expired")]
     Expired,
-    /// It is not valid yet.
     #[error("service account token is not valid yet")]
     NotYetValid,
     /// It is for somebody else.
@@ -187,7 +184,6 @@ impl TokenKeys {
         Ok(())
     }
 
-    /// The issuer that tokens name.
     pub fn issuer(&self) -> &str {
         &self.issuer
     }

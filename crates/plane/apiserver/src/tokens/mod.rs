@@ -20,9 +20,7 @@ pub const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 /// A named object with its uid.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ObjectRef {
-    /// Its name.
     pub name: String,
-    /// Its uid.
     pub uid: String,
 }
 
@@ -42,20 +40,15 @@ pub enum BoundObject {
     Nothing,
     /// A pod, and the node it was scheduled to if known.
     Pod(ObjectRef, Option<ObjectRef>),
-    /// A Secret.
     Secret(ObjectRef),
-    /// A node.
     Node(ObjectRef),
 }
 
 /// What a verified token says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claims {
-    /// The account's namespace.
     pub namespace: String,
-    /// The account.
     pub account: ObjectRef,
-    /// What it is bound to.
     pub bound: BoundObject,
     /// For whom it is; empty for a legacy token, which is for the API server.
     pub audiences: Vec<String>,

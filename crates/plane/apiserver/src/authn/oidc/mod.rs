@@ -45,7 +45,6 @@ pub struct OidcConfig {
     pub ca_pem: Option<String>,
     /// How tokens may be signed.
     pub algorithms: Vec<SigningAlgorithm>,
-    /// The claim with the user's name.
     pub username_claim: String,
     /// What is put before it; `-` is nothing, and empty is `ISSUER#` for any claim but `email`.
     pub username_prefix: String,

@@ -28,7 +28,6 @@ use plan::{Action, Dependents, FOREGROUND, ORPHAN, Owner, decide};
 /// When to look again at an object whose owner's kind is not served.
 const UNKNOWN_KIND_RETRY: Duration = Duration::from_secs(60);
 
-/// See the module.
 pub(super) struct GarbageCollector {
     source: Arc<dyn ObjectSource>,
     registry: WeakRegistry,

@@ -3,7 +3,6 @@
 /// How one owner of an object is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// It is there.
     Alive,
     /// It is not there, or another object has its name.
     Gone,
@@ -16,7 +15,6 @@ pub(super) enum Owner {
 /// What to do with an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Nothing.
     Keep,
     /// Nothing now; look again later.
     Requeue,
@@ -29,9 +27,7 @@ pub(super) enum Action {
 /// Whether somebody depends on the object itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Dependents {
-    /// Nobody.
     None,
-    /// Somebody.
     Some,
 }
 

@@ -11,7 +11,6 @@ use http_body_util::{BodyExt, BodyStream};
 use rest::{Body, Caller, UserInfo};
 use serde_json::Value;
 
-/// What came back.
 #[derive(Debug)]
 pub(crate) struct TestResponse {
     pub(crate) status: StatusCode,
@@ -20,7 +19,6 @@ pub(crate) struct TestResponse {
 }
 
 impl TestResponse {
-    /// The body as JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.bytes)
             .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&self.bytes)))
@@ -45,7 +43,6 @@ pub(crate) struct Harness {
 }
 
 impl Harness {
-    /// A server over an empty store.
     pub(crate) async fn new() -> Self {
         let env = clock::Env::system();
         let disk = clock::disk::SimDisk::new(1);
@@ -68,7 +65,6 @@ impl Harness {
         harness
     }
 
-    /// One request.
     pub(crate) async fn send(
         &self,
         method: &str,
@@ -131,7 +127,6 @@ impl Harness {
         .await
     }
 
-    /// A watch's events.
     pub(crate) async fn watch(&self, uri: &str, accept: &str) -> Events {
         let request = Request::builder()
             .uri(uri)
@@ -150,7 +145,6 @@ impl Harness {
     }
 }
 
-/// A namespace to create.
 pub(crate) fn namespace(name: &str) -> Value {
     serde_json::json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": name}})
 }

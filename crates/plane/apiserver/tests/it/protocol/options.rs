@@ -6,7 +6,6 @@ use super::harness::{Harness, TestResponse};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// A server with one ConfigMap.
 async fn with_config_map() -> Harness {
     let it = Harness::new().await;
     it.post(MAPS, json!({"metadata": {"name": "one"}}))
