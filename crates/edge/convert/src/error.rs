@@ -15,15 +15,11 @@ pub enum Error {
     File {
         /// A verb.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The cause.
         source: io::Error,
     },
-    /// A program failed.
     #[error("`{command}` failed: {output}")]
     Command {
-        /// The command line.
         command: String,
         /// The exit status and standard error.
         output: String,
@@ -33,7 +29,6 @@ pub enum Error {
     Api {
         /// What was tried.
         action: String,
-        /// The cause.
         source: Box<kubeio::Error>,
     },
     /// A service did not become healthy.
@@ -43,7 +38,6 @@ pub enum Error {
         service: &'static str,
         /// How long it had.
         timeout: Duration,
-        /// The result of the last probe.
         last: String,
     },
 }

@@ -28,7 +28,6 @@ const MAX_IMAGES: usize = 50;
 /// What the check may look at.
 #[derive(Debug, Clone)]
 pub struct Snapshot<'a> {
-    /// The time.
     pub now: Timestamp,
     /// The Node, if the mirror has it.
     pub node: Option<&'a Value>,
@@ -77,12 +76,10 @@ pub enum Verdict {
     Problem,
 }
 
-/// One thing that a check found.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// `mirror`, `images`, `certificates`, `clients` or `autonomy`.
     pub check: String,
-    /// The outcome.
     pub verdict: Verdict,
     /// What was found. It changes only when the facts do.
     pub message: String,
@@ -99,7 +96,6 @@ pub struct Report {
 
 type Findings = Vec<(Verdict, String)>;
 
-/// Runs all checks.
 #[must_use]
 pub fn check(snapshot: &Snapshot<'_>) -> Report {
     let mut findings = Vec::new();

@@ -25,9 +25,7 @@ fn nodes(list: &Value) -> impl Iterator<Item = (String, IpAddr)> {
 /// A node that serves pool-scope resources to the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// The node's name.
     pub node: String,
-    /// Its address.
     pub ip: IpAddr,
 }
 
@@ -36,7 +34,6 @@ pub struct Leader {
 pub struct Leadership {
     /// The pool-scope resources as (group, version, resource).
     pub resources: Vec<(String, String, String)>,
-    /// Whether this node is a leader.
     pub leads: bool,
     /// The leaders to read from, in the order to try them. Empty if this node reads from the cloud.
     pub leaders: Vec<Leader>,

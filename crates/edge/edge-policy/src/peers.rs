@@ -29,7 +29,6 @@ pub struct Report {
     pub pods: Option<Pods>,
 }
 
-/// Why a report is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The sender is not a peer.
@@ -40,7 +39,6 @@ pub enum Refusal {
     Address(String, IpAddr),
 }
 
-/// What is known of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerState {
     /// It has never been reached, so its silence means nothing.
@@ -158,7 +156,6 @@ impl Peers {
         }
     }
 
-    /// The state of each peer.
     pub fn states(&self, now: Duration) -> impl Iterator<Item = (&String, PeerState)> {
         self.peers
             .iter()

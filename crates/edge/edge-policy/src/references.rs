@@ -49,11 +49,9 @@ impl Kind {
 /// An object that a pod needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reference {
-    /// Its kind.
     pub kind: Kind,
     /// Empty for a cluster-scoped object.
     pub namespace: String,
-    /// Its name.
     pub name: String,
 }
 

@@ -26,7 +26,6 @@ pub struct Request<'a> {
     pub path: &'a str,
     /// The API group, empty for core.
     pub group: &'a str,
-    /// The API version.
     pub version: &'a str,
     /// The plural resource name, empty for a non-resource path.
     pub resource: &'a str,
@@ -36,7 +35,6 @@ pub struct Request<'a> {
     pub namespace: &'a str,
     /// The object's name, if any.
     pub name: &'a str,
-    /// The names of the query parameters.
     pub parameters: &'a [&'a str],
 }
 
@@ -79,7 +77,6 @@ pub enum OfflineWrite {
 }
 
 impl Request<'_> {
-    /// The route of this request.
     #[must_use]
     pub fn route(&self) -> Route {
         if !self.has_plain_path() {

@@ -9,9 +9,7 @@ use serde_json::{Value, json};
 pub struct Scope {
     /// The namespace, empty for all.
     pub namespace: String,
-    /// The label selector.
     pub labels: LabelSelector,
-    /// The field selector.
     pub fields: FieldSelector,
 }
 

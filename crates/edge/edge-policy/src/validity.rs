@@ -6,7 +6,6 @@ use jiff::Timestamp;
 /// How far kube-controller-manager backdates a certificate, in seconds.
 const BACKDATE: i64 = 300;
 
-/// The validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
     /// Its start.

@@ -62,7 +62,6 @@ pub struct TokenBootstrap {
 pub struct Dummy {
     /// Its name, at most 15 bytes.
     pub name: String,
-    /// Its address.
     pub ip: IpAddr,
 }
 
@@ -103,12 +102,9 @@ impl Default for Probing {
     }
 }
 
-/// Everything that the proxy is told.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The node's name.
     pub node_name: String,
-    /// The name of its NodePool.
     pub pool_name: String,
     /// Its address; by default the one that leads to the API server.
     pub node_ip: Option<IpAddr>,

@@ -50,7 +50,6 @@ pub enum Error {
     /// An address cannot be bound.
     #[error("{0}: cannot listen on {1}")]
     Listen(&'static str, SocketAddr, #[source] io::Error),
-    /// The mirror cannot be opened.
     #[error("cannot start the proxy")]
     Start(#[source] BoxError),
     /// A part failed while it ran.

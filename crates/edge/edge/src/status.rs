@@ -5,13 +5,10 @@ use std::collections::BTreeMap;
 pub use edge_policy::check::{Report, Verdict};
 use serde::{Deserialize, Serialize};
 
-/// The whole report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
-    /// The node's name.
     pub node: String,
-    /// Its pool.
     pub pool: String,
     /// Whether an API server is healthy.
     pub online: bool,
@@ -19,18 +16,15 @@ pub struct Status {
     pub since: String,
     /// Why the proxy is not ready, if it is not.
     pub not_ready: Option<String>,
-    /// Each API server.
     pub servers: Vec<ServerStatus>,
     /// The data path.
     #[serde(flatten)]
     pub proxy: ProxyStatus,
 }
 
-/// One API server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServerStatus {
-    /// Its URL.
     pub url: String,
     /// Why it is unhealthy, if it is.
     pub problem: Option<String>,
@@ -52,7 +46,6 @@ pub struct ProxyStatus {
     pub storage_error: Option<String>,
 }
 
-/// One mirrored list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StreamStatus {
@@ -60,15 +53,12 @@ pub struct StreamStatus {
     pub resource: String,
     /// The namespace; empty for all.
     pub namespace: String,
-    /// The label and field selectors.
     pub selector: String,
     /// Whose credential reads it.
     pub user: String,
     /// `cloud`, `leader` or `disk`.
     pub source: String,
-    /// How many objects it has.
     pub objects: usize,
-    /// How many clients watch it.
     pub watchers: usize,
     /// Since it last heard from its source.
     pub age_seconds: u64,

@@ -17,9 +17,7 @@ const KEEP_ALIVE_SECONDS: u16 = 10;
 /// The MQTT broker that is EdgeX's message bus.
 #[derive(Clone)]
 pub struct Bus {
-    /// Its host.
     pub host: String,
-    /// Its port.
     pub port: u16,
     /// The CA certificates (PEM) for TLS; none for plain TCP.
     pub ca: Option<Vec<u8>>,

@@ -7,17 +7,11 @@ use edge_api::keys::NODE_POOL_LABEL;
 use kubeio::Client;
 use machinery::meta;
 
-/// Why the pool is not known.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
     /// This is no pod.
     #[error("cannot read {}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
+    File { path: PathBuf, source: std::io::Error },
     /// The pod or its node cannot be read.
     #[error("cannot read this pod or its node")]
     Api(#[from] kubeio::Error),
@@ -27,9 +21,6 @@ pub enum DiscoveryError {
 }
 
 /// The pool of the pod whose name and namespace are in these files.
-///
-/// # Errors
-/// See [`DiscoveryError`].
 pub async fn discover_pool(client: &Client, name: &Path, namespace: &Path) -> Result<String, DiscoveryError> {
     let read = |path: &Path| {
         std::fs::read_to_string(path).map_err(|source| DiscoveryError::File {

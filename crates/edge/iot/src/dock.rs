@@ -28,7 +28,6 @@ const BACKOFF: QueueOptions = QueueOptions {
     max: Duration::from_secs(30),
 };
 
-/// What a dock works on.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Objects with another `spec.nodePool` are ignored.
@@ -88,7 +87,6 @@ impl Dock {
         }
     }
 
-    /// Runs until `shutdown`.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         // A replica that waits for the Lease is ready, so that a rolling update can go on.
         if self.manager.election.is_none() {

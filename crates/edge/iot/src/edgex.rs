@@ -29,7 +29,6 @@ const QUOTE_LIMIT: usize = 400;
 const UNEXPECTED_LIMIT: usize = 120;
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
-/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There was no response, or it was too large.
@@ -37,35 +36,23 @@ pub enum Error {
     Transport {
         /// `core-metadata` or `core-command`.
         service: &'static str,
-        /// What happened.
         source: kubeio::Error,
     },
     /// EdgeX itself has refused it.
     #[error("EdgeX answered {code}: {message}")]
-    Refused {
-        /// Its `statusCode`.
-        code: u16,
-        /// Its `message`.
-        message: String,
-    },
+    Refused { code: u16, message: String },
     /// The response is not one of EdgeX's API, such as a gateway's.
     #[error("unexpected response with HTTP status {status} from --{service}-address: {body:?}")]
     Unexpected {
         /// `core-metadata` or `core-command`.
         service: &'static str,
-        /// The HTTP status.
         status: u16,
         /// The start of the body.
         body: String,
     },
     /// The token cannot be used.
     #[error("cannot read a bearer token from {}", path.display())]
-    Token {
-        /// Its file.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
+    Token { path: PathBuf, source: std::io::Error },
     /// A name is too long for a URL.
     #[error("cannot build the request")]
     Request(#[from] http::Error),
@@ -292,9 +279,6 @@ impl EdgeX {
     }
 
     /// One object, or `None` if EdgeX itself says that it has none.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>, Error> {
         match self.fetch(&self.metadata, &named(kind, name), kind.field()).await {
             Ok(object) if object["name"] == name => Ok(Some(object)),
@@ -312,27 +296,17 @@ impl EdgeX {
             .map(drop)
     }
 
-    /// Creates an object.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn create(&self, kind: Kind, object: &Value) -> Result<(), Error> {
         self.write("POST", kind, object).await
     }
 
     /// Changes some fields of a device or service, or replaces a profile.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn update(&self, kind: Kind, object: &Value) -> Result<(), Error> {
         self.write(if kind == Kind::Profile { "PUT" } else { "PATCH" }, kind, object)
             .await
     }
 
     /// Deletes an object, if it exists.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn delete(&self, kind: Kind, name: &str) -> Result<(), Error> {
         match self
             .call(&self.metadata, "DELETE", &named(kind, name), None)
@@ -350,18 +324,12 @@ impl EdgeX {
     }
 
     /// The event of a read command. The URL that core-command reports is not used: it may be `localhost`.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn read(&self, device: &str, command: &str) -> Result<Value, Error> {
         let path = format!("{}/{}", named(Kind::Device, device), segment(command));
         self.fetch(&self.command, &path, "event").await
     }
 
     /// Issues a write command.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn set(&self, device: &str, command: &str, values: &Value) -> Result<(), Error> {
         let path = format!("{}/{}", named(Kind::Device, device), segment(command));
         let response = self.call(&self.command, "PUT", &path, Some(values)).await?;

@@ -11,7 +11,6 @@ pub enum OpenError {
     Path {
         /// The directory or the key file.
         path: PathBuf,
-        /// The operating system's error.
         source: io::Error,
     },
     /// The log exists but cannot be read.
@@ -42,8 +41,6 @@ pub struct QueueFull;
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read YurtHub's cache at {path:?}")]
 pub struct ImportError {
-    /// The directory.
     pub path: PathBuf,
-    /// The operating system's error.
     pub source: io::Error,
 }

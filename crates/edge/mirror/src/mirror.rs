@@ -64,15 +64,11 @@ pub struct QueuedWrite {
 /// Figures for status and metrics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// How many streams there are.
     pub streams: usize,
     /// The objects of all streams. A shared one counts once in each.
     pub objects: usize,
-    /// How many records there are.
     pub records: usize,
-    /// How many writes are queued.
     pub queued: usize,
-    /// The size of the log.
     pub log_bytes: u64,
     /// How many objects or commits were found lost when the mirror was opened.
     pub damaged_at_open: usize,
@@ -82,9 +78,6 @@ pub struct Stats {
 
 impl Mirror {
     /// Opens the mirror in a directory, which it locks. The directory and the key file are created if needed.
-    ///
-    /// # Errors
-    /// See [`OpenError`].
     pub fn open_directory(directory: &Path, key_file: &Path, env: &Env) -> Result<Self, OpenError> {
         let at = |path: &Path, source| OpenError::Path {
             path: path.to_owned(),
@@ -125,7 +118,6 @@ impl Mirror {
         Ok(Self::new(state, Some(writer), losses, secret, env))
     }
 
-    /// A mirror without a disk.
     pub fn in_memory(env: &Env) -> Self {
         Self::new(State::default(), None, 0, &key_file::random_secret(env), env)
     }
@@ -312,7 +304,6 @@ impl Mirror {
         self.change(|state| state.remove_stream(key))
     }
 
-    /// A stream's objects.
     pub fn snapshot(&self, key: &StreamKey) -> Option<Snapshot> {
         self.state().streams.get(key).map(|table| Snapshot {
             resource_version: table.cursor.resource_version.clone(),
@@ -321,7 +312,6 @@ impl Mirror {
         })
     }
 
-    /// One object of a stream.
     pub fn get(&self, key: &StreamKey, namespace: &str, name: &str) -> Option<Arc<Object>> {
         self.state().streams.get(key)?.get(namespace, name).cloned()
     }
@@ -405,7 +395,6 @@ impl Mirror {
         writes
     }
 
-    /// The queued write with this key.
     pub fn queued_write(&self, key: &str) -> Option<QueuedWrite> {
         self.state().queue.get("", key).map(queued_write)
     }

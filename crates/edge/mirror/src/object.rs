@@ -16,9 +16,7 @@ pub(crate) type Key = (SmolStr, SmolStr);
 pub struct Object {
     /// Empty for a cluster-scoped object.
     pub namespace: SmolStr,
-    /// `metadata.name`.
     pub name: SmolStr,
-    /// `metadata.uid`.
     pub uid: SmolStr,
     /// The cloud's resourceVersion, which the mirror does not interpret.
     pub resource_version: SmolStr,
@@ -114,12 +112,10 @@ pub enum Change {
     Delete {
         /// Empty for a cluster-scoped object.
         namespace: SmolStr,
-        /// `metadata.name`.
         name: SmolStr,
     },
 }
 
-/// How a stream changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The name is new to the stream.

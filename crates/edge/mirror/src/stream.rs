@@ -46,13 +46,11 @@ pub enum Integrity {
 /// A stream without its objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamInfo {
-    /// Which stream.
     pub key: StreamKey,
     /// Where its watch resumes.
     pub resource_version: SmolStr,
     /// How far it can be trusted.
     pub integrity: Integrity,
-    /// How many objects it has.
     pub objects: usize,
     /// When the last list, event or bookmark arrived.
     pub updated: Timestamp,
@@ -63,7 +61,6 @@ pub struct StreamInfo {
 /// A stream's objects at one resourceVersion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The resourceVersion of the list.
     pub resource_version: SmolStr,
     /// How far it can be trusted.
     pub integrity: Integrity,

@@ -16,9 +16,7 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 /// What an import found.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Imported {
-    /// How many resources became streams.
     pub streams: usize,
-    /// How many objects they hold.
     pub objects: usize,
     /// How many files were not a readable object.
     pub skipped: usize,

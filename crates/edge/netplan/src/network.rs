@@ -44,15 +44,12 @@ pub struct Network {
 pub struct Vxlan {
     /// The source of the outer packets.
     pub local: Ipv4Addr,
-    /// Its MAC address.
     pub mac: [u8; 6],
-    /// Its MTU.
     pub mtu: u32,
     /// The node and MAC addresses of the other ends, for both the ARP table and the FDB.
     pub neighbors: BTreeMap<Ipv4Addr, [u8; 6]>,
 }
 
-/// Where a subnet is routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Route {
     /// The next hop on [`VXLAN_LINK`]; none for [`TUNNEL_LINK`].
@@ -63,7 +60,6 @@ pub struct Route {
     pub mtu: u32,
 }
 
-/// A policy routing rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
     /// `from all lookup 9030`.

@@ -18,7 +18,6 @@ const VXLAN_OVERHEAD: u32 = 50;
 /// The agent's flags that a plan depends on.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// This node's name.
     pub node: String,
     /// Whether holes are punched between regions behind NAT.
     pub nat_traversal: bool,
@@ -43,7 +42,6 @@ pub struct Host {
     pub uplink_mtu: u32,
 }
 
-/// What a node does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
     /// Nothing, for this reason.
@@ -60,7 +58,6 @@ pub enum Role {
 pub struct Plan {
     /// The Gateway that lists this node.
     pub gateway: Option<String>,
-    /// What the node does.
     pub role: Role,
     /// Set on a node that is or may become the endpoint.
     pub candidate: Option<Candidate>,
@@ -77,7 +74,6 @@ pub struct Plan {
 /// What a candidate needs to publish its key and address ahead of its election.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its `underNAT`.
     pub under_nat: bool,
     /// Whether the Gateway has no public address for it, and no load balancer will give it one.
     pub lacks_public_ip: bool,
@@ -99,7 +95,6 @@ pub struct Tunnel {
 /// The endpoint of another region.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its key.
     pub key: PublicKey,
     /// The subnets behind it.
     pub subnets: Vec<Ipv4Net>,
@@ -112,7 +107,6 @@ pub struct Peer {
 /// How another region is reached, for people.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remote {
-    /// Its Gateway.
     pub gateway: String,
     /// Its elected node.
     pub node: Option<String>,

@@ -15,7 +15,6 @@ use crate::{Host, NatType, PublicKey, SubnetMap};
 /// Something in a Gateway that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Problem {
-    /// The Gateway's name.
     pub gateway: String,
     /// The field, its value and what is wrong with it.
     pub message: String,

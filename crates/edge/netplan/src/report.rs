@@ -16,7 +16,6 @@ pub const ANNOTATION: &str = "raven.openyurt.io/report";
 /// A peer that cannot finish a handshake begins the next one within this time.
 const HANDSHAKE_RETRY_SECONDS: u64 = 10;
 
-/// The state of the tunnel to one peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PeerState {
     /// Whether the peer was heard recently.
@@ -35,11 +34,9 @@ pub struct PeerState {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Report {
-    /// The node.
     pub node: String,
     /// When this was true, in seconds since the Unix epoch.
     pub time: i64,
-    /// The node's Gateway.
     pub gateway: Option<String>,
     /// The elected node of that Gateway.
     pub endpoint: Option<String>,
@@ -103,7 +100,6 @@ impl PathKind {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Path {
-    /// The region's Gateway.
     pub gateway: String,
     /// Its elected node.
     pub node: Option<String>,
@@ -121,7 +117,6 @@ pub struct Path {
     pub mtu: u32,
     /// The bytes sent directly to its endpoint.
     pub sent_bytes: u64,
-    /// The bytes received directly from it.
     pub received_bytes: u64,
     /// Why there is no direct path, or which subnets are not routed.
     pub cause: Option<String>,
@@ -152,7 +147,6 @@ impl Report {
         }
     }
 
-    /// The report that a Lease carries.
     pub fn from_lease(lease: &serde_json::Value) -> Option<Self> {
         serde_json::from_str(lease["metadata"]["annotations"][ANNOTATION].as_str()?).ok()
     }

@@ -14,7 +14,6 @@ pub use review::respond;
 use crate::autonomy::endpoints;
 use crate::node_pool;
 
-/// Every admission webhook.
 pub static WEBHOOKS: &[Webhook] = &[
     endpoints::MUTATE_ENDPOINTS,
     endpoints::MUTATE_SLICE,
@@ -54,14 +53,11 @@ pub struct Webhook {
     pub handler: Handler,
 }
 
-/// The kind of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// A new object.
     Create,
     /// An update or a patch.
     Update,
-    /// A deletion.
     Delete,
 }
 
@@ -107,10 +103,8 @@ pub enum Handler {
     ),
 }
 
-/// A write to admit.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// Its kind.
     pub operation: Operation,
     /// The name of the user who writes.
     pub user: String,

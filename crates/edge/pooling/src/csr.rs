@@ -17,9 +17,7 @@ use serde_json::{Value, json};
 
 use request::Request;
 
-/// The signer of client certificates.
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-/// The signer of serving certificates.
 pub const SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
 
 const NODE_USER_PREFIX: &str = "system:node:";
@@ -41,7 +39,6 @@ const DUMMY_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 2, 1);
 pub struct Snapshot<'a> {
     /// The Node of the [requester](requesting_node), with all its addresses.
     pub node: Option<&'a Value>,
-    /// All Nodes.
     pub nodes: &'a [Arc<Value>],
     /// The Service `default/kubernetes`.
     pub api_service: Option<&'a Value>,
@@ -49,7 +46,6 @@ pub struct Snapshot<'a> {
     pub gateways: &'a [Value],
     /// Where Raven's ServiceAccount is.
     pub working_namespace: &'a str,
-    /// The time.
     pub now: Timestamp,
 }
 

@@ -5,7 +5,6 @@ use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
 
-/// The name of its pool.
 pub fn pool(node: &Value) -> Option<&str> {
     meta::label(node, NODE_POOL_LABEL).filter(|name| !name.is_empty())
 }

@@ -30,13 +30,11 @@ pub struct Snapshot<'a> {
     pub node: Option<&'a Value>,
     /// Its conversion Job.
     pub job: Option<&'a Value>,
-    /// All NodePools.
     pub pools: &'a [Arc<Value>],
     /// The namespace of the Job.
     pub namespace: &'a str,
     /// The image of the Job. Its entry point is `tombolo` or `tombolo-node`. Without one, nothing is started.
     pub image: Option<&'a str>,
-    /// The time.
     pub now: Timestamp,
 }
 
@@ -94,7 +92,6 @@ pub fn is_concerned(node: &Value) -> bool {
     asked(node).is_some() || unfinished(node).is_some()
 }
 
-/// The next step for one node.
 pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     let Some(node) = snapshot.node.filter(|node| !meta::is_deleting(node)) else {
         return snapshot.job.into_iter().flat_map(remove).collect();

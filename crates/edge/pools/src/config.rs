@@ -52,7 +52,6 @@ impl Default for Config {
     }
 }
 
-/// What is wrong with a [`Config`].
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// `controllers` has an unknown name.
@@ -94,7 +93,6 @@ impl Config {
         unknown.map_or(Ok(()), |name| Err(ConfigError::Webhook(name.clone())))
     }
 
-    /// The controllers that run.
     pub fn enabled_controllers(&self) -> impl Iterator<Item = &'static Registration> {
         CONTROLLERS.iter().filter(|it| self.enables(it.alias, it.name))
     }
@@ -105,7 +103,6 @@ impl Config {
         named.filter(|item| ABSENT.iter().any(|(alias, name)| item == alias || item == name))
     }
 
-    /// The admission webhooks that are served.
     pub fn enabled_webhooks(&self) -> impl Iterator<Item = &'static Webhook> {
         pooling::admission::WEBHOOKS
             .iter()

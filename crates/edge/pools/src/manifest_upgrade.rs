@@ -29,23 +29,18 @@ pub struct ManifestUpgrade {
     pub timeout: Duration,
 }
 
-/// Why a manifest was not upgraded.
 #[derive(Debug, thiserror::Error)]
 pub enum UpgradeError {
     /// A file cannot be read or written.
     #[error("cannot {verb} {}", path.display())]
     File {
-        /// What was tried.
         verb: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why it failed.
         source: io::Error,
     },
     /// The source never had the hash. Nothing was changed.
     #[error("{} is no manifest with the hash {hash}", path.display())]
     Source {
-        /// The source.
         path: PathBuf,
         /// The expected hash.
         hash: String,
@@ -53,7 +48,6 @@ pub enum UpgradeError {
     /// The target is not of this pod. Nothing was changed.
     #[error("{} is the manifest of {found:?}, not of {expected:?}; check spec.staticPodManifest", path.display())]
     OtherPod {
-        /// The target.
         path: PathBuf,
         /// Its pod, as `namespace/name`.
         found: String,
@@ -72,9 +66,6 @@ fn failed(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> UpgradeE
 
 impl ManifestUpgrade {
     /// Upgrades the manifest. The target is whole at every moment.
-    ///
-    /// # Errors
-    /// See [`UpgradeError`].
     pub async fn run(&self, stop: &CancellationToken) -> Result<(), UpgradeError> {
         let has_hash =
             |text: &[u8]| meta::annotation(&parse(text), STATIC_POD_HASH_ANNOTATION) == Some(&self.hash);

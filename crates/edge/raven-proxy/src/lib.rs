@@ -24,10 +24,8 @@ use tokio::sync::watch;
 
 use roles::Roles;
 
-/// The settings of one agent.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The name of its Node.
     pub node_name: String,
     /// The Node's InternalIP.
     pub node_ip: IpAddr,

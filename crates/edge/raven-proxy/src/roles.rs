@@ -17,7 +17,6 @@ pub(crate) struct Roles {
     pub(crate) servers: BTreeSet<SocketAddr>,
     /// The addresses that it dials for them: those of its region's nodes.
     addresses: BTreeSet<IpAddr>,
-    /// The ports that are proxied.
     pub(crate) ports: ProxiedPorts,
 }
 

@@ -21,12 +21,10 @@ use sha2::{Digest as _, Sha256};
 
 pub use kernel::cleanup;
 
-/// The agent's settings.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// What plans depend on.
     pub settings: netplan::Settings,
-    /// The node's address.
     pub node_ip: Ipv4Addr,
     /// The address that WireGuard listens on.
     pub bind_ip: Ipv4Addr,

@@ -9,11 +9,9 @@ use crate::Kind;
 /// A change in core-metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// The kind of the object.
     pub kind: Kind,
     /// Its name in EdgeX.
     pub name: String,
-    /// Whether it was deleted.
     pub is_deletion: bool,
 }
 

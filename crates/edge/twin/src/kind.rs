@@ -6,11 +6,8 @@ use machinery::ApiResource;
 /// A kind of object that is synchronized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A DeviceProfile.
     Profile,
-    /// A DeviceService.
     Service,
-    /// A Device.
     Device,
 }
 
@@ -18,7 +15,6 @@ impl Kind {
     /// All kinds, each after those that it refers to.
     pub const ALL: [Self; 3] = [Self::Profile, Self::Service, Self::Device];
 
-    /// Its Kubernetes resource.
     pub fn resource(self) -> ApiResource {
         match self {
             Self::Profile => DEVICE_PROFILES,

@@ -12,7 +12,6 @@ use crate::{Kind, extras, names, text};
 /// What EdgeX has under a name.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Remote {
-    /// This object.
     Found(Value),
     /// Nothing: it has answered 404, and the name is not in its last list, which was complete.
     Absent,
@@ -25,9 +24,7 @@ pub enum Remote {
 /// One object, and what EdgeX has under its name.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// Its kind.
     pub kind: Kind,
-    /// The object.
     pub object: &'a Value,
     /// The name of the [`owner`] of its EdgeX name.
     pub owner: Option<&'a str>,
@@ -75,7 +72,6 @@ pub fn owner(objects: &[Value]) -> Option<&str> {
     .map(meta::name)
 }
 
-/// The next step for an object.
 pub fn plan(snapshot: &Snapshot<'_>) -> Step {
     let Snapshot {
         kind,

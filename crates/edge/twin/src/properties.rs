@@ -40,7 +40,6 @@ pub struct Property<'a> {
 /// A request that sets a property.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Write<'a> {
-    /// The command.
     pub command: &'a str,
     /// Values by resource.
     pub body: Value,
@@ -121,7 +120,6 @@ fn only_parameter(command: &Value) -> Option<(&str, &str)> {
 }
 
 impl<'a> Property<'a> {
-    /// Whether it can be read.
     pub fn is_readable(&self) -> bool {
         self.get.is_some()
     }

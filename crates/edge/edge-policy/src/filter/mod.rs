@@ -80,13 +80,11 @@ pub struct UnknownFilter(pub String);
 /// The node that the filters run on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// The Node's name.
     pub name: String,
     /// Its NodePool; empty for none.
     pub pool: String,
     /// The address at which pods reach the proxy.
     pub proxy_ip: IpAddr,
-    /// The proxy's HTTPS port.
     pub proxy_port: u16,
 }
 
@@ -101,7 +99,6 @@ pub enum Outcome {
     Hidden,
 }
 
-/// A set of filters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FilterSet(u8);
 
@@ -138,17 +135,14 @@ impl FilterSet {
             })
     }
 
-    /// Whether it has no filter.
     pub fn is_empty(self) -> bool {
         self == Self::EMPTY
     }
 
-    /// Whether it has this filter.
     pub fn contains(self, filter: Filter) -> bool {
         self.0 & filter.bit() != 0
     }
 
-    /// The filters of both.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)

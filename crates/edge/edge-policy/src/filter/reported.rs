@@ -21,9 +21,7 @@ pub type Reported = BTreeMap<String, Arc<Pods>>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PodState {
-    /// Its addresses.
     pub ips: Vec<IpAddr>,
-    /// Whether it is ready.
     pub ready: bool,
 }
 

@@ -29,7 +29,6 @@ type Refusal = (StatusCode, String);
 
 pub(crate) struct Admin {
     pub(crate) node: Arc<Node>,
-    /// The data path's metrics.
     pub(crate) registry: Registry,
 }
 

@@ -14,7 +14,6 @@ use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-/// CertificateSigningRequests.
 pub const CSRS: ApiResource = ApiResource::cluster(
     "certificates.k8s.io",
     "v1",
@@ -36,22 +35,18 @@ const ECDSA_WITH_SHA256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
 /// A certificate for `system:node:NAME`. It is a serving certificate if it has names or addresses.
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
-    /// The node.
     pub node: String,
     /// Who is to sign it.
     pub signer: &'static str,
     /// The subject's organizations: its groups.
     pub organizations: Vec<String>,
-    /// DNS names.
     pub names: Vec<String>,
-    /// Addresses.
     pub addresses: Vec<IpAddr>,
 }
 
 /// A request that the API server has.
 #[derive(Debug)]
 pub struct Pending {
-    /// The name of the CertificateSigningRequest.
     pub name: String,
     key: rest::pki::Secret,
 }

@@ -213,7 +213,6 @@ impl Cloud {
         });
     }
 
-    /// The state of each server.
     pub fn servers(&self) -> Vec<ServerStatus> {
         let status = |server: &Arc<Server>| ServerStatus {
             url: server.url.clone(),

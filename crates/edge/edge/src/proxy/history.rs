@@ -17,7 +17,6 @@ const MAX_BYTES: usize = 64 << 20;
 /// So many relists are remembered.
 const MAX_GAPS: usize = 16;
 
-/// One change of an object.
 #[derive(Debug)]
 pub(super) struct Change {
     /// A watch from a lower resourceVersion receives this change. It never decreases along the history.

@@ -135,7 +135,6 @@ impl Proxy {
         tokio::join!(self.follow_node(), self.follow_tenant(), services, of_pool);
     }
 
-    /// The pool that the node is in.
     pub fn pool(&self) -> String {
         self.inputs.node.borrow().pool.clone()
     }

@@ -232,7 +232,6 @@ impl Proxy {
         Ok(())
     }
 
-    /// Answers one request.
     pub fn handle(
         self: Arc<Self>,
         request: Request<Body>,

@@ -27,7 +27,6 @@ pub(super) enum Failure {
     /// The answer is larger than the proxy buffers.
     #[error("the response is larger than {0} bytes")]
     TooLarge(usize),
-    /// The server answered with an error.
     #[error("{0}")]
     Status(ApiError),
 }
@@ -123,10 +122,8 @@ pub(super) async fn successful(response: Response<Body>) -> Result<Response<Body
     )))
 }
 
-/// One page of a list.
 #[derive(Debug)]
 pub(super) struct Page {
-    /// The kind of the items.
     pub kind: String,
     /// The `ListMeta`.
     pub metadata: Value,
@@ -172,7 +169,6 @@ impl Page {
     }
 }
 
-/// An object's `kind`.
 pub(super) fn kind_of(json: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct Typed {

@@ -63,7 +63,6 @@ pub(super) enum Change {
 }
 
 impl Call {
-    /// The request's body as an object.
     pub(super) fn decode(&self, body: &[u8]) -> Result<Value, ApiError> {
         let (object, _) = decode::decode(BodyFormat::from_content_type(self.header(CONTENT_TYPE))?, body)?;
         well_formed(object)

@@ -65,12 +65,10 @@ impl Simulator {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Answers a request to core-metadata.
     pub fn metadata(&self, request: &Request<Bytes>) -> Response<Bytes> {
         self.answer(request, metadata::route)
     }
 
-    /// Answers a request to core-command.
     pub fn command(&self, request: &Request<Bytes>) -> Response<Bytes> {
         self.answer(request, command::route)
     }

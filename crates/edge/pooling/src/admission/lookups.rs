@@ -22,7 +22,6 @@ pub struct Lookup {
 pub enum By {
     /// One object.
     Name(String),
-    /// A label selector.
     Labels(String),
 }
 
@@ -56,7 +55,6 @@ impl Lookups {
         self
     }
 
-    /// Adds the result of a read.
     pub fn insert(&mut self, lookup: Lookup, objects: Vec<Value>) {
         self.found.insert(lookup, objects);
     }

@@ -41,7 +41,6 @@ impl Parsed {
         })
     }
 
-    /// The tweaks with these indexes.
     pub(super) fn tweaks(&self, indexes: &[usize]) -> Vec<(usize, &Tweaks)> {
         let all = &self.spec.workload.workload_tweaks;
         indexes

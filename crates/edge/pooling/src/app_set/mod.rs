@@ -38,21 +38,17 @@ const ROLLOUT_COMPLETE: &str = "RolloutComplete";
 /// What one reconcile of a set looks at.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// The YurtAppSet.
     pub set: &'a Value,
     /// What it asks for.
     pub desired: &'a Desired,
-    /// All NodePools.
     pub pools: &'a [Arc<Value>],
     /// The workloads with its label, after [`project_workload`].
     pub workloads: &'a [Arc<Value>],
     /// The ControllerRevisions with its label, after [`project_revision`].
     pub revisions: &'a [Arc<Value>],
-    /// The time.
     pub now: Timestamp,
 }
 
-/// What is done to a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
     /// Its pool has none.
@@ -79,9 +75,7 @@ impl Verb {
 /// One write to one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// What is done.
     pub verb: Verb,
-    /// The workload's pool.
     pub pool: String,
     /// The workload. It has no uid before it is created.
     pub target: Target,
@@ -108,7 +102,6 @@ pub struct Decision<'a> {
     again: Option<Duration>,
 }
 
-/// Decides what a set needs.
 pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
     let Snapshot { set, desired, .. } = snapshot;
     let mut all: Vec<Observed> = snapshot

@@ -72,7 +72,6 @@ fn current_hash<'a>(set: &Value, revisions: &'a [Arc<Value>]) -> Option<&'a str>
 /// What one reconcile of a DaemonSet looks at.
 #[derive(Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// The DaemonSet.
     pub set: &'a Value,
     /// The ControllerRevisions that it selects, after [`project_revision`].
     pub revisions: &'a [Arc<Value>],
@@ -82,7 +81,6 @@ pub struct Snapshot<'a> {
     pub deleted: &'a BTreeSet<String>,
     /// Whether the node of a name exists and is ready.
     pub is_node_ready: &'a dyn Fn(&str) -> bool,
-    /// The time.
     pub now: Timestamp,
 }
 

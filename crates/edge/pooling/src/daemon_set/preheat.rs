@@ -19,7 +19,6 @@ use crate::upgrade::{condition, holds, is_controlled_by, new_condition, node_of,
 /// What one reconcile of a DaemonSet looks at.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// The DaemonSet.
     pub set: &'a Value,
     /// The ControllerRevisions that it selects, after [`project_revision`](super::project_revision).
     pub revisions: &'a [Arc<Value>],
@@ -27,9 +26,7 @@ pub struct Snapshot<'a> {
     pub pods: &'a [Arc<Value>],
     /// The Jobs whose [`PREHEAT_LABEL`] is its uid.
     pub jobs: &'a [Arc<Value>],
-    /// The pods of those Jobs.
     pub job_pods: &'a [Arc<Value>],
-    /// The time.
     pub now: Timestamp,
 }
 

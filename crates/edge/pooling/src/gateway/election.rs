@@ -44,7 +44,6 @@ pub struct Snapshot<'a> {
     pub blocks: Option<&'a [Arc<Value>]>,
     /// The subnets of all Gateways.
     pub subnets: &'a [Arc<Subnets>],
-    /// The time.
     pub now: Timestamp,
 }
 

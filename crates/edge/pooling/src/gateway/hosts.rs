@@ -19,11 +19,8 @@ pub struct Snapshot<'a> {
     pub switches: Option<&'a Value>,
     /// The internal Service.
     pub service: Option<&'a Value>,
-    /// All Gateways.
     pub gateways: &'a [Arc<Gateway>],
-    /// All Nodes.
     pub nodes: &'a [Arc<Value>],
-    /// The working namespace.
     pub namespace: &'a str,
 }
 

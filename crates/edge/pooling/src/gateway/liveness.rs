@@ -32,7 +32,6 @@ struct Tracked {
     liveness: Liveness,
 }
 
-/// The agents of all nodes.
 #[derive(Debug, Default)]
 pub struct Agents(BTreeMap<String, Tracked>);
 

@@ -28,7 +28,6 @@ pub struct Snapshot<'a> {
     pub services: &'a [Arc<Value>],
     /// The stored Endpoints, selected in the same way.
     pub endpoints: &'a [Arc<Value>],
-    /// The working namespace.
     pub namespace: &'a str,
 }
 

@@ -49,7 +49,6 @@ pub(super) fn blocks_by_node(affinities: &[Arc<Value>]) -> BTreeMap<&str, Vec<&s
 /// The subnets in the status of a Gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subnets {
-    /// The Gateway's name.
     pub gateway: String,
     /// The well-formed ones.
     pub networks: Vec<IpNet>,

@@ -93,7 +93,6 @@ pub(super) fn stage(job: &Value) -> Stage {
     }
 }
 
-/// Why a Job has failed.
 pub(super) fn failure(job: &Value) -> &str {
     condition(job, "Failed")
         .and_then(|it| it["reason"].as_str())

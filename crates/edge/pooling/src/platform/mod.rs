@@ -27,10 +27,8 @@ use crate::admission::{Lookups, Operation, Request};
 use crate::template::{self, describe, summarize};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// ServiceAccounts.
 pub const SERVICE_ACCOUNTS: ApiResource =
     ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
-/// RoleBindings.
 pub const ROLE_BINDINGS: ApiResource = ApiResource::namespaced(RBAC, "v1", "rolebindings", "RoleBinding");
 
 /// Yurt-Manager's finalizers. Nothing here needs them: the garbage collector cleans up.
@@ -43,7 +41,6 @@ const COMPONENTS_AVAILABLE: &str = "ComponentAvailable";
 /// A PlatformAdmin and the objects of its namespace.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// The PlatformAdmin.
     pub admin: &'a Value,
     /// ConfigMaps, as [`project`] leaves them.
     pub config_maps: &'a [Arc<Value>],
@@ -59,7 +56,6 @@ pub struct Snapshot<'a> {
     pub deployments: &'a [Arc<Value>],
     /// The image of this program, for the dock.
     pub image: Option<&'a str>,
-    /// The time.
     pub now: Timestamp,
 }
 

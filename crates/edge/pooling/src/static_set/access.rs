@@ -13,7 +13,6 @@ use crate::platform::ROLE_BINDINGS;
 use crate::upgrade::is_controlled_by;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// Roles.
 pub const ROLES: ApiResource = ApiResource::namespaced(RBAC, "v1", "roles", "Role");
 
 /// The Role and the RoleBinding with the name of a set's ConfigMap, if they exist.

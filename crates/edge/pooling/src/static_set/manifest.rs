@@ -12,7 +12,6 @@ use strategy::{default_field, items_mut};
 use crate::template;
 use crate::upgrade::owners_with;
 
-/// The name of the ConfigMap of the set with this name.
 pub fn config_map_name(set: &str) -> String {
     format!("yurt-static-set-{set}")
 }

@@ -29,9 +29,7 @@ const UPGRADED: &str = "Upgraded";
 /// What one reconcile of a set looks at.
 #[derive(Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// The YurtStaticSet.
     pub set: &'a Value,
-    /// Its ConfigMap.
     pub config_map: Option<&'a Value>,
     /// Its RBAC objects, if they can be read.
     pub access: Option<&'a Access>,
@@ -39,9 +37,7 @@ pub struct Snapshot<'a> {
     pub pods: &'a [Arc<Value>],
     /// Whether the node of a name exists and is ready.
     pub is_node_ready: &'a dyn Fn(&str) -> bool,
-    /// The image of the workers.
     pub image: Option<Image<'a>>,
-    /// The time.
     pub now: Timestamp,
 }
 

@@ -16,7 +16,6 @@ const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
 /// Ends a worker that cannot start, or hangs. It lies well above the worker's own timeout.
 const DEADLINE_SECONDS: u32 = 1_200;
 
-/// The image of the workers.
 #[derive(Debug, Clone, Copy)]
 pub enum Image<'a> {
     /// Tombolo's.

@@ -27,7 +27,6 @@ use serde_json::Value;
 
 use crate::Config;
 
-/// Every controller.
 pub static CONTROLLERS: &[Registration] = &[
     autonomy::POD_BINDING,
     autonomy::NODE_LIFECYCLE,

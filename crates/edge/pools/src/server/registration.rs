@@ -21,7 +21,6 @@ pub enum Endpoint {
     Url {
         /// A DNS name or an IP address.
         host: String,
-        /// The port.
         port: u16,
     },
 }

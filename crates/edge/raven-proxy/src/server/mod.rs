@@ -244,7 +244,6 @@ impl Server {
     }
 }
 
-/// The listener for tunnels.
 impl Handle for Server {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
         let response = self.accept_tunnel(request, &peer);
