@@ -19,7 +19,6 @@ pub struct Counts {
     /// A value of each attribute, `None` where it is absent, and how many objects have all of them. An object with
     /// several values is in each of their groups once.
     pub groups: BTreeMap<Vec<Option<String>>, u64>,
-    /// How many objects were counted.
     pub total: u64,
 }
 

@@ -45,9 +45,7 @@ const TRANSACTION_ROWS: usize = 2_000;
 /// The objects of one resource in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stream {
-    /// The cluster's name.
     pub cluster: String,
-    /// The resource.
     pub gvr: Gvr,
 }
 
@@ -65,11 +63,9 @@ pub struct Cursor {
 pub enum Change {
     /// Creates or replaces an object.
     Put(Record),
-    /// Deletes an object.
     Delete {
         /// Empty for a cluster-scoped object.
         namespace: String,
-        /// The object's name.
         name: String,
     },
 }
@@ -77,9 +73,7 @@ pub enum Change {
 /// Changes that are committed together, in order.
 #[derive(Debug, Clone)]
 pub struct Batch {
-    /// Their stream.
     pub stream: Stream,
-    /// The objects' kind.
     pub kind: String,
     /// The changes; an object may occur several times.
     pub changes: Vec<Change>,
@@ -94,11 +88,9 @@ pub struct Batch {
 /// How many of a batch's changes had an effect.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Written {
-    /// New objects.
     pub added: u64,
     /// Objects with new content.
     pub updated: u64,
-    /// Deleted objects.
     pub deleted: u64,
 }
 
@@ -107,7 +99,6 @@ pub struct Written {
 pub struct Row {
     /// Its cluster and resource.
     pub stream: Arc<Stream>,
-    /// Its kind.
     pub kind: Arc<str>,
     /// The sequence number of its last change.
     pub sequence: u64,
@@ -133,7 +124,6 @@ pub struct Page {
 pub struct Event {
     /// The object's cluster and resource.
     pub stream: Arc<Stream>,
-    /// The change's sequence number.
     pub sequence: u64,
     /// The object before; `None` if it was added.
     pub old: Option<Bytes>,

@@ -118,7 +118,6 @@ impl fmt::Debug for Record {
 }
 
 impl Change {
-    /// The object's namespace and name.
     pub(crate) fn key(&self) -> (&str, &str) {
         match self {
             Self::Put(record) => (&record.0.namespace, &record.0.name),

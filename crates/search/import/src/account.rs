@@ -44,7 +44,6 @@ const ENDPOINT_FIELDS: [&str; 6] = [
 
 /// An account that a member is to have.
 pub(crate) struct Request {
-    /// The administrator's kubeconfig.
     pub(crate) kubeconfig: Value,
     /// The name of the ServiceAccount, the ClusterRole and the ClusterRoleBinding.
     pub(crate) name: String,
@@ -189,7 +188,6 @@ impl Request {
         readable.into_iter().map(rule).collect()
     }
 
-    /// The account's kubeconfig.
     pub(crate) fn account_kubeconfig(&self, token: &Token) -> Value {
         json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "search",

@@ -41,7 +41,6 @@ impl Scope {
     }
 }
 
-/// A parsed field of a spec.
 pub(crate) struct Field<'a> {
     path: &'a str,
     text: &'a str,
@@ -79,7 +78,6 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Parses and renders a field.
 pub(crate) fn render(path: &str, text: &str, scope: &Scope) -> Result<String, String> {
     Field::parse(path, text)?.render(scope)
 }

@@ -61,9 +61,7 @@ pub enum Operand {
     Column(Column),
     /// The text of the first value at a path; of an object or a list, its JSON.
     Field(FieldPath),
-    /// A text.
     Text(String),
-    /// A number.
     Number(f64),
     /// Microseconds since the epoch.
     Time(i64),
@@ -88,7 +86,6 @@ pub enum Predicate {
     And(Vec<Predicate>),
     /// One holds; false if there is none.
     Or(Vec<Predicate>),
-    /// The opposite.
     Not(Box<Predicate>),
     /// A comparison by `=`, `<>`, `<`, `<=`, `>` or `>=`.
     Compare(Operand, &'static str, Operand),
@@ -96,7 +93,6 @@ pub enum Predicate {
     In(Operand, Vec<Operand>),
     /// Case-sensitive `LIKE`, with the backslash as escape character.
     Like(Operand, String),
-    /// `IS NULL`
     IsNull(Operand),
 }
 

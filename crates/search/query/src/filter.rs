@@ -110,7 +110,6 @@ pub struct Clause {
     pub negated: bool,
     /// From the element; it may be empty.
     pub path: FieldPath,
-    /// The condition.
     pub condition: Condition,
 }
 
@@ -172,13 +171,10 @@ impl Condition {
 /// A property of an object. Lists hold alternatives.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Test {
-    /// Its cluster.
     Cluster(Vec<Pattern>),
-    /// Its resource.
     Resource(Vec<ResourceFilter>),
     /// Its namespace, which is empty for a cluster-scoped object.
     Namespace(Vec<Pattern>),
-    /// Its name.
     Name(Vec<Pattern>),
     /// Created at or after this many microseconds since the epoch.
     Since(i64),
@@ -270,7 +266,6 @@ impl Test {
 pub struct Filter {
     /// The test must fail, as it does where its field is absent.
     pub negated: bool,
-    /// The test.
     pub test: Test,
 }
 
@@ -292,7 +287,6 @@ impl std::ops::Not for Filter {
 }
 
 impl Filter {
-    /// Whether an object passes.
     pub fn matches(&self, cluster: &str, gvr: &Gvr, object: &Value) -> bool {
         self.test.holds(cluster, Some(gvr), object) != self.negated
     }

@@ -81,7 +81,6 @@ fn moment(text: &str, now: Timestamp) -> Result<i64, &'static str> {
 }
 
 impl Gvr {
-    /// Whether its objects are Events.
     pub fn is_events(&self) -> bool {
         self.resource == "events" && ["", "events.k8s.io"].contains(&self.group.as_str())
     }

@@ -31,7 +31,6 @@ pub struct ImagePattern {
 }
 
 impl Images {
-    /// Whether an image passes.
     pub fn matches(&self, image: &str) -> bool {
         self.patterns.iter().any(|pattern| pattern.matches(image)) != self.is_other
     }

@@ -86,11 +86,9 @@ pub struct Query {
 /// A walk along controller owner references within one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerSearch {
-    /// The cluster.
     pub cluster: String,
     /// Where the walk starts.
     pub start: OwnerStart,
-    /// Which way it goes.
     pub direction: Direction,
     /// How many generations it skips: 0 finds children or the owner.
     pub seniority: u8,
@@ -102,12 +100,7 @@ pub enum OwnerStart {
     /// The one with this UID.
     Uid(String),
     /// Those of a name, among the query's namespaces and the cluster-scoped objects.
-    Name {
-        /// The name.
-        name: String,
-        /// Their resource.
-        resource: ResourceFilter,
-    },
+    Name { name: String, resource: ResourceFilter },
 }
 
 /// The way of an owner search.

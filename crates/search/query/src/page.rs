@@ -13,11 +13,8 @@ const PREFIX: &str = "v1.";
 /// An object's place in the default order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Key {
-    /// Its cluster.
     pub cluster: String,
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
     /// The database's number for its resource.
     pub resource: i64,

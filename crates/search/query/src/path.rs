@@ -13,7 +13,6 @@ const MAX_STEPS: usize = 32;
 /// One step of a [`FieldPath`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// A member of an object.
     Key(String),
     /// `[n]`
     Index(u16),
@@ -79,7 +78,6 @@ impl FieldPath {
         )
     }
 
-    /// The steps.
     pub fn steps(&self) -> &[Step] {
         &self.0
     }

@@ -12,7 +12,6 @@ use crate::parameters::first;
 pub struct Gvr {
     /// The API group, empty for the core group.
     pub group: String,
-    /// The version.
     pub version: String,
     /// The plural name.
     pub resource: String,
@@ -37,7 +36,6 @@ pub struct ResourceFilter {
 }
 
 impl ResourceFilter {
-    /// Whether the resource is in the set.
     pub fn matches(&self, gvr: &Gvr) -> bool {
         let fits =
             |wanted: &Option<String>, part: &str| wanted.as_deref().is_none_or(|wanted| wanted == part);

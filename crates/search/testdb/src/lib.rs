@@ -4,10 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, OnceLock};
 
-/// A kind of database server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Engine {
-    /// PostgreSQL.
     Postgres,
     /// MariaDB, or the server that `TOMBOLO_MYSQLD` names.
     Mysql,

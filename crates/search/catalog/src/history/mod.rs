@@ -52,7 +52,6 @@ pub enum Phase {
 pub struct Retention {
     /// For how long.
     pub age: Duration,
-    /// How many bytes of JSON.
     pub bytes: u64,
 }
 
@@ -67,9 +66,7 @@ pub struct Entry {
     pub noticed_at: i64,
     /// It happened between this and `noticed_at`; 0 if there is no lower bound.
     pub earliest_at: i64,
-    /// The object before.
     pub old: Option<Bytes>,
-    /// The object after.
     pub new: Option<Bytes>,
 }
 

@@ -86,7 +86,6 @@ impl Pool {
         Ok(client)
     }
 
-    /// Closes the idle connections.
     pub(crate) fn disconnect(&self) {
         self.idle().clear();
     }

@@ -48,7 +48,6 @@ impl Pool {
         })
     }
 
-    /// Closes the idle connections.
     pub(crate) fn disconnect(&self) {
         self.connections.retain(|_, _| false);
     }

@@ -50,7 +50,6 @@ macro_rules! on {
 }
 
 impl Pool {
-    /// Closes the idle connections.
     fn disconnect(&self) {
         match self {
             Self::Postgres(pool) => pool.disconnect(),

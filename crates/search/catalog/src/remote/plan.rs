@@ -57,7 +57,6 @@ pub(crate) fn cursors<'a>(
     cursors
 }
 
-/// The key of each change.
 pub(crate) fn keys<'a>(batches: &'a [Batch], types: &[i64]) -> Vec<Key<'a>> {
     let of = |(batch, type_id): (&'a Batch, &i64)| {
         let type_id = *type_id;

@@ -65,7 +65,6 @@ impl Server {
         StorageConfig::parse(&self.process.create(name).await, &|_| None).unwrap()
     }
 
-    /// A connection to PostgreSQL.
     pub(crate) async fn client(&self, database: &str) -> tokio_postgres::Client {
         let url = format!("postgres://postgres:postgres@127.0.0.1:{}/{database}", self.port);
         let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls)

@@ -36,7 +36,6 @@ struct Binding {
     next_pass: Instant,
 }
 
-/// How a reconcile ends.
 enum Outcome {
     Invalid(Problem),
     Unreadable(Problem),

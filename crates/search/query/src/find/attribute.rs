@@ -17,17 +17,12 @@ const KEYWORDS: [&str; 7] = ["cluster", "namespace", "kind", "name", "image", "s
 /// A property of an object, which may have several values or none.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Attribute {
-    /// Its cluster.
     Cluster,
     /// Its namespace; a cluster-scoped object has none.
     Namespace,
-    /// Its kind.
     Kind,
-    /// Its name.
     Name,
-    /// Its [`images()`].
     Image,
-    /// Its [`status()`].
     Status,
     /// A field or a label. Without selectors of list elements there is one hop.
     Field(Vec<Hop>),

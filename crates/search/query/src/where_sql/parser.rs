@@ -29,7 +29,6 @@ pub(super) fn predicate(text: &str, values: Vec<Value>) -> Parsed<Predicate> {
     whole(text, values)?.into_predicate()
 }
 
-/// Parses a value.
 pub(crate) fn operand(text: &str) -> Parsed<Operand> {
     whole(text, Vec::new())?.into_operand()
 }
