@@ -89,7 +89,6 @@ impl Target {
     }
 }
 
-/// One connection.
 #[derive(Clone)]
 pub(crate) struct Client {
     sender: SendRequest<Full<Bytes>>,

@@ -20,7 +20,6 @@ const CLUSTERS: usize = 5_000;
 /// How often each is made; the median counts.
 const ROUNDS: usize = 1_001;
 
-/// Takes all measurements.
 pub(super) fn run(table: &mut Table) -> anyhow::Result<()> {
     let mut add = |figure, value| table.add(figure, Kind::Tombolo, value);
     let mut fleet: Fleet = (0..CLUSTERS)
