@@ -31,7 +31,6 @@ pub(crate) struct Finding<'a> {
     pub(crate) kind: &'a Kind,
     pub(crate) seed: u64,
     pub(crate) steps: Vec<Step>,
-    /// The real server's.
     pub(crate) answer: Answer,
     pub(crate) difference: Difference,
 }
@@ -56,7 +55,6 @@ impl<'a> Finding<'a> {
     }
 }
 
-/// The outcome of a run.
 #[derive(Debug)]
 pub struct Report<'a> {
     pub(crate) suite: &'a Suite,

@@ -32,7 +32,6 @@ const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 const TIMEOUT: Duration = Duration::from_secs(40);
 const ANSWER_LIMIT: usize = 16 << 20;
 
-/// What a server said.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Answer {
     pub(crate) code: u16,
@@ -47,7 +46,6 @@ impl Answer {
     }
 }
 
-/// An API server.
 #[derive(Debug)]
 pub(crate) enum Server {
     /// The embedded one, in this process.

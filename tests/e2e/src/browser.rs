@@ -17,7 +17,6 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// A headless browser that resolves no name, so it reaches only loopback.
 #[derive(Debug)]
 pub struct Browser {
-    /// The URL of its session.
     session: String,
     _driver: Process,
 }
@@ -101,7 +100,6 @@ impl Browser {
         self.post("goog/cdp/execute", &json!({"cmd": command, "params": parameters}))
     }
 
-    /// Loads a page.
     pub fn open(&self, url: &str) {
         self.post("url", &json!({"url": url}));
     }

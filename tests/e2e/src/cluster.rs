@@ -9,7 +9,6 @@ use crate::{Bench, Process, Up};
 #[derive(Debug)]
 pub struct Cluster {
     programs: [Process; 3],
-    /// Its control plane.
     pub up: Up,
 }
 

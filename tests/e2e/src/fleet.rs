@@ -15,9 +15,7 @@ const END: Duration = Duration::from_secs(10);
 /// A part of the system, as a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// The hub.
     Hub,
-    /// The scheduler.
     Scheduler,
     /// The controllers.
     Controllers,
@@ -45,7 +43,6 @@ impl Part {
         }
     }
 
-    /// Our command.
     fn role(self) -> &'static str {
         match self {
             Self::Hub => "hub",
@@ -73,12 +70,10 @@ pub enum Make {
     Clusternet(PathBuf),
 }
 
-/// The name of a child.
 fn child_name(child: usize) -> String {
     format!("child-{}", child + 1)
 }
 
-/// What a fleet is started with.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings<'a> {
     /// What its control planes' names begin with.
@@ -98,7 +93,6 @@ pub struct Fleet {
     pub bench: Bench,
     // Before the control planes, so that they end before those.
     parts: BTreeMap<Part, (Make, Process)>,
-    /// The parent.
     pub parent: ControlPlane,
     /// The children, `child-1` and `child-2`; three nodes each.
     pub children: [ControlPlane; 2],
@@ -157,7 +151,6 @@ impl Fleet {
         fleet
     }
 
-    /// A kubectl for the parent's administrator.
     pub fn admin(&self) -> Kubectl {
         self.parent.kubectl()
     }

@@ -14,7 +14,6 @@ use crate::{Bench, ControlPlane, Kubectl, Process, Up, agent_in, free_ports, wai
 
 /// The user of the private repositories.
 pub const USER: &str = "reader";
-/// Its password.
 pub const PASSWORD: &str = "s3cret-word";
 /// The same for `htpasswd`.
 const BCRYPT: &str = "$2b$04$spfGdjP48uqEpgf2kEq3zODCU/BE0JK8FK5RXAFpO1.E5ZG7sbNZa";
@@ -86,7 +85,6 @@ impl Charts {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// How often a file was downloaded.
     pub fn downloads(&self, file: &str) -> usize {
         self.downloads
             .lock()
@@ -226,11 +224,9 @@ impl Registry {
 /// `tombolo up`, and a real Kubernetes that has joined it.
 #[derive(Debug)]
 pub struct Member {
-    /// The member's agent.
     pub agent: Process,
     /// The hub, which keeps its address when it restarts.
     pub hub: Up,
-    /// The member's administrator.
     pub kubectl: Kubectl,
     /// The member's namespace on the hub.
     pub namespace: String,

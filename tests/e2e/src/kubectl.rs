@@ -9,7 +9,6 @@ use serde_json::Value;
 
 use crate::wait_for;
 
-/// A kubectl with a kubeconfig.
 #[derive(Debug, Clone)]
 pub struct Kubectl {
     program: PathBuf,

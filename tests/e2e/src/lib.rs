@@ -73,7 +73,6 @@ impl Bench {
         None
     }
 
-    /// A kubectl with a kubeconfig.
     pub fn kubectl(&self, kubeconfig: impl Into<PathBuf>) -> Kubectl {
         Kubectl::new(
             self.realkube.join("bin/kubectl"),

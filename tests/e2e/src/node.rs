@@ -139,7 +139,6 @@ impl RealNode {
         self.site.join("nodes").join(&self.name)
     }
 
-    /// Its address.
     pub fn ip(&self) -> String {
         format!("10.77.0.{}", 100 + self.index)
     }

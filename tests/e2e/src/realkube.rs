@@ -101,12 +101,10 @@ impl ControlPlane {
             .join("admin.kubeconfig")
     }
 
-    /// A kubectl for its administrator.
     pub fn kubectl(&self) -> Kubectl {
         self.bench.kubectl(self.kubeconfig())
     }
 
-    /// The address of its API server.
     pub fn url(&self) -> String {
         let host = std::env::var("ADVERTISE").unwrap_or_else(|_| "127.0.0.1".to_owned());
         format!("https://{host}:{}", self.port)

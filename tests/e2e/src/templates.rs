@@ -50,7 +50,6 @@ impl Templates {
         }
     }
 
-    /// The kubectl.
     pub fn kubectl(&self) -> &Kubectl {
         &self.kubectl
     }

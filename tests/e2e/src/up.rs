@@ -128,12 +128,10 @@ impl Up {
         });
     }
 
-    /// Where its data is.
     pub fn data(&self) -> PathBuf {
         self.folder.path().join("data")
     }
 
-    /// A kubectl for its administrator.
     pub fn kubectl(&self) -> Kubectl {
         self.bench.kubectl(self.data().join("kubeconfig"))
     }

@@ -47,7 +47,6 @@ impl Lane {
     }
 }
 
-/// How a test ended.
 struct Ending {
     /// In ginkgo's words: `passed`, `failed`, `skipped`, `timedout`.
     state: String,
