@@ -11,7 +11,6 @@ use anyhow::{Context as _, bail};
 
 use crate::skipped;
 
-/// The workspace's root.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()

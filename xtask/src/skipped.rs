@@ -16,7 +16,6 @@ pub(crate) fn clear() -> std::io::Result<()> {
     std::fs::write(log(), "")
 }
 
-/// Reports a skipped step.
 pub(crate) fn step(what: &str, reason: &str) {
     testkit::report_skip(Some(log().as_path()).filter(|log| log.exists()), what, reason);
 }

@@ -13,10 +13,8 @@ pub(super) struct Message {
     pub(super) fields: Vec<ProtoField>,
 }
 
-/// One field of a message.
 #[derive(Debug, Clone)]
 pub(super) struct ProtoField {
-    /// The field's number.
     pub(super) number: u32,
     /// Its name in the proto file.
     pub(super) name: String,
