@@ -99,11 +99,11 @@ impl Role {
     }
 }
 
-/// Starts the hub, the scheduler and the controllers, each with its own ServiceAccount, except the roles in `without`.
+/// Starts the hub, the scheduler and the controllers, each with its own ServiceAccount, except the roles in `excluded`.
 pub(crate) fn start_roles(
     plane: &ControlPlane,
     env: &Env,
-    without: &[Role],
+    excluded: &[Role],
     queues: &Metrics,
     helm: &helm::Helm,
     tasks: &mut Supervisor,
@@ -118,12 +118,12 @@ pub(crate) fn start_roles(
     for group in hub.groups() {
         plane.server.add_group(group);
     }
-    let metered = hub.clone();
+    let metrics_source = hub.clone();
     plane
         .server
         .metrics()
-        .hook(move |text| text.push_str(&metered.metrics()));
-    if !without.contains(&Role::Scheduler) {
+        .hook(move |text| text.push_str(&metrics_source.metrics()));
+    if !excluded.contains(&Role::Scheduler) {
         let scheduler_config = scheduler::Config::default();
         let metrics = scheduler_config.metrics.clone();
         plane
@@ -136,7 +136,7 @@ pub(crate) fn start_roles(
             scheduler::run(scheduler_config, client, env.clone(), shutdown.clone()),
         );
     }
-    if !without.contains(&Role::Controllers) {
+    if !excluded.contains(&Role::Controllers) {
         let controllers_config = controllers::Config {
             queue_metrics: queues.clone(),
             helm: helm.clone(),

@@ -86,8 +86,8 @@ fn run_editor(editor: &str, live: &Value, warn: &dyn Fn(&str)) -> Result<Option<
         Ok(None) => Ok(None),
         Ok(Some(object)) => Ok(Some(Edited { object, file })),
         Err(error) => {
-            let typed = std::fs::read_to_string(file.path());
-            if typed.is_ok_and(|text| text == before) {
+            let contents = std::fs::read_to_string(file.path());
+            if contents.is_ok_and(|text| text == before) {
                 return Err(error);
             }
             let (_, path) = file.keep().map_err(|error| Error::Output(error.error))?;
@@ -168,7 +168,7 @@ mod tests {
             let (_, path) = message.rsplit_once("your changes are saved in ").expect(&message);
             let saved = std::fs::read_to_string(path).expect("the file is there");
             assert!(saved.contains("# mine"), "{saved}");
-            std::fs::remove_file(path).expect("it was ours");
+            std::fs::remove_file(path).expect("the saved file can be removed");
         }
     }
 }

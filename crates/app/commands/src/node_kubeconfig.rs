@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clock::Env;
-use edge::csr::{CSRS, Wanted};
+use edge::csr::{CSRS, CsrSpec};
 use kubeio::{BoxError, Client, Patch};
 use rest::pki::{CertificateAuthority, Credential, Identity, Kubeconfig, LEAF_LIFETIME};
 use serde_json::json;
@@ -37,7 +37,7 @@ pub async fn node_kubeconfig(
         .map(|pem| String::from_utf8_lossy(pem).into_owned());
     let user = format!("system:node:{node}");
     let files = location.files()?;
-    let issued = match files.iter().find_map(|file| ca_beside(file, ca.as_deref()?)) {
+    let issued = match files.iter().find_map(|file| load_local_ca(file, ca.as_deref()?)) {
         Some(signer) => signer
             .issue_client(&user, &[NODES_GROUP.to_owned()], LEAF_LIFETIME, env)
             .map_err(BoxError::from),
@@ -61,18 +61,18 @@ pub async fn node_kubeconfig(
 }
 
 /// Loads the CA of the data directory that contains a kubeconfig, if the kubeconfig trusts it.
-fn ca_beside(kubeconfig: &Path, trusted: &str) -> Option<CertificateAuthority> {
+fn load_local_ca(kubeconfig: &Path, trusted: &str) -> Option<CertificateAuthority> {
     let read = |name| std::fs::read_to_string(kubeconfig.with_file_name("pki").join(name)).ok();
     let certificate = read("ca.crt").filter(|pem| trusted.contains(pem.trim()))?;
     CertificateAuthority::from_pem(&certificate, &read("ca.key")?).ok()
 }
 
 async fn request(client: &Client, node: &str, env: &Env) -> Result<Identity, BoxError> {
-    let csr = Wanted {
+    let csr = CsrSpec {
         node: node.to_owned(),
         signer: "kubernetes.io/kube-apiserver-client-kubelet",
         organizations: vec![NODES_GROUP.to_owned()],
-        ..Wanted::default()
+        ..CsrSpec::default()
     };
     let pending = csr.submit(client).await?;
     let approved = json!({"type": "Approved", "status": "True", "reason": "TomboloKubeconfig"});

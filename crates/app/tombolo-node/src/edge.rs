@@ -288,9 +288,9 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
                 &servers.kubelet_health_grace_period,
             )?,
         },
-        organizations: given(&credential.hub_cert_organizations).collect(),
+        organizations: non_empty(&credential.hub_cert_organizations).collect(),
         client_ca_pem: credential.client_ca_file.as_deref().map(client_ca).transpose()?,
-        offline_leases: given(&args.offline_leases).collect(),
+        offline_leases: non_empty(&args.offline_leases).collect(),
         bootstrap: bootstrap(credential),
         root_dir: args.root_dir,
         cache_dir: args.disk_cache_path,
@@ -311,7 +311,7 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
                 args.gc_frequency
             }),
         disabled_filters: match filters.enable_resource_filter {
-            true => given(&filters.disabled_resource_filters).collect(),
+            true => non_empty(&filters.disabled_resource_filters).collect(),
             false => vec!["*".to_owned()],
         },
         node_pool_topology: filters.enable_node_pool,
@@ -334,16 +334,16 @@ fn bootstrap(args: CredentialArgs) -> Bootstrap {
             certificate_file: args.kubelet_certificate_file,
         },
         (None, BootstrapMode::Token) => Bootstrap::Token(TokenBootstrap {
-            file: given(&args.bootstrap_file).next().map(PathBuf::from),
-            join_token: given(&args.join_token).next().map(Secret::new),
-            ca_hashes: given(&args.discovery_token_ca_cert_hash).collect(),
+            file: non_empty(&args.bootstrap_file).next().map(PathBuf::from),
+            join_token: non_empty(&args.join_token).next().map(Secret::new),
+            ca_hashes: non_empty(&args.discovery_token_ca_cert_hash).collect(),
             skip_ca_verification: args.discovery_token_unsafe_skip_ca_verification,
         }),
     }
 }
 
 /// Skips empty values, which templates of systemd units and static pods leave behind as `--flag=`.
-fn given<'a>(values: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = String> {
+fn non_empty<'a>(values: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = String> {
     let trimmed = values.into_iter().map(|value| value.trim().to_owned());
     trimmed.filter(|value| !value.is_empty())
 }
@@ -353,7 +353,7 @@ fn address(flag: &str, text: Option<String>) -> anyhow::Result<Option<IpAddr>> {
         text.parse()
             .map_err(|_| anyhow!("{flag} {text:?} is not an IP address"))
     };
-    given(&text).next().map(parse).transpose()
+    non_empty(&text).next().map(parse).transpose()
 }
 
 #[cfg(test)]

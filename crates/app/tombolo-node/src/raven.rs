@@ -132,11 +132,11 @@ pub async fn run(args: RavenArgs, shutdown: CancellationToken) -> Result<(), Fai
 
 impl AgentFlags {
     fn config(&self) -> anyhow::Result<Config> {
-        let node = given(&self.node_name).context("--node-name or NODE_NAME is required")?;
-        let node_ip = given(&self.node_ip).context("--node-ip or NODE_IP is required")?;
+        let node = non_empty(&self.node_name).context("--node-name or NODE_NAME is required")?;
+        let node_ip = non_empty(&self.node_ip).context("--node-ip or NODE_IP is required")?;
         let node_ip: Ipv4Addr = (node_ip.parse().ok())
             .with_context(|| format!("--node-ip {node_ip:?} is not an IPv4 address"))?;
-        match given(&self.vpn_driver) {
+        match non_empty(&self.vpn_driver) {
             None | Some("wireguard") => {}
             Some("libreswan") => bail!(
                 "--vpn-driver=libreswan is not supported: set vpn-driver to wireguard in the ConfigMap \
@@ -144,11 +144,11 @@ impl AgentFlags {
             ),
             Some(other) => bail!("--vpn-driver {other:?} is unknown; use wireguard"),
         }
-        if let Some(other) = given(&self.route_driver).filter(|driver| *driver != "vxlan") {
+        if let Some(other) = non_empty(&self.route_driver).filter(|driver| *driver != "vxlan") {
             bail!("--route-driver {other:?} is unknown; use vxlan");
         }
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, TUNNEL_PORT));
-        let (bind_ip, port) = match address("--vpn-bind-port", given(&self.vpn_bind_port), any) {
+        let (bind_ip, port) = match address("--vpn-bind-port", non_empty(&self.vpn_bind_port), any) {
             Ok(SocketAddr::V4(address)) if address.port() != 0 => (*address.ip(), address.port()),
             // Raven does the same, so its deployments may hold such a value.
             Ok(_) | Err(_) => {
@@ -157,12 +157,12 @@ impl AgentFlags {
                 (Ipv4Addr::UNSPECIFIED, TUNNEL_PORT)
             }
         };
-        let tunnel_mtu = given(&self.tunnel_mtu).map(|text| {
+        let tunnel_mtu = non_empty(&self.tunnel_mtu).map(|text| {
             let (min, max) = MTU_RANGE.into_inner();
             let mtu = text.parse().ok().filter(|mtu| MTU_RANGE.contains(mtu));
             mtu.with_context(|| format!("--tunnel-mtu {text:?} is not a number from {min} to {max}"))
         });
-        let stun_servers = given(&self.stun_servers)
+        let stun_servers = non_empty(&self.stun_servers)
             .unwrap_or_default()
             .split([',', ' ', '\n']);
         let stun_servers = stun_servers
@@ -173,8 +173,8 @@ impl AgentFlags {
         Ok(Config {
             settings: netplan::Settings {
                 node: node.to_owned(),
-                nat_traversal: boolean("--nat-traversal", given(&self.nat_traversal))?,
-                forward_node_ip: boolean("--forward-node-ip", given(&self.forward_node_ip))?,
+                nat_traversal: boolean("--nat-traversal", non_empty(&self.nat_traversal))?,
+                forward_node_ip: boolean("--forward-node-ip", non_empty(&self.forward_node_ip))?,
                 port,
                 mac_prefix: mac_prefix(&self.customized_mac_prefix)?,
                 tunnel_mtu: tunnel_mtu.transpose()?,
@@ -185,8 +185,8 @@ impl AgentFlags {
             keepalive: self.keepalive()?,
             stun_servers: stun_servers.collect::<Result<_, _>>()?,
             state_dir: self.state_dir.clone(),
-            metrics_address: metrics_address(given(&self.metric_bind_addr))?,
-            health_address: address("--health-probe-addr", given(&self.health_probe_addr), health)?,
+            metrics_address: metrics_address(non_empty(&self.metric_bind_addr))?,
+            health_address: address("--health-probe-addr", non_empty(&self.health_probe_addr), health)?,
         })
     }
 
@@ -204,7 +204,7 @@ impl AgentFlags {
     }
 }
 
-pub(crate) fn given(value: &Option<String>) -> Option<&str> {
+pub(crate) fn non_empty(value: &Option<String>) -> Option<&str> {
     value.as_deref().map(str::trim).filter(|value| !value.is_empty())
 }
 

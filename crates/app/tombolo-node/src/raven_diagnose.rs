@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::edge_status::{Format, age, columns, write_stdout};
 use crate::flags::{ClusterArgs, client};
-use crate::raven::{given, metrics_address};
+use crate::raven::{metrics_address, non_empty};
 
 #[derive(Debug, Args)]
 pub(crate) struct DiagnoseArgs {
@@ -64,7 +64,7 @@ pub(crate) async fn print(args: &DiagnoseArgs) -> anyhow::Result<()> {
 }
 
 async fn local_report(args: &DiagnoseArgs) -> anyhow::Result<Report> {
-    let address = metrics_address(given(&args.metric_bind_addr))?;
+    let address = metrics_address(non_empty(&args.metric_bind_addr))?;
     let client = Client::from_token(&Connection {
         server: format!("http://{address}"),
         trust: Trust::System,
@@ -131,7 +131,7 @@ async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Re
         Some(node) => bail!("no Gateway lists node {node:?}; check its name and its label {GATEWAY_LABEL}"),
         None if gateways.is_empty() => bail!("there is no Gateway; create one for each region"),
         None => {
-            let reasons: Vec<String> = gateways.iter().map(election).collect();
+            let reasons: Vec<String> = gateways.iter().map(election_message).collect();
             bail!(
                 "no Gateway has an active tunnel endpoint:\n{}",
                 reasons.join("\n")
@@ -140,7 +140,7 @@ async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Re
     }
 }
 
-fn election(gateway: &Gateway) -> String {
+fn election_message(gateway: &Gateway) -> String {
     let mut conditions = gateway.status.iter().flat_map(|status| &status.conditions);
     let condition = conditions.find(|it| it.r#type == TUNNEL_ELECTED_CONDITION);
     let message = condition.map_or("it has no status; check that `tombolo pools` runs", |it| {

@@ -8,7 +8,7 @@ use anyhow::{anyhow, bail};
 use clap::Args;
 use edge_api::raven::{PROXY_INSECURE_PORT, PROXY_PORT, PROXY_SECURE_PORT};
 
-use crate::raven::{address, boolean, given};
+use crate::raven::{address, boolean, non_empty};
 
 /// An empty value, as from a ConfigMap, means the default.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ pub(crate) struct ProxyFlags {
 
 impl ProxyFlags {
     pub(crate) fn config(&self, node_name: &str, node_ip: IpAddr) -> anyhow::Result<Config> {
-        let on_node = |flag, value, port| address(flag, given(value), SocketAddr::new(node_ip, port));
+        let on_node = |flag, value, port| address(flag, non_empty(value), SocketAddr::new(node_ip, port));
         let names: Vec<String> = list(&self.server_cert_dns_names)
             .map(str::to_ascii_lowercase)
             .collect();
@@ -76,12 +76,12 @@ impl ProxyFlags {
             )?,
             metrics_address: address(
                 "--proxy-metric-bind-addr",
-                given(&self.proxy_metric_bind_addr),
+                non_empty(&self.proxy_metric_bind_addr),
                 metrics,
             )?,
             allow_anonymous_http: boolean(
                 "--proxy-allow-anonymous-http",
-                given(&self.proxy_allow_anonymous_http),
+                non_empty(&self.proxy_allow_anonymous_http),
             )?,
             client_cert_dir: self.client_cert_dir.clone(),
             server_cert_dir: self.server_cert_dir.clone(),
@@ -92,7 +92,7 @@ impl ProxyFlags {
 }
 
 fn list(value: &Option<String>) -> impl Iterator<Item = &str> {
-    let entries = given(value).unwrap_or_default().split(',').map(str::trim);
+    let entries = non_empty(value).unwrap_or_default().split(',').map(str::trim);
     entries.filter(|entry| !entry.is_empty())
 }
 

@@ -382,7 +382,7 @@ fn host_port(url: &str) -> Option<String> {
 
 /// Whether a text has the form of a bootstrap token or of a service account token.
 fn is_token(token: &str) -> bool {
-    let plain = |text: &str, length: usize| {
+    let is_alphanumeric = |text: &str, length: usize| {
         text.len() == length
             && text
                 .bytes()
@@ -390,7 +390,7 @@ fn is_token(token: &str) -> bool {
     };
     let parts: Vec<&str> = token.split('.').collect();
     match parts.as_slice() {
-        [id, secret] => plain(id, 6) && plain(secret, 16),
+        [id, secret] => is_alphanumeric(id, 6) && is_alphanumeric(secret, 16),
         [header, payload, signature] => ![header, payload, signature]
             .into_iter()
             .any(|part| part.is_empty()),
@@ -450,7 +450,7 @@ mod tests {
         bad.tunnel_targets = ["web", "web:http", ":80", "https://web:443", "*"]
             .map(str::to_owned)
             .into();
-        assert_eq!(bad.check().expect_err("faults").problems.len(), 12);
+        assert_eq!(bad.check().expect_err("an invalid config").problems.len(), 12);
         for (address, gate) in [("http://10.0.0.9:8080", true), ("", false)] {
             let mut good = good.clone();
             good.predictor.direct_access = true;

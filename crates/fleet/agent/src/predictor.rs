@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(
             response,
             ("200".to_owned(), r#"{"replicas":{"default":14}}"#.to_owned()),
-            "C4: 4 and 10"
+            "the sum of 4 and 10"
         );
         let long = "x".repeat(MAX_REQUEST_BYTES + 1);
         for (head, body, status) in [

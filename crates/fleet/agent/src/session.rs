@@ -66,7 +66,7 @@ impl Session {
             .connect(&membership.credential)
             .map_err(Error::context("connect to the hub"))?
             .with_user_agent(names::AGENT);
-        let managed = watch_own_cluster(&hub, &membership.namespace, &cluster_id);
+        let own_cluster = watch_own_cluster(&hub, &membership.namespace, &cluster_id);
         let built_in = config.built_in_predictor();
         let informers = Arc::new(Informers::new(member.clone(), built_in.is_some()));
         let ring = sealing_key::ring(&member, &config.namespace, &env).await;
@@ -78,7 +78,7 @@ impl Session {
             hub: hub.clone(),
             namespace: membership.namespace.clone(),
             cluster_id: cluster_id.clone(),
-            clusters: managed.clone(),
+            clusters: own_cluster.clone(),
             ring: ring.clone(),
             label_warning: Once::new(),
         };
@@ -165,8 +165,8 @@ impl Session {
             () = publisher.run() => Ok(SessionEnd::Stopped),
             () = tunnel => Ok(SessionEnd::Stopped),
             () = exports.run(config.gates.exports(), &session_stop) => Ok(SessionEnd::Stopped),
-            () = exchange::report_expiry(&hub, &managed, lifetime, &membership) => Ok(SessionEnd::Stopped),
-            () = follow_mode(&config, &managed, &mode_tx, &chart_mode_tx) => Ok(SessionEnd::Stopped),
+            () = exchange::report_expiry(&hub, &own_cluster, lifetime, &membership) => Ok(SessionEnd::Stopped),
+            () = follow_mode(&config, &own_cluster, &mode_tx, &chart_mode_tx) => Ok(SessionEnd::Stopped),
         }
     }
 }
@@ -184,16 +184,16 @@ fn watch_own_cluster(hub: &Client, namespace: &str, cluster_id: &str) -> Cache {
 /// Updates the deployers' modes whenever the ManagedCluster changes. Never returns.
 async fn follow_mode(
     config: &Config,
-    managed: &Cache,
+    own_cluster: &Cache,
     mode_tx: &watch::Sender<Option<Mode>>,
     chart_mode_tx: &watch::Sender<Option<helm::Mode>>,
 ) {
-    managed.ready().await;
-    let mut changes = managed.subscribe();
+    own_cluster.ready().await;
+    let mut changes = own_cluster.subscribe();
     loop {
         let mode = Some(deployer_mode(
             config,
-            managed.list().first().map(|cluster| &**cluster),
+            own_cluster.list().first().map(|cluster| &**cluster),
         ));
         mode_tx.send_if_modified(|current| std::mem::replace(current, mode) != mode);
         chart_mode_tx.send_replace(match mode {
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_managed_clusters_mode_counts_more_than_the_flag() {
+    fn the_managed_clusters_mode_overrides_the_flag() {
         for (flag, cluster, pusher, expected) in [
             (SyncMode::Pull, None, false, Mode::Deploy),
             (SyncMode::Push, None, true, Mode::Observe),

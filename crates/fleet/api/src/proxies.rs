@@ -6,7 +6,7 @@ pub const GROUP: &str = "proxies.clusternet.io";
 pub const VERSION: &str = "v1alpha1";
 /// The subresource that serves a member the payloads that its Descriptions reference, as discovery names it.
 pub const PAYLOADS: &str = "sockets/payloads";
-/// The subresource that lists what the hub's Subscriptions desire in a member.
+/// The subresource that lists the objects that the hub's Subscriptions still require in a member.
 pub const DEMAND: &str = "sockets/demand";
 /// In `ManagedCluster.status.features`: the agent reads [`DEMAND`] before it deletes anything.
 pub const DEMAND_FEATURE: &str = "demand";

@@ -23,13 +23,13 @@ pub(crate) fn objects(document: &str, namespace: &str) -> Vec<Value> {
     objects
 }
 
-/// A manifest without the objects that `is_spared` selects. All other documents keep their text.
-pub(crate) fn without(manifest: &str, namespace: &str, is_spared: impl Fn(&Value) -> bool) -> String {
+/// A manifest without the objects that `is_kept` selects. All other documents keep their text.
+pub(crate) fn without(manifest: &str, namespace: &str, is_kept: impl Fn(&Value) -> bool) -> String {
     let mut documents = Vec::new();
     for document in manifest.split(SEPARATOR) {
         let objects = objects(document, namespace);
-        if objects.iter().any(&is_spared) {
-            let others = objects.iter().filter(|it| !is_spared(it));
+        if objects.iter().any(&is_kept) {
+            let others = objects.iter().filter(|it| !is_kept(it));
             documents.extend(others.map(|it| format!("\n{it}")));
         } else {
             documents.push(document.to_owned());
@@ -43,17 +43,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removes_only_the_spared_objects() {
+    fn removes_only_the_kept_objects() {
         let manifest = "---\n# Source: a\nkind: A\nmetadata: {name: a}\n---\nkind: List\nitems:\n\
             - {kind: B, metadata: {name: b}}\n- {kind: C, metadata: {name: c, namespace: other}}\n---\n\
             kind: D\nmetadata: {name: d}\n";
-        for (spared, expected) in [
+        for (kept, expected) in [
             ("", "shop/a shop/b other/c shop/d"),
             ("a", "shop/b other/c shop/d"),
             ("b", "shop/a other/c shop/d"),
             ("abcd", ""),
         ] {
-            let remaining = without(manifest, "shop", |it| spared.contains(meta::name(it)));
+            let remaining = without(manifest, "shop", |it| kept.contains(meta::name(it)));
             let remaining = remaining.split(SEPARATOR).flat_map(|it| objects(it, "shop"));
             let names: Vec<_> = remaining
                 .map(|it| format!("{}/{}", meta::namespace(&it), meta::name(&it)))

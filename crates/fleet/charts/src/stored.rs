@@ -137,12 +137,12 @@ impl StoredRevision {
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn without_objects(&self, is_spared: impl Fn(&Value) -> bool) -> Result<Value, DecodeError> {
+    pub fn without_objects(&self, is_kept: impl Fn(&Value) -> bool) -> Result<Value, DecodeError> {
         let mut record: Value = unpack(&self.secret)?;
         record["manifest"] = json!(manifest::without(
             &self.manifest,
             meta::namespace(&self.secret),
-            is_spared
+            is_kept
         ));
         let mut secret = self.secret.clone();
         secret["data"]["release"] = pack(&record);

@@ -19,7 +19,7 @@ use crate::outcome::{self, ObjectState, Problem};
 use crate::plan::ObjectId;
 use crate::step::{Step, is_plain_edit, step};
 use crate::watches::Watches;
-use crate::write::{WriteError, Written, edit, write};
+use crate::write::{WriteError, Written, apply_from_cache, write};
 
 /// The number of times, and the interval at which, a CRD is polled until it is established.
 const ESTABLISH_TRIES: u32 = 50;
@@ -92,7 +92,7 @@ impl Applier {
         let is_done = match cached {
             Some(view) if self.skips_write(desired, &view, exists, &mut result) => true,
             Some(view) if is_plain_edit(desired, &view) => {
-                let written = edit(&self.member, resource, desired, &view).await;
+                let written = apply_from_cache(&self.member, resource, desired, &view).await;
                 written
                     .map(|written| self.record_write(desired, Some(&view), written, description, &mut result))
                     .is_some()

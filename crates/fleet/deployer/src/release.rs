@@ -83,7 +83,7 @@ pub(crate) fn object(secret: &Value) -> Value {
 }
 
 /// Whether a manifest has custom objects of a CRD that it does not define. Their operator may be another release.
-pub(crate) fn has_operands(objects: &[Value]) -> bool {
+pub(crate) fn uses_external_crds(objects: &[Value]) -> bool {
     let defined: Vec<_> = objects.iter().filter_map(defined_kind).collect();
     let mut ids = objects.iter().map(ObjectId::from_object);
     ids.any(|id| !id.is_built_in() && !defined.iter().any(|(group, kind)| id.is(group, kind)))

@@ -207,7 +207,7 @@ impl Removal<'_> {
                 RemovalResult::HandedOver(new_owner),
             ),
             Disposal::Release(reason) => {
-                self.pin_for(id, &reason).await?;
+                self.protect_namespace_of(id, &reason).await?;
                 (
                     disposal::release_patch(&live, &reason),
                     RemovalResult::Released(reason),
@@ -284,7 +284,7 @@ impl Removal<'_> {
         Ok(live.map(desired::unmark_copy).filter(|it| self.is_owned(it)))
     }
 
-    async fn pin_for(&self, kept: &ObjectId, reason: &KeepReason) -> Result<(), Problem> {
+    async fn protect_namespace_of(&self, kept: &ObjectId, reason: &KeepReason) -> Result<(), Problem> {
         if !disposal::pins_namespace(kept, reason) {
             return Ok(());
         }

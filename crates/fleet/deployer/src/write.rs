@@ -49,16 +49,16 @@ pub(crate) async fn write(
     Ok(writer.finish(object))
 }
 
-/// Applies an edit server-side over the watch's view of an object; `None` if that is stale, or anything else fails.
-pub(crate) async fn edit(
+/// Applies an edit server-side over the cached object; `None` if that is stale, or anything else fails.
+pub(crate) async fn apply_from_cache(
     member: &Client,
     resource: &ApiResource,
     desired: &Desired,
-    view: &Value,
+    cached: &Value,
 ) -> Option<Written> {
     let writer = Writer::new(member, resource, desired);
     let object = writer
-        .server_side(desired.configuration(Some(view)), Some(view))
+        .server_side(desired.configuration(Some(cached)), Some(cached))
         .await;
     Some(writer.finish(object.ok()?))
 }

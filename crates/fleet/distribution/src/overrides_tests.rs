@@ -81,8 +81,7 @@ fn merges_helm_values() {
     assert_eq!(
         serde_json::from_str::<Value>(&values).unwrap(),
         json!({"address": {"street": "234 Spouter Inn Ct.", "country": "US", "state": "MA", "planet": "earth"},
-               "boat": "fighter", "l": [3], "untouched": [1, {"a": 1}]}),
-        "O1, O2"
+               "boat": "fighter", "l": [3], "untouched": [1, {"a": 1}]})
     );
     let (values, _) = chart(
         &Overrides::default(),
@@ -115,15 +114,14 @@ fn overrides_charts_except_name_and_target_namespace() {
     assert_eq!(
         changed,
         json!({"kind": "HelmChart", "metadata": {"name": "b", "labels": {"a": "b"}, "annotations": {"c": "d"}},
-               "spec": {"chart": "mysql", "targetNamespace": "abc", "repo": "https://b", "version": "2"}}),
-        "O3, O4"
+               "spec": {"chart": "mysql", "targetNamespace": "abc", "repo": "https://b", "version": "2"}})
     );
     // These overrides contain no protected field to remove.
     for harmless in ["metadata: {labels: {a: b}}", "{spec: {repo: https://b}}"] {
         let policies = [policy("p", 1, &chart_feed(), &[chart_override(harmless)])];
         assert!(
             chart(&local(&policies), &chart_feed(), &object, &mut Applied::default()).is_ok(),
-            "O4 {harmless}"
+            "{harmless}"
         );
     }
     for (change, expected) in [
@@ -163,7 +161,7 @@ fn applies_json_patches_as_a_unit() {
     let mut document = original.clone();
     let partly_missing = r#"[{"op": "replace", "path": "/spec/replicas", "value": 3}, {"op": "remove", "path": "/spec/none"}]"#;
     assert_eq!(apply(&mut document, "JSONPatch", partly_missing), Ok(()));
-    assert_eq!(document, original, "O5");
+    assert_eq!(document, original);
     apply(
         &mut document,
         "JSONPatch",
@@ -212,8 +210,7 @@ fn applies_merge_patches_and_the_last_one_wins() {
     .unwrap();
     assert_eq!(
         changed,
-        json!({"kind": "ConfigMap", "metadata": {"namespace": "late", "labels": {"y": "2"}}}),
-        "O6, O8"
+        json!({"kind": "ConfigMap", "metadata": {"namespace": "late", "labels": {"y": "2"}}})
     );
 }
 
@@ -229,8 +226,8 @@ fn patches_embedded_documents() {
     };
     let merged = run("FieldMergePatch", "/data/a.json", "JSON", "x: 2").unwrap();
     assert_eq!(
-        merged, "{\n    \"l\": [\n        1,\n        2\n    ],\n    \"x\": 2\n}",
-        "O7"
+        merged,
+        "{\n    \"l\": [\n        1,\n        2\n    ],\n    \"x\": 2\n}"
     );
     let patched = run(
         "FieldJSONPatch",
@@ -248,8 +245,7 @@ fn patches_embedded_documents() {
     );
     assert_eq!(
         serde_json::from_str::<Value>(patched.unwrap().as_str().unwrap()).unwrap(),
-        json!({"x": 1, "l": [1, 3]}),
-        "O7"
+        json!({"x": 1, "l": [1, 3]})
     );
     assert_eq!(
         run("FieldMergePatch", "/data/l/0", "YAML", "k: w").unwrap(),
@@ -274,11 +270,7 @@ fn patches_embedded_documents() {
             "unsupported fieldFormat \"TOML\": must be JSON or YAML",
         ),
     ] {
-        assert_eq!(
-            run("FieldMergePatch", path, format, "x: 1").unwrap_err(),
-            problem,
-            "O7"
-        );
+        assert_eq!(run("FieldMergePatch", path, format, "x: 1").unwrap_err(), problem);
     }
     assert!(
         run("FieldMergePatch", "/data/a~1b", "JSON", "x: 1")

@@ -68,7 +68,7 @@ mod tests {
                 Next::RequeueAfter(Duration::from_mins(9)),
             ),
             (
-                "of another clock",
+                "created in the future",
                 "2026-01-01T02:00:00Z",
                 false,
                 0,

@@ -201,7 +201,7 @@ mod tests {
             ("", false),
             ("v1.34", false),
         ] {
-            assert_eq!(is_supported_version(version), expected, "V2: {version}");
+            assert_eq!(is_supported_version(version), expected, "{version}");
         }
     }
 }

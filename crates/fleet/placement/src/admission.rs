@@ -84,12 +84,12 @@ mod tests {
         let mut old_hash = all.clone();
         old_hash["specHash"] = json!(1);
         for (row, status, desired, expected) in [
-            ("Q1", &all, (3, 2), false),
-            ("Q2", &all, (5, 2), true),
-            ("Q3", &all, (2, 1), true),
-            ("Q4", &without("v1/StatefulSet/x"), (3, 2), true),
-            ("Q5", &without("v1/ConfigMap/x"), (3, 2), true),
-            ("Q6", &old_hash, (3, 2), true),
+            ("unchanged", &all, (3, 2), false),
+            ("scaled up", &all, (5, 2), true),
+            ("scaled down", &all, (2, 1), true),
+            ("new workload", &without("v1/StatefulSet/x"), (3, 2), true),
+            ("new ConfigMap", &without("v1/ConfigMap/x"), (3, 2), true),
+            ("spec changed", &old_hash, (3, 2), true),
         ] {
             assert_eq!(changes_status(status, desired), expected, "{row}");
         }

@@ -139,8 +139,7 @@ mod tests {
             json!({"status": {
                 "bindingClusters": ["ns-01/def", "ns-03/xyz"], "desiredReleases": 2, "specHash": 9,
                 "replicas": {"a": [1, 3], "b": []},
-            }}),
-            "Q8"
+            }})
         );
     }
 

@@ -499,8 +499,7 @@ mod tests {
         let nameless = json!({"profiles": [{"schedulerName": ""}]});
         assert_eq!(
             errors(&nameless),
-            ["profiles[0].schedulerName: must not be empty"],
-            "Q13"
+            ["profiles[0].schedulerName: must not be empty"]
         );
         let many = json!({"profiles": [
             {"schedulerName": "a", "plugins": {

@@ -97,17 +97,17 @@ mod tests {
     #[test]
     fn divides_by_weight() {
         let table: [(&str, u32, &[u64], &[u32]); 5] = [
-            ("S1", 5, &[2, 1, 0, 2], &[2, 1, 0, 2]),
-            ("S2", 10, &[2, 1, 2], &[4, 2, 4]),
-            ("S3", 6, &[2, 1, 0, 2], &[3, 1, 0, 2]),
-            ("S4", 5, &[5, 1, 0, 2], &[4, 0, 0, 1]),
+            ("equal to the weights", 5, &[2, 1, 0, 2], &[2, 1, 0, 2]),
+            ("a multiple", 10, &[2, 1, 2], &[4, 2, 4]),
+            ("with a remainder", 6, &[2, 1, 0, 2], &[3, 1, 0, 2]),
+            ("fewer than the weights", 5, &[5, 1, 0, 2], &[4, 0, 0, 1]),
             ("no weight", 5, &[0, 0], &[]),
         ];
         for (row, desired, weights, expected) in table {
             assert_eq!(by_weight(desired, weights), expected, "{row}");
         }
-        assert_eq!(heaviest_first(&[3, 1, 2]), [0, 2, 1], "S5");
-        assert_eq!(heaviest_first(&[1, 2, 3, 4]), [3, 2, 1, 0], "S6");
+        assert_eq!(heaviest_first(&[3, 1, 2]), [0, 2, 1], "unordered");
+        assert_eq!(heaviest_first(&[1, 2, 3, 4]), [3, 2, 1, 0], "ascending");
     }
 
     #[test]
@@ -132,13 +132,13 @@ mod tests {
     #[test]
     fn divides_by_capacity() {
         let table: [(&str, i64, &[u32], &[i64]); 9] = [
-            ("D1", 6, &[3, 6, 9], &[1, 2, 3]),
-            ("D2", 2, &[3, 6, 9], &[0, 1, 1]),
-            ("D3", 3, &[3, 6, 9], &[1, 1, 1]),
-            ("D4", 3, &[0, 0, 0], &[0, 0, 0]),
-            ("D5", 6, &[1, 2, 2], &[1, 2, 2]),
-            ("D6", -6, &[3, 6, 9], &[-1, -2, -3]),
-            ("D7", -2, &[3, 6, 9], &[0, -1, -1]),
+            ("proportional", 6, &[3, 6, 9], &[1, 2, 3]),
+            ("fewer than clusters", 2, &[3, 6, 9], &[0, 1, 1]),
+            ("rounded", 3, &[3, 6, 9], &[1, 1, 1]),
+            ("no capacity", 3, &[0, 0, 0], &[0, 0, 0]),
+            ("over capacity", 6, &[1, 2, 2], &[1, 2, 2]),
+            ("scale down", -6, &[3, 6, 9], &[-1, -2, -3]),
+            ("small scale down", -2, &[3, 6, 9], &[0, -1, -1]),
             ("no change", 0, &[3, 6], &[0, 0]),
             ("nowhere", 3, &[], &[]),
         ];

@@ -20,8 +20,8 @@ pub struct Assigned<'a> {
 
 /// Returns whether any feed has fewer replicas than desired, which is the only case that needs predictions.
 pub fn needs_capacity(current: &Shares<'_>, inventory: &Inventory) -> bool {
-    let lacks = |feed: &crate::model::InventoryFeed| missing(current, &feed.feed.key(), feed.desired) > 0;
-    inventory.feeds.iter().any(lacks)
+    let is_short = |feed: &crate::model::InventoryFeed| missing(current, &feed.feed.key(), feed.desired) > 0;
+    inventory.feeds.iter().any(is_short)
 }
 
 fn missing(current: &Shares<'_>, feed: &str, desired: Option<u32>) -> i64 {
@@ -150,44 +150,44 @@ mod tests {
         let (all, moved) = ("c1 c2 c3", "c1 c2 c4");
         for (row, feeds, names, expected) in [
             (
-                "D8",
+                "one feed scales up",
                 "f1 8 | f2 | f3 3",
                 all,
                 "c1 c2 c3 | f1 3 4 1 | f2 | f3 1 1 1",
             ),
             (
-                "D9",
+                "two feeds scale up",
                 "f1 8 | f2 | f3 9",
                 all,
                 "c1 c2 c3 | f1 3 4 1 | f2 | f3 2 3 4",
             ),
             (
-                "D10",
+                "one feed scales down",
                 "f1 2 | f2 | f3 3",
                 all,
                 "c1 c2 c3 | f1 0 2 0 | f2 | f3 1 1 1",
             ),
             (
-                "D11",
+                "two feeds scale down",
                 "f1 2 | f2 | f3 1",
                 all,
                 "c1 c2 c3 | f1 0 2 0 | f2 | f3 0 0 1",
             ),
             (
-                "D12",
+                "scales up into a new cluster",
                 "f1 8 | f2 | f3 9",
                 moved,
                 "c1 c2 c3 c4 | f1 3 4 0 1 | f2 | f3 2 3 1 3",
             ),
             (
-                "D13",
+                "scales up and down with a new cluster",
                 "f1 8 | f2 | f3 1",
                 moved,
                 "c1 c2 c3 c4 | f1 3 4 0 1 | f2 | f3 0 0 1 0",
             ),
-            ("D14", "f1 4 | f2 | f3 3", moved, HELD),
+            ("only the candidates change", "f1 4 | f2 | f3 3", moved, HELD),
             (
-                "D15",
+                "new undivided feed",
                 "f1 4 | f2 | f3 3 | f4",
                 moved,
                 "c1 c2 c3 | f1 1 3 0 | f2 | f3 1 1 1 | f4",
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(
             undivided.shares,
             shares("c1 c2 | f1 | f2"),
-            "what is not divided needs no room"
+            "undivided feeds need no capacity"
         );
     }
 
@@ -253,7 +253,7 @@ mod tests {
     proptest! {
         /// A lost cluster keeps the replicas that do not fit elsewhere, and the total never exceeds the desired count.
         #[test]
-        fn loses_no_copy_without_another(on_ready in 0_u32..50, lost in 0_u32..50, capacity in 0_u32..50, desired in 0_u32..200) {
+        fn removes_no_replica_without_a_replacement(on_ready in 0_u32..50, lost in 0_u32..50, capacity in 0_u32..50, desired in 0_u32..200) {
             let inventory = inventory(&format!("f1 {desired}"));
             let candidates = candidates("c1", &[&[capacity]]);
             let mut assigned = assign(shares(&format!("c1 | f1 {on_ready}")), &inventory, &candidates);

@@ -145,7 +145,7 @@ fn cluster_state(
     let tainted = cluster.taints.iter();
     let tainted = tainted.filter_map(|taint| taints::tolerated_until(taint, tolerations, time.1));
     let tainted = tainted.min();
-    let known_until = tainted.filter(taints::is_known);
+    let known_until = tainted.filter(taints::is_finite_deadline);
     let mut cordons = cluster.taints.iter().filter(|taint| taint.is_cordon());
     let is_cordoned = cordons.any(|taint| taints::repels(taint, tolerations));
     match readiness(cluster, tolerations, time) {

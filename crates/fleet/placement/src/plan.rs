@@ -505,7 +505,7 @@ impl<'a> Evaluation<'a> {
             .values()
             .filter_map(until)
             .min()
-            .filter(taints::is_known)
+            .filter(taints::is_finite_deadline)
     }
 
     /// Returns each cluster's verdict.

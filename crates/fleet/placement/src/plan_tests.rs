@@ -304,8 +304,7 @@ fn takes_the_best_of_each_subgroup_once() {
             spec(&[group("city=beijing", 1), group("city=shanghai", 1)]),
             &clusters
         ),
-        "c1 c3",
-        "Q7"
+        "c1 c3"
     );
     assert_eq!(
         bound(
@@ -330,11 +329,16 @@ fn divides_by_the_weights_of_all_matching_subscribers() {
     let all = ["member1 a=1", "member2 b=2", "member3 a=1 b=1"];
     type Row<'a> = (&'a str, &'a [&'a str], &'a [(&'a str, u32)], &'a [u32]);
     let table: [Row<'_>; 4] = [
-        ("S7", &all[..1], &[("a=1", 1)], &[12]),
-        ("S8", &all[..2], &[("a=1", 1), ("b=2", 2)], &[4, 8]),
-        ("S9", &all, &[("a=1", 1), ("b=2", 2)], &[3, 6, 3]),
+        ("one cluster", &all[..1], &[("a=1", 1)], &[12]),
+        ("two groups", &all[..2], &[("a=1", 1), ("b=2", 2)], &[4, 8]),
         (
-            "S10, S11",
+            "two clusters in a group",
+            &all,
+            &[("a=1", 1), ("b=2", 2)],
+            &[3, 6, 3],
+        ),
+        (
+            "zero weight and overlapping groups",
             &all,
             &[("a=1", 1), ("b=2", 0), ("b=1", 2)],
             &[3, 0, 9],

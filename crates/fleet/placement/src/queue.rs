@@ -216,7 +216,7 @@ mod tests {
         let order: Vec<i32> = std::iter::from_fn(|| pop(&mut queue, 9))
             .map(|item| item.priority)
             .collect();
-        assert_eq!(order, [1_000, 100, 100, 0], "Q9");
+        assert_eq!(order, [1_000, 100, 100, 0]);
     }
 
     #[test]
@@ -227,7 +227,7 @@ mod tests {
         let mut waits = Vec::new();
         for attempt in 0..6 {
             let item = pop(&mut queue, now).unwrap();
-            assert_eq!(item.attempts, attempt, "Q10");
+            assert_eq!(item.attempts, attempt);
             queue.retry(item, at(now));
             assert_eq!(queue.depth(), (0, 1));
             assert_eq!(pop(&mut queue, now), None);

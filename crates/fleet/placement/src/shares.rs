@@ -129,61 +129,71 @@ mod tests {
         const B: &str = "c1 c2 c3 | f1 1 2 3 | f2 | f3 1 0 3";
         for (row, base, added, expected) in [
             (
-                "M1",
+                "known clusters",
                 A,
                 "c2 c3 | f1 1 2 | f3 1 0",
                 "c1 c2 c3 | f1 1 3 5 | f2 | f3 1 1 1",
             ),
             (
-                "M2",
+                "a new cluster",
                 A,
                 "c2 c4 | f1 1 2 | f3 1 2",
                 "c1 c2 c3 c4 | f1 1 3 3 2 | f2 | f3 1 1 1 2",
             ),
             (
-                "M3",
+                "a new cluster and new feeds",
                 A,
                 "c2 c4 | f3 1 2 | f4 1 2 | f5 2 3",
                 "c1 c2 c3 c4 | f1 1 2 3 0 | f2 | f3 1 1 1 2 | f4 0 1 0 2 | f5 0 2 0 3",
             ),
             (
-                "M4",
+                "only new clusters",
                 A,
                 "c0 c4 | f3 1 2 | f4 1 2 | f5",
                 "c1 c2 c3 c0 c4 | f1 1 2 3 0 0 | f2 | f3 1 0 1 1 2 | f4 0 0 0 1 2 | f5",
             ),
             (
-                "M5",
+                "reordered clusters",
                 A,
                 "c1 c3 c2 | f2 1 2 0",
                 "c1 c2 c3 | f1 1 2 3 | f2 1 0 2 | f3 1 0 1",
             ),
-            ("M6", "", "c1 c2 | f1 1 1 | f2 1 2", "c1 c2 | f1 1 1 | f2 1 2"),
             (
-                "M7",
+                "empty binding",
+                "",
+                "c1 c2 | f1 1 1 | f2 1 2",
+                "c1 c2 | f1 1 1 | f2 1 2",
+            ),
+            (
+                "one feed grows",
                 B,
                 "c1 c2 c3 | f1 4 4 5",
                 "c1 c2 c3 | f1 5 6 8 | f2 | f3 1 0 3",
             ),
             (
-                "M8",
+                "a new feed",
                 B,
                 "c1 c2 c3 | f4 1 1 1",
                 "c1 c2 c3 | f1 1 2 3 | f2 | f3 1 0 3 | f4 1 1 1",
             ),
             (
-                "M9",
+                "one feed in a new cluster",
                 B,
                 "c1 c4 | f1 1 1",
                 "c1 c2 c3 c4 | f1 2 2 3 1 | f2 | f3 1 0 3 0",
             ),
             (
-                "M10",
+                "an undivided feed is divided",
                 B,
                 "c1 c4 | f2 1 4",
                 "c1 c2 c3 c4 | f1 1 2 3 0 | f2 1 0 0 4 | f3 1 0 3 0",
             ),
-            ("M11", "", "c2 c3 | f1 1 2 | f3 1 0", "c2 c3 | f1 1 2 | f3 1 0"),
+            (
+                "first binding",
+                "",
+                "c2 c3 | f1 1 2 | f3 1 0",
+                "c2 c3 | f1 1 2 | f3 1 0",
+            ),
         ] {
             assert_eq!(merged(base, added), shares(expected), "{row}");
         }

@@ -149,7 +149,7 @@ pub fn tolerated_until(
 }
 
 /// Returns whether a result of [`tolerated_until`] is an actual deadline.
-pub fn is_known(until: &Timestamp) -> bool {
+pub fn is_finite_deadline(until: &Timestamp) -> bool {
     *until < Timestamp::MAX
 }
 
@@ -239,35 +239,45 @@ mod tests {
         const USER1: &str = "dedicated=user1:NoSchedule";
         type Row<'a> = (&'a str, &'a [&'a str], &'a [&'a str], Option<&'a str>);
         let table: [Row<'_>; 10] = [
-            ("F1", &[], &[USER1], Some("{dedicated: user1}")),
-            ("F2", &["dedicated - user1 NoSchedule"], &[USER1], None),
+            ("no toleration", &[], &[USER1], Some("{dedicated: user1}")),
             (
-                "F3",
+                "default operator",
+                &["dedicated - user1 NoSchedule"],
+                &[USER1],
+                None,
+            ),
+            (
+                "another value",
                 &["dedicated Equal user2 NoSchedule"],
                 &[USER1],
                 Some("{dedicated: user1}"),
             ),
-            ("F4", &["foo Exists - NoSchedule"], &["foo=bar:NoSchedule"], None),
             (
-                "F5",
+                "Exists",
+                &["foo Exists - NoSchedule"],
+                &["foo=bar:NoSchedule"],
+                None,
+            ),
+            (
+                "all taints tolerated",
                 &["dedicated Equal user2 NoSchedule", "foo Exists - NoSchedule"],
                 &["dedicated=user2:NoSchedule", "foo=bar:NoSchedule"],
                 None,
             ),
             (
-                "F6",
+                "weaker effect",
                 &["foo Equal bar PreferNoSchedule"],
                 &["foo=bar:NoSchedule"],
                 Some("{foo: bar}"),
             ),
-            ("F7", &["foo Equal bar -"], &["foo=bar:NoSchedule"], None),
+            ("any effect", &["foo Equal bar -"], &["foo=bar:NoSchedule"], None),
             (
-                "F8",
+                "soft taint, other value",
                 &["dedicated Equal user2 NoSchedule"],
                 &["dedicated=user1:PreferNoSchedule"],
                 None,
             ),
-            ("F9", &[], &["dedicated=user1:PreferNoSchedule"], None),
+            ("soft taint", &[], &["dedicated=user1:PreferNoSchedule"], None),
             (
                 "NoExecute",
                 &["- Exists - NoSchedule"],
@@ -315,21 +325,25 @@ mod tests {
                 &[&[foo], &["foo=blah:PreferNoSchedule"]]
             ),
             [100, 0],
-            "T1"
+            "a tolerated taint scores higher"
         );
         let both = ["a Equal 1 PreferNoSchedule", "b Equal 2 PreferNoSchedule"];
-        assert_eq!(scores(&both, &[&[], &[a], &[a, b]]), [100, 100, 100], "T2");
+        assert_eq!(
+            scores(&both, &[&[], &[a], &[a, b]]),
+            [100, 100, 100],
+            "all taints are tolerated"
+        );
         assert_eq!(
             scores(&["foo Equal bar PreferNoSchedule"], &[&[], &[a], &[a, b]]),
             [100, 50, 0],
-            "T3"
+            "each untolerated taint lowers the score"
         );
         let wrong_effect = ["a Equal 1 NoSchedule", "b Equal 2 NoSchedule"];
         assert_eq!(
             scores(&wrong_effect, &[&[], &["a=1:NoSchedule"], &[a, b]]),
             [100, 100, 0],
-            "T4"
+            "only PreferNoSchedule counts"
         );
-        assert_eq!(scores(&[], &[&[], &[a]]), [100, 0], "T5");
+        assert_eq!(scores(&[], &[&[], &[a]]), [100, 0], "no tolerations");
     }
 }

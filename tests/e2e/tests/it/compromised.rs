@@ -130,12 +130,10 @@ fn a_compromised_child_reaches_nothing_but_its_own() {
     let account = hub.run(&format!(
         "get rolebinding clusternet-managedcluster-role -n {cluster_namespace} -o jsonpath={{.subjects[0].name}}"
     ));
-    let token = hub.run(&format!("create token {account} -n {cluster_namespace}"));
-    let child = holder(&up, "child", token.trim());
+    let create_token = format!("create token {account} -n {cluster_namespace}");
+    let child = holder(&up, "child", hub.run(&create_token).trim());
     // What an agent does.
-    child.run(&format!(
-        "create token {account} -n {cluster_namespace} --duration 10m"
-    ));
+    child.run(&format!("{create_token} --duration 10m"));
     for patch in [
         r#"{"metadata":{"labels":{"node.clusternet.io/zone":"a"}}}"#,
         r#"{"metadata":{"annotations":{"a":"b"}}}"#,

@@ -198,7 +198,7 @@ pub(crate) struct InstallArgs {
     #[arg(long)]
     pub(crate) compat_anonymous_proxy: bool,
     #[command(flatten)]
-    pub(crate) children: MemberPolicyArgs,
+    pub(crate) member_policy: MemberPolicyArgs,
     #[command(
         flatten,
         next_help_heading = "Check the Kubernetes version first (with --kubeconfig or --context)"
@@ -213,7 +213,7 @@ impl From<InstallArgs> for HubClusterOptions {
             hub_port: args.hub_port,
             image: args.image,
             compat_anonymous_proxy: args.compat_anonymous_proxy,
-            member_label_prefixes: args.children.child_label_prefix,
+            member_label_prefixes: args.member_policy.child_label_prefix,
         }
     }
 }

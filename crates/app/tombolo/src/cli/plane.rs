@@ -11,7 +11,7 @@ use super::security::{AuditArgs, OidcArgs};
 #[derive(Debug, Args)]
 pub(crate) struct ControlPlaneArgs {
     #[command(flatten)]
-    children: MemberPolicyArgs,
+    member_policy: MemberPolicyArgs,
     #[command(flatten)]
     encryption: EncryptionArgs,
     /// An additional host name or IP address for the serving certificate. May be repeated.
@@ -27,7 +27,7 @@ impl From<ControlPlaneArgs> for Settings {
     fn from(args: ControlPlaneArgs) -> Self {
         Self {
             encryption_config: args.encryption.encryption_provider_config,
-            member_label_prefixes: args.children.child_label_prefix,
+            member_label_prefixes: args.member_policy.child_label_prefix,
             oidc: args.oidc.into_config(),
             audit: args.audit.into_settings(),
             tls_sans: args.tls_san,

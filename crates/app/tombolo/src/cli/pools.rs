@@ -112,12 +112,12 @@ fn not_negative(text: &str) -> Result<f64, &'static str> {
 
 impl PoolsArgs {
     pub(crate) fn config(&self) -> anyhow::Result<pools::Config> {
-        let given = |list: &[String]| list.iter().filter(|item| !item.is_empty()).cloned().collect();
+        let non_empty = |list: &[String]| list.iter().filter(|item| !item.is_empty()).cloned().collect();
         let config = pools::Config {
             working_namespace: self.working_namespace.clone(),
-            controllers: given(&self.controllers),
+            controllers: non_empty(&self.controllers),
             workers: self.workers.0.clone(),
-            disabled_webhooks: given(&self.disable_independent_webhooks),
+            disabled_webhooks: non_empty(&self.disable_independent_webhooks),
             sync_node_attributes: self.enable_sync_nodepool_configurations,
             max_nodes_per_bucket: self.max_nodes_per_bucket.get(),
             node_lifecycle: self.lifecycle.settings()?,

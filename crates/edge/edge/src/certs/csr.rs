@@ -34,7 +34,7 @@ const ECDSA_WITH_SHA256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
 
 /// A certificate for `system:node:NAME`. It is a serving certificate if it has names or addresses.
 #[derive(Debug, Clone, Default)]
-pub struct Wanted {
+pub struct CsrSpec {
     pub node: String,
     /// Who is to sign it.
     pub signer: &'static str,
@@ -51,7 +51,7 @@ pub struct Pending {
     key: rest::pki::Secret,
 }
 
-impl Wanted {
+impl CsrSpec {
     /// Makes a key, and asks for its certificate.
     ///
     /// # Errors
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn a_request_of_any_size_is_signed_and_keeps_every_organization_and_name() {
         for count in [0, 1, 3, 40] {
-            let wanted = Wanted {
+            let csr_spec = CsrSpec {
                 node: "n1".to_owned(),
                 organizations: (0..count).map(|index| format!("group-{index}")).collect(),
                 names: (0..count).map(|index| format!("name-{index}")).collect(),
@@ -200,9 +200,9 @@ mod tests {
                     .take(count)
                     .map(|ip| ip.parse().unwrap())
                     .collect(),
-                ..Wanted::default()
+                ..CsrSpec::default()
             };
-            let bytes = wanted.encode(&KeyPair::generate().unwrap()).unwrap();
+            let bytes = csr_spec.encode(&KeyPair::generate().unwrap()).unwrap();
             let (rest, request) = X509CertificationRequest::from_der(&bytes).unwrap();
             assert!(rest.is_empty());
             request.verify_signature().unwrap();
@@ -211,7 +211,7 @@ mod tests {
                 .iter_organization()
                 .map(|it| it.as_str().unwrap())
                 .collect();
-            assert_eq!(groups, wanted.organizations);
+            assert_eq!(groups, csr_spec.organizations);
             assert_eq!(
                 subject.iter_common_name().next().unwrap().as_str().unwrap(),
                 "system:node:n1"
@@ -221,7 +221,7 @@ mod tests {
                 Some(ParsedExtension::SubjectAlternativeName(names)) => names.general_names.len(),
                 _ => 0,
             };
-            assert_eq!(alternatives, wanted.names.len() + wanted.addresses.len());
+            assert_eq!(alternatives, csr_spec.names.len() + csr_spec.addresses.len());
         }
     }
 }

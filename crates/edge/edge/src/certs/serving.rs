@@ -13,7 +13,7 @@ use rest::pki::ServingCertificate;
 use runtime::Chain;
 use tokio::sync::watch;
 
-use super::csr::Wanted;
+use super::csr::CsrSpec;
 use super::retry_backoff;
 use super::store::{Certificate, Store};
 use crate::cloud::Cloud;
@@ -187,14 +187,14 @@ impl Serving {
         }
         addresses.sort_unstable();
         addresses.dedup();
-        let wanted = Wanted {
+        let csr_spec = CsrSpec {
             node: self.config.node_name.clone(),
             signer: "kubernetes.io/kubelet-serving",
             organizations: vec!["system:nodes".to_owned()],
             names: NAMES.map(str::to_owned).into(),
             addresses,
         };
-        let pending = wanted.submit(&client).await?;
+        let pending = csr_spec.submit(&client).await?;
         self.explain(format!(
             "CertificateSigningRequest {} waits to be approved and signed",
             pending.name

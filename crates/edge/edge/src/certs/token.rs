@@ -13,7 +13,7 @@ use runtime::Chain;
 use serde_json::json;
 use tokio::sync::{Notify, watch};
 
-use super::csr::Wanted;
+use super::csr::CsrSpec;
 use super::store::{Certificate, Store};
 use super::{discovery, retry_backoff};
 use crate::cloud::{Access, Cloud};
@@ -172,27 +172,27 @@ impl OwnCertificate {
         credential: Result<Access, BoxError>,
     ) -> Result<(Access, Certificate), BoxError> {
         let mut access = credential?;
-        let mut wanted = Wanted {
+        let mut csr_spec = CsrSpec {
             node: self.config.node_name.clone(),
-            ..Wanted::default()
+            ..CsrSpec::default()
         };
         if let Some(replaced) = &self.replaced {
             access = replaced.with_user_of(access);
             // A kubelet's certificate, which a kubeadm cluster approves for a bootstrap token by itself.
-            wanted.signer = "kubernetes.io/kube-apiserver-client-kubelet";
-            wanted.organizations = vec!["system:nodes".to_owned()];
+            csr_spec.signer = "kubernetes.io/kube-apiserver-client-kubelet";
+            csr_spec.organizations = vec!["system:nodes".to_owned()];
         } else {
             access.ca_pem = self.ca(server, &access).await?;
-            wanted.signer = "kubernetes.io/kube-apiserver-client";
-            wanted.organizations = vec!["openyurt:yurthub".to_owned(), "system:nodes".to_owned()];
+            csr_spec.signer = "kubernetes.io/kube-apiserver-client";
+            csr_spec.organizations = vec!["openyurt:yurthub".to_owned(), "system:nodes".to_owned()];
             for extra in &self.config.organizations {
-                if !wanted.organizations.contains(extra) {
-                    wanted.organizations.push(extra.clone());
+                if !csr_spec.organizations.contains(extra) {
+                    csr_spec.organizations.push(extra.clone());
                 }
             }
         }
         let client = access.client(server)?.with_user_agent(crate::USER_AGENT);
-        let pending = wanted.submit(&client).await?;
+        let pending = csr_spec.submit(&client).await?;
         tracing::warn!(
             request = pending.name,
             "waiting for the client certificate to be approved"

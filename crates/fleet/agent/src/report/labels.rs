@@ -85,14 +85,38 @@ mod tests {
 
     #[test]
     fn promotes_labels_that_enough_nodes_share() {
-        check("L1", &["foo=bar"], &["foo"], 0.0, "foo=bar");
-        check("L2", &["foo=bar", "foo=bar", ""], &["foo"], 1.0, "");
-        check("L3", &["foo=bar", "foo=bar", "foo=bar"], &["foo"], 1.0, "foo=bar");
-        let zones = ["foo=bar zone=zone0", "foo=bar zone=zone0", "foo=bar zone=zone1"];
-        check("L4", &zones, &["foo", "zone"], 0.5, "foo=bar zone=zone0");
-        check("L5", &zones, &["foo", "zone"], 0.1, "foo=bar zone=zone0");
+        check("one node", &["foo=bar"], &["foo"], 0.0, "foo=bar");
         check(
-            "L6",
+            "below the threshold",
+            &["foo=bar", "foo=bar", ""],
+            &["foo"],
+            1.0,
+            "",
+        );
+        check(
+            "on all nodes",
+            &["foo=bar", "foo=bar", "foo=bar"],
+            &["foo"],
+            1.0,
+            "foo=bar",
+        );
+        let zones = ["foo=bar zone=zone0", "foo=bar zone=zone0", "foo=bar zone=zone1"];
+        check(
+            "majority value",
+            &zones,
+            &["foo", "zone"],
+            0.5,
+            "foo=bar zone=zone0",
+        );
+        check(
+            "most common value",
+            &zones,
+            &["foo", "zone"],
+            0.1,
+            "foo=bar zone=zone0",
+        );
+        check(
+            "key prefix",
             &["foo/abc=1 zone=zone0", "foo/def=2 zone=zone1", "zone=zone1"],
             &["foo", "zone"],
             0.1,

@@ -1,5 +1,5 @@
 //! Reconciles Rollouts, and determines what a Base is rendered from: a version or the current templates, and the
-//! overrides in force.
+//! effective overrides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -120,7 +120,7 @@ impl Deployer {
                 };
                 let rendered: Vec<(&Feed, &Value)> = version.templates().collect();
                 let effective = self.effective_overrides(base, subscription, &rendered, Some(version));
-                self.changes(base, subscription, &rendered, &effective)
+                self.changed_feeds(base, subscription, &rendered, &effective)
             },
             revisions: &revisions,
             reserved_namespace: &self.reserved_namespace,
@@ -170,7 +170,7 @@ impl Deployer {
             },
             is_versioned: version.is_some(),
             descriptions: &|| self.descriptions_of(base),
-            changed_feeds: &|effective| self.changes(base, subscription, rendered, effective),
+            changed_feeds: &|effective| self.changed_feeds(base, subscription, rendered, effective),
             secret: &|name| self.revision_secret(name),
             reserved_namespace: &self.reserved_namespace,
         })
@@ -183,7 +183,7 @@ impl Deployer {
 
     /// Returns the feeds that would change in a cluster if its Base were rendered from these templates and overrides,
     /// with its current replicas.
-    fn changes(
+    fn changed_feeds(
         &self,
         base: &Value,
         subscription: &Value,

@@ -24,7 +24,7 @@ const RESYNC: Duration = Duration::from_mins(30);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 const WORKERS: usize = 4;
 
-/// A watch of each pull secret that is in use, which queues its users when it changes.
+/// A watch of each pull secret that is in use, which queues its dependents when it changes.
 pub(super) struct SecretWatches {
     queue: Queue<ObjectKey>,
     secrets: Mutex<BTreeMap<ObjectKey, Watch>>,
@@ -32,8 +32,8 @@ pub(super) struct SecretWatches {
 
 struct Watch {
     cache: Cache,
-    users: Arc<Mutex<BTreeSet<ObjectKey>>>,
-    /// Aborts the task that queues the users.
+    dependents: Arc<Mutex<BTreeSet<ObjectKey>>>,
+    /// Aborts the task that queues the dependents.
     _task: JoinSet<()>,
 }
 
@@ -43,36 +43,36 @@ impl SecretWatches {
         Self { queue, secrets }
     }
 
-    /// Returns the pull secret that a HelmChart names, and queues `user` whenever it changes.
+    /// Returns the pull secret that a HelmChart names, and queues `dependent` whenever it changes.
     ///
     /// # Errors
     /// A message if the Secret is not allowed, does not exist or cannot be read.
     pub(super) async fn read(
         &self,
         shared: &Shared,
-        user: &ObjectKey,
+        dependent: &ObjectKey,
         chart: &Value,
     ) -> Result<Option<Arc<Value>>, String> {
-        let named = spec::pull_secret(
+        let reference = spec::pull_secret(
             &chart["spec"],
             meta::namespace(chart),
             &shared.helm.options().pull_secret_namespaces,
         );
-        let key = named
+        let key = reference
             .clone()
             .ok()
             .flatten()
             .map(|(namespace, name)| ObjectKey::new(namespace, name));
-        self.release(user, key.as_ref());
+        self.unregister(dependent, key.as_ref());
         let Some(key) = key else {
-            return named.map(|_| None).map_err(|error| error.to_string());
+            return reference.map(|_| None).map_err(|error| error.to_string());
         };
         let cache = {
             let mut secrets = self.secrets.locked();
             let watch = secrets
                 .entry(key.clone())
                 .or_insert_with(|| self.watch(shared, &key));
-            watch.users.locked().insert(user.clone());
+            watch.dependents.locked().insert(dependent.clone());
             watch.cache.clone()
         };
         let listed = tokio::time::timeout(SYNC_TIMEOUT, cache.ready()).await;
@@ -87,11 +87,11 @@ impl SecretWatches {
             .ok_or_else(|| format!("spec.chartPullSecret: Secret {key} {problem}"))
     }
 
-    /// Unregisters a user from every Secret except `kept`.
-    pub(super) fn release(&self, user: &ObjectKey, kept: Option<&ObjectKey>) {
+    /// Unregisters a dependent from every Secret except `kept`.
+    pub(super) fn unregister(&self, dependent: &ObjectKey, kept: Option<&ObjectKey>) {
         self.secrets.locked().retain(|key, watch| {
-            let mut users = watch.users.locked();
-            Some(key) == kept || !(users.remove(user) && users.is_empty())
+            let mut dependents = watch.dependents.locked();
+            Some(key) == kept || !(dependents.remove(dependent) && dependents.is_empty())
         });
     }
 
@@ -101,20 +101,21 @@ impl SecretWatches {
             ..CacheOptions::namespace(&*key.namespace)
         };
         let cache = shared.context.informer(kubernetes::SECRETS, options);
-        let users = Arc::new(Mutex::new(BTreeSet::<ObjectKey>::new()));
-        let (mut changes, queue, task_users) = (cache.subscribe(), self.queue.clone(), Arc::clone(&users));
+        let dependents = Arc::new(Mutex::new(BTreeSet::<ObjectKey>::new()));
+        let (mut changes, queue, task_dependents) =
+            (cache.subscribe(), self.queue.clone(), Arc::clone(&dependents));
         let mut task = JoinSet::new();
         task.spawn(async move {
             loop {
                 changes.next().await;
-                for user in task_users.locked().iter() {
-                    queue.add(user.clone());
+                for dependent in task_dependents.locked().iter() {
+                    queue.add(dependent.clone());
                 }
             }
         });
         Watch {
             cache,
-            users,
+            dependents,
             _task: task,
         }
     }
@@ -138,7 +139,7 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
 async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> Outcome {
     let release = shared.cache(&apps::HELM_RELEASES).get_key(&key);
     let Some(release) = release.filter(|it| !meta::is_deleting(it)) else {
-        watches.release(&key, None);
+        watches.unregister(&key, None);
         return Outcome::Done;
     };
     let (copy, outcome) = if release["spec"]["chartPullSecret"]["name"].is_string() {
@@ -148,7 +149,7 @@ async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> 
         let source = watches.read(shared, &key, &chart).await;
         (Some(copy_of(&release, source)), Outcome::After(RESYNC))
     } else {
-        watches.release(&key, None);
+        watches.unregister(&key, None);
         (None, Outcome::Done)
     };
     match write(shared, &release, copy.as_ref()).await {

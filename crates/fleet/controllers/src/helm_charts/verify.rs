@@ -57,7 +57,7 @@ impl Verifier<'_> {
     async fn reconcile(&self, key: ObjectKey) -> Outcome {
         let cache = self.shared.cache(&apps::HELM_CHARTS);
         let Some(object) = cache.get_key(&key) else {
-            self.secrets.release(&key, None);
+            self.secrets.unregister(&key, None);
             return Outcome::Done;
         };
         let (old, generation) = (&object["status"], meta::generation(&object));
@@ -80,7 +80,7 @@ impl Verifier<'_> {
         };
         status["observedGeneration"] = json!(generation);
         let mut is_complete = own.is_ok();
-        // An `ApplyLater` override that was edited or deleted may still be in force with its range.
+        // An `ApplyLater` override that was edited or deleted may still be in effect with its range.
         let earlier = old["overrideVersions"].as_object();
         let earlier = earlier.filter(|_| old["observedGeneration"] == generation);
         let mut versions = json!(earlier.cloned().unwrap_or_default());
@@ -122,7 +122,7 @@ impl Verifier<'_> {
             }
         }
         if is_complete {
-            self.secrets.release(&key, None);
+            self.secrets.unregister(&key, None);
             return Outcome::Done;
         }
         Outcome::Retry

@@ -110,7 +110,7 @@ async fn plan_namespace(shared: &Shared, namespace: &str, cluster_id: &str) -> R
             .await;
         listed.map(|listed| listed.items)
     };
-    // It also leaves the cache when it loses its label.
+    // A namespace also leaves the cache when it loses its label.
     let live = client.get_opt(&kubernetes::NAMESPACES, None, namespace).await?;
     if live.is_some_and(|it| !meta::is_deleting(&it)) || !list(&clusters::MANAGED_CLUSTERS).await?.is_empty()
     {

@@ -36,7 +36,7 @@ impl Removal<'_> {
                 RemovalResult::HandedOver(new_owner),
             ),
             Disposal::Release(reason) => {
-                self.pin_for(id, &reason).await?;
+                self.protect_namespace_of(id, &reason).await?;
                 (markers::unmark_patch(), RemovalResult::Released(reason))
             }
             Disposal::Delete => return self.prepare_uninstall(id, &stored, discovery).await,
@@ -53,20 +53,20 @@ impl Removal<'_> {
         discovery: &Discovery,
     ) -> Result<RemovalResult, Problem> {
         let objects = stored.objects();
-        if !release::has_operands(&objects) {
+        if !release::uses_external_crds(&objects) {
             let needs = self.confirmed.clone().await.unwrap_or_default();
             let others = needs.removing.iter().chain(self.ids);
             for other in others.filter(|it| release::is_release(it) && *it != id) {
-                let theirs = self
+                let other_release = self
                     .read_release(other)
                     .await?
                     .filter(|it| plan::owner(&it.secret).is_some());
-                if theirs.is_some_and(|it| release::has_operands(&it.objects())) {
+                if other_release.is_some_and(|it| release::uses_external_crds(&it.objects())) {
                     return Ok(RemovalResult::Waiting(format!("{other} to be deleted")));
                 }
             }
         }
-        let mut spared = Vec::new();
+        let mut kept = Vec::new();
         for object in &objects {
             let object_id = ObjectId::from_object(object);
             match self.decide_object(id, &object_id, discovery).await? {
@@ -77,14 +77,14 @@ impl Removal<'_> {
                 | Disposal::Hold(_)
                 | Disposal::Defer) => {
                     tracing::info!(release = %id.key, object = %object_id, why = ?reason, "object kept");
-                    spared.push(object_id);
+                    kept.push(object_id);
                 }
             }
         }
-        if spared.is_empty() {
+        if kept.is_empty() {
             return Ok(RemovalResult::Uninstall);
         }
-        let secret = stored.without_objects(|it| spared.contains(&ObjectId::from_object(it)));
+        let secret = stored.without_objects(|it| kept.contains(&ObjectId::from_object(it)));
         let patch = json!({"data": secret.map_err(|error| unreadable(id, &error))?["data"]});
         let patched = self
             .patch(&SECRETS, &stored.secret, patch, RemovalResult::Uninstall)
@@ -123,7 +123,8 @@ impl Removal<'_> {
             .decide(&live, resource, discovery)
             .await?;
         if let Disposal::Release(reason) = &disposal {
-            self.pin_for(&ObjectId::from_object(&live), reason).await?;
+            self.protect_namespace_of(&ObjectId::from_object(&live), reason)
+                .await?;
         }
         Ok(disposal)
     }

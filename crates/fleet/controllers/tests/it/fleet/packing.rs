@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::harness::{Fleet, objects};
 
 /// Sets the data of a ConfigMap template to `bytes` bytes.
-async fn set_map(fleet: &Fleet, name: &str, bytes: usize) {
+async fn set_config_map_size(fleet: &Fleet, name: &str, bytes: usize) {
     let patch = json!({"template": {"data": {"x": "y".repeat(bytes)}}});
     let full = format!("configmaps.foo.{name}");
     fleet
@@ -35,10 +35,10 @@ async fn stores_large_objects_once_while_they_are_referenced() {
     }
     for name in ["a", "b", "c"] {
         fleet.manifest("v1", "ConfigMap", "foo", name).await;
-        set_map(&fleet, name, 920_000).await;
+        set_config_map_size(&fleet, name, 920_000).await;
     }
     fleet.subscribe(&[&namespaces[0], &namespaces[1]]).await;
-    let referred = |description: &Value| api::entry::digests(description).collect::<Vec<_>>();
+    let referenced = |description: &Value| api::entry::digests(description).collect::<Vec<_>>();
     let stored = async || {
         let all = fleet
             .client
@@ -50,24 +50,28 @@ async fn stores_large_objects_once_while_they_are_referenced() {
     for namespace in &namespaces {
         let description = fleet.await_one(&apps::DESCRIPTIONS, namespace).await;
         assert!(description.to_string().len() < 8_192);
-        assert_eq!(referred(&description).len(), 3);
+        assert_eq!(referenced(&description).len(), 3);
     }
-    assert_eq!(stored().await.len(), 3, "once for both, in one piece each");
+    assert_eq!(
+        stored().await.len(),
+        3,
+        "both clusters share the payloads, of one chunk each"
+    );
 
     // An unreferenced payload is deleted after a while, and referenced ones stay.
     let before = fleet.await_one(&apps::DESCRIPTIONS, &namespaces[0]).await;
     fleet.env.advance(700);
-    set_map(&fleet, "a", 5).await;
+    set_config_map_size(&fleet, "a", 5).await;
     fleet
         .await_object(
             &apps::DESCRIPTIONS,
             Some(&namespaces[0]),
             meta::name(&before),
-            |it| referred(it).len() == 2,
+            |it| referenced(it).len() == 2,
         )
         .await;
     fleet
-        .wait("the end of a payload", async || {
+        .wait("the unreferenced payload to be deleted", async || {
             (stored().await.len() == 2).then_some(())
         })
         .await;
@@ -82,8 +86,8 @@ async fn stores_large_objects_once_while_they_are_referenced() {
         .await;
 
     // An agent that does not support references gets everything inline. The server decides whether it fits.
-    set_map(&fleet, "b", 50_000).await;
-    set_map(&fleet, "c", 50_000).await;
+    set_config_map_size(&fleet, "b", 50_000).await;
+    set_config_map_size(&fleet, "c", 50_000).await;
     let status = json!({"status": {"features": []}});
     fleet
         .patch(
@@ -99,7 +103,7 @@ async fn stores_large_objects_once_while_they_are_referenced() {
             &apps::DESCRIPTIONS,
             Some(&namespaces[0]),
             meta::name(&before),
-            |it| referred(it).is_empty() && objects(it).len() == 3,
+            |it| referenced(it).is_empty() && objects(it).len() == 3,
         )
         .await;
     fleet.stop().await;
@@ -189,7 +193,7 @@ async fn keeps_sealed_entries_stable_and_repairs_tampering() {
     assert_eq!(
         meta::resource_version(&same),
         meta::resource_version(&restored),
-        "nothing is sealed anew"
+        "nothing is re-encrypted"
     );
     fleet.stop().await;
 }

@@ -103,7 +103,7 @@ struct App {
 }
 
 impl App {
-    /// With these Globalizations in force from the start.
+    /// With these Globalizations in effect from the start.
     async fn start(overrides: &[Value]) -> Self {
         let fleet = Fleet::start().await;
         let namespace = fleet.join("edge-7").await;

@@ -47,7 +47,7 @@ async fn await_and_report(fleet: &Fleet, namespace: &str, expected: &str, phase:
             text(it) == expected
         })
         .await;
-    let status = json!({"phase": phase, "reason": "it is not well",
+    let status = json!({"phase": phase, "reason": "readiness probe failed",
         "observedGeneration": meta::generation(&description)});
     fleet.report(namespace, &name, &status).await;
     description
@@ -108,15 +108,18 @@ async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
     let rolled_back = await_phase(&fleet, "RolledBack").await;
     assert_eq!(
         rolled_back["status"]["failures"],
-        json!([{"cluster": "canary", "reason": "it is not well"}])
+        json!([{"cluster": "canary", "reason": "readiness probe failed"}])
     );
     let messages = fleet.await_events("Rollout", "careful", "RollingBack").await;
-    assert!(messages[0].contains("canary: it is not well"), "{messages:?}");
+    assert!(
+        messages[0].contains("canary: readiness probe failed"),
+        "{messages:?}"
+    );
     let at_edge = fleet.await_one(&apps::DESCRIPTIONS, &edge).await;
     assert_eq!(
         (text(&at_edge).as_str(), meta::generation(&at_edge)),
         ("one", 1),
-        "it never saw it"
+        "the bad version never reached it"
     );
 
     // Without the Rollout, the current template is delivered directly.
@@ -128,7 +131,7 @@ async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
         assert_eq!(meta::annotation(&description, annotations::VERSION), None);
     }
     fleet
-        .wait("the end of what was kept", async || {
+        .wait("the revision Secrets to be deleted", async || {
             (revisions(&fleet).await == 0).then_some(())
         })
         .await;
@@ -274,7 +277,7 @@ async fn drop_a_feed(with_first_rollout: bool) {
 
 /// Sets up a canary and another cluster that run the text `one` under a Rollout with a success time. Returns their
 /// namespaces.
-async fn soaking(fleet: &Fleet) -> [String; 2] {
+async fn start_with_success_time(fleet: &Fleet) -> [String; 2] {
     let (canary, edge) = (fleet.join("canary").await, fleet.join("edge").await);
     fleet.heartbeat(&canary, "canary").await;
     fleet.heartbeat(&edge, "edge").await;
@@ -308,7 +311,7 @@ async fn await_wave(fleet: &Fleet, condition: impl Fn(&Value) -> bool) {
 async fn a_canary_proves_with_a_heartbeat_that_it_outlived_the_success_time() {
     for is_alive in [true, false] {
         let mut fleet = Fleet::start().await;
-        let [canary, edge] = soaking(&fleet).await;
+        let [canary, edge] = start_with_success_time(&fleet).await;
         write(&fleet, "two").await;
         await_and_report(&fleet, &canary, "two", "Success").await;
         await_wave(&fleet, |it| it["availableSince"].is_string()).await;
@@ -344,7 +347,7 @@ async fn a_canary_proves_with_a_heartbeat_that_it_outlived_the_success_time() {
 #[tokio::test(start_paused = true)]
 async fn a_restart_releases_neither_half_a_change_set_nor_a_paused_version() {
     let mut fleet = Fleet::start().await;
-    let [canary, _] = soaking(&fleet).await;
+    let [canary, _] = start_with_success_time(&fleet).await;
     let set = json!({"metadata": {"annotations": {annotations::CHANGE_SET: "next/2"}}});
     let pause = |paused: bool| json!({"spec": {"paused": paused}});
     fleet

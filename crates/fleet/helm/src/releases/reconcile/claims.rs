@@ -1,4 +1,4 @@
-//! Keeps an upgrade or rollback from deleting a PersistentVolumeClaim, as a lost override or an undone value would.
+//! Keeps an upgrade or rollback from deleting a PersistentVolumeClaim, for example after an override is removed.
 //!
 //! What the new revision drops is known only afterwards. So every claim has Helm's `resource-policy: keep` while Helm
 //! runs, and those that are still in the manifest lose it again once a revision is deployed.

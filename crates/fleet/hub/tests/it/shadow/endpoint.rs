@@ -8,8 +8,8 @@ use rest::authz::{Attributes, Decision};
 
 use super::*;
 
-const MAPS: &str = "/api/v1/namespaces/shop/configmaps";
-const MAP: &str = "/api/v1/namespaces/shop/configmaps/m";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/shop/configmaps";
+const CONFIG_MAP: &str = "/api/v1/namespaces/shop/configmaps/m";
 const MERGE: [(&str, &str); 1] = [("content-type", "application/merge-patch+json")];
 
 fn config_map(value: &str) -> Value {
@@ -62,48 +62,81 @@ impl Fixture {
 
 #[tokio::test(start_paused = true)]
 async fn a_scope_changes_nothing_that_another_subscription_delivers() {
-    let it = Fixture::start().await.with_subscriptions(&["a", "b"]).await;
+    let fixture = Fixture::start().await.with_subscriptions(&["a", "b"]).await;
     let (none, edit) = (Value::Null, json!({"data": {"k": "2"}}));
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 409);
+    assert_eq!(
+        fixture.status("a", "POST", CONFIG_MAPS, &config_map("1")).await,
+        201
+    );
+    assert_eq!(
+        fixture.status("a", "POST", CONFIG_MAPS, &config_map("1")).await,
+        409
+    );
     for (method, body) in [
         ("GET", &none),
         ("PATCH", &edit),
         ("PUT", &config_map("2")),
         ("DELETE", &none),
     ] {
-        assert_eq!(it.status("b", method, MAP, body).await, 404, "{method}");
+        assert_eq!(
+            fixture.status("b", method, CONFIG_MAP, body).await,
+            404,
+            "{method}"
+        );
     }
     assert_eq!(
-        it.send_scoped("b", &format!("GET {MAPS}"), &[], &none).await.1["items"],
+        fixture
+            .send_scoped("b", &format!("GET {CONFIG_MAPS}"), &[], &none)
+            .await
+            .1["items"],
         json!([])
     );
-    assert_eq!(it.status("b", "DELETE", MAPS, &none).await, 200);
-    assert_eq!(it.status("b", "POST", MAPS, &config_map("2")).await, 409);
-    let apply = format!("PATCH {MAP}?fieldManager=x&force=true");
-    assert_eq!(it.send_scoped("b", &apply, &APPLY, &config_map("2")).await.0, 409);
-    assert!(it.feeds("b").await.is_empty());
+    assert_eq!(fixture.status("b", "DELETE", CONFIG_MAPS, &none).await, 200);
+    assert_eq!(
+        fixture.status("b", "POST", CONFIG_MAPS, &config_map("2")).await,
+        409
+    );
+    let apply = format!("PATCH {CONFIG_MAP}?fieldManager=x&force=true");
+    assert_eq!(
+        fixture.send_scoped("b", &apply, &APPLY, &config_map("2")).await.0,
+        409
+    );
+    assert!(fixture.feeds("b").await.is_empty());
 
     assert_eq!(
-        it.status("b", "POST", MAPS, &config_map("1")).await,
+        fixture.status("b", "POST", CONFIG_MAPS, &config_map("1")).await,
         201,
         "equal content is shared"
     );
-    assert_eq!(it.status("b", "PATCH", MAP, &edit).await, 409);
-    assert_eq!(it.status("a", "DELETE", MAP, &none).await, 200);
-    assert_eq!((it.feeds("a").await.len(), it.feeds("b").await.len()), (0, 1));
-    assert_eq!(it.status("a", "GET", MAP, &none).await, 404);
-    assert_eq!(it.status("b", "PATCH", MAP, &edit).await, 200);
-    assert_eq!(it.status("b", "DELETE", MAP, &none).await, 200);
-    assert_eq!(it.status("", "GET", MAP, &none).await, 404);
+    assert_eq!(fixture.status("b", "PATCH", CONFIG_MAP, &edit).await, 409);
+    assert_eq!(fixture.status("a", "DELETE", CONFIG_MAP, &none).await, 200);
+    assert_eq!(
+        (fixture.feeds("a").await.len(), fixture.feeds("b").await.len()),
+        (0, 1)
+    );
+    assert_eq!(fixture.status("a", "GET", CONFIG_MAP, &none).await, 404);
+    assert_eq!(fixture.status("b", "PATCH", CONFIG_MAP, &edit).await, 200);
+    assert_eq!(fixture.status("b", "DELETE", CONFIG_MAP, &none).await, 200);
+    assert_eq!(fixture.status("", "GET", CONFIG_MAP, &none).await, 404);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_real_writes_of_deliverable_objects_change_feeds() {
-    let it = Fixture::start().await.with_subscriptions(&["a"]).await;
-    assert_eq!(it.status("missing", "POST", MAPS, &config_map("1")).await, 400);
+    let fixture = Fixture::start().await.with_subscriptions(&["a"]).await;
     assert_eq!(
-        it.status("a", "POST", &format!("{MAPS}?dryRun=All"), &config_map("1"))
+        fixture
+            .status("missing", "POST", CONFIG_MAPS, &config_map("1"))
+            .await,
+        400
+    );
+    assert_eq!(
+        fixture
+            .status(
+                "a",
+                "POST",
+                &format!("{CONFIG_MAPS}?dryRun=All"),
+                &config_map("1")
+            )
             .await,
         201
     );
@@ -114,89 +147,111 @@ async fn only_real_writes_of_deliverable_objects_change_feeds() {
         for plural in ["secrets", "configmaps"] {
             let path = format!("/api/v1/namespaces/shop/{plural}");
             assert_eq!(
-                it.status("a", "POST", &path, &json!({"metadata": metadata}))
+                fixture
+                    .status("a", "POST", &path, &json!({"metadata": metadata}))
                     .await,
                 201
             );
             let path = format!("{path}/{}", metadata["name"].as_str().unwrap());
-            assert_eq!(it.status("a", "GET", &path, &Value::Null).await, 200);
+            assert_eq!(fixture.status("a", "GET", &path, &Value::Null).await, 200);
         }
     }
-    assert!(it.feeds("a").await.is_empty());
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
+    assert!(fixture.feeds("a").await.is_empty());
     assert_eq!(
-        it.status("a", "DELETE", &format!("{MAP}?dryRun=All"), &Value::Null)
+        fixture.status("a", "POST", CONFIG_MAPS, &config_map("1")).await,
+        201
+    );
+    assert_eq!(
+        fixture
+            .status("a", "DELETE", &format!("{CONFIG_MAP}?dryRun=All"), &Value::Null)
             .await,
         200
     );
     assert_eq!(
-        it.status("a", "DELETE", MAP, &json!({"preconditions": {"uid": "other"}}))
+        fixture
+            .status(
+                "a",
+                "DELETE",
+                CONFIG_MAP,
+                &json!({"preconditions": {"uid": "other"}})
+            )
             .await,
         409
     );
-    assert_eq!(it.feeds("a").await, ["m"]);
+    assert_eq!(fixture.feeds("a").await, ["m"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn applying_again_restores_a_lost_feed() {
-    let it = Fixture::start().await.with_subscriptions(&["a"]).await;
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("1")).await, 201);
+    let fixture = Fixture::start().await.with_subscriptions(&["a"]).await;
+    assert_eq!(
+        fixture.status("a", "POST", CONFIG_MAPS, &config_map("1")).await,
+        201
+    );
     let path = "/apis/apps.clusternet.io/v1alpha1/namespaces/default/subscriptions/a";
     assert_eq!(
-        it.status("a", "PATCH", path, &json!({"spec": {"feeds": []}}))
+        fixture
+            .status("a", "PATCH", path, &json!({"spec": {"feeds": []}}))
             .await,
         200
     );
-    assert_eq!(it.status("a", "GET", MAP, &Value::Null).await, 404);
-    assert_eq!(it.status("a", "POST", MAPS, &config_map("2")).await, 201);
-    assert_eq!(it.feeds("a").await, ["m"]);
+    assert_eq!(fixture.status("a", "GET", CONFIG_MAP, &Value::Null).await, 404);
     assert_eq!(
-        it.manifest("configmaps.shop.m").await["template"]["data"]["k"],
+        fixture.status("a", "POST", CONFIG_MAPS, &config_map("2")).await,
+        201
+    );
+    assert_eq!(fixture.feeds("a").await, ["m"]);
+    assert_eq!(
+        fixture.manifest("configmaps.shop.m").await["template"]["data"]["k"],
         "2"
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn defaults_that_a_typed_client_sends_back_are_not_stored() {
-    let it = Fixture::start().await;
-    it.create(DEPLOYMENTS, &deployment("web")).await;
+    let fixture = Fixture::start().await;
+    fixture.create(DEPLOYMENTS, &deployment("web")).await;
     let (path, typed) = (
         "/apis/apps/v1/namespaces/shop/deployments/web",
         [("accept", "application/json, */*")],
     );
-    let (_, mut shown) = it
+    let (_, mut shown) = fixture
         .send_scoped("", &format!("GET {path}"), &typed, &Value::Null)
         .await;
     assert_eq!(shown["spec"]["replicas"], 1);
     shown["spec"]["paused"] = json!(true);
     assert_eq!(
-        it.send_scoped("", &format!("PUT {path}"), &typed, &shown).await.0,
+        fixture
+            .send_scoped("", &format!("PUT {path}"), &typed, &shown)
+            .await
+            .0,
         200
     );
     let mut expected = deployment("web")["spec"].clone();
     expected["paused"] = json!(true);
     assert_eq!(
-        it.manifest("deployments.shop.web").await["template"]["spec"],
+        fixture.manifest("deployments.shop.web").await["template"]["spec"],
         expected
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn field_selectors_are_those_of_the_kind() {
-    let it = Fixture::start().await;
+    let fixture = Fixture::start().await;
     let secrets = "/api/v1/namespaces/shop/secrets";
     for name in ["a", "b"] {
         let secret = json!({"metadata": {"name": name}, "type": format!("example.com/{name}")});
-        assert_eq!(it.status("", "POST", secrets, &secret).await, 201);
+        assert_eq!(fixture.status("", "POST", secrets, &secret).await, 201);
     }
     for (selector, name) in [("type=example.com/a", "a"), ("type!=example.com/a", "b")] {
         let request = format!("GET {secrets}?fieldSelector={selector}");
-        let (_, list) = it.send_scoped("", &request, &[], &Value::Null).await;
+        let (_, list) = fixture.send_scoped("", &request, &[], &Value::Null).await;
         let names: Vec<&str> = list["items"].as_array().unwrap().iter().map(meta::name).collect();
         assert_eq!(names, [name]);
     }
     assert_eq!(
-        it.status("", "GET", &format!("{secrets}?fieldSelector=x=1"), &Value::Null)
+        fixture
+            .status("", "GET", &format!("{secrets}?fieldSelector=x=1"), &Value::Null)
             .await,
         400
     );
@@ -204,7 +259,7 @@ async fn field_selectors_are_those_of_the_kind() {
 
 #[tokio::test(start_paused = true)]
 async fn does_not_expose_other_paths() {
-    let it = Fixture::start().await;
+    let fixture = Fixture::start().await;
     for path in [
         "/metrics",
         "/openapi/v3/../../metrics",
@@ -214,7 +269,7 @@ async fn does_not_expose_other_paths() {
         "/apis/apps.clusternet.io/v1alpha1/globalizations/a/status/../..",
         "/apis/apps/v9/deployments",
     ] {
-        assert_eq!(it.status("", "GET", path, &Value::Null).await, 404, "{path}");
+        assert_eq!(fixture.status("", "GET", path, &Value::Null).await, 404, "{path}");
     }
 }
 
@@ -257,12 +312,12 @@ impl Authorizer for ExtraAuthorizer {
 
 #[tokio::test(start_paused = true)]
 async fn impersonated_requests_carry_user_extras() {
-    let it = Fixture::start_with(Env::system(), None, Arc::new(ExtraAuthorizer)).await;
-    let it = it.with_subscriptions(&["a"]).await;
+    let fixture = Fixture::start_with(Env::system(), None, Arc::new(ExtraAuthorizer)).await;
+    let fixture = fixture.with_subscriptions(&["a"]).await;
     let mut jane = UserInfo::new("jane", &[]);
     jane.extra.insert("oid".into(), vec!["1".into()]);
-    let path = format!("{}{MAPS}", endpoint_path(Some(("default", "a"))));
-    let (status, created) = it.request(jane, "POST", &path, &[], &config_map("1")).await;
+    let path = format!("{}{CONFIG_MAPS}", endpoint_path(Some(("default", "a"))));
+    let (status, created) = fixture.request(jane, "POST", &path, &[], &config_map("1")).await;
     assert_eq!(status, 201, "{created}");
-    assert_eq!(it.feeds("a").await, ["m"]);
+    assert_eq!(fixture.feeds("a").await, ["m"]);
 }
