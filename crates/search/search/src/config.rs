@@ -31,8 +31,6 @@ pub struct Config {
     pub watch_limit: Duration,
     /// Between two health checks of a cluster, plus up to half as much. Default 5 s.
     pub health_period: Duration,
-    /// Watches that were resumed at the start are verified by a list after this long, plus up to half. Default 20 minutes.
-    pub verify_after: Duration,
     /// What a client is told to do when the database fails.
     pub storage_advice: String,
 }
@@ -54,7 +52,6 @@ impl Default for Config {
             },
             watch_limit: Duration::from_mins(30),
             health_period: Duration::from_secs(5),
-            verify_after: Duration::from_mins(20),
             storage_advice: "check the log of search".to_owned(),
         }
     }

@@ -10,8 +10,8 @@ use rest::resource::builtin;
 use search_api::FLEET_RESOURCES;
 
 use super::convert::reshaped;
-use super::directory::{Cluster, Directory, Synced, identity};
-use crate::sync::select::qualified;
+use super::directory::{Cluster, Directory, Synced};
+use crate::sync::select::{identity, qualified};
 
 /// Clusters that get a warning of their own.
 const WARNINGS: usize = 8;

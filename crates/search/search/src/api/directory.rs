@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::convert::is_convertible;
 use crate::sync::report::entries;
-use crate::sync::select::qualified;
+use crate::sync::select::{identity, qualified};
 
 /// A PediaCluster without its credentials.
 #[derive(Debug, PartialEq)]
@@ -126,18 +126,6 @@ impl Synced {
     }
 }
 
-/// The group and resource under which an object is counted. Some built-in objects are served in two groups.
-pub(super) fn identity(gvr: &Gvr) -> (&str, &str) {
-    let group = match (&*gvr.group, &*gvr.resource) {
-        ("events.k8s.io", "events") => "",
-        ("extensions", "ingresses" | "networkpolicies") => "networking.k8s.io",
-        ("extensions", "podsecuritypolicies") => "policy",
-        ("extensions", _) => "apps",
-        (group, _) => group,
-    };
-    (group, &gvr.resource)
-}
-
 /// The clusters that a request can see.
 #[derive(Debug)]
 pub(super) struct Directory(pub(super) Vec<Arc<Cluster>>);
@@ -213,9 +201,10 @@ impl Directory {
     }
 
     /// Excludes all but the newest stored version of each resource in each cluster, so that each object is tested and counted once.
-    /// Returns a warning if the query reads fields that may differ between those versions.
+    /// Returns a warning if the query reads fields that may differ between those versions: even without a conversion
+    /// webhook, each version is pruned by its own schema.
     pub(super) fn read_each_object_once(&self, query: &mut Query) -> Option<String> {
-        let (mut duplicates, mut differs) = (BTreeMap::<&Gvr, Vec<&str>>::new(), None);
+        let (mut duplicates, mut searched) = (BTreeMap::<&Gvr, Vec<&str>>::new(), BTreeSet::new());
         for cluster in self.0.iter().filter(|it| query.includes_cluster(&it.name)) {
             let mut included = Vec::from_iter(
                 cluster
@@ -229,7 +218,11 @@ impl Directory {
                 let first = *counted.entry(identity(&synced.gvr)).or_insert(synced);
                 if first.gvr != synced.gvr {
                     duplicates.entry(&synced.gvr).or_default().push(&cluster.name);
-                    differs = differs.or(first.extent.served_versions.is_empty().then_some(&first.gvr));
+                    searched.insert(format!(
+                        "{} {}",
+                        qualified(&first.gvr.resource, &first.gvr.group),
+                        first.gvr.version
+                    ));
                 }
             }
         }
@@ -248,12 +241,12 @@ impl Directory {
             .named_fields()
             .iter()
             .any(|keys| keys.first().is_some_and(|key| key != "metadata"));
-        let gvr = differs.filter(|_| reads_fields)?;
-        Some(format!(
-            "{} is stored in several versions, whose fields may differ; only {} is searched",
-            qualified(&gvr.resource, &gvr.group),
-            gvr.version
-        ))
+        (reads_fields && !searched.is_empty()).then(|| {
+            format!(
+                "of kinds stored in several versions, whose fields may differ, only the newest is searched: {}",
+                Vec::from_iter(searched).join(", ")
+            )
+        })
     }
 
     /// Makes a query for `gvr` read one [source](Self::source) in each of its clusters.

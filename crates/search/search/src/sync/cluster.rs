@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use catalog::{Cursor, Stream};
@@ -102,7 +103,10 @@ pub(super) struct Cluster {
 /// What runs on one connection.
 #[derive(Default)]
 struct Session {
-    syncers: BTreeMap<Gvr, (CancellationToken, JoinHandle<()>)>,
+    syncers: BTreeMap<Gvr, (ApiResource, CancellationToken, JoinHandle<()>)>,
+    /// The resources that the previous session was watching when it ended as planned.
+    watched: BTreeSet<Gvr>,
+    needs_discovery: Arc<AtomicBool>,
     /// Stored resources that the last discovery did not have.
     vanished: BTreeSet<Gvr>,
     /// Whether the CRD of this name has no conversion webhook, as read when it served these versions.
@@ -137,10 +141,22 @@ impl Session {
         }
     }
 
+    /// The resources whose CRD was recreated with another kind or scope.
+    fn recreated(&self, selected: &Selected) -> BTreeSet<Gvr> {
+        self.needs_discovery.store(false, Ordering::Relaxed);
+        let differs =
+            |gvr, running: &ApiResource| selected.wanted.get(gvr).is_some_and(|it| it.resource != *running);
+        let recreated = self
+            .syncers
+            .iter()
+            .filter(|(gvr, (running, ..))| differs(*gvr, running));
+        recreated.map(|(gvr, _)| gvr.clone()).collect()
+    }
+
     async fn stop(&mut self, keep: impl Fn(&Gvr) -> bool) {
         let stopped: Vec<_> = self.syncers.extract_if(.., |gvr, _| !keep(gvr)).collect();
-        stopped.iter().for_each(|(_, (stop, _))| stop.cancel());
-        for (gvr, (_, task)) in stopped {
+        stopped.iter().for_each(|(_, (_, stop, _))| stop.cancel());
+        for (gvr, (_, _, task)) in stopped {
             if let Err(error) = task.await {
                 tracing::error!(resource = gvr.resource, %error, "a synchronization task panicked");
             }
@@ -153,15 +169,23 @@ impl Cluster {
     pub(super) async fn run(self) {
         let period = self.shared.config.health_period;
         let mut backoff = Backoff::new(period / 50, period * 3);
-        let mut relist_at = Instant::now() + self.jittered(self.shared.config.verify_after);
+        let mut relist_at = Instant::now() + self.jittered(RELIST_PERIOD);
+        let mut watched = BTreeSet::new();
         while !self.stop.is_cancelled() {
-            let mut session = Session::default();
+            let mut session = Session {
+                watched: std::mem::take(&mut watched),
+                ..Session::default()
+            };
             let ended = self.session(&mut session, &mut relist_at, &mut backoff).await;
             if ended.is_err() && !session.syncers.is_empty() {
                 relist_at = Instant::now();
             }
             session.stop(|_| false).await;
             let Some(error) = ended.err().filter(|_| !self.stop.is_cancelled()) else {
+                let report = self.reporter.0.borrow();
+                let watching =
+                    (report.resources.iter().flatten()).filter(|(_, it)| it.state == State::Watching);
+                watched = watching.map(|(gvr, _)| gvr.clone()).collect();
                 continue;
             };
             self.reporter.update(|report| {
@@ -195,8 +219,7 @@ impl Cluster {
             .unwrap_or_else(|| Err("stopped".to_owned()))
     }
 
-    /// Ends with `Ok` when the token is due for renewal, or everything is to be listed again. A cluster that was restored from
-    /// a backup while nobody watched may have passed the stored resourceVersions since, and only a list shows that.
+    /// Ends with `Ok` when the token is due for renewal, or everything is to be listed again.
     async fn session(
         &self,
         session: &mut Session,
@@ -254,6 +277,7 @@ impl Cluster {
             || self.selection.has_wildcards()
             || !report.missing.is_empty()
             || !session.vanished.is_empty()
+            || session.needs_discovery.load(Ordering::Relaxed)
     }
 
     /// Whether another version replaces this one and has not been listed yet. Until it has, it cannot inherit the history.
@@ -369,7 +393,12 @@ impl Cluster {
                     state: State::Pending,
                     extent: search_api::Extent::default(),
                 };
-                let extent = &mut resources.entry(gvr.clone()).or_insert_with(pending).extent;
+                let resource = resources.entry(gvr.clone()).or_insert_with(pending);
+                if resource.kind != wanted.resource.kind || resource.namespaced != wanted.resource.namespaced
+                {
+                    *resource = pending();
+                }
+                let extent = &mut resource.extent;
                 extent.served_versions = served_versions.remove(gvr).unwrap_or_default();
                 if !is_built_in_group(&gvr.group)
                     && let Some(found) = discovery
@@ -447,7 +476,11 @@ impl Cluster {
             let is_confirmed = served.contains(gvr) || session.vanished.contains(gvr);
             is_confirmed && !is_unknown(gvr) && !self.awaits_successor(gvr, &selected)
         });
-        session.stop(|gvr| !purged.contains(gvr)).await;
+        let recreated = session.recreated(&selected);
+        session
+            .stop(|gvr| !purged.contains(gvr) && !recreated.contains(gvr))
+            .await;
+        cursors.retain(|gvr, _| !recreated.contains(gvr));
         let reporting = self.report(session, &connection.client, discovery, &selected, &kept);
         if self.stop.run_until_cancelled(reporting).await.is_none() {
             return;
@@ -485,13 +518,20 @@ impl Cluster {
                     .collect(),
                 stored: cursor,
                 has_written: false,
+                is_verified: session.watched.remove(&gvr),
+                needs_discovery: session.needs_discovery.clone(),
                 unstored: BTreeSet::new(),
                 page_size: self.shared.config.page_size,
                 lists: lists.clone(),
                 stop: stop.clone(),
             };
-            session.syncers.insert(gvr, (stop, tokio::spawn(syncer.run())));
+            let running = (syncer.wanted.resource.clone(), stop, tokio::spawn(syncer.run()));
+            session.syncers.insert(gvr, running);
         }
+        self.purge(purged).await;
+    }
+
+    async fn purge(&self, purged: BTreeSet<Gvr>) {
         for gvr in purged {
             // The next discovery finds it stored and tries again.
             if let Err(error) = self

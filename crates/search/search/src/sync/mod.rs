@@ -9,6 +9,7 @@ mod metrics;
 pub(crate) mod report;
 pub(crate) mod select;
 mod stream;
+mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};

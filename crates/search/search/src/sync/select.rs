@@ -16,7 +16,18 @@ use crate::Gates;
 const DEFAULT_VERSIONS: usize = 3;
 /// The group that held Ingresses and workloads until Kubernetes 1.22.
 const LEGACY_GROUP: &str = "extensions";
-const SUCCESSOR_GROUPS: [&str; 3] = ["apps", "networking.k8s.io", "policy"];
+
+/// The group and resource under which an object is counted. Some built-in objects are served in two groups.
+pub(crate) fn identity(gvr: &Gvr) -> (&str, &str) {
+    let group = match (&*gvr.group, &*gvr.resource) {
+        ("events.k8s.io", "events") => "",
+        (LEGACY_GROUP, "ingresses" | "networkpolicies") => "networking.k8s.io",
+        (LEGACY_GROUP, "podsecuritypolicies") => "policy",
+        (LEGACY_GROUP, _) => "apps",
+        (group, _) => group,
+    };
+    (group, &gvr.resource)
+}
 
 /// A PediaCluster's `syncResources` with those that it refers to, validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,8 +166,7 @@ impl Selection {
         }
         // An old cluster also serves these objects in their current group, and would otherwise have each twice.
         let is_moved = |resource: &ApiResource| {
-            let serves = |group: &&str| resources.contains_key(&(*group, &*resource.plural));
-            resource.group == LEGACY_GROUP && SUCCESSOR_GROUPS.iter().any(serves)
+            resource.group == LEGACY_GROUP && resources.keys().any(|key| *key == identity(&gvr(resource)))
         };
         let mut selected = Selected::default();
         let all = ["*".to_owned()];

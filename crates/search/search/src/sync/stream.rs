@@ -6,7 +6,9 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use catalog::{Batch, Change, Cursor, Observed, Phase, Record, Stream};
@@ -15,7 +17,6 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use kubeio::{CancellationToken, Client, ListOptions, ObjectKey, WatchEvent, WatchOptions};
 use machinery::ApiError;
 use machinery::raw::{self, Fields};
-use query::{Attribute, Pattern, Query, Test};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -23,7 +24,7 @@ use tokio::time::Instant;
 use super::cluster::Reporter;
 use super::report::State;
 use super::select::Wanted;
-use super::{Shared, WRITING_BYTES, describe};
+use super::{Shared, WRITING_BYTES, describe, verify};
 
 /// Bytes of one page of a list. A page that is larger is asked for again with fewer objects.
 const PAGE_BYTES: usize = 32 << 20;
@@ -69,6 +70,10 @@ pub(super) struct Syncer {
     pub(super) stored: Option<Cursor>,
     /// Whether it has committed a batch.
     pub(super) has_written: bool,
+    /// Whether `versions` come from a watch that ran until this syncer started.
+    pub(super) is_verified: bool,
+    /// Set when an object has another kind than discovery reported, because its CRD was recreated.
+    pub(super) needs_discovery: Arc<AtomicBool>,
     /// The objects that exist and cannot be stored.
     pub(super) unstored: BTreeSet<ObjectKey>,
     pub(super) page_size: u32,
@@ -147,7 +152,7 @@ impl Syncer {
         if self.versions.len() == namespaces.len()
             && !self.versions.iter().any(String::is_empty)
             && let Some(newest) = self.resumable(namespaces[0].as_deref()).await?
-            && (self.has_written || !self.has_other_count(&namespaces).await?)
+            && (self.has_written || self.is_verified || self.verify(&namespaces).await?)
         {
             if !self.has_written {
                 // Starts the history of a stream that was stored without one.
@@ -178,38 +183,26 @@ impl Syncer {
         Ok(Some(newest).filter(|newest| stored.is_none_or(|stored| stored <= *newest)))
     }
 
-    /// Whether the member had another number of objects at the stored resourceVersion. That reveals a restore after which
-    /// it passed that version again. False if the member does not say, or if not all objects are stored.
-    async fn has_other_count(&self, namespaces: &[Option<String>]) -> Result<bool, Failure> {
-        let filter = &self.wanted.filter;
-        if namespaces != [None] || !filter.label_selector.is_empty() || !filter.exclude_namespaces.is_empty()
-        {
-            return Ok(false);
-        }
-        let parameters = [
-            ("resourceVersion", &*self.versions[0]),
-            ("resourceVersionMatch", "Exact"),
-            ("limit", "1"),
-        ];
-        let path = self.wanted.resource.path(None, None) + kubeio::query_string(&parameters).as_str();
-        let page = self
-            .member(self.client.get_path(&path).map(Ok))
-            .await?
-            .unwrap_or_default();
-        let is_last = page["metadata"]["continue"].as_str().is_none_or(str::is_empty);
-        let remaining = page["metadata"]["remainingItemCount"]
-            .as_u64()
-            .or(is_last.then_some(0));
-        let Some((items, remaining)) = page["items"].as_array().zip(remaining) else {
-            return Ok(false);
+    /// Whether the stored objects are those that the member had at the stored resourceVersions. They are not if it was
+    /// restored from a backup and has passed those versions again.
+    async fn verify(&self, namespaces: &[Option<String>]) -> Result<bool, Failure> {
+        let mut compared = pin!(async {
+            let _permits = (self.lists.acquire().await, self.shared.lists.acquire().await);
+            verify::is_stored(self, namespaces).await
+        });
+        let compared = async {
+            if let Ok(is_stored) = tokio::time::timeout(self.shared.config.health_period, &mut compared).await
+            {
+                return is_stored;
+            }
+            self.set(State::Listing);
+            compared.await
         };
-        let stored = Query {
-            resources: vec![(&self.stream.gvr).into()],
-            filters: vec![Test::Cluster(vec![Pattern::exact(&self.stream.cluster)]).into()],
-            count_by: vec![Attribute::Cluster],
-            ..Query::default()
-        };
-        Ok(self.shared.catalog.count(&stored).await?.total != items.len() as u64 + remaining)
+        Ok(self
+            .stop
+            .run_until_cancelled(compared)
+            .await
+            .ok_or(Failure::Stopped)??)
     }
 
     async fn list(&mut self, namespaces: &[Option<String>]) -> Result<(), Failure> {
@@ -380,7 +373,10 @@ impl Syncer {
     fn record(&mut self, key: &ObjectKey, mut object: Value) -> Option<Record> {
         let (fields, resource) = (object.as_object_mut()?, &self.wanted.resource);
         fields.insert("apiVersion".to_owned(), resource.api_version().into());
-        fields.insert("kind".to_owned(), resource.kind.as_ref().into());
+        let kind = fields.insert("kind".to_owned(), resource.kind.as_ref().into());
+        if kind.is_some_and(|kind| kind != *resource.kind) {
+            self.needs_discovery.store(true, Ordering::Relaxed);
+        }
         let record = Record::new(&self.wanted.filter.apply(&self.stream.cluster, object)?);
         if let Err(error) = &record {
             tracing::debug!(cluster = self.stream.cluster, resource = self.stream.gvr.resource, %error, "an object is not stored");
@@ -459,8 +455,16 @@ fn unusable(path: &str, problem: String) -> Failure {
 
 /// The body of a successful GET.
 pub(super) async fn fetch(client: &Client, path: &str) -> Result<bytes::Bytes, kubeio::Error> {
+    fetch_as(client, path, "application/json, */*").await
+}
+
+pub(super) async fn fetch_as(
+    client: &Client,
+    path: &str,
+    accept: &str,
+) -> Result<bytes::Bytes, kubeio::Error> {
     let request = http::Request::get(path)
-        .header(http::header::ACCEPT, "application/json, */*")
+        .header(http::header::ACCEPT, accept)
         .body(Vec::new());
     let request = request.map_err(|error| kubeio::Error::Config(error.into()))?;
     let response = client.request_at_most(request, PAGE_BYTES).await?;

@@ -153,6 +153,11 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
         .get("collectionresources/any?groups=example.io&q=.apiVersion:*beta1")
         .await;
     assert_eq!(older.names(), "b//old");
+    let searched = "only the newest is searched: widgets.example.io v1";
+    assert!(
+        older.warnings.iter().any(|it| it.ends_with(searched)),
+        "{older:?}"
+    );
     let counted = host
         .get("collectionresources/any?groups=example.io&countBy=cluster")
         .await;
@@ -186,6 +191,42 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
         (key(&added).as_str(), &added["apiVersion"]),
         ("b//later", &json!("example.io/v1"))
     );
+}
+
+#[tokio::test]
+async fn a_crd_that_is_recreated_with_another_kind_is_listed_again() {
+    let (host, member) = (Host::start().await, Member::start().await);
+    define(&member, &["v1"]).await;
+    add_widget(&member, "v1", "old").await;
+    host.import("a", &member).await;
+    select(
+        &host,
+        "a",
+        json!([{"group": "example.io", "resources": ["widgets"]}]),
+    )
+    .await;
+    let path = "resources/apis/example.io/v1/widgets";
+    host.await_names(path, "a//old").await;
+
+    let (plane, name) = (member.plane(), "widgets.example.io");
+    let mut spec = plane.get(&CRDS, None, name).await["spec"].take();
+    spec["names"] = json!({"plural": "widgets", "kind": "Gadget"});
+    let crd = json!({"metadata": {"name": name}, "spec": spec});
+    let options = kubeio::DeleteOptions::default();
+    plane.client.delete(&CRDS, None, name, &options).await.unwrap();
+    let gadgets = ApiResource::cluster("example.io", "v1", "widgets", "Gadget");
+    for (resource, mut object) in [(CRDS, crd), (gadgets, json!({"metadata": {"name": "new"}}))] {
+        (object["apiVersion"], object["kind"]) = (json!(resource.api_version()), json!(resource.kind));
+        let create = async || plane.client.create(&resource, None, &object).await;
+        crate::fleet::eventually(async || create().await.map_err(|error| error.to_string())).await;
+    }
+    crate::fleet::eventually(async || {
+        let answer = host.get(path).await;
+        let kinds = (&answer.body["kind"], &answer.body["items"][0]["kind"]);
+        let is_new = kinds == (&json!("GadgetList"), &json!("Gadget")) && answer.names() == "a//new";
+        is_new.then_some(()).ok_or_else(|| format!("{answer:?}"))
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -106,10 +106,6 @@ async fn a_restart_resumes_unless_the_member_was_rolled_back() {
     for index in 0..30 {
         member.put("web", &format!("c{index}"), "overtaken").await;
     }
-    let usual = std::mem::replace(
-        &mut host.config.verify_after,
-        std::time::Duration::from_millis(200),
-    );
     host.start_sync();
     await_equal(&host, &member, "rolled back, and past the stored version again").await;
 
@@ -118,7 +114,6 @@ async fn a_restart_resumes_unless_the_member_was_rolled_back() {
     for index in 0..60 {
         member.put("web", "only", &format!("v{index}")).await;
     }
-    host.config.verify_after = usual;
     host.start_sync();
     await_equal(
         &host,
@@ -126,6 +121,38 @@ async fn a_restart_resumes_unless_the_member_was_rolled_back() {
         "rolled back, with fewer objects at the stored version",
     )
     .await;
+}
+
+#[tokio::test]
+async fn a_restore_is_found_although_the_count_and_the_version_are_the_same() {
+    let filters = [
+        json!({}),
+        json!({"labelSelector": "tier"}),
+        json!({"excludeNamespaces": ["db"]}),
+        json!({"includeNamespaces": ["db", "web"]}),
+    ];
+    let runs = filters.map(async |mut entry| {
+        let (mut host, member) = (Host::start().await, Member::start().await);
+        member.put("web", "c", "lost").await;
+        host.import("a", &member).await;
+        (entry["group"], entry["resources"]) = (json!(""), json!(["configmaps"]));
+        let patch = json!({"spec": {"syncResources": [entry]}});
+        host.stop_sync().await;
+        host.plane.patch(&PEDIA_CLUSTERS, None, "a", &patch).await;
+        member.put("web", "c", "lost-too").await;
+        host.start_sync();
+        await_equal(&host, &member, "before the restore").await;
+
+        host.stop_sync().await;
+        member.switch_to(empty_plane().await, Fault::None);
+        member.put("web", "c", "restored").await;
+        for index in 0..30 {
+            member.put("web", "later", &format!("v{index}")).await;
+        }
+        host.start_sync();
+        await_equal(&host, &member, &patch.to_string()).await;
+    });
+    futures::future::join_all(runs).await;
 }
 
 #[tokio::test]

@@ -1,0 +1,96 @@
+//! Compares the stored objects of a resource with the member's at the stored resourceVersion, by their metadata.
+
+use std::hash::{BuildHasher as _, RandomState};
+
+use machinery::raw::{self, Fields};
+use query::{Pattern, Query, Test};
+use serde_json::Value;
+
+use super::stream::{Syncer, fetch_as};
+
+const PAGE: usize = 500;
+const METADATA_ONLY: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1, application/json";
+
+/// False also if the member cannot list that resourceVersion, as after a compaction.
+pub(super) async fn is_stored(
+    syncer: &Syncer,
+    namespaces: &[Option<String>],
+) -> Result<bool, catalog::Error> {
+    let hasher = RandomState::new();
+    let hash = |kind: &str, metadata: &Value| {
+        let fields = ["namespace", "name", "uid", "resourceVersion"];
+        hasher.hash_one((
+            kind,
+            fields.map(|field| metadata[field].as_str().unwrap_or_default()),
+        ))
+    };
+    // Equal objects cancel out, in any order.
+    let mut difference = 0;
+    for (namespace, version) in namespaces.iter().zip(&syncer.versions) {
+        let add = |metadata: &Value| difference ^= hash(&syncer.wanted.resource.kind, metadata);
+        if list_at(syncer, namespace.as_deref(), version, add)
+            .await
+            .is_none()
+        {
+            return Ok(false);
+        }
+    }
+    let mut query = Query {
+        resources: vec![(&syncer.stream.gvr).into()],
+        filters: vec![Test::Cluster(vec![Pattern::exact(&syncer.stream.cluster)]).into()],
+        limit: Some(PAGE),
+        ..Query::default()
+    };
+    loop {
+        let page = syncer.shared.catalog.list(&query).await?;
+        for row in &page.rows {
+            let metadata = Fields::from_json(&row.json).and_then(|object| object.parse::<Value>("metadata"));
+            difference ^= hash(&row.kind, &metadata.unwrap_or_default());
+        }
+        let Some(token) = page.continue_token else {
+            return Ok(difference == 0);
+        };
+        if query.resume(&token).is_err() {
+            return Ok(false);
+        }
+    }
+}
+
+/// Passes the metadata of each selected object at exactly this resourceVersion to `add`.
+async fn list_at(
+    syncer: &Syncer,
+    namespace: Option<&str>,
+    version: &str,
+    mut add: impl FnMut(&Value),
+) -> Option<()> {
+    let (filter, limit, mut token) = (&syncer.wanted.filter, PAGE.to_string(), String::new());
+    loop {
+        let mut parameters = vec![("labelSelector", &*filter.label_selector), ("limit", &limit)];
+        if token.is_empty() {
+            parameters.extend([("resourceVersion", version), ("resourceVersionMatch", "Exact")]);
+        } else {
+            parameters.push(("continue", &token));
+        }
+        let path = syncer.wanted.resource.path(namespace, None) + kubeio::query_string(&parameters).as_str();
+        let body = fetch_as(&syncer.client, &path, METADATA_ONLY).await.ok()?;
+        let page = Fields::from_json(&body).ok()?;
+        let list: Value = page.parse("metadata").ok()?;
+        if list["resourceVersion"] != version {
+            return None;
+        }
+        for item in raw::items(page.text("items")).ok()? {
+            let metadata: Value = Fields::from_json(item).ok()?.parse("metadata").ok()?;
+            if !filter.excludes(metadata["namespace"].as_str().unwrap_or_default()) {
+                add(&metadata);
+            }
+        }
+        list["continue"]
+            .as_str()
+            .unwrap_or_default()
+            .clone_into(&mut token);
+        if token.is_empty() {
+            return Some(());
+        }
+    }
+}
