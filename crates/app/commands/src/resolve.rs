@@ -126,8 +126,11 @@ pub(crate) struct ApiDiscovery {
 
 impl ApiDiscovery {
     /// Takes the shadow group from its own list, since an aggregator's copy in `resources` may be a minute old.
-    pub(crate) fn new(mut resources: Vec<Discovered>, shadow: Value) -> Self {
+    pub(crate) fn new(mut resources: Vec<Discovered>, mut shadow: Value) -> Self {
         resources.retain(|found| found.resource.group != SHADOW);
+        if let Some(Value::Array(listed)) = shadow.get_mut("resources") {
+            add_unlisted_kinds(listed, &resources);
+        }
         for entry in shadow["resources"].as_array().into_iter().flatten() {
             let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
             let texts = |field: &str| serde_json::from_value(entry[field].clone()).unwrap_or_default();
@@ -190,6 +193,37 @@ impl ApiDiscovery {
                     .find(|it| !is_candidate(it) && it.plural == resource.plural);
                 &original.unwrap_or(resource).group
             })
+    }
+}
+
+/// Adds the custom kinds that the hub cluster serves and the shadow group does not list yet. That list follows a new CRD
+/// with a delay, but a request for the kind works at once.
+fn add_unlisted_kinds(listed: &mut Vec<Value>, served: &[Discovered]) {
+    // Clusternet's hub names no original groups, and serves only what it lists.
+    if !listed.iter().any(|entry| entry["group"] == "apps") {
+        return;
+    }
+    for Discovered { resource, verbs, .. } in served {
+        let ApiResource { group, plural, .. } = resource;
+        let qualified = format!("{plural}.{group}");
+        let has_plural = |entry: &Value| entry["name"] == **plural;
+        let is_listed =
+            |entry: &Value| entry["name"] == qualified || has_plural(entry) && entry["group"] == **group;
+        let is_storable = ["create", "get"]
+            .iter()
+            .all(|verb| verbs.iter().any(|it| it == verb));
+        if !is_storable || !group.contains('.') || api::is_own_group(group) || listed.iter().any(is_listed) {
+            continue;
+        }
+        let name = if listed.iter().any(has_plural) {
+            &*qualified
+        } else {
+            plural
+        };
+        listed.push(serde_json::json!({
+            "name": name, "group": group, "version": resource.version, "kind": resource.kind,
+            "namespaced": resource.namespaced, "verbs": verbs,
+        }));
     }
 }
 
@@ -552,6 +586,34 @@ mod tests {
             let found = by_kind(&discovered_api, &Gvk::new(api_version, kind)).expect(api_version);
             assert_eq!(found.plural, expected, "{api_version}");
         }
+    }
+
+    #[test]
+    fn a_kind_is_usable_before_the_shadow_group_lists_it() {
+        let served = |group, plural, kind| Discovered {
+            verbs: vec!["create".into(), "get".into()],
+            ..discovered(ApiResource::namespaced(group, "v1", plural, kind), "")
+        };
+        let resolve = |apps: &str, api_version: &str, kind: &str| {
+            let resources = vec![
+                served("old.io", "safes", "Safe"),
+                served("new.io", "safes", "Safe"),
+                served("new.io", "locks", "Lock"),
+            ];
+            let shadow = serde_json::json!({"resources": [
+                {"name": "deployments", "group": apps, "kind": "Deployment"},
+                {"name": "safes", "group": "old.io", "kind": "Safe"},
+            ]});
+            let found = by_kind(
+                &ApiDiscovery::new(resources, shadow),
+                &Gvk::new(api_version, kind),
+            );
+            found.ok().map(|it| it.plural.to_string())
+        };
+        assert_eq!(resolve("apps", "old.io/v1", "Safe").unwrap(), "safes");
+        assert_eq!(resolve("apps", "new.io/v1", "Safe").unwrap(), "safes.new.io");
+        assert_eq!(resolve("apps", "new.io/v1", "Lock").unwrap(), "locks");
+        assert_eq!(resolve(SHADOW, "new.io/v1", "Lock"), None, "Clusternet's hub");
     }
 
     #[test]
