@@ -171,21 +171,19 @@ impl Used {
 }
 
 /// Returns a pod's effective requests: the larger of its containers' sum and its largest init container, plus its
-/// runtime class overhead. A sidecar (an init container that always restarts) counts as a container.
+/// runtime class overhead. A sidecar (an init container that always restarts) adds to everything that starts after it.
 fn pod_requests(spec: &Value) -> Amounts {
-    let requests = |container: &Value| parse_amounts(&container["resources"]["requests"]);
     let list = |field: &str| spec[field].as_array().into_iter().flatten();
-    let is_sidecar = |container: &&Value| container["restartPolicy"] == "Always";
-    let mut all = Amounts::new();
-    for container in list("containers").chain(list("initContainers").filter(is_sidecar)) {
-        for (name, amount) in requests(container) {
-            *all.entry(name).or_default() += amount;
-        }
-    }
-    for container in list("initContainers").filter(|it| !is_sidecar(it)) {
-        for (name, amount) in requests(container) {
-            let largest = all.entry(name).or_default();
-            *largest = amount.max(*largest);
+    let (mut running, mut all) = (Amounts::new(), Amounts::new());
+    let init = list("initContainers").map(|it| (it, it["restartPolicy"] == "Always"));
+    for (container, keeps_running) in init.chain(list("containers").map(|it| (it, true))) {
+        for (name, amount) in parse_amounts(&container["resources"]["requests"]) {
+            let total = running.get(&name).copied().unwrap_or_default() + amount;
+            if keeps_running {
+                running.insert(name.clone(), total);
+            }
+            let peak = all.entry(name).or_default();
+            *peak = total.max(*peak);
         }
     }
     for (name, amount) in parse_amounts(&spec["overhead"]) {
@@ -314,7 +312,9 @@ mod tests {
         large["spec"]["initContainers"] = json!([cpu("4"), cpu("5"), sidecar]);
         large["spec"]["overhead"] = json!({"cpu": "500m"});
         // The largest init container takes 5 CPUs and the overhead 0.5, which leaves 2.5.
-        assert_eq!(capacity(&node("n"), &[large]), 2);
+        assert_eq!(capacity(&node("n"), &[large.clone()]), 2);
+        large["spec"]["initContainers"].as_array_mut().unwrap().reverse();
+        assert_eq!(capacity(&node("n"), &[large]), 0, "the sidecar runs beside it");
     }
 
     #[test]
