@@ -221,9 +221,7 @@ impl Deployer {
         };
         rendered.retain(|(feed, _)| !withheld.contains(feed));
         let effective = match subscription.as_deref() {
-            Some(subscription) => {
-                self.effective_overrides(&object, subscription, &rendered, source.version())
-            }
+            Some(it) => self.effective_overrides(&object, it, &rendered, source.version()),
             None => EffectiveOverrides {
                 globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
                 localizations: (self.shared.cache(&apps::LOCALIZATIONS)).list_namespace(&key.namespace),
