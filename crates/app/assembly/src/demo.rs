@@ -194,7 +194,7 @@ impl Watcher {
             let clusters = watcher.clusters.list();
             let ready = |name: &String| {
                 clusters.iter().any(|cluster| {
-                    let id = cluster["spec"]["clusterId"].as_str().unwrap_or_default();
+                    let id = api::clusters::id(cluster);
                     meta::name(cluster) == name
                         && is_ready(cluster)
                         && watcher.hub.registry().is_connected(id)

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+pub use api::clusters::is_ready;
 use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
@@ -19,33 +20,14 @@ pub struct Row {
     pub done: bool,
 }
 
-/// Whether a cluster's Ready condition is True.
-pub fn is_ready(cluster: &Value) -> bool {
-    cluster["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-}
-
 /// Returns a row for each of a Subscription's clusters and feeds. `desired` returns a feed's replicas per cluster, or
 /// `None` if it has none.
 pub fn rows(subscription: &Value, clusters: &[&str], desired: impl Fn(&Value) -> Option<i64>) -> Vec<Row> {
-    let feeds = subscription["spec"]["feeds"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    let statuses = subscription["status"]["aggregatedStatuses"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    let keys = items(&subscription["status"]["bindingClusters"]);
-    let bound: BTreeSet<&str> = keys
-        .filter_map(|key| Some(key.as_str()?.split_once('/')?.1))
-        .collect();
+    let statuses = api::apps::aggregated_statuses(subscription);
+    let bound: BTreeSet<&str> = api::apps::bound_clusters(subscription).map(|it| it.1).collect();
     let mut rows = Vec::new();
     for cluster in clusters {
-        for feed in &feeds {
+        for feed in api::apps::feeds(subscription) {
             let status = statuses.iter().find(|status| same_feed(status, feed));
             let status = status.unwrap_or(&Value::Null);
             let (replicas, summary) = (desired(feed), &status["feedStatusSummary"]);

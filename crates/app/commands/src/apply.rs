@@ -345,7 +345,7 @@ impl ApplyPlan {
 
 /// Returns a Subscription's feeds in their order, updated and extended by `feeds`.
 fn with_live_feeds(subscription: &Value, feeds: &[Value]) -> Vec<Value> {
-    let mut all = machinery::json::list(&subscription["spec"]["feeds"]).to_vec();
+    let mut all = api::apps::feeds(subscription).to_vec();
     for feed in feeds {
         match all
             .iter_mut()

@@ -74,7 +74,7 @@ pub async fn clusters(
     .map(ToOwned::to_owned)
     .to_vec();
     let mut connected = None;
-    if clusters.iter().any(uses_tunnel) {
+    if clusters.iter().any(api::clusters::uses_tunnel) {
         let warn =
             |error: &kubeio::Error| hub.warn(&format!("cannot list the tunnels: {}", runtime::Chain(error)));
         connected = tunnels(&hub.client).await.inspect_err(warn).ok();
@@ -138,10 +138,6 @@ pub async fn label_clusters(
     failures.finish()
 }
 
-pub(crate) fn uses_tunnel(cluster: &Value) -> bool {
-    cluster["status"]["useSocket"] == true
-}
-
 /// Returns the IDs of the clusters that currently have a tunnel to any replica of the hub.
 ///
 /// # Errors
@@ -153,9 +149,9 @@ pub async fn tunnels(hub: &dyn Lister) -> Result<BTreeSet<String>, kubeio::Error
 
 fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) -> Vec<String> {
     let status = &cluster["status"];
-    let id = cluster["spec"]["clusterId"].as_str().unwrap_or_default();
+    let id = api::clusters::id(cluster);
     let tunnel = match connected.map(|connected| connected.contains(id)) {
-        _ if !uses_tunnel(cluster) => "<none>",
+        _ if !api::clusters::uses_tunnel(cluster) => "<none>",
         Some(true) => "Connected",
         Some(false) => "Lost",
         None => "Unknown",

@@ -160,7 +160,7 @@ pub(crate) fn is_kept(object: &Value) -> bool {
 }
 
 fn bound(subscription: &Value) -> impl Iterator<Item = String> {
-    items(&subscription["status"]["bindingClusters"]).filter_map(|it| Some(it.as_str()?.to_owned()))
+    api::apps::bound_keys(subscription).map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -384,7 +384,7 @@ async fn check_orphaning(hub: &Hub, subscription: &Value) -> Result<(), Error> {
 }
 
 fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
-    let bound = list(&subscription["status"]["bindingClusters"]);
+    let bound = api::apps::binding_clusters(subscription);
     let would_delete = |cluster: &&Value| {
         bound.contains(&json!(qualified_name(cluster)))
             && sync::deployer_of(cluster) != sync::Deployer::Hub

@@ -377,7 +377,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
             clusters.len()
         ),
         Decision::Unschedulable { error, kept } => {
-            let bound = object["status"]["bindingClusters"].as_array().map_or(0, Vec::len);
+            let bound = api::apps::binding_clusters(object).len();
             match kept.as_ref().map_or(bound, |kept| kept.clusters().len()) {
                 0 => error.to_string(),
                 left => format!("{error} The current binding to {left} cluster(s) is kept."),

@@ -82,7 +82,7 @@ pub(crate) fn hub_kubeconfig(
 /// Returns an [`Error`] if there is no such cluster or no credential can be obtained for it.
 pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let found = find(hub, cluster).await?;
-    let id = found["spec"]["clusterId"].as_str().unwrap_or_default();
+    let id = api::clusters::id(&found);
     let namespace = meta::namespace(&found);
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",

@@ -12,7 +12,6 @@ use api::feed::{Feed, HELM_CHART};
 use api::finalizers::DEREGISTRATION;
 use api::reasons::TAINT_CORDONED;
 use kubeio::{DeleteOptions, Patch};
-use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -69,7 +68,7 @@ pub async fn cordon(
 async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result<bool, kubeio::Error> {
     let (mut tries, cordons) = (1, desired == Scheduling::Cordoned);
     while is_cordoned(&cluster) != cordons {
-        let mut taints: Vec<Value> = items(&cluster["spec"]["taints"]).cloned().collect();
+        let mut taints: Vec<Value> = api::clusters::taints(&cluster).to_vec();
         taints.retain(|taint| taint["key"] != TAINT_CORDONED);
         taints.extend(cordons.then(|| json!({"key": TAINT_CORDONED, "effect": "NoSchedule"})));
         let version = meta::resource_version(&cluster);
@@ -174,13 +173,13 @@ pub async fn remove_cluster(
 
 /// Describes the objects of a Description that hold data.
 fn objects_with_data(description: &Value) -> Vec<String> {
-    let feeds: Vec<Feed> = if description["spec"]["deployer"] == "Helm" {
+    let feeds: Vec<Feed> = if api::apps::is_helm(description) {
         let chart = |chart| Feed {
             api_version: api::apps::HELM_CHARTS.api_version(),
             kind: HELM_CHART.to_owned(),
             ..Feed::from_value(chart)
         };
-        items(&description["spec"]["charts"]).map(chart).collect()
+        api::apps::charts(description).iter().map(chart).collect()
     } else {
         let is_kept = |it: &Entry| matches!(it, Entry::Object(object) if meta::annotation(object, KEEP) == Some("true"));
         entry::entries(description)

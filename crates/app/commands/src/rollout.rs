@@ -284,8 +284,7 @@ async fn wait_for_change(hub: &Hub, rollout: &Value) -> Result<Value, Error> {
 fn phase(rollout: &Value) -> Option<RolloutPhase> {
     // Ignore a status that describes an earlier generation.
     let observed = rollout["status"]["observedGeneration"].as_i64();
-    let phase = rollout["status"]["phase"].as_str().and_then(RolloutPhase::parse);
-    phase.filter(|_| observed == Some(meta::generation(rollout)))
+    api::rollouts::phase(rollout).filter(|_| observed == Some(meta::generation(rollout)))
 }
 
 fn is_finished(rollout: &Value) -> bool {

@@ -26,7 +26,7 @@ fn version(rollout: &Value) -> &str {
 
 /// Returns the buttons that apply to a Rollout. Each carries the version that the page showed.
 pub(crate) fn for_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
-    let is_paused = rollout["spec"]["paused"] == true;
+    let is_paused = api::rollouts::is_paused(rollout);
     let is_offered = |order: RolloutOperation| match order {
         RolloutOperation::Pause => !is_paused && !RolloutOperation::Retry.applies_to(rollout),
         RolloutOperation::Resume => is_paused,

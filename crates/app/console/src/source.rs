@@ -12,7 +12,7 @@ use commands::{Causes, Explanation, Hub, Lister, Objects, UnavailableItems};
 use futures::future::BoxFuture;
 use kubeio::{Bounds, Cache, CacheOptions, Client, ListOptions};
 use machinery::{ApiError, ApiResource, Reason, meta};
-use overview::{Snapshot, condition, text};
+use overview::{Snapshot, condition};
 use runtime::Chain;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
@@ -166,7 +166,7 @@ impl Source {
 
     pub(crate) async fn member(&self, cluster: &Value) -> Loaded<Server> {
         let (hub, namespace) = (self.hub.clone(), meta::namespace(cluster).to_owned());
-        let id = text(&cluster["spec"]["clusterId"]).to_owned();
+        let id = api::clusters::id(cluster).to_owned();
         let key = format!("{namespace}/{id}");
         let connect = async move {
             let client = commands::member_client(&hub, &namespace, &id).await;

@@ -74,8 +74,8 @@ pub fn examples(names: &[String]) -> String {
 
 /// Whether a cluster uses a tunnel that is known not to be connected.
 pub fn has_lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> bool {
-    cluster["status"]["useSocket"] == true
-        && tunnels.is_some_and(|ids| !ids.contains(text(&cluster["spec"]["clusterId"])))
+    api::clusters::uses_tunnel(cluster)
+        && tunnels.is_some_and(|ids| !ids.contains(api::clusters::id(cluster)))
 }
 
 pub(crate) fn members(

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use api::feed::Feed;
 use api::{labels, reasons};
-use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -15,7 +14,7 @@ use crate::{Scope, Snapshot, condition, qualified_name};
 pub fn focus(snapshot: &mut Snapshot, cluster: Arc<Value>, descriptions: &[Arc<Value>]) {
     let key = qualified_name(&cluster);
     let subscriptions = &mut snapshot.subscriptions;
-    subscriptions.retain(|it| items(&it["status"]["bindingClusters"]).any(|bound| *bound == key));
+    subscriptions.retain(|it| api::apps::bound_keys(it).any(|bound| bound == key));
     for subscription in subscriptions {
         *subscription = Arc::new(narrow_subscription(subscription, &cluster, descriptions));
     }

@@ -127,9 +127,8 @@ pub fn report(snapshot: &Snapshot) -> Report {
 
 /// Returns the known clusters that a Subscription is bound to.
 fn bound_clusters<'a>(subscription: &Value, members: &Members<'a>) -> Vec<&'a Arc<Value>> {
-    let keys = items(&subscription["status"]["bindingClusters"]);
-    keys.filter_map(|key| members.get(key.as_str()?).copied())
-        .collect()
+    let keys = api::apps::bound_keys(subscription);
+    keys.filter_map(|key| members.get(key).copied()).collect()
 }
 
 fn is_rollout_of(rollout: &Value, subscription: &Value) -> bool {

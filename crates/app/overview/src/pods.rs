@@ -63,7 +63,7 @@ pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
                             feed: feed.clone(),
                             cluster: meta::name(cluster).to_owned(),
                             cluster_namespace: meta::namespace(cluster).to_owned(),
-                            cluster_id: text(&cluster["spec"]["clusterId"]).to_owned(),
+                            cluster_id: api::clusters::id(cluster).to_owned(),
                         };
                         (rank, probe)
                     }),
@@ -80,7 +80,7 @@ pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
 
 /// Returns the feeds that are not available everywhere, each with the ready clusters that its status lists as examples.
 fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Feed, Vec<&'a Value>)> {
-    let statuses = items(&subscription["status"]["aggregatedStatuses"]);
+    let statuses = api::apps::aggregated_statuses(subscription).iter();
     let broken = statuses.filter(|it| it["feedStatusSummary"]["available"] != true);
     let with_clusters = |status: &Value| {
         let details = items(&status["feedStatusDetails"]).filter(|it| it["available"] != true);
@@ -89,7 +89,7 @@ fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Fe
             .into_iter()
             .map(|it| &**it)
             .collect();
-        clusters.retain(|it| ids.contains(text(&it["spec"]["clusterId"])) && api::clusters::is_ready(it));
+        clusters.retain(|it| ids.contains(api::clusters::id(it)) && api::clusters::is_ready(it));
         clusters.sort_by_key(|it| meta::name(it));
         (Feed::from_value(status), clusters)
     };
@@ -113,9 +113,7 @@ fn resource_of(feed: &Feed) -> Option<ApiResource> {
 /// `descriptions` are the Subscription's Descriptions in the cluster namespace, and are needed only for a chart.
 pub fn workloads(feed: &Feed, descriptions: &[Value]) -> Vec<(ApiResource, Feed)> {
     let feeds: Vec<Feed> = if feed.is_chart() {
-        let statuses = descriptions
-            .iter()
-            .flat_map(|it| items(&it["status"]["manifestStatuses"]));
+        let statuses = descriptions.iter().flat_map(api::apps::manifest_statuses);
         let matching = statuses.filter(|it| Feed::from_value(it).is_same(feed));
         matching
             .flat_map(|it| items(&it["observedStatus"]["workloads"]))

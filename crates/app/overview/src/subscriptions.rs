@@ -6,7 +6,7 @@ use api::feed::Feed;
 use api::rollouts::RolloutPhase;
 use api::{annotations, reasons};
 use jiff::SignedDuration;
-use machinery::json::{items, list};
+use machinery::json::list;
 use machinery::meta;
 use serde_json::Value;
 
@@ -58,11 +58,11 @@ pub(crate) fn check_all(
 
 /// Returns the number of bound clusters, and the number in which all feeds are available.
 fn cluster_counts(subscription: &Value) -> (usize, usize) {
-    let status = &subscription["status"];
-    let completed = status["completedReleases"]
+    let completed = subscription["status"]["completedReleases"]
         .as_u64()
         .and_then(|it| usize::try_from(it).ok());
-    (list(&status["bindingClusters"]).len(), completed.unwrap_or(0))
+    let bound = api::apps::binding_clusters(subscription);
+    (bound.len(), completed.unwrap_or(0))
 }
 
 fn status(snapshot: &Snapshot, subscription: &Value, problem: Option<&Problem>) -> SubscriptionStatus {
@@ -83,7 +83,8 @@ fn status(snapshot: &Snapshot, subscription: &Value, problem: Option<&Problem>) 
         state: problem.map_or("Available", |it| it.reason),
         clusters,
         available_clusters,
-        feeds: items(&subscription["status"]["aggregatedStatuses"])
+        feeds: api::apps::aggregated_statuses(subscription)
+            .iter()
             .map(feed)
             .collect(),
         rollout: snapshot.rollout_of(subscription).map(|rollout| RolloutStatus {
@@ -152,7 +153,7 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
             ..error("Unfinished", "has an unfinished change", &Value::Null)
         });
     }
-    if list(&subscription["spec"]["feeds"]).is_empty() {
+    if api::apps::feeds(subscription).is_empty() {
         let phrase = "has no feeds, so it delivers nothing";
         let mut problem = condition_problem(Severity::Warning, "NoFeeds", subscription, phrase, &Value::Null);
         let command = format!("tombolo delete subscription {}", cli_args(subscription));
@@ -226,10 +227,10 @@ fn add_retained_clusters(
     successors
         .retain(|it| condition(it, reasons::SCHEDULED_CONDITION)["status"] == "True" && shares_a_feed(it));
     let mut by_successor: BTreeMap<Option<String>, Vec<String>> = BTreeMap::new();
-    for key in items(&subscription["status"]["bindingClusters"]) {
+    for key in api::apps::binding_clusters(subscription) {
         let successor = successors
             .iter()
-            .find(|it| list(&it["status"]["bindingClusters"]).contains(key));
+            .find(|it| api::apps::binding_clusters(it).contains(key));
         let name = members.get(text(key)).map_or(text(key), |it| meta::name(it));
         by_successor
             .entry(successor.map(|it| qualified_name(it)))
@@ -298,10 +299,6 @@ fn add_rollback_hint(snapshot: &Snapshot, subscription: &Value, problem: &mut Pr
     }
 }
 
-fn phase(rollout: &Value) -> Option<RolloutPhase> {
-    RolloutPhase::parse(text(&rollout["status"]["phase"]))
-}
-
 fn can_undo(rollout: &Value) -> bool {
     let status = &rollout["status"];
     let earlier = if status["stableVersion"] == status["targetVersion"] {
@@ -311,7 +308,7 @@ fn can_undo(rollout: &Value) -> bool {
     };
     !status[earlier].is_null()
         && !matches!(
-            phase(rollout),
+            api::rollouts::phase(rollout),
             Some(RolloutPhase::RollingBack | RolloutPhase::RolledBack)
         )
 }
@@ -343,7 +340,7 @@ pub(crate) fn check_rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
 fn rollout(rollout: &Value) -> Option<Problem> {
     use {RolloutPhase as Phase, Severity::Error, Severity::Warning};
     let progressing = condition(rollout, reasons::PROGRESSING);
-    let (severity, reason, phrase) = match (text(&progressing["reason"]), phase(rollout)) {
+    let (severity, reason, phrase) = match (text(&progressing["reason"]), api::rollouts::phase(rollout)) {
         (reasons::ROLLOUT_BLOCKED, _) => (Error, reasons::ROLLOUT_BLOCKED, "is blocked"),
         (reasons::INVALID_ROLLOUT, _) => (Error, reasons::INVALID_ROLLOUT, "is invalid"),
         (reasons::ANOTHER_ROLLOUT, _) => (Warning, reasons::ANOTHER_ROLLOUT, "has no effect"),

@@ -28,6 +28,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// Returns `spec.clusterId` of a ManagedCluster or registration request, or an empty string.
+pub fn id(object: &Value) -> &str {
+    object["spec"]["clusterId"].as_str().unwrap_or_default()
+}
+
+/// Returns a ManagedCluster's `spec.taints`.
+pub fn taints(cluster: &Value) -> &[Value] {
+    machinery::json::list(&cluster["spec"]["taints"])
+}
+
+/// Returns whether a ManagedCluster's `status.useSocket` is true.
+pub fn uses_tunnel(cluster: &Value) -> bool {
+    cluster["status"]["useSocket"] == true
+}
+
 /// Returns a ManagedCluster's `spec.clusterId` if it matches the label of its namespace, which only the hub can write.
 pub fn trusted_id<'a>(cluster: &Value, namespace: Option<&'a Value>) -> Option<&'a str> {
     let id = meta::label(namespace?, labels::CLUSTER_ID)?;
@@ -38,7 +53,7 @@ pub fn trusted_id<'a>(cluster: &Value, namespace: Option<&'a Value>) -> Option<&
 /// and its id (which the CRD rule `self == oldSelf` protects). The member can write the stored labels, so these take
 /// precedence in cluster selection. Labels without a known value are omitted.
 pub fn identity_labels(cluster: &Value) -> impl Iterator<Item = (&'static str, &str)> {
-    let id = cluster["spec"]["clusterId"].as_str().unwrap_or_default();
+    let id = id(cluster);
     [
         (labels::CLUSTER_ID, id),
         (labels::CLUSTER_NAME, meta::name(cluster)),
@@ -68,7 +83,9 @@ pub fn is_removed(request: &Value) -> bool {
 
 /// Returns whether a ManagedCluster is cordoned: it keeps its workloads and gets no new ones.
 pub fn is_cordoned(cluster: &Value) -> bool {
-    machinery::json::items(&cluster["spec"]["taints"]).any(|taint| taint["key"] == reasons::TAINT_CORDONED)
+    taints(cluster)
+        .iter()
+        .any(|taint| taint["key"] == reasons::TAINT_CORDONED)
 }
 
 /// Returns whether a ManagedCluster is not ready and an operator has declared that it no longer runs any workloads.

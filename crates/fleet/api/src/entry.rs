@@ -227,10 +227,7 @@ pub fn entries(description: &Value) -> impl Iterator<Item = Entry> {
 
 /// Returns `spec.raw` of a Description.
 pub fn raw(description: &Value) -> &[Value] {
-    description["spec"]["raw"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default()
+    machinery::json::list(&description["spec"]["raw"])
 }
 
 /// Returns the digests of the payloads that a Description references. This is a hot path, so only entries with the

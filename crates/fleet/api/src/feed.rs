@@ -47,12 +47,7 @@ impl Feed {
 
     /// Returns all of an object's `spec.feeds`.
     pub fn all_from_spec(object: &Value) -> Vec<Self> {
-        object["spec"]["feeds"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(Self::from_value)
-            .collect()
+        crate::apps::feeds(object).iter().map(Self::from_value).collect()
     }
 
     /// Returns the feed that refers to a HelmChart or a Manifest, or `None` if the Manifest lacks its labels.

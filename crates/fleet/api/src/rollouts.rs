@@ -7,6 +7,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use machinery::ApiResource;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::crd_spec::CrdSpec;
 
@@ -15,6 +16,21 @@ pub const VERSION: &str = "v1alpha1";
 pub const ROLLOUTS: ApiResource = ApiResource::namespaced(GROUP, VERSION, "rollouts", "Rollout");
 /// The type of the Secrets that store the content of versions.
 pub const REVISION_TYPE: &str = "apps.tombolo.io/revision.v1";
+
+/// Returns a Rollout's `spec.subscription`, or an empty string.
+pub fn subscription(rollout: &Value) -> &str {
+    rollout["spec"]["subscription"].as_str().unwrap_or_default()
+}
+
+/// Returns whether a Rollout's `spec.paused` is true.
+pub fn is_paused(rollout: &Value) -> bool {
+    rollout["spec"]["paused"] == true
+}
+
+/// Returns a Rollout's `status.phase`, if it is valid.
+pub fn phase(rollout: &Value) -> Option<RolloutPhase> {
+    RolloutPhase::parse(rollout["status"]["phase"].as_str()?)
+}
 
 pub(crate) const CRD_SPECS: &[CrdSpec] = &[CrdSpec {
     resource: ROLLOUTS,

@@ -3,7 +3,7 @@
 use api::apps::{self, DescriptionPhase};
 use api::{reasons, secret};
 use jiff::Timestamp;
-use machinery::json::{items, list};
+use machinery::json::list;
 use machinery::patch::merge_patch;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
@@ -188,7 +188,7 @@ fn text(Entry { title, state, .. }: &Entry) -> Option<String> {
 
 /// The elements of a Description's `spec.charts`, each with the name of its HelmRelease.
 pub fn charts(description: &Value) -> impl Iterator<Item = (&Value, String)> {
-    items(&description["spec"]["charts"]).map(|chart| {
+    apps::charts(description).iter().map(|chart| {
         let text = |field: &str| chart[field].as_str().unwrap_or_default();
         (
             chart,

@@ -15,7 +15,6 @@ use api::labels;
 use distribution::base::base_name;
 use futures::future::BoxFuture;
 use kubeio::ObjectKey;
-use machinery::json::items;
 use machinery::meta;
 use placement::{Cluster, Strategy, Subscription, model, taints};
 use serde::{Deserialize, Serialize};
@@ -124,8 +123,7 @@ impl Snapshot {
         let mut names = placement::KeyInterner::default();
         let info = |object: &Value| {
             let parsed = Subscription::from_value_interned(object, &mut names).ok();
-            let bound = items(&object["status"]["bindingClusters"]);
-            let bound = bound.filter_map(|key| Some(key.as_str()?.split_once('/')?.0.to_owned()));
+            let bound = api::apps::bound_namespaces(object).map(str::to_owned);
             SubscriptionInfo {
                 uid: meta::uid(object).to_owned(),
                 entry: Entry {

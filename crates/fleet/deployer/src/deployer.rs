@@ -167,7 +167,7 @@ impl Deployer {
             self.orphans.record_dropped(change);
         }
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
-        let is_helm = change.object()["spec"]["deployer"] == "Helm";
+        let is_helm = apps::is_helm(change.object());
         if old.is_some() && is_helm || old.map(plan::recorded) != new.map(plan::recorded) {
             self.wake_waiting(&change.key);
         }

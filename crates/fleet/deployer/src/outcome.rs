@@ -105,8 +105,7 @@ pub fn last_seen<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value>
 
 /// Returns an object's last reported entry of `manifestStatuses`.
 pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value> {
-    let entries = description["status"]["manifestStatuses"].as_array();
-    let mut entries = entries.into_iter().flatten();
+    let mut entries = api::apps::manifest_statuses(description).iter();
     entries.find(|entry| ObjectId::from_json(entry).is_some_and(|other| other.is_same_object(id)))
 }
 

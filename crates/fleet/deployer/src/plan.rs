@@ -110,7 +110,7 @@ pub fn ids(entries: &[DesiredEntry]) -> Vec<ObjectId> {
 
 /// Returns the objects, or the Helm releases, that a Description specifies.
 pub fn desired_ids(description: &Value) -> Vec<ObjectId> {
-    if description["spec"]["deployer"] == "Helm" {
+    if api::apps::is_helm(description) {
         crate::release::for_description(description)
     } else {
         ids(&entries(description).0)
@@ -193,12 +193,10 @@ pub fn managed_ids(description: &Value, owned: impl IntoIterator<Item = ObjectId
 
 /// Returns the objects in a Description's status.
 pub fn recorded(description: &Value) -> Vec<ObjectId> {
-    description["status"]["manifestStatuses"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    api::apps::manifest_statuses(description)
+        .iter()
         .filter_map(ObjectId::from_json)
-        .filter(|_| description["spec"]["deployer"] != "Helm")
+        .filter(|_| !api::apps::is_helm(description))
         .collect()
 }
 

@@ -255,9 +255,7 @@ fn render_and_sync(
         plan.push(Action::warning(view.base, reason, message.clone()));
         message
     })?;
-    let charts = desired
-        .iter()
-        .find(|it| it["spec"]["deployer"] == Deployer::Helm.as_str());
+    let charts = desired.iter().find(|it| apps::is_helm(it));
     let digest = charts.map(release::digest);
     if meta::annotation(view.base, annotations::CHARTS_DIGEST) != digest.as_deref() {
         let patch = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest}}});
@@ -372,13 +370,13 @@ fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, 
     let mut entries = BTreeMap::new();
     for description in descriptions {
         let spec = &description["spec"];
-        for (index, chart) in spec["charts"].as_array().into_iter().flatten().enumerate() {
+        for (index, chart) in apps::charts(description).iter().enumerate() {
             entries.insert(
                 feed::from_chart(chart),
                 [&spec["raw"][index], &spec["chartRaw"][index]],
             );
         }
-        if spec["deployer"] != Deployer::Helm.as_str() {
+        if !apps::is_helm(description) {
             let objects = entry::raw(description).iter();
             let objects = objects.filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)));
             entries.extend(objects.map(|(feed, raw)| (feed, [raw, &Value::Null])));

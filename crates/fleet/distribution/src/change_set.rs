@@ -80,14 +80,7 @@ pub fn state(
 ) -> ChangeSetState {
     let mut state = ChangeSetState::default();
     // A Localization affects only the Subscriptions that are bound to its cluster.
-    let bound = subscription["status"]["bindingClusters"].as_array();
-    let is_bound = |namespace: &str| {
-        let mut keys = bound.into_iter().flatten().filter_map(Value::as_str);
-        keys.any(|key| {
-            key.split_once('/')
-                .is_some_and(|(bound_namespace, _)| bound_namespace == namespace)
-        })
-    };
+    let is_bound = |namespace: &str| apps::bound_namespaces(subscription).any(|it| it == namespace);
     let is_related =
         |it: &&Value| meta::kind(it) != apps::LOCALIZATIONS.kind || is_bound(meta::namespace(it));
     let related = related.iter().map(|it| &**it).filter(is_related);

@@ -81,7 +81,7 @@ pub fn plan(view: &View<'_>) -> Plan {
             plan.push(Action::patch(&apps::HELM_RELEASES, release, patch));
         }
     }
-    if lost.is_none() && description["spec"]["deployer"] == "Helm" && view.releases.is_empty() {
+    if lost.is_none() && apps::is_helm(description) && view.releases.is_empty() {
         // A Helm Description consists only of its releases, and no agent finalizes it.
         if let Some(patch) = remove_finalizers(description, &[finalizers::APP]) {
             plan.push(Action::patch(&apps::DESCRIPTIONS, description, patch));
@@ -121,7 +121,7 @@ pub fn left_behind_event(subscription: &Value, description: &Value, reason: &str
     let status = &description["status"];
     let list =
         |list: &Value, read: fn(&Value) -> Feed| list.as_array().into_iter().flatten().map(read).collect();
-    let remaining: Vec<Feed> = if description["spec"]["deployer"] == "Helm" {
+    let remaining: Vec<Feed> = if apps::is_helm(description) {
         list(&description["spec"]["charts"], feed::from_chart)
     } else if status["phase"] == "Uninstalling" && status["manifestStatuses"][0].is_object() {
         list(&status["manifestStatuses"], Feed::from_value)

@@ -62,11 +62,10 @@ pub fn for_cluster(subscription: Option<&Value>, inventory: Option<&Value>, name
     let Some(subscription) = subscription else {
         return Division::unknown(None, "its Subscription was deleted");
     };
-    if subscription["spec"]["schedulingStrategy"] != "Dividing" {
+    if !apps::is_dividing(subscription) {
         return Division::Undivided;
     }
-    let status = &subscription["status"];
-    let mut bound = status["bindingClusters"].as_array().into_iter().flatten();
+    let mut bound = apps::binding_clusters(subscription).iter();
     let is_cluster = |key: &Value| {
         key.as_str()
             .and_then(|key| key.split_once('/'))
@@ -75,7 +74,7 @@ pub fn for_cluster(subscription: Option<&Value>, inventory: Option<&Value>, name
     let Some(index) = bound.position(is_cluster) else {
         return Division::unknown(None, "the cluster is no longer bound");
     };
-    let Some(replicas) = status["replicas"]
+    let Some(replicas) = subscription["status"]["replicas"]
         .as_object()
         .filter(|replicas| !replicas.is_empty())
     else {
@@ -85,7 +84,7 @@ pub fn for_cluster(subscription: Option<&Value>, inventory: Option<&Value>, name
         return Division::unknown(None, "the FeedInventory does not exist");
     };
     let mut shares = Vec::new();
-    for entry in inventory["spec"]["feeds"].as_array().into_iter().flatten() {
+    for entry in apps::feeds(inventory) {
         let feed = Feed::from_value(entry);
         let list = replicas
             .get(&feed.key())

@@ -29,7 +29,7 @@ pub struct View<'a> {
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let subscription = view.subscription;
-    if meta::is_deleting(subscription) || subscription["spec"]["schedulingStrategy"] != "Dividing" {
+    if meta::is_deleting(subscription) || !apps::is_dividing(subscription) {
         return plan;
     }
     let (feeds, stateful) = match feeds(view) {

@@ -134,11 +134,8 @@ pub fn holds_for_unbound(
     let Some(min_available) = MinAvailable::from_subscription(context.subscription) else {
         return Vec::new();
     };
-    let entries = context.inventory.and_then(|it| it["spec"]["feeds"].as_array());
-    let divided = entries
-        .into_iter()
-        .flatten()
-        .filter(|entry| !entry["desiredReplicas"].is_null());
+    let entries = context.inventory.into_iter().flat_map(api::apps::feeds);
+    let divided = entries.filter(|entry| !entry["desiredReplicas"].is_null());
     let divided = divided.filter_map(|entry| {
         let feed = Feed::from_value(entry);
         let path = entry["replicaJsonPath"].as_str()?;
@@ -185,7 +182,7 @@ fn keep_undivided(
     let all = (context.all)();
     let by_cluster = by_namespace(&all);
     let counts_in = |namespace: &str| by_cluster.get(namespace).into_iter().flatten();
-    let is_dividing = context.subscription["spec"]["schedulingStrategy"] == "Dividing";
+    let is_dividing = api::apps::is_dividing(context.subscription);
     let lacks_feed =
         |namespace: &str| !counts_in(namespace).any(|it| moves::contains_feed(it.description(), feed));
     // A cluster that takes over a stateful feed waits for this one, so holding would deadlock.

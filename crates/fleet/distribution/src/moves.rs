@@ -35,7 +35,7 @@ pub struct MoveContext<'a> {
 impl<'a> MoveContext<'a> {
     /// Returns a feed's desired replicas across all clusters.
     pub(crate) fn desired(&self, feed: &Feed) -> Option<u64> {
-        let mut entries = self.inventory?["spec"]["feeds"].as_array()?.iter();
+        let mut entries = api::apps::feeds(self.inventory?).iter();
         entries
             .find(|entry| Feed::from_value(entry).is_same(feed))?
             .get("desiredReplicas")?
@@ -44,9 +44,7 @@ impl<'a> MoveContext<'a> {
 
     /// Returns the namespaces of the bound clusters, in binding order.
     pub(crate) fn bound(&self) -> impl Iterator<Item = &'a str> {
-        let bound = self.subscription["status"]["bindingClusters"].as_array();
-        let keys = bound.into_iter().flatten().filter_map(Value::as_str);
-        keys.filter_map(|key| Some(key.split_once('/')?.0))
+        api::apps::bound_namespaces(self.subscription)
     }
 
     /// Returns whether a cluster is ready. The reports of one that is not may be stale.
@@ -110,10 +108,8 @@ impl ReplicaCounts {
                 ready: number("readyReplicas"),
             }
         };
-        let entries = || {
-            let entries = self.description["status"]["manifestStatuses"].as_array();
-            entries.into_iter().flatten().map(read).collect()
-        };
+        let statuses = api::apps::manifest_statuses(&self.description);
+        let entries = || statuses.iter().map(read).collect();
         let mut reports = self.reports.get_or_init(entries).iter();
         reports.find(|report| report.feed.is_same(feed))
     }
@@ -182,11 +178,10 @@ impl ReplicaCounts {
 
 /// Returns each bound cluster's namespace and share of a feed, in binding order.
 pub(crate) fn shares<'a>(subscription: &'a Value, feed: &Feed) -> Option<Vec<(&'a str, u64)>> {
-    let status = &subscription["status"];
-    let shares = status["replicas"][feed.key()].as_array()?;
-    let bound = status["bindingClusters"].as_array()?.iter().zip(shares);
+    let shares = subscription["status"]["replicas"][feed.key()].as_array()?;
+    let bound = api::apps::binding_clusters(subscription).iter().zip(shares);
     let share = |(key, share): (&'a Value, &Value)| Some((key.as_str()?.split_once('/')?.0, share.as_u64()?));
-    Some(bound.filter_map(share).collect())
+    api::apps::is_scheduled(subscription).then(|| bound.filter_map(share).collect())
 }
 
 /// Groups replica counts by cluster namespace.

@@ -166,8 +166,8 @@ fn name(object: &Value) -> String {
 /// Returns the patch that removes a template from a Subscription's feeds.
 fn remove_feed(subscription: &Value, template: &Value) -> Action {
     let own_feed = Feed::from_template(template);
-    let feeds = subscription["spec"]["feeds"].as_array().into_iter().flatten();
-    let others: Vec<&Value> = feeds
+    let others: Vec<&Value> = apps::feeds(subscription)
+        .iter()
         .filter(|feed| {
             !own_feed
                 .as_ref()

@@ -26,7 +26,7 @@ pub struct View<'a> {
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let description = view.description;
-    if meta::is_deleting(description) || description["spec"]["deployer"] != "Helm" {
+    if meta::is_deleting(description) || !apps::is_helm(description) {
         return plan;
     }
     let desired = match build(description) {

@@ -54,12 +54,11 @@ impl WaitReason {
 fn wait_reason(view: &View<'_>) -> Option<WaitReason> {
     let (spec, status) = (&view.subscription["spec"], &view.subscription["status"]);
     let replicas = status["replicas"].as_object().filter(|it| !it.is_empty())?;
-    if spec["schedulingStrategy"] != "Dividing" {
+    if !api::apps::is_dividing(view.subscription) {
         return None;
     }
     let is_dynamic = spec["dividingScheduling"]["type"] == "Dynamic";
-    let entries = view.inventory?["spec"]["feeds"].as_array()?;
-    for entry in entries {
+    for entry in api::apps::feeds(view.inventory?) {
         let feed = Feed::from_value(entry);
         let Some(desired) = entry["desiredReplicas"].as_u64() else {
             continue;
@@ -200,8 +199,8 @@ impl SchedulerWaits {
 
 /// Returns the inputs of the scheduler's decision: the spec's hash and the replica counts.
 fn scheduling_inputs(spec: u64, view: &View<'_>) -> Value {
-    let entries = view.inventory.and_then(|it| it["spec"]["feeds"].as_array());
-    let replicas = entries.into_iter().flatten().map(|entry| {
+    let entries = view.inventory.into_iter().flat_map(api::apps::feeds);
+    let replicas = entries.map(|entry| {
         let template = view
             .template
             .and_then(|template| template(&Feed::from_value(entry)));

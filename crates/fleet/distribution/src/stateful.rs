@@ -122,13 +122,10 @@ fn delay_for_unbound(
 /// long as the Description exists.
 pub fn possibly_running(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed> {
     let counts = ReplicaCounts::new(description);
-    let entries = inventory.and_then(|it| it["spec"]["feeds"].as_array());
+    let entries = inventory.map(api::apps::feeds).unwrap_or_default();
     moves::objects(description).find_map(|object| {
         let feed = Feed::from_object(&object);
-        let entry = entries
-            .into_iter()
-            .flatten()
-            .find(|it| Feed::from_value(it).is_same(&feed));
+        let entry = entries.iter().find(|it| Feed::from_value(it).is_same(&feed));
         let path = entry
             .and_then(|it| it["replicaJsonPath"].as_str())
             .unwrap_or(REPLICAS_PATH);

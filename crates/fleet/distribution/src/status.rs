@@ -63,7 +63,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     if meta::is_deleting(subscription) {
         return plan_deletion(view);
     }
-    if !status["bindingClusters"].is_array() {
+    if !apps::is_scheduled(view.subscription) {
         return plan;
     }
     // Agents report this on their Descriptions, which users rarely read.
@@ -350,10 +350,7 @@ impl Aggregate {
         for base in view.bases {
             bases.entry(meta::namespace(base)).or_default().push(base);
         }
-        let keys = view.subscription["status"]["bindingClusters"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let keys = apps::binding_clusters(view.subscription).iter();
         let mut members = Vec::new();
         for (namespace, name) in keys.filter_map(|key| key.as_str()?.split_once('/')) {
             self.bound += 1;

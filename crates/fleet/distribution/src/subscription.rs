@@ -183,7 +183,7 @@ fn new_base(view: &View<'_>, cluster_namespace: &Value) -> Value {
             "namespace": namespace, "name": name, "labels": base_labels(subscription, cluster_namespace),
             "finalizers": [finalizers::APP],
         },
-        "spec": {"feeds": feeds(subscription)},
+        "spec": {"feeds": apps::feeds(subscription)},
     });
     if let Some(init) = meta::annotation(subscription, annotations::IS_DEFAULT_CLUSTER_INIT) {
         meta::set_annotation(&mut base, annotations::IS_DEFAULT_CLUSTER_INIT, init);
@@ -229,29 +229,16 @@ fn base_patch(subscription: &Value, base: &Value, cluster_namespace: &Value) -> 
     if meta::annotation(base, key) != meta::annotation(subscription, key) {
         patch["metadata"]["annotations"] = json!({key: meta::annotation(subscription, key)});
     }
-    if base["spec"]["feeds"] != feeds(subscription) {
-        patch["spec"] = json!({"feeds": feeds(subscription)});
+    if base["spec"]["feeds"] != json!(apps::feeds(subscription)) {
+        patch["spec"] = json!({"feeds": apps::feeds(subscription)});
     }
     (patch != json!({"metadata": {}})).then_some(patch)
 }
 
-fn feeds(subscription: &Value) -> Value {
-    let feeds = &subscription["spec"]["feeds"];
-    if feeds.is_array() {
-        feeds.clone()
-    } else {
-        json!([])
-    }
-}
-
 /// Returns the namespaces in `status.bindingClusters`, or `None` if the Subscription is not scheduled yet.
 fn bound_namespaces(subscription: &Value) -> Option<BTreeSet<String>> {
-    let bound = subscription["status"]["bindingClusters"].as_array()?.iter();
-    Some(
-        bound
-            .filter_map(|key| Some(key.as_str()?.split_once('/')?.0.to_owned()))
-            .collect(),
-    )
+    let bound = apps::bound_namespaces(subscription).map(str::to_owned);
+    apps::is_scheduled(subscription).then(|| bound.collect())
 }
 
 fn key(object: &Value) -> String {

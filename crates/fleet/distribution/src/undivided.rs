@@ -22,8 +22,7 @@ pub fn fill_missing_shares(
     division: Division,
 ) -> Division {
     let entries = context.inventory.and_then(|it| it["spec"]["feeds"].as_array());
-    let Some(entries) = entries.filter(|_| context.subscription["spec"]["schedulingStrategy"] == "Dividing")
-    else {
+    let Some(entries) = entries.filter(|_| api::apps::is_dividing(context.subscription)) else {
         return division;
     };
     let is_divided = |entry: &Value| !entry["desiredReplicas"].is_null();

@@ -128,7 +128,7 @@ impl Releases {
     async fn await_first_chart(&self) {
         self.descriptions.ready().await;
         let mut changes = self.descriptions.subscribe();
-        let described = async { while changes.next().await.object()["spec"]["deployer"] != "Helm" {} };
+        let described = async { while !apps::is_helm(changes.next().await.object()) {} };
         // A HelmRelease may have outlived its Description.
         let one = ListOptions {
             limit: 1,
@@ -218,7 +218,7 @@ impl Controller<'_> {
     fn description_changed(&self, change: &Change) {
         self.reports.add_after(change.key.name.clone(), DEBOUNCE);
         // An uninstall may have waited for its custom objects.
-        if change.object()["spec"]["deployer"] != "Helm" {
+        if !apps::is_helm(change.object()) {
             self.requeue_removals();
         }
     }

@@ -80,19 +80,15 @@ impl Cluster {
     pub fn from_value(object: &Value) -> Option<Self> {
         let metadata = &object["metadata"];
         let key = ClusterKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?);
-        let taints = object["spec"]["taints"].as_array();
         // A cluster that keeps its objects stays bound until its agent can no longer act on a deleted Description.
         let has = |annotation: &str| metadata["annotations"][annotation] == "true";
         let is_detaching = has(api::annotations::KEEP) && !has(api::annotations::DETACHED);
         Some(Self {
             key,
             labels: labels(object),
-            taints: taints.into_iter().flatten().map(Taint::from_value).collect(),
+            taints: clusters::taints(object).iter().map(Taint::from_value).collect(),
             deleting: !metadata["deletionTimestamp"].is_null() && !is_detaching,
-            id: object["spec"]["clusterId"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            id: clusters::id(object).to_owned(),
             predictor: Predictor::from_value(object),
             health: Health::from_value(object),
         })
@@ -157,7 +153,7 @@ pub struct InventoryFeed {
 
 impl Inventory {
     pub fn from_value(object: &Value) -> Self {
-        let feeds = object["spec"]["feeds"].as_array().into_iter().flatten();
+        let feeds = api::apps::feeds(object).iter();
         let entry = |feed: &Value| InventoryFeed {
             stateful: stateful::is_stateful_feed(object, &Feed::from_value(feed)),
             feed: Feed::from_value(feed),

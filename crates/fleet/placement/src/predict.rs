@@ -51,8 +51,8 @@ impl Predictor {
         if status["predictorDirectAccess"] == true {
             return Self::Direct(address.to_owned());
         }
-        let id = cluster["spec"]["clusterId"].as_str().unwrap_or_default();
-        if status["useSocket"] != true || machinery::names::is_dns1123_subdomain(id).is_err() {
+        let id = api::clusters::id(cluster);
+        if !api::clusters::uses_tunnel(cluster) || machinery::names::is_dns1123_subdomain(id).is_err() {
             return Self::Unreachable;
         }
         let (group, version) = (api::proxies::GROUP, api::proxies::VERSION);

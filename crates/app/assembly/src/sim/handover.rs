@@ -175,11 +175,11 @@ impl Intent {
                 missing.push(format!("{key} is left"));
                 continue;
             };
-            let list = |field: &str| live["status"][field].as_array().into_iter().flatten();
-            let applied = list("conditions").find(|it| it["type"] == reasons::APPLIED);
+            let applied = machinery::json::items(&live["status"]["conditions"])
+                .find(|it| it["type"] == reasons::APPLIED);
             if !self.sides.values().any(|side| *side == subscription.side) {
                 // A Subscription that selects no cluster stays in its last ones.
-                for (_, cluster) in list("bindingClusters").filter_map(|it| it.as_str()?.split_once('/')) {
+                for (_, cluster) in apps::bound_clusters(live) {
                     allowed.extend(subscription.objects().map(|(key, _)| (cluster.to_owned(), key)));
                 }
             } else if !has_conflict && applied.is_none_or(|it| it["status"] != "True") {

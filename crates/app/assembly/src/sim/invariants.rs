@@ -71,17 +71,10 @@ fn keeps_identity(_: &World, change: &Change<'_>) -> Option<String> {
 /// A replicated Subscription stays bound to every cluster that it selects.
 fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
     let (key, old, new) = (change.key, change.old?, change.new?);
-    let clusters = |it: &Value| {
-        it["status"]["bindingClusters"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default()
-    };
-    let divides = new["spec"]["schedulingStrategy"] == "Dividing";
-    if key.resource.as_str() != SUBSCRIPTIONS || divides || meta::is_deleting(new) {
+    if key.resource.as_str() != SUBSCRIPTIONS || api::apps::is_dividing(new) || meta::is_deleting(new) {
         return None;
     }
-    let (before, after) = (clusters(old), clusters(new));
+    let (before, after) = (api::apps::binding_clusters(old), api::apps::binding_clusters(new));
     if before == after {
         return None;
     }
@@ -103,11 +96,7 @@ fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
 
 /// Whether a Subscription selects a cluster. The scenarios use `matchLabels` only.
 fn selects(subscription: &Value, cluster: &Value) -> bool {
-    let mut subscribers = subscription["spec"]["subscribers"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    subscribers.any(|it| {
+    machinery::json::items(&subscription["spec"]["subscribers"]).any(|it| {
         let mut labels = it["clusterAffinity"]["matchLabels"]
             .as_object()
             .into_iter()
@@ -216,8 +205,7 @@ fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
             let base = bases
                 .find(|(it, base_object)| it.namespace == key.namespace && meta::uid(base_object) == base);
             // A Base has one Description for its charts, and one for its other feeds.
-            let is_for_it =
-                |feed: &Value| (feed["kind"] == "HelmChart") == (old["spec"]["deployer"] == "Helm");
+            let is_for_it = |feed: &Value| (feed["kind"] == "HelmChart") == api::apps::is_helm(old);
             let needs_it = |base: &Value| {
                 base["spec"]["feeds"]
                     .as_array()
@@ -444,10 +432,7 @@ fn check_binding(
         return BTreeMap::new();
     };
     let status = &subscription["status"];
-    let keys = status["bindingClusters"].as_array().into_iter().flatten();
-    let names: Vec<&str> = keys
-        .filter_map(|it| it.as_str()?.split_once('/').map(|(_, name)| name))
-        .collect();
+    let names: Vec<&str> = api::apps::bound_clusters(subscription).map(|it| it.1).collect();
     let found: BTreeSet<&str> = names.iter().copied().collect();
     for name in application.weights.keys() {
         if !found.contains(name.as_str()) {
@@ -574,11 +559,10 @@ fn check_status(world: &World, application: &Application, missing: &mut Vec<Stri
             "the parent does not say that everything is applied: {message}"
         ));
     }
-    let statuses = subscription["status"]["aggregatedStatuses"].as_array();
     for object in &application.objects {
         let mut reported: BTreeMap<&str, &Value> = BTreeMap::new();
         let mut summary = &Value::Null;
-        for status in statuses.into_iter().flatten() {
+        for status in api::apps::aggregated_statuses(subscription) {
             if key_of(status) == *object {
                 summary = &status["feedStatusSummary"];
                 let details = status["feedStatusDetails"].as_array().into_iter().flatten();

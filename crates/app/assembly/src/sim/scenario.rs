@@ -729,7 +729,7 @@ impl Run<'_> {
             .as_str()
             .and_then(|text| STANDARD.decode(text).ok())
             .unwrap_or_default();
-        let id = cluster["spec"]["clusterId"].as_str().unwrap_or_default();
+        let id = clusters::id(cluster);
         let path = format!(
             "/apis/{}/{}/sockets/{id}/proxy/direct/api/v1/namespaces/{NAMESPACE}",
             api::proxies::GROUP,

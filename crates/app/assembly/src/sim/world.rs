@@ -145,7 +145,7 @@ impl Availability {
 
 /// Returns the number of a feed's replicas that must be ready at any time.
 fn declared_min_available(subscription: &Value, feed: &Value) -> u64 {
-    let divided = subscription["spec"]["schedulingStrategy"] == "Dividing";
+    let divided = api::apps::is_dividing(subscription);
     let Some(text) = meta::annotation(subscription, annotations::MIN_AVAILABLE) else {
         return 0;
     };
@@ -420,12 +420,12 @@ impl World {
         if requested.generation == generation {
             return;
         }
-        let raws = new["spec"]["raw"].as_array().into_iter().flatten();
+        let raws = api::entry::raw(new).iter();
         let raws = raws.filter_map(|raw| STANDARD.decode(raw.as_str()?).ok());
         let objects = raws.filter_map(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
-        let now = match new["spec"]["charts"].as_array().filter(|it| !it.is_empty()) {
-            Some(charts) => charts.iter().map(|chart| release(&chart["name"])).collect(),
-            None => objects.map(|object| key_of(&object)).collect(),
+        let now = match api::apps::charts(new) {
+            [] => objects.map(|object| key_of(&object)).collect(),
+            charts => charts.iter().map(|chart| release(&chart["name"])).collect(),
         };
         let before = std::mem::replace(&mut requested.now, now);
         let dropped = before.difference(&requested.now);
@@ -440,7 +440,7 @@ impl World {
             return;
         };
         let uid = meta::uid(new).to_owned();
-        for feed in new["spec"]["feeds"].as_array().into_iter().flatten() {
+        for feed in api::apps::feeds(new) {
             let key = if feed["kind"] == "HelmChart" {
                 release(&feed["name"])
             } else {
@@ -452,10 +452,7 @@ impl World {
             }
             self.fed.entry(uid.clone()).or_default().insert(key);
         }
-        let clusters = new["status"]["bindingClusters"].as_array().into_iter().flatten();
-        let clusters: BTreeSet<&str> = clusters
-            .filter_map(|it| it.as_str()?.split_once('/').map(|(namespace, _)| namespace))
-            .collect();
+        let clusters: BTreeSet<&str> = api::apps::bound_namespaces(new).collect();
         let range = (uid.clone(), String::new())..;
         for (_, bound) in self
             .bound

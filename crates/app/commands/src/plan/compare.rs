@@ -195,9 +195,8 @@ impl Comparison<'_> {
         let planned: BTreeSet<ClusterKey> = if self.before.deleting {
             BTreeSet::new()
         } else {
-            let bound = self.after["status"]["bindingClusters"].as_array();
-            let bound = bound.into_iter().flatten();
-            bound.filter_map(|key| key.as_str()?.parse().ok()).collect()
+            let bound = api::apps::bound_keys(self.after);
+            bound.filter_map(|key| key.parse().ok()).collect()
         };
         let bound = self.before.bound.clusters.iter();
         let mut current: BTreeSet<ClusterKey> = bound.map(|key| ClusterKey::clone(key)).collect();
@@ -329,7 +328,7 @@ fn decode(description: &Value) -> Result<Vec<Content>, Error> {
             })
             .collect()
     };
-    if description["spec"]["deployer"] != "Helm" {
+    if !api::apps::is_helm(description) {
         let entries = list("raw")?
             .into_iter()
             .map(|document| match Entry::from_object(document)? {

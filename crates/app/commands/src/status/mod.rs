@@ -228,7 +228,7 @@ pub async fn read_snapshot(
         .clusters
         .iter()
         .flatten()
-        .any(|it| clusters::uses_tunnel(it))
+        .any(|it| api::clusters::uses_tunnel(it))
     {
         match clusters::tunnels(lister).await {
             Ok(tunnels) => snapshot.tunnels = Some(tunnels),

@@ -7,9 +7,8 @@ use std::time::Duration;
 use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
 use api::labels::SUBSCRIPTION_UID;
 use commands::{Explanation, Lister as _};
-use machinery::json::items;
 use machinery::{ApiError, meta};
-use overview::{Snapshot, text};
+use overview::Snapshot;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
@@ -51,9 +50,7 @@ pub(super) async fn load(
     clusters.retain(|it| it.member().is_some());
     let field = (clusters.len() >= FILTER_FROM || !filter.is_empty()).then(|| filter.field());
     clusters.retain(|it| filter.matches(it.object));
-    let keys: BTreeSet<_> = items(&subscription["status"]["bindingClusters"])
-        .filter_map(|it| text(it).split_once('/'))
-        .collect();
+    let keys: BTreeSet<_> = api::apps::bound_clusters(&subscription).collect();
     let bound = clusters
         .iter()
         .filter(|it| keys.contains(&(meta::namespace(it.object), it.name())));

@@ -10,7 +10,6 @@ use api::labels::SUBSCRIPTION_UID;
 use api::reasons::READY;
 use commands::Lister as _;
 use kubeio::query_string;
-use machinery::json::items;
 use machinery::quantity::Quantity;
 use machinery::{ApiError, meta};
 use overview::{condition, has_lost_tunnel, qualified_name, search_lag, text};
@@ -226,7 +225,7 @@ fn applications(
     let key = qualified_name(member);
     let bound = subscriptions
         .iter()
-        .filter(|it| items(&it["status"]["bindingClusters"]).any(|it| *it == key));
+        .filter(|it| api::apps::bound_keys(it).any(|it| it == key));
     let state = |subscription: &Arc<Value>| {
         let matching = descriptions
             .iter()

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use machinery::meta;
-use overview::{PodCause, Report, Severity, Snapshot, SubscriptionStatus, pluralize, qualified_name, text};
+use overview::{PodCause, Report, Severity, Snapshot, SubscriptionStatus, pluralize, qualified_name};
 
 use super::{Location, href};
 use crate::view::{Block, Cell, Health, Problem, Section, Status, link};
@@ -96,7 +96,7 @@ fn page_of(problem: &overview::Problem, snapshot: &Snapshot) -> Option<String> {
             Some(format!(
                 "/applications/{}/{}",
                 meta::namespace(rollout),
-                text(&rollout["spec"]["subscription"])
+                api::rollouts::subscription(rollout)
             ))
         }
         _ => None,

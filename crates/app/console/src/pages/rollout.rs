@@ -84,7 +84,7 @@ pub(super) fn section(subscription: &Value, rollout: &Value) -> Section {
         .iter()
         .map(|it| ["cluster", "reason"].map(|field| text(&it[field]).into()));
     blocks.extend((!failures.is_empty()).then(|| Block::table(["Failed in", "Reason"], rows)));
-    if rollout["spec"]["paused"] == true && name != "Paused" {
+    if api::rollouts::is_paused(rollout) && name != "Paused" {
         blocks.push(Block::Notice(Health::Warning.status(
             "Paused: nothing new is delivered or retried until you resume it",
         )));

@@ -61,7 +61,7 @@ impl Deployer {
             });
         match (&change.old, &change.new) {
             // A Subscription that is already scheduled when first seen may be in the middle of an edit.
-            (None, Some(new)) if new["status"]["bindingClusters"].is_array() => self.settle.edited(new),
+            (None, Some(new)) if apps::is_scheduled(new) => self.settle.edited(new),
             (Some(_), Some(new)) if is_edit => self.settle.edited(new),
             (Some(old), None) => {
                 self.settle.forget(old);
@@ -149,7 +149,7 @@ impl Deployer {
     }
 
     fn on_description(&self, change: &Change) {
-        let has_work = |it: &Value| meta::is_deleting(it) || it["spec"]["deployer"] == "Helm";
+        let has_work = |it: &Value| meta::is_deleting(it) || apps::is_helm(it);
         let is_changed = changed(change, &["/metadata", "/spec"]);
         if is_changed && change.new.as_deref().is_some_and(has_work) {
             self.queue.add(Job::Description(change.key.clone()));
@@ -470,7 +470,7 @@ impl Deployer {
             return;
         }
         let states = [&change.old, &change.new].into_iter().flatten();
-        let name = |it: &Value| it["spec"]["subscription"].as_str().unwrap_or_default().to_owned();
+        let name = |it: &Value| rollouts::subscription(it).to_owned();
         let names: BTreeSet<String> = states.map(|it| name(it)).collect();
         let existence_changed = differs(change, |it| (name(it), is_deleting(it)));
         for name in names {
@@ -573,9 +573,7 @@ impl Deployer {
 
 /// Returns how long to batch the reports of a Subscription's clusters.
 fn batch_delay(subscription: &Value) -> Duration {
-    let bound = subscription["status"]["bindingClusters"]
-        .as_array()
-        .map_or(0, Vec::len);
+    let bound = apps::binding_clusters(subscription).len();
     BATCH_DELAY_PER_CLUSTER.saturating_mul(u32::try_from(bound).unwrap_or(u32::MAX))
 }
 

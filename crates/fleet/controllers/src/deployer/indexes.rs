@@ -143,7 +143,7 @@ pub(crate) fn subscription_key(namespace: &str, name: &str) -> IndexKey {
 }
 
 fn rollout_keys(object: &Value) -> Vec<IndexKey> {
-    let name = object["spec"]["subscription"].as_str().unwrap_or_default();
+    let name = rollouts::subscription(object);
     vec![subscription_key(meta::namespace(object), name)]
 }
 
@@ -168,14 +168,9 @@ fn label_keys<'a>(object: &'a Value, keys: &'a [&str]) -> impl Iterator<Item = I
 }
 
 fn subscription_keys(object: &Value) -> Vec<IndexKey> {
-    let bound = object["status"]["bindingClusters"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let bound = bound.filter_map(|key| key.as_str()?.split_once('/'));
     let mut keys = vec![IndexKey::Uid(meta::uid(object).to_owned())];
     keys.extend(api::change_set::completed(object).map(|set| IndexKey::ChangeSet(set.to_owned())));
-    keys.extend(bound.map(|(namespace, _)| IndexKey::Namespace(namespace.to_owned())));
+    keys.extend(apps::bound_namespaces(object).map(|it| IndexKey::Namespace(it.to_owned())));
     keys.extend(feed_keys(object));
     keys
 }

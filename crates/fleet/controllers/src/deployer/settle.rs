@@ -73,12 +73,6 @@ pub(super) struct BaseInputs<'a> {
     pub(super) template: &'a Lookup<'a>,
 }
 
-fn is_bound(subscription: &Value, namespace: &str) -> bool {
-    let mut keys =
-        machinery::json::items(&subscription["status"]["bindingClusters"]).filter_map(Value::as_str);
-    keys.any(|key| key.split_once('/').is_some_and(|(it, _)| it == namespace))
-}
-
 impl Deployer {
     /// Records an edit for every Subscription with one of these index keys.
     pub(super) fn edited(&self, index_keys: &[IndexKey]) {
@@ -117,7 +111,7 @@ impl Deployer {
         // Old feeds with new templates would be half of an edit. The Base of an unbound cluster keeps its old feeds.
         if inputs.base["spec"]["feeds"] != subscription["spec"]["feeds"]
             && Feed::all_from_spec(inputs.base) != Feed::all_from_spec(subscription)
-            && is_bound(subscription, meta::namespace(inputs.base))
+            && apps::bound_namespaces(subscription).any(|it| it == meta::namespace(inputs.base))
         {
             return hold("the Base does not have the new feeds yet", Outcome::Done);
         }

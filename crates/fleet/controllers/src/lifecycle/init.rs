@@ -63,7 +63,7 @@ pub(super) fn init_state(cluster: &Value, init: Init<'_>) -> InitState {
         .map(|it| meta::uid(it));
     let is_owned = |it: &&Arc<Value>| owner.is_some() && meta::label(it, labels::CONFIG_UID) == owner;
     let mut owned = descriptions.iter().filter(is_owned).peekable();
-    if owned.peek().is_some() && owned.all(|it| it["status"]["phase"] == "Success") {
+    if owned.peek().is_some() && owned.all(|it| api::apps::is_success(it)) {
         return InitState::Done { base };
     }
     InitState::Waiting {

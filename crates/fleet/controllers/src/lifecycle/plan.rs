@@ -164,8 +164,8 @@ fn spec_patch(
     now: Timestamp,
 ) -> Option<Value> {
     let mut patch = json!({});
-    let current = cluster["spec"]["taints"].as_array().cloned().unwrap_or_default();
-    let desired = taints(&current, conditions);
+    let current = clusters::taints(cluster);
+    let desired = taints(current, conditions);
     if desired != current {
         patch["spec"] = json!({"taints": desired});
     }

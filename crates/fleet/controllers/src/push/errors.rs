@@ -126,8 +126,8 @@ fn plan(description: &Value, message: String, now: Timestamp) -> Plan {
     } else {
         (Progress::Done(&problems), reasons::UNSUCCESSFULLY_DEPLOYED)
     };
-    let manifests = description["status"]["manifestStatuses"].as_array().cloned();
-    let status = outcome::status(description, progress, manifests.unwrap_or_default(), now);
+    let manifests = apps::manifest_statuses(description).to_vec();
+    let status = outcome::status(description, progress, manifests, now);
     let Some(mut patch) = outcome::status_patch(description, status) else {
         return plan;
     };

@@ -174,7 +174,7 @@ async fn snapshot(
     request: &Value,
     cluster_namespace: Option<&str>,
 ) -> Result<plan::View, Error> {
-    let id = request["spec"]["clusterId"].as_str().unwrap_or_default();
+    let id = clusters::id(request);
     let mut view = plan::View {
         request: request.clone(),
         waits_for_init: shared.cluster_init,

@@ -90,7 +90,7 @@ pub fn plan(view: &View) -> Plan {
     if !is_open(request) {
         return plan;
     }
-    let id = request["spec"]["clusterId"].as_str().unwrap_or_default();
+    let id = clusters::id(request);
     if !is_named_after(request, id) {
         let message = format!(
             "ClusterRegistrationRequest must be named \"{}\", after spec.clusterId",
@@ -142,7 +142,7 @@ pub fn renews_own_token(cluster: &Value, now: Timestamp) -> bool {
 pub fn maintain(view: &View) -> Plan {
     let mut plan = Plan::default();
     let request = &view.request;
-    let id = request["spec"]["clusterId"].as_str().unwrap_or_default();
+    let id = clusters::id(request);
     if !is_approved(request) || !is_named_after(request, id) {
         return plan;
     }

@@ -109,7 +109,7 @@ impl Deployer {
             return;
         }
         // Do not repeat the success event after a restart.
-        if previous.is_none() && problems.is_empty() && description["status"]["phase"] == "Success" {
+        if previous.is_none() && problems.is_empty() && apps::is_success(description) {
             return;
         }
         if problems.is_empty() {

@@ -55,7 +55,7 @@ fn reconstruct(
     let mut templates = Vec::new();
     for description in descriptions {
         let spec = &description["spec"];
-        for (index, chart) in spec["charts"].as_array().into_iter().flatten().enumerate() {
+        for (index, chart) in apps::charts(description).iter().enumerate() {
             let feed = feed::from_chart(chart);
             let template = if is_changed(&feed) {
                 serde_json::from_slice(&secret::decode(&spec["chartRaw"][index])?).ok()?

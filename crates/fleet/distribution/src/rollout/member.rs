@@ -60,11 +60,9 @@ impl Member {
                 *newest = base;
             }
         }
-        let bound = subscription["status"]["bindingClusters"].as_array();
         let shares = subscription["status"]["replicas"].as_object();
-        let mut members: Vec<Self> = bound
-            .into_iter()
-            .flatten()
+        let mut members: Vec<Self> = apps::binding_clusters(subscription)
+            .iter()
             .enumerate()
             .filter_map(|(index, key)| {
                 let (namespace, name) = key.as_str()?.split_once('/')?;

@@ -122,7 +122,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     let mut retained = Retained::default();
     match (active_rollout, view.subscription) {
         (Some(rollout), None) => {
-            let subscription = rollout["spec"]["subscription"].as_str().unwrap_or_default();
+            let subscription = api::rollouts::subscription(rollout);
             let message = format!("Subscription {subscription} does not exist");
             // A later Subscription of the same name must start from scratch.
             let state = State::from_rollout(rollout).reset();

@@ -84,18 +84,14 @@ impl ClusterReport {
         let own: Vec<&Arc<Value>> = own.copied().collect();
         let mut feeds = BTreeMap::new();
         for description in &own {
-            let applied = is_success(description);
-            for entry in description["status"]["manifestStatuses"]
-                .as_array()
-                .into_iter()
-                .flatten()
-            {
+            let applied = apps::is_success(description);
+            for entry in apps::manifest_statuses(description) {
                 feeds.insert(
                     identity(&Feed::from_value(entry)),
                     parse_entry(entry, description),
                 );
             }
-            for chart in description["spec"]["charts"].as_array().into_iter().flatten() {
+            for chart in apps::charts(description) {
                 let chart = Feed {
                     kind: HELM_CHART.to_owned(),
                     api_version: apps::HELM_CHARTS.api_version(),
@@ -108,8 +104,8 @@ impl ClusterReport {
                     .or_insert_with(|| FeedReport::without_numbers(cause));
             }
         }
-        let generic = || own.iter().filter(|it| it["spec"]["deployer"] != "Helm");
-        let count = |it: &&Arc<Value>| it["spec"]["raw"].as_array().map_or(0, Vec::len);
+        let generic = || own.iter().filter(|it| !apps::is_helm(it));
+        let count = |it: &&Arc<Value>| api::entry::raw(it).len();
         // Tombolo's agent reports every object. Clusternet's, which writes no conditions, reports some or none.
         let unlisted = generic()
             .any(|it| !it["status"]["conditions"].is_array())
@@ -164,17 +160,13 @@ impl ClusterReport {
     }
 }
 
-fn is_success(description: &Value) -> bool {
-    description["status"]["phase"] == "Success"
-}
-
 /// Returns why a Description's current spec is not applied.
 fn unapplied(description: &Value) -> Option<String> {
     let status = &description["status"];
     if is_outdated(description) {
         return Some(OUTDATED.to_owned());
     }
-    if !is_success(description) {
+    if !apps::is_success(description) {
         let text = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
         let phase = || text("phase").map(|phase| format!("the Description is in phase {phase}"));
         let fallback = || "the Description is not applied yet".to_owned();
@@ -293,7 +285,7 @@ pub(super) fn parse_entry(entry: &Value, description: &Value) -> FeedReport {
             let cause = if status.is_object() {
                 behind().or_else(|| health::problem(&feed, status))
             } else {
-                (!is_success(description) || has_replicas(&feed)).then(|| NOT_APPLIED.to_owned())
+                (!apps::is_success(description) || has_replicas(&feed)).then(|| NOT_APPLIED.to_owned())
             };
             return FeedReport {
                 cause,

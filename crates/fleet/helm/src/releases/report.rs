@@ -112,9 +112,8 @@ impl Controller<'_> {
 
     async fn write_report(&self, name: &str) -> Result<Outcome, kubeio::Error> {
         let (config, namespace) = (self.config, Some(self.config.namespace.as_str()));
-        let should_report = |it: &Value| {
-            it["spec"]["deployer"] == "Helm" && (self.mode == Mode::Deploy || meta::is_deleting(it))
-        };
+        let should_report =
+            |it: &Value| apps::is_helm(it) && (self.mode == Mode::Deploy || meta::is_deleting(it));
         let Some(description) = config
             .descriptions
             .get(namespace, name)

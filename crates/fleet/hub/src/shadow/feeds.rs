@@ -10,7 +10,6 @@ use api::annotations::KUBECTL_LAST_APPLIED;
 use api::apps::SUBSCRIPTIONS;
 use api::feed::Feed;
 use clock::fnv1a;
-use machinery::json::list;
 use machinery::{ApiError, ApiResource, Reason, meta};
 use rest::UserInfo;
 use rest::authz::Attributes;
@@ -243,7 +242,7 @@ impl Shadow {
             let Some(live) = self.client.get_subscription(namespace, name).await? else {
                 return Ok(());
             };
-            let before = list(&live["spec"]["feeds"]);
+            let before = api::apps::feeds(&live);
             let mut feeds = before.to_vec();
             edit(&mut feeds);
             if feeds == before {
