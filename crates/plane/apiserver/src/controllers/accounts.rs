@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use machinery::{ApiError, Cause};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
@@ -35,7 +34,45 @@ impl AccountController {
         }
     }
 
-    async fn sync(&self, namespace: &SmolStr) -> Result<Requeue, ApiError> {
+    async fn create(&self, namespace: &str, plural: &str, object: &Value) -> Result<(), ApiError> {
+        let is_terminating = |cause: &Cause| cause.reason == "NamespaceTerminating";
+        match self
+            .api
+            .create(&format!("/api/v1/namespaces/{namespace}/{plural}"), object)
+            .await
+        {
+            Err(error) if error.code == 409 => Ok(()),
+            // The namespace went away or is about to. What else admission refuses, it may let in later.
+            Err(error) if error.code == 404 || error.causes.iter().any(is_terminating) => Ok(()),
+            done => done.map(drop),
+        }
+    }
+}
+
+impl Controller for AccountController {
+    type Key = SmolStr;
+    const NAME: &'static str = "accounts";
+
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
+        match event {
+            WatchEvent::Put(object) => match object.key.resource.as_str() {
+                "namespaces" if !object.head.deleting => dirty.push(object.key.name.clone()),
+                "configmaps" if object.key.name == ROOT_CA_CONFIG_MAP => {
+                    dirty.push(object.key.namespace.clone())
+                }
+                _ => {}
+            },
+            WatchEvent::Deleted(object) => match (object.key.resource.as_str(), object.key.name.as_str()) {
+                ("serviceaccounts", DEFAULT_ACCOUNT) | ("configmaps", ROOT_CA_CONFIG_MAP) => {
+                    dirty.push(object.key.namespace.clone());
+                }
+                _ => {}
+            },
+            WatchEvent::Reset(_) | WatchEvent::Synced => {}
+        }
+    }
+
+    async fn reconcile(&self, namespace: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
         let get = async |plural: &str, namespace: &str, name: &str| {
             let key = Key::new(&Resource::new("", plural), namespace, name);
             self.source.get(&key).await.map_err(error::from_source)
@@ -88,51 +125,5 @@ impl AccountController {
             }
         }
         Ok(Requeue::No)
-    }
-
-    async fn create(&self, namespace: &str, plural: &str, object: &Value) -> Result<(), ApiError> {
-        let is_terminating = |cause: &Cause| cause.reason == "NamespaceTerminating";
-        match self
-            .api
-            .create(&format!("/api/v1/namespaces/{namespace}/{plural}"), object)
-            .await
-        {
-            Err(error) if error.code == 409 => Ok(()),
-            // The namespace went away or is about to. What else admission refuses, it may let in later.
-            Err(error) if error.code == 404 || error.causes.iter().any(is_terminating) => Ok(()),
-            done => done.map(drop),
-        }
-    }
-}
-
-impl Controller for AccountController {
-    type Key = SmolStr;
-    const NAME: &'static str = "accounts";
-
-    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
-        match event {
-            WatchEvent::Put(object) => match object.key.resource.as_str() {
-                "namespaces" if !object.head.deleting => dirty.push(object.key.name.clone()),
-                "configmaps" if object.key.name == ROOT_CA_CONFIG_MAP => {
-                    dirty.push(object.key.namespace.clone())
-                }
-                _ => {}
-            },
-            WatchEvent::Deleted(object) => match (object.key.resource.as_str(), object.key.name.as_str()) {
-                ("serviceaccounts", DEFAULT_ACCOUNT) | ("configmaps", ROOT_CA_CONFIG_MAP) => {
-                    dirty.push(object.key.namespace.clone());
-                }
-                _ => {}
-            },
-            WatchEvent::Reset(_) | WatchEvent::Synced => {}
-        }
-    }
-
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a SmolStr,
-        _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
     }
 }

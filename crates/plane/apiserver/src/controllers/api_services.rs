@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use machinery::json::list;
 use machinery::{ApiError, conditions};
 use rest::pki::ServingCertificate;
 use serde_json::{Value, json};
@@ -83,9 +83,7 @@ impl ApiServiceController {
         let mut registration = self.register(&server, name, &object["spec"]);
         let (mut found, next) = check_availability(&server, &mut registration).await;
         found["lastTransitionTime"] = conditions::time(server.env().now()).into();
-        let before = object["status"]["conditions"]
-            .as_array()
-            .map_or(&[][..], Vec::as_slice);
+        let before = list(&object["status"]["conditions"]);
         let after = conditions::merge(before, found);
         registration.conditions = json!(after);
         server.aggregator.set(name, Some(registration));
@@ -178,11 +176,7 @@ impl Controller for ApiServiceController {
         }
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a SmolStr,
-        _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
+    async fn reconcile(&self, key: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
+        self.sync(key).await
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use machinery::{ApiError, meta};
 use serde_json::Value;
 use smol_str::SmolStr;
@@ -30,8 +29,22 @@ impl TokenCleaner {
             env: server.env().clone(),
         }
     }
+}
 
-    async fn sync(&self, name: &SmolStr) -> Result<Requeue, ApiError> {
+impl Controller for TokenCleaner {
+    type Key = SmolStr;
+    const NAME: &'static str = "bootstrap-tokens";
+
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
+        if let WatchEvent::Put(object) = event
+            && object.key.namespace == NAMESPACE
+            && object.key.name.starts_with("bootstrap-token-")
+        {
+            dirty.push(object.key.name.clone());
+        }
+    }
+
+    async fn reconcile(&self, name: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
         let key = Key::new(&Resource::new("", "secrets"), NAMESPACE, name);
         let Some(found) = self.source.get(&key).await.map_err(error::from_source)? else {
             return Ok(Requeue::No);
@@ -63,27 +76,5 @@ impl TokenCleaner {
             Err(error) if error.code == 404 => Ok(Requeue::No),
             done => done.map(|_| Requeue::No),
         }
-    }
-}
-
-impl Controller for TokenCleaner {
-    type Key = SmolStr;
-    const NAME: &'static str = "bootstrap-tokens";
-
-    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
-        if let WatchEvent::Put(object) = event
-            && object.key.namespace == NAMESPACE
-            && object.key.name.starts_with("bootstrap-token-")
-        {
-            dirty.push(object.key.name.clone());
-        }
-    }
-
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a SmolStr,
-        _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
     }
 }

@@ -3,7 +3,6 @@
 
 use std::sync::{Arc, Weak};
 
-use futures::future::BoxFuture;
 use machinery::ApiError;
 use smol_str::SmolStr;
 
@@ -19,14 +18,6 @@ impl CrdController {
     pub(super) fn new(server: &Arc<ApiServer>) -> Self {
         Self(Arc::downgrade(server))
     }
-
-    async fn sync(&self, name: &SmolStr) -> Result<Requeue, ApiError> {
-        let Some(server) = self.0.upgrade() else {
-            return Ok(Requeue::No);
-        };
-        let is_pending = reconcile(&server, name).await.map_err(error::from_source)?;
-        Ok(if is_pending { Requeue::Backoff } else { Requeue::No })
-    }
 }
 
 impl Controller for CrdController {
@@ -39,11 +30,11 @@ impl Controller for CrdController {
         }
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a SmolStr,
-        _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
+    async fn reconcile(&self, name: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
+        let Some(server) = self.0.upgrade() else {
+            return Ok(Requeue::No);
+        };
+        let is_pending = reconcile(&server, name).await.map_err(error::from_source)?;
+        Ok(if is_pending { Requeue::Backoff } else { Requeue::No })
     }
 }

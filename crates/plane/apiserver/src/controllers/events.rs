@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clock::Env;
 use jiff::{SignedDuration, Timestamp};
+use machinery::json::items;
 use serde_json::Value;
 use source::{Change, Error, Expect, ObjectSource, Resource, Write};
 use tokio_util::sync::CancellationToken;
@@ -52,10 +53,7 @@ async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Err
 
 /// Whether an event last happened and was last written long ago. Times in the future do not keep it.
 fn is_expired(event: &Value, now: Timestamp) -> bool {
-    let writes = event["metadata"]["managedFields"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let writes = items(&event["metadata"]["managedFields"]);
     [
         &event["series"]["lastObservedTime"],
         &event["lastTimestamp"],

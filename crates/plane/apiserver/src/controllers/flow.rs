@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fairness::{FlowSchema, defaults};
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::try_join_all;
 use machinery::{ApiError, conditions, meta};
 use serde_json::{Value, json};
 use source::{ObjectSource, Resource};
@@ -117,7 +117,7 @@ impl Controller for FlowController {
         dirty.push(());
     }
 
-    fn reconcile<'a>(&'a self, (): &'a (), _: &'a mut Vec<()>) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync())
+    async fn reconcile(&self, (): &(), _: &mut Vec<()>) -> Result<Requeue, ApiError> {
+        self.sync().await
     }
 }

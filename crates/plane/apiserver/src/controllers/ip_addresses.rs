@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
-use futures::future::BoxFuture;
 use machinery::ApiError;
 use serde_json::json;
 use source::{Key, Object, ObjectSource};
@@ -116,11 +115,11 @@ impl Controller for IpAddressController {
         }
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        (service, address): &'a Self::Key,
-        _: &'a mut Vec<Self::Key>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(service, *address))
+    async fn reconcile(
+        &self,
+        (service, address): &Self::Key,
+        _: &mut Vec<Self::Key>,
+    ) -> Result<Requeue, ApiError> {
+        self.sync(service, *address).await
     }
 }

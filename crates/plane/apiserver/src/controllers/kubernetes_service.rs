@@ -4,7 +4,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 
-use futures::future::BoxFuture;
 use machinery::ApiError;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
@@ -78,8 +77,23 @@ impl KubernetesService {
             ),
         }
     }
+}
 
-    async fn sync(&self, resource: &Resource) -> Result<Requeue, ApiError> {
+impl Controller for KubernetesService {
+    type Key = Resource;
+    const NAME: &'static str = "kubernetes service";
+
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Resource>) {
+        match event {
+            WatchEvent::Put(object) | WatchEvent::Deleted(object) if object.key.name == KUBERNETES => {
+                dirty.push(object.key.resource.clone());
+            }
+            WatchEvent::Reset(resource) => dirty.push(resource.clone()),
+            WatchEvent::Put(_) | WatchEvent::Deleted(_) | WatchEvent::Synced => {}
+        }
+    }
+
+    async fn reconcile(&self, resource: &Resource, _: &mut Vec<Resource>) -> Result<Requeue, ApiError> {
         let Some(server) = self.server.upgrade() else {
             return Ok(Requeue::No);
         };
@@ -122,28 +136,5 @@ impl KubernetesService {
                 .await?;
         }
         Ok(Requeue::No)
-    }
-}
-
-impl Controller for KubernetesService {
-    type Key = Resource;
-    const NAME: &'static str = "kubernetes service";
-
-    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Resource>) {
-        match event {
-            WatchEvent::Put(object) | WatchEvent::Deleted(object) if object.key.name == KUBERNETES => {
-                dirty.push(object.key.resource.clone());
-            }
-            WatchEvent::Reset(resource) => dirty.push(resource.clone()),
-            WatchEvent::Put(_) | WatchEvent::Deleted(_) | WatchEvent::Synced => {}
-        }
-    }
-
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a Resource,
-        _: &'a mut Vec<Resource>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
     }
 }

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use machinery::ApiError;
 use serde::Deserialize;
 use serde_json::Value;
@@ -106,11 +105,7 @@ impl Controller for AutoRegisterController {
         }
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a SmolStr,
-        _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
+    async fn reconcile(&self, key: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
+        self.sync(key).await
     }
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
@@ -79,42 +78,6 @@ impl NamespaceController {
     async fn content(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Object>>, ApiError> {
         let page = stored::matching(self.source.as_ref(), resource, Some(namespace), &|_| true).await;
         Ok(page.map_err(error::from_source)?.objects)
-    }
-
-    async fn sync(&self, name: &SmolStr) -> Result<Requeue, ApiError> {
-        let key = Key::new(&Resource::new("", "namespaces"), "", name);
-        let Some(object) = self.source.get(&key).await.map_err(error::from_source)? else {
-            return Ok(Requeue::No);
-        };
-        let namespace: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
-        let ours = namespace["spec"]["finalizers"]
-            .as_array()
-            .is_some_and(|all| all.iter().any(|one| one == FINALIZER));
-        if !meta::is_deleting(&namespace) || !ours {
-            return Ok(Requeue::No);
-        }
-        let mut failures = Failures::default();
-        let mut left = self.delete_content(name, &mut failures).await?;
-        if !left.contains_key(PODS) {
-            self.delete_aggregated(name, &mut left, &mut failures).await;
-        }
-        if left.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
-            self.finalize(namespace, name).await?;
-            return Ok(Requeue::No);
-        }
-        let conditions = conditions(
-            &namespace["status"]["conditions"],
-            &left,
-            &failures,
-            &timestamp(self.env.now()),
-        );
-        if conditions != namespace["status"]["conditions"] {
-            let patch = json!({"status": {"phase": "Terminating", "conditions": conditions}});
-            self.api
-                .merge(&format!("/api/v1/namespaces/{name}/status"), &patch)
-                .await?;
-        }
-        Ok(Requeue::Backoff)
     }
 
     /// Deletes what is in a namespace; says what is still there afterwards, by resource.
@@ -349,12 +312,40 @@ impl Controller for NamespaceController {
         }
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a SmolStr,
-        _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
+    async fn reconcile(&self, name: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
+        let key = Key::new(&Resource::new("", "namespaces"), "", name);
+        let Some(object) = self.source.get(&key).await.map_err(error::from_source)? else {
+            return Ok(Requeue::No);
+        };
+        let namespace: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
+        let ours = namespace["spec"]["finalizers"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|one| one == FINALIZER));
+        if !meta::is_deleting(&namespace) || !ours {
+            return Ok(Requeue::No);
+        }
+        let mut failures = Failures::default();
+        let mut left = self.delete_content(name, &mut failures).await?;
+        if !left.contains_key(PODS) {
+            self.delete_aggregated(name, &mut left, &mut failures).await;
+        }
+        if left.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
+            self.finalize(namespace, name).await?;
+            return Ok(Requeue::No);
+        }
+        let conditions = conditions(
+            &namespace["status"]["conditions"],
+            &left,
+            &failures,
+            &timestamp(self.env.now()),
+        );
+        if conditions != namespace["status"]["conditions"] {
+            let patch = json!({"status": {"phase": "Terminating", "conditions": conditions}});
+            self.api
+                .merge(&format!("/api/v1/namespaces/{name}/status"), &patch)
+                .await?;
+        }
+        Ok(Requeue::Backoff)
     }
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
-use futures::future::BoxFuture;
 use machinery::ApiError;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
@@ -35,38 +34,6 @@ impl RoleAggregator {
             api,
             aggregated: Mutex::default(),
         }
-    }
-
-    async fn sync(&self, name: &SmolStr) -> Result<Requeue, ApiError> {
-        let key = Key::new(&resource(), "", name);
-        let Some(object) = self.source.get(&key).await.map_err(error::from_source)? else {
-            return Ok(Requeue::No);
-        };
-        let role: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
-        let Some(selectors) = selectors(&role) else {
-            return Ok(Requeue::No);
-        };
-        let first_matching = |object: &Object| {
-            let mut selectors = selectors.iter();
-            selectors.position(|selector| selector.matches(|label| object.head.label(label)))
-        };
-        let selected = |object: &Object| object.key.name != *name && first_matching(object).is_some();
-        let resource = resource();
-        let mut page = stored::matching(self.source.as_ref(), &resource, None, &selected)
-            .await
-            .map_err(error::from_source)?;
-        page.objects.sort_by_key(|object| first_matching(object));
-        let parts: Vec<Value> = page
-            .objects
-            .iter()
-            .map(|object| serde_json::from_slice(&object.json).unwrap_or(Value::Null))
-            .collect();
-        let rules = union(&parts);
-        if role["rules"].as_array().map(Vec::as_slice).unwrap_or_default() != rules.as_slice() {
-            let object_path = format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{}", escape(name));
-            self.api.merge(&object_path, &json!({ "rules": rules })).await?;
-        }
-        Ok(Requeue::No)
     }
 }
 
@@ -115,11 +82,35 @@ impl Controller for RoleAggregator {
         dirty.extend(aggregated.iter().cloned());
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a SmolStr,
-        _: &'a mut Vec<SmolStr>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
+    async fn reconcile(&self, name: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
+        let key = Key::new(&resource(), "", name);
+        let Some(object) = self.source.get(&key).await.map_err(error::from_source)? else {
+            return Ok(Requeue::No);
+        };
+        let role: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
+        let Some(selectors) = selectors(&role) else {
+            return Ok(Requeue::No);
+        };
+        let first_matching = |object: &Object| {
+            let mut selectors = selectors.iter();
+            selectors.position(|selector| selector.matches(|label| object.head.label(label)))
+        };
+        let selected = |object: &Object| object.key.name != *name && first_matching(object).is_some();
+        let resource = resource();
+        let mut page = stored::matching(self.source.as_ref(), &resource, None, &selected)
+            .await
+            .map_err(error::from_source)?;
+        page.objects.sort_by_key(|object| first_matching(object));
+        let parts: Vec<Value> = page
+            .objects
+            .iter()
+            .map(|object| serde_json::from_slice(&object.json).unwrap_or(Value::Null))
+            .collect();
+        let rules = union(&parts);
+        if role["rules"].as_array().map(Vec::as_slice).unwrap_or_default() != rules.as_slice() {
+            let object_path = format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{}", escape(name));
+            self.api.merge(&object_path, &json!({ "rules": rules })).await?;
+        }
+        Ok(Requeue::No)
     }
 }

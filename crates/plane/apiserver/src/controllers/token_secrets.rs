@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::MutexExt as _;
-use futures::future::BoxFuture;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
@@ -112,44 +111,6 @@ impl TokenController {
         Ok(found.map(|found| serde_json::from_slice(&found.json).unwrap_or(Value::Null)))
     }
 
-    async fn sync(&self, (namespace, name): &Name) -> Result<Requeue, ApiError> {
-        let Some(secret) = self.read("secrets", namespace, name).await? else {
-            return Ok(Requeue::No);
-        };
-        if secret["type"] != TYPE || meta::is_deleting(&secret) {
-            return Ok(Requeue::No);
-        }
-        let account_name = meta::annotation(&secret, ACCOUNT_NAME)
-            .unwrap_or_default()
-            .to_owned();
-        self.accounts(|all| {
-            let of = (namespace.clone(), SmolStr::new(&account_name));
-            all.entry(of).or_default().insert(name.clone());
-        });
-        let account = self.read("serviceaccounts", namespace, &account_name).await?;
-        let sign = |account: &Value, name: &str| secret_token(&self.tokens, account, name);
-        let object_path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
-        let done = match plan(&secret, account.as_ref(), self.ca_pem.as_deref(), sign)? {
-            Plan::Keep => return Ok(Requeue::No),
-            Plan::Fill(patch) => match patch["data"]
-                .get("ca.crt")
-                .and_then(|_| self.ca_conflict.hold_off(&secret))
-            {
-                Some(requeue) => return Ok(requeue),
-                None => self.api.merge(&object_path, &patch).await,
-            },
-            Plan::Delete => {
-                self.api
-                    .delete(&object_path, &delete_options(meta::uid(&secret), None))
-                    .await
-            }
-        };
-        match done {
-            Err(error) if error.code == 404 => Ok(Requeue::No),
-            done => done.map(|_| Requeue::No),
-        }
-    }
-
     fn accounts<T>(&self, f: impl FnOnce(&mut BTreeMap<Name, BTreeSet<SmolStr>>) -> T) -> T {
         f(&mut self.by_account.locked())
     }
@@ -187,12 +148,42 @@ impl Controller for TokenController {
         dirty.extend(secrets.into_iter().map(|secret| (namespace.clone(), secret)));
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a Name,
-        _: &'a mut Vec<Name>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key))
+    async fn reconcile(&self, (namespace, name): &Name, _: &mut Vec<Name>) -> Result<Requeue, ApiError> {
+        let Some(secret) = self.read("secrets", namespace, name).await? else {
+            return Ok(Requeue::No);
+        };
+        if secret["type"] != TYPE || meta::is_deleting(&secret) {
+            return Ok(Requeue::No);
+        }
+        let account_name = meta::annotation(&secret, ACCOUNT_NAME)
+            .unwrap_or_default()
+            .to_owned();
+        self.accounts(|all| {
+            let of = (namespace.clone(), SmolStr::new(&account_name));
+            all.entry(of).or_default().insert(name.clone());
+        });
+        let account = self.read("serviceaccounts", namespace, &account_name).await?;
+        let sign = |account: &Value, name: &str| secret_token(&self.tokens, account, name);
+        let object_path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
+        let done = match plan(&secret, account.as_ref(), self.ca_pem.as_deref(), sign)? {
+            Plan::Keep => return Ok(Requeue::No),
+            Plan::Fill(patch) => match patch["data"]
+                .get("ca.crt")
+                .and_then(|_| self.ca_conflict.hold_off(&secret))
+            {
+                Some(requeue) => return Ok(requeue),
+                None => self.api.merge(&object_path, &patch).await,
+            },
+            Plan::Delete => {
+                self.api
+                    .delete(&object_path, &delete_options(meta::uid(&secret), None))
+                    .await
+            }
+        };
+        match done {
+            Err(error) if error.code == 404 => Ok(Requeue::No),
+            done => done.map(|_| Requeue::No),
+        }
     }
 }
 

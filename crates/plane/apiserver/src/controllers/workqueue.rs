@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use clock::{Backoff, Env};
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use machinery::ApiError;
 use tokio::sync::mpsc;
@@ -43,11 +42,11 @@ pub(super) trait Controller: Send + Sync + 'static {
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Self::Key>);
 
     /// Looks at a thing and brings it in order; pushes what else to look at because of that.
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a Self::Key,
-        dirty: &'a mut Vec<Self::Key>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>>;
+    fn reconcile(
+        &self,
+        key: &Self::Key,
+        dirty: &mut Vec<Self::Key>,
+    ) -> impl Future<Output = Result<Requeue, ApiError>> + Send;
 }
 
 /// What waits, what runs and when to look again. Pure but for the time it is given.

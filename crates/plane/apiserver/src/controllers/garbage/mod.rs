@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use futures::future::BoxFuture;
+use machinery::json::items;
 use machinery::meta::{self, OwnerReference};
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
@@ -71,63 +71,6 @@ impl GarbageCollector {
         serde_json::from_slice(&object.json)
             .map(Some)
             .map_err(|error| ApiError::internal(format!("{key} is damaged: {error}")))
-    }
-
-    async fn sync(&self, key: &Key, dirty: &mut Vec<Key>) -> Result<Requeue, ApiError> {
-        let Some(object) = self.read(key).await? else {
-            return Ok(Requeue::No);
-        };
-        let snapshot = self.registry.snapshot();
-        let Some(served) = served_by_key(&snapshot, key) else {
-            return Ok(Requeue::After(UNKNOWN_KIND_RETRY));
-        };
-        let object_path = path(served, &key.namespace, &key.name);
-        if meta::is_deleting(&object) {
-            if meta::has_finalizer(&object, ORPHAN) {
-                return self.orphan(key, &object, &object_path, &snapshot).await;
-            }
-            if meta::has_finalizer(&object, FOREGROUND) {
-                return self.delete_in_foreground(key, &object, &object_path, dirty).await;
-            }
-            if served.strategy.grace_period.is_some() {
-                self.finish_pod_deletion(key, &object).await?;
-            }
-            return Ok(Requeue::No);
-        }
-        let references = meta::owner_references(&object);
-        let mut owners = Vec::with_capacity(references.len());
-        for reference in &references {
-            owners.push((
-                reference.uid.clone(),
-                self.owner_state(&snapshot, served, key, reference).await?,
-            ));
-        }
-        let finalizers: Vec<&str> = meta::finalizers(&object).collect();
-        let uid = meta::uid(&object);
-        let dependents = if self.graph(|graph| graph.dependents_of(uid)).is_empty() {
-            Dependents::None
-        } else {
-            Dependents::Some
-        };
-        match decide(&owners, &finalizers, dependents) {
-            Action::Keep => Ok(Requeue::No),
-            Action::Requeue => Ok(Requeue::After(UNKNOWN_KIND_RETRY)),
-            Action::RemoveOwners(stale) => {
-                self.api
-                    .merge(&object_path, &without_owners(&object, &stale))
-                    .await?;
-                Ok(Requeue::No)
-            }
-            Action::Delete(policy) => {
-                let mut options = delete_options(uid, Some(policy));
-                // Owners may be added meanwhile: then the decision is not ours any more.
-                options["preconditions"]["resourceVersion"] = json!(meta::resource_version(&object));
-                match self.api.delete(&object_path, &options).await {
-                    Err(error) if error.code == 404 => Ok(Requeue::No),
-                    done => done.map(|_| Requeue::No),
-                }
-            }
-        }
     }
 
     /// Removes a pod that nothing holds any more. Its deletion is two writes, so that watchers see it terminating; a
@@ -271,10 +214,7 @@ impl GarbageCollector {
         let ancestors = self.graph(|graph| graph.deleting_ancestors(owner));
         let blocks = |json: &[u8]| {
             let dependent: Value = serde_json::from_slice(json).unwrap_or_default();
-            let mut references = dependent["metadata"]["ownerReferences"]
-                .as_array()
-                .into_iter()
-                .flatten();
+            let mut references = items(&dependent["metadata"]["ownerReferences"]);
             references.any(|reference| reference["uid"] == uid && reference["blockOwnerDeletion"] == true)
         };
         let mut blocked = false;
@@ -335,10 +275,7 @@ pub(super) fn without_finalizer(object: &Value, finalizer: &str) -> Value {
 
 /// A merge patch that makes an object forget owners, if it has not changed meanwhile.
 fn without_owners(object: &Value, stale: &[String]) -> Value {
-    let left: Vec<&Value> = object["metadata"]["ownerReferences"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    let left: Vec<&Value> = items(&object["metadata"]["ownerReferences"])
         .filter(|owner| !stale.iter().any(|uid| owner["uid"] == uid.as_str()))
         .collect();
     let left = if left.is_empty() { Value::Null } else { json!(left) };
@@ -359,11 +296,60 @@ impl Controller for GarbageCollector {
         });
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        key: &'a Key,
-        dirty: &'a mut Vec<Key>,
-    ) -> BoxFuture<'a, Result<Requeue, ApiError>> {
-        Box::pin(self.sync(key, dirty))
+    async fn reconcile(&self, key: &Key, dirty: &mut Vec<Key>) -> Result<Requeue, ApiError> {
+        let Some(object) = self.read(key).await? else {
+            return Ok(Requeue::No);
+        };
+        let snapshot = self.registry.snapshot();
+        let Some(served) = served_by_key(&snapshot, key) else {
+            return Ok(Requeue::After(UNKNOWN_KIND_RETRY));
+        };
+        let object_path = path(served, &key.namespace, &key.name);
+        if meta::is_deleting(&object) {
+            if meta::has_finalizer(&object, ORPHAN) {
+                return self.orphan(key, &object, &object_path, &snapshot).await;
+            }
+            if meta::has_finalizer(&object, FOREGROUND) {
+                return self.delete_in_foreground(key, &object, &object_path, dirty).await;
+            }
+            if served.strategy.grace_period.is_some() {
+                self.finish_pod_deletion(key, &object).await?;
+            }
+            return Ok(Requeue::No);
+        }
+        let references = meta::owner_references(&object);
+        let mut owners = Vec::with_capacity(references.len());
+        for reference in &references {
+            owners.push((
+                reference.uid.clone(),
+                self.owner_state(&snapshot, served, key, reference).await?,
+            ));
+        }
+        let finalizers: Vec<&str> = meta::finalizers(&object).collect();
+        let uid = meta::uid(&object);
+        let dependents = if self.graph(|graph| graph.dependents_of(uid)).is_empty() {
+            Dependents::None
+        } else {
+            Dependents::Some
+        };
+        match decide(&owners, &finalizers, dependents) {
+            Action::Keep => Ok(Requeue::No),
+            Action::Requeue => Ok(Requeue::After(UNKNOWN_KIND_RETRY)),
+            Action::RemoveOwners(stale) => {
+                self.api
+                    .merge(&object_path, &without_owners(&object, &stale))
+                    .await?;
+                Ok(Requeue::No)
+            }
+            Action::Delete(policy) => {
+                let mut options = delete_options(uid, Some(policy));
+                // Owners may be added meanwhile: then the decision is not ours any more.
+                options["preconditions"]["resourceVersion"] = json!(meta::resource_version(&object));
+                match self.api.delete(&object_path, &options).await {
+                    Err(error) if error.code == 404 => Ok(Requeue::No),
+                    done => done.map(|_| Requeue::No),
+                }
+            }
+        }
     }
 }
