@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use e2e::{Process, Up, wait_for};
+use machinery::json::items;
 use serde_json::Value;
 
 const PODS: &str = "get pods --all-namespaces -o json \
@@ -97,10 +98,6 @@ fn get(up: &Up, line: &str) -> Result<Value, String> {
 fn write(folder: &Path, file: &str, content: &[u8]) {
     std::fs::create_dir_all(folder).expect("a folder can be made");
     std::fs::write(folder.join(file), content).expect("a file can be written");
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 fn text(value: &Value) -> &str {

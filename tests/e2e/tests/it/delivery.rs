@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use e2e::{Bench, ControlPlane, Kubectl, Process, Up, agent_in, contains, tombolo, wait_for};
+use machinery::json::items;
 use serde_json::{Value, json};
 
 const OPERATOR: &str = include_str!("../../data/operator.yaml");
@@ -151,7 +152,7 @@ impl Fleet {
             |kind: &&str| !kind.starts_with("events") && !kind.starts_with("leases") && *kind != "nodes";
         let kinds: Vec<&str> = kinds.lines().filter(is_stable).collect();
         let all = self.member.json(&format!("{} -A", kinds.join(",")))?;
-        let objects = all["items"].as_array().into_iter().flatten();
+        let objects = items(&all["items"]);
         let objects = objects.filter(|it| it["metadata"]["namespace"] != "clusternet-system");
         // The controller manager creates these in its own time after its start. What we apply has a label.
         let objects = objects.filter(|it| {
@@ -197,7 +198,7 @@ impl Fleet {
     fn has_migrated(&self, runs: usize) {
         wait_for("the Job has run", LIMIT, || {
             let status = self.description()["status"].take();
-            let mut entries = status["manifestStatuses"].as_array().into_iter().flatten();
+            let mut entries = items(&status["manifestStatuses"]);
             let has_run = entries.any(|it| it["kind"] == "Job" && it["observedStatus"]["succeeded"] == 1);
             (has_run && self.member.try_run("-n shop get jobs -o name")?.is_empty())
                 .then_some(())
@@ -360,11 +361,7 @@ fn edit_every_object(fleet: &Fleet, file: &Path) -> usize {
         let live = fleet
             .member
             .json(&format!("--ignore-not-found -f {}", file.display()))?;
-        let live = live["items"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|it| it["kind"] != "Job");
+        let live = items(&live["items"]).filter(|it| it["kind"] != "Job");
         let is_edited = |it: &Value| it["metadata"]["annotations"]["example.com/edit"] == "1";
         let edited = live
             .filter(|it| is_edited(it) && it.pointer("/spec/template").is_none_or(is_edited))

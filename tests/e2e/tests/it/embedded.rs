@@ -14,7 +14,7 @@ fn kubectl_works_on_the_embedded_control_plane() {
     let kubectl = up.kubectl();
     reads(&kubectl);
     writes(&kubectl, &up);
-    applies(&kubectl);
+    applies(&kubectl, "verbs", "applied");
     patches(&kubectl);
     asks(&kubectl);
     oddities(&kubectl);
@@ -151,21 +151,19 @@ fn writes(kubectl: &Kubectl, up: &Up) {
     contains(&complaint, &["Invalid value", "lowercase RFC 1123 subdomain"]);
 }
 
-const MANIFEST: &str = "\
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: applied, namespace: verbs}
-data: {colour: COLOUR}
-";
-
-fn applies(kubectl: &Kubectl) {
-    let with = |colour: &str| MANIFEST.replace("COLOUR", colour);
+/// Checks client-side and server-side apply on a new ConfigMap, and leaves it with `colour: green`.
+pub(crate) fn applies(kubectl: &Kubectl, namespace: &str, name: &str) {
+    let with = |colour: &str| {
+        format!(
+            "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}, namespace: {namespace}}}\ndata: {{colour: {colour}}}\n"
+        )
+    };
+    let get = |output: &str| kubectl.run(&format!("-n {namespace} get cm {name} -o {output}"));
     contains(&kubectl.with_input("apply -f -", &with("red")), &["created"]);
     contains(&kubectl.with_input("apply -f -", &with("red")), &["unchanged"]);
+    let complaint = kubectl.try_with_input("diff -f -", &with("blue"));
     contains(
-        &kubectl
-            .try_with_input("diff -f -", &with("blue"))
-            .expect_err("it differs"),
+        &complaint.expect_err("it differs"),
         &["-  colour: red", "+  colour: blue"],
     );
     contains(&kubectl.with_input("apply -f -", &with("blue")), &["configured"]);
@@ -173,30 +171,29 @@ fn applies(kubectl: &Kubectl) {
         &kubectl.with_input("apply --server-side --field-manager=a -f -", &with("blue")),
         &["serverside-applied"],
     );
-    let conflict = kubectl
-        .try_with_input("apply --server-side --field-manager=b -f -", &with("green"))
-        .expect_err("another manager's field");
-    contains(&conflict, &["conflict", ".data.colour"]);
+    let conflict = kubectl.try_with_input("apply --server-side --field-manager=b -f -", &with("green"));
+    contains(
+        &conflict.expect_err("another manager's field"),
+        &["conflict", ".data.colour"],
+    );
     kubectl.with_input(
         "apply --server-side --field-manager=b --force-conflicts -f -",
         &with("green"),
     );
     contains(
-        &kubectl.run("-n verbs get cm applied -o yaml --show-managed-fields"),
-        &["manager: b", "operation: Apply"],
+        &get("yaml --show-managed-fields"),
+        &["manager: b", "operation: Apply", "colour: green"],
     );
-    let strict = kubectl
-        .try_with_input("apply -f -", &format!("{}extra: true\n", with("red")))
-        .expect_err("an unknown field");
-    contains(&strict, &["unknown field \"extra\""]);
+    let strict = kubectl.try_with_input("apply -f -", &format!("{}extra: true\n", with("red")));
+    contains(
+        &strict.expect_err("an unknown field"),
+        &["unknown field \"extra\""],
+    );
     contains(
         &kubectl.with_input("apply --dry-run=server -f -", &with("white")),
         &["(server dry run)"],
     );
-    contains(
-        &kubectl.run("-n verbs get cm applied -o jsonpath={.data.colour}"),
-        &["green"],
-    );
+    contains(&get("jsonpath={.data.colour}"), &["green"]);
 }
 
 fn patches(kubectl: &Kubectl) {

@@ -9,6 +9,8 @@ use std::time::Duration;
 use api::entry::{self, Entry};
 use e2e::{Bench, Kubectl, Process, Templates, Up, contains, vault, wait_for};
 
+use crate::embedded::applies;
+
 fn example(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../examples/shop")
@@ -146,7 +148,7 @@ fn an_unmodified_kubectl_works_on_templates() {
         &kubectl.run("-n shop describe deployment web"),
         &["tier=front", "nginx:2"],
     );
-    applies(kubectl);
+    applies(kubectl, "shop", "settings");
     applies_two_protocols(kubectl);
     edits(&up, &bench);
     kubectl.run("-n shop delete deployment web");
@@ -160,51 +162,6 @@ fn an_unmodified_kubectl_works_on_templates() {
     contains(
         &up.kubectl().run("get --raw /metrics"),
         &["clusternet_socket_connections_count 1"],
-    );
-}
-
-const SETTINGS: &str =
-    "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings, namespace: shop}\ndata: {colour: COLOUR}\n";
-
-fn applies(kubectl: &Kubectl) {
-    let with = |colour: &str| SETTINGS.replace("COLOUR", colour);
-    contains(&kubectl.with_input("apply -f -", &with("red")), &["created"]);
-    contains(&kubectl.with_input("apply -f -", &with("red")), &["unchanged"]);
-    let complaint = kubectl.try_with_input("diff -f -", &with("blue"));
-    contains(
-        &complaint.expect_err("it differs"),
-        &["-  colour: red", "+  colour: blue"],
-    );
-    contains(&kubectl.with_input("apply -f -", &with("blue")), &["configured"]);
-    contains(
-        &kubectl.with_input("apply --server-side --field-manager=a -f -", &with("blue")),
-        &["serverside-applied"],
-    );
-    let conflict = kubectl.try_with_input("apply --server-side --field-manager=b -f -", &with("green"));
-    contains(
-        &conflict.expect_err("another manager's field"),
-        &["conflict", ".data.colour"],
-    );
-    kubectl.with_input(
-        "apply --server-side --field-manager=b --force-conflicts -f -",
-        &with("green"),
-    );
-    contains(
-        &kubectl.run("-n shop get cm settings -o yaml --show-managed-fields"),
-        &["manager: b", "operation: Apply", "colour: green"],
-    );
-    let strict = kubectl.try_with_input("apply -f -", &format!("{}extra: true\n", with("red")));
-    contains(
-        &strict.expect_err("an unknown field"),
-        &["unknown field \"extra\""],
-    );
-    contains(
-        &kubectl.with_input("apply --dry-run=server -f -", &with("white")),
-        &["(server dry run)"],
-    );
-    contains(
-        &kubectl.run("-n shop get cm settings -o jsonpath={.data.colour}"),
-        &["green"],
     );
 }
 

@@ -634,13 +634,7 @@ async fn rapid_edits_leave_nothing_behind() {
 async fn fetches_referenced_objects_from_the_hub() {
     let (fixture, agent) = Fixture::joined().await;
     fixture
-        .wait(
-            &fixture.hub,
-            &clusters::MANAGED_CLUSTERS,
-            Some(NAMESPACE),
-            "edge-7",
-            |it| it["status"]["features"] == json!(["payload-references"]),
-        )
+        .await_cluster(|it| it["status"]["features"] == json!(["payload-references"]))
         .await;
     let reference = |object: &Value| {
         let text = object.to_string();
@@ -714,17 +708,11 @@ async fn opens_only_entries_sealed_to_the_cluster() {
     fixture.approve("token-1").await;
     let await_key = async |other_than: &str| -> String {
         let cluster = fixture
-            .wait(
-                &fixture.hub,
-                &clusters::MANAGED_CLUSTERS,
-                Some(NAMESPACE),
-                "edge-7",
-                |it| {
-                    it["status"]["encryptionKey"]
-                        .as_str()
-                        .is_some_and(|key| key != other_than)
-                },
-            )
+            .await_cluster(|it| {
+                it["status"]["encryptionKey"]
+                    .as_str()
+                    .is_some_and(|key| key != other_than)
+            })
             .await;
         cluster["status"]["encryptionKey"].as_str().unwrap().to_owned()
     };

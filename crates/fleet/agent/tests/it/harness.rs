@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use agent::{Config, Credential, HubConnector, MemberCluster};
 use api::entry::Entry;
-use api::{apps, clusters, finalizers, labels, names, proxies, secret};
+use api::{apps, clusters, finalizers, kubernetes, labels, names, proxies, secret};
 use apiserver::ApiServer;
 use bytes::Bytes;
 use clock::Env;
@@ -351,6 +351,20 @@ impl Fixture {
             it["status"]["phase"] == await_phase
         })
         .await
+    }
+
+    /// Waits for the member's ManagedCluster in the hub.
+    pub(crate) async fn await_cluster(&self, condition: impl Fn(&Value) -> bool) -> Value {
+        let resource = &clusters::MANAGED_CLUSTERS;
+        self.wait(&self.hub, resource, Some(NAMESPACE), "edge-7", condition)
+            .await
+    }
+
+    /// Waits for the Secret in which the agent keeps its credentials for the hub.
+    pub(crate) async fn await_parent_secret(&self, condition: impl Fn(&Value) -> bool) -> Value {
+        let (namespace, name) = (Some("clusternet-system"), names::PARENT_CLUSTER_SECRET);
+        self.wait(&self.member, &kubernetes::SECRETS, namespace, name, condition)
+            .await
     }
 
     pub(crate) async fn wait(

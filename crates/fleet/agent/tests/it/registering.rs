@@ -61,15 +61,7 @@ async fn a_member_registers_reports_and_publishes_its_credential() {
         .unwrap();
     assert_eq!(request["spec"]["clusterLabels"], json!({"region": "north"}));
 
-    let cluster = fixture
-        .wait(
-            &fixture.hub,
-            &clusters::MANAGED_CLUSTERS,
-            Some(NAMESPACE),
-            "edge-7",
-            |it| ready(it) == Some("True"),
-        )
-        .await;
+    let cluster = fixture.await_cluster(|it| ready(it) == Some("True")).await;
     let status = &cluster["status"];
     assert!(
         status["k8sVersion"].as_str().unwrap().starts_with("v1."),
@@ -78,13 +70,7 @@ async fn a_member_registers_reports_and_publishes_its_credential() {
     assert_eq!(status["nodeStatistics"]["lostNodes"], 1);
     assert_eq!(status["heartbeatFrequencySeconds"], 180);
     let cluster = fixture
-        .wait(
-            &fixture.hub,
-            &clusters::MANAGED_CLUSTERS,
-            Some(NAMESPACE),
-            "edge-7",
-            |it| meta::label(it, "node.clusternet.io/zone") == Some("z"),
-        )
+        .await_cluster(|it| meta::label(it, "node.clusternet.io/zone") == Some("z"))
         .await;
     assert_eq!(meta::label(&cluster, labels::CLUSTER_ID), Some(id.as_str()));
 
@@ -140,15 +126,7 @@ async fn a_report_succeeds_when_the_hub_rejects_its_labels() {
 #[tokio::test(start_paused = true)]
 async fn a_restart_reuses_the_stored_credential() {
     let (fixture, agent) = Fixture::joined().await;
-    fixture
-        .wait(
-            &fixture.member,
-            &kubernetes::SECRETS,
-            Some("clusternet-system"),
-            names::PARENT_CLUSTER_SECRET,
-            |_| true,
-        )
-        .await;
+    fixture.await_parent_secret(|_| true).await;
     agent.stop().await;
     fixture.tokens.lock().unwrap().remove(crate::harness::BOOTSTRAP);
     // Timestamps have a resolution of one second, and the next report must differ.
@@ -160,13 +138,9 @@ async fn a_restart_reuses_the_stored_credential() {
         .unwrap();
     let agent = fixture.agent();
     fixture
-        .wait(
-            &fixture.hub,
-            &clusters::MANAGED_CLUSTERS,
-            Some(NAMESPACE),
-            "edge-7",
-            |it| meta::resource_version(it) != meta::resource_version(&before) && ready(it) == Some("True"),
-        )
+        .await_cluster(|it| {
+            meta::resource_version(it) != meta::resource_version(&before) && ready(it) == Some("True")
+        })
         .await;
     agent.stop().await;
 }
@@ -177,25 +151,11 @@ async fn falls_back_to_the_bootstrap_token() {
     fixture.config.report_interval = std::time::Duration::from_secs(10);
     let agent = fixture.agent();
     fixture.approve("token-1").await;
-    fixture
-        .wait(
-            &fixture.member,
-            &kubernetes::SECRETS,
-            Some("clusternet-system"),
-            names::PARENT_CLUSTER_SECRET,
-            |_| true,
-        )
-        .await;
+    fixture.await_parent_secret(|_| true).await;
     fixture.tokens.lock().unwrap().remove("token-1");
     fixture.approve("token-2").await;
     let secret = fixture
-        .wait(
-            &fixture.member,
-            &kubernetes::SECRETS,
-            Some("clusternet-system"),
-            names::PARENT_CLUSTER_SECRET,
-            |it| it["data"]["token"] == "dG9rZW4tMg==",
-        )
+        .await_parent_secret(|it| it["data"]["token"] == "dG9rZW4tMg==")
         .await;
     assert_eq!(meta::label(&secret, labels::CLUSTER_NAME), Some("edge-7"));
     agent.stop().await;
@@ -279,13 +239,7 @@ async fn follows_a_rotation_of_the_hubs_ca() {
     let (fixture, agent) = Fixture::joined().await;
     let await_ca = async |ca: &str| {
         let secret = fixture
-            .wait(
-                &fixture.member,
-                &kubernetes::SECRETS,
-                Some("clusternet-system"),
-                names::PARENT_CLUSTER_SECRET,
-                |it| it["data"]["ca.crt"] == api::secret::encode(ca),
-            )
+            .await_parent_secret(|it| it["data"]["ca.crt"] == api::secret::encode(ca))
             .await;
         assert_eq!(secret["data"]["token"], api::secret::encode("token-1"));
     };

@@ -7,15 +7,10 @@ use machinery::json::{items, list};
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::nodes::condition;
 use super::{LIMIT, Site, await_object};
 
 const HASH: &str = "openyurt.io/static-pod-hash";
-
-fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
-    items(&object["status"]["conditions"])
-        .find(|it| it["type"] == kind)
-        .unwrap_or(&Value::Null)
-}
 
 fn image(pod: &Value) -> &Value {
     &pod["spec"]["containers"][0]["image"]
