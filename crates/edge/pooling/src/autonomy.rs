@@ -8,14 +8,8 @@ pub mod monitor;
 pub mod offline_ready;
 
 pub use edge_api::autonomy::Autonomy;
-use machinery::json::items;
-use serde_json::Value;
+
+use crate::upgrade::condition;
 
 const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
-
-/// A condition of a Node or a Pod; null if it has none of this type.
-fn condition<'a>(object: &'a Value, r#type: &str) -> &'a Value {
-    let found = items(&object["status"]["conditions"]).find(|condition| condition["type"] == r#type);
-    found.unwrap_or(&Value::Null)
-}

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use machinery::ApiError;
+use machinery::json::items;
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
 use source::{Draft, Head, Object};
@@ -92,10 +93,7 @@ pub(crate) fn head(served: &Served, object: &Value) -> Head {
         })
         .collect();
     labels.sort();
-    let owners = metadata["ownerReferences"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    let owners = items(&metadata["ownerReferences"])
         .filter_map(|owner| owner["uid"].as_str())
         .map(SmolStr::new)
         .collect();

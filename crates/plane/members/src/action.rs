@@ -4,7 +4,7 @@ use kubeio::ObjectKey;
 use machinery::ApiResource;
 use serde_json::Value;
 
-use crate::snapshot::PODS;
+use crate::snapshot::{PODS, name, namespace, uid};
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
@@ -43,6 +43,16 @@ pub enum Action {
 }
 
 impl Action {
+    pub(crate) fn delete_pod(pod: &Value, immediate: bool) -> Self {
+        Self::Delete {
+            resource: &PODS,
+            namespace: namespace(pod).to_owned(),
+            name: name(pod).to_owned(),
+            uid: uid(pod).to_owned(),
+            immediate,
+        }
+    }
+
     pub(crate) fn created_pod(&self) -> Option<ObjectKey> {
         match self {
             Self::Create { resource, object, .. } if **resource == PODS => {

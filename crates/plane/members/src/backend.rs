@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use jiff::Timestamp;
+use machinery::json::list;
 use machinery::{ApiError, Reason};
 use rest::options::LogOptions;
 use rest::query::Query;
@@ -64,13 +65,7 @@ pub(crate) fn error_response(error: &ApiError) -> Response<Body> {
 
 /// The container that a request means: the one it names, or the only one.
 pub(crate) fn container<'a>(pod: &'a Value, requested: &str) -> Result<&'a Value, ApiError> {
-    let of = |field: &str| {
-        pod["spec"][field]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default()
-            .iter()
-    };
+    let of = |field: &str| list(&pod["spec"][field]).iter();
     if !requested.is_empty() {
         return ["containers", "initContainers", "ephemeralContainers"]
             .into_iter()

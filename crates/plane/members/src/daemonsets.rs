@@ -7,8 +7,8 @@ use crate::owned;
 use crate::replicasets::push_status;
 use crate::scheduling::{matches_selector, tolerates_taints};
 use crate::snapshot::{
-    DAEMON_SETS, PODS, Snapshot, is_controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
-    namespace, text, uid,
+    DAEMON_SETS, PODS, Snapshot, controlled_by, is_pod_active, is_pod_ready, is_terminating, name, namespace,
+    text,
 };
 
 pub(crate) fn plan(snapshot: &Snapshot, random: u64, actions: &mut Vec<Action>) {
@@ -24,12 +24,7 @@ pub(crate) fn plan(snapshot: &Snapshot, random: u64, actions: &mut Vec<Action>) 
             .filter(|node| fits(node))
             .map(|node| name(node))
             .collect();
-        let pods: Vec<&Value> = snapshot
-            .pods
-            .iter()
-            .map(|pod| &**pod)
-            .filter(|pod| is_controlled_by(pod, set))
-            .collect();
+        let pods = controlled_by(&snapshot.pods, set);
         let taken: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
         let mut names = owned::fresh_names(set, random, &taken, nodes.len()).into_iter();
         for node in &nodes {
@@ -55,13 +50,7 @@ pub(crate) fn plan(snapshot: &Snapshot, random: u64, actions: &mut Vec<Action>) 
             let replace = rolling && all_ready && outdated(pod) && !replaced;
             replaced |= replace;
             if misplaced || replace || !is_pod_active(pod) || is_duplicate(pod, &pods) {
-                actions.push(Action::Delete {
-                    resource: &PODS,
-                    namespace: namespace(pod).to_owned(),
-                    name: name(pod).to_owned(),
-                    uid: uid(pod).to_owned(),
-                    immediate: false,
-                });
+                actions.push(Action::delete_pod(pod, false));
             }
         }
         let ready = pods

@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::owned;
 use crate::replicasets::push_status;
 use crate::snapshot::{
-    DEPLOYMENTS, REPLICA_SETS, Snapshot, is_controlled_by, is_terminating, name, namespace, number, text,
+    DEPLOYMENTS, REPLICA_SETS, Snapshot, controlled_by, is_terminating, name, namespace, number, text,
 };
 
 const HASH_LABEL: &str = "pod-template-hash";
@@ -19,12 +19,7 @@ pub(crate) fn plan(snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
         .iter()
         .filter(|deployment| !is_terminating(deployment))
     {
-        let sets: Vec<&Value> = snapshot
-            .replica_sets
-            .iter()
-            .map(|set| &**set)
-            .filter(|set| is_controlled_by(set, deployment))
-            .collect();
+        let sets = controlled_by(&snapshot.replica_sets, deployment);
         let hash = owned::suffix(owned::hash(&deployment["spec"]["template"], ""), 10);
         let desired = number(deployment, "/spec/replicas").unwrap_or(1);
         let current = sets.iter().copied().find(|set| template_hash(set) == hash);

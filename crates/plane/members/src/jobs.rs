@@ -6,8 +6,8 @@ use crate::action::Action;
 use crate::plan::PodQuota;
 use crate::replicasets::push_status;
 use crate::snapshot::{
-    JOBS, PODS, Snapshot, condition, is_controlled_by, is_pod_active, is_terminating, name, namespace,
-    number, text,
+    JOBS, PODS, Snapshot, condition, controlled_by, is_pod_active, is_terminating, name, namespace, number,
+    text,
 };
 use crate::{kubelet, owned};
 
@@ -29,12 +29,7 @@ pub(crate) fn plan(
         {
             continue;
         }
-        let pods: Vec<&Value> = snapshot
-            .pods
-            .iter()
-            .map(|pod| &**pod)
-            .filter(|pod| is_controlled_by(pod, job))
-            .collect();
+        let pods = controlled_by(&snapshot.pods, job);
         let in_phase = |phase: &str| {
             pods.iter()
                 .filter(|pod| text(pod, "/status/phase") == phase)

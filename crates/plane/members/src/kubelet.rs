@@ -37,13 +37,7 @@ pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<A
 }
 
 pub(crate) fn remove(pod: &Value) -> Action {
-    Action::Delete {
-        resource: &PODS,
-        namespace: namespace(pod).to_owned(),
-        name: name(pod).to_owned(),
-        uid: uid(pod).to_owned(),
-        immediate: true,
-    }
+    Action::delete_pod(pod, true)
 }
 
 /// The pod's next status, `None` while there is nothing to do or it is not time yet.

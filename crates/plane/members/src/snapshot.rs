@@ -68,6 +68,12 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
         .is_some_and(|time| !time.is_null())
 }
 
+/// Returns the objects that `owner` controls.
+pub(crate) fn controlled_by<'a>(objects: &'a [Arc<Value>], owner: &Value) -> Vec<&'a Value> {
+    let objects = objects.iter().map(|object| &**object);
+    objects.filter(|object| is_controlled_by(object, owner)).collect()
+}
+
 pub(crate) fn is_controlled_by(object: &Value, owner: &Value) -> bool {
     let uid = uid(owner);
     object

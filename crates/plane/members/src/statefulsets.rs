@@ -7,8 +7,8 @@ use crate::owned;
 use crate::plan::PodQuota;
 use crate::replicasets::push_status;
 use crate::snapshot::{
-    PODS, STATEFUL_SETS, Snapshot, is_controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
-    namespace, number, text, uid,
+    PODS, STATEFUL_SETS, Snapshot, controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
+    namespace, number, text,
 };
 
 const REVISION_LABEL: &str = "controller-revision-hash";
@@ -22,12 +22,7 @@ pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<
         );
         let desired = number(set, "/spec/replicas").unwrap_or(1).max(0);
         let parallel = text(set, "/spec/podManagementPolicy") == "Parallel";
-        let pods: Vec<&Value> = snapshot
-            .pods
-            .iter()
-            .map(|pod| &**pod)
-            .filter(|pod| is_controlled_by(pod, set))
-            .collect();
+        let pods = controlled_by(&snapshot.pods, set);
         let last = pods.iter().filter_map(|pod| ordinal(set, pod)).max();
         let current = last.map_or(0, |last| last.saturating_add(1));
         let missing = usize::try_from(desired.saturating_sub(current)).unwrap_or(0);
@@ -45,7 +40,7 @@ pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<
                 }
                 Some(pod) if !is_pod_active(pod) => {
                     if !is_terminating(pod) {
-                        actions.push(remove(pod));
+                        actions.push(Action::delete_pod(pod, false));
                     }
                     is_stable = false;
                 }
@@ -64,7 +59,7 @@ pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<
         if is_stable || parallel {
             let most = if parallel { surplus.len() } else { 1 };
             for pod in surplus.iter().take(most).filter(|pod| !is_terminating(pod)) {
-                actions.push(remove(pod));
+                actions.push(Action::delete_pod(pod, false));
             }
             if surplus.is_empty() && text(set, "/spec/updateStrategy/type") != "OnDelete" {
                 // One outdated pod at a time, from the highest ordinal.
@@ -73,7 +68,7 @@ pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<
                     .filter_map(find)
                     .find(|pod| revision_of(pod) != revision);
                 if let Some(pod) = outdated.filter(|pod| !is_terminating(pod)) {
-                    actions.push(remove(pod));
+                    actions.push(Action::delete_pod(pod, false));
                 }
             }
         }
@@ -118,16 +113,6 @@ fn mount_claims(set: &Value, pod_name: &str, pod: &mut Value) {
             let claimed = json!({"claimName": format!("{claim}-{pod_name}")});
             volumes.push(json!({"name": claim, "persistentVolumeClaim": claimed}));
         }
-    }
-}
-
-fn remove(pod: &Value) -> Action {
-    Action::Delete {
-        resource: &PODS,
-        namespace: namespace(pod).to_owned(),
-        name: name(pod).to_owned(),
-        uid: uid(pod).to_owned(),
-        immediate: false,
     }
 }
 

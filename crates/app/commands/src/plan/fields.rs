@@ -232,10 +232,6 @@ fn shortened(old: &str, new: &str) -> (String, String) {
 mod tests {
     use super::*;
 
-    fn lines(old: &Value, new: &Value) -> Vec<String> {
-        diff(old, new).iter().map(Field::to_line).collect()
-    }
-
     #[test]
     fn lists_the_fields_that_differ() {
         for (old, new, expected) in [
@@ -297,7 +293,7 @@ mod tests {
                 &[],
             ),
         ] {
-            assert_eq!(lines(&old, &new), expected, "{old} {new}");
+            assert_eq!(changed_fields(&old, &new), expected, "{old} {new}");
         }
     }
 
@@ -334,7 +330,7 @@ mod tests {
             ),
         ] {
             let other = secret(other);
-            assert_eq!(lines(&same, &other), expected);
+            assert_eq!(changed_fields(&same, &other), expected);
             let fields = diff(&same, &other);
             let all: Vec<Value> = fields.iter().map(Field::to_value).collect();
             assert!(!json!(all).to_string().contains("c2VjcmV0"), "{all:?}");
@@ -344,11 +340,11 @@ mod tests {
     #[test]
     fn long_values_are_cut_where_they_differ() {
         let long = |end: &str| format!("{}{end}", "x".repeat(100));
-        let line = &lines(&json!({"a": long("old")}), &json!({"a": long("new")}))[0];
+        let line = &changed_fields(&json!({"a": long("old")}), &json!({"a": long("new")}))[0];
         assert_eq!(line, "a: …xxxxxxxxxxxxold -> …xxxxxxxxxxxxnew");
-        let line = &lines(&json!({"a": "b"}), &json!({"a": long("")}))[0];
+        let line = &changed_fields(&json!({"a": "b"}), &json!({"a": long("")}))[0];
         assert_eq!(*line, format!("a: b -> {}…", "x".repeat(48)));
-        let line = &lines(&json!({"a": "one\n"}), &json!({"a": "one\ntwo\n"}))[0];
+        let line = &changed_fields(&json!({"a": "one\n"}), &json!({"a": "one\ntwo\n"}))[0];
         assert_eq!(line, "a: \"one\\n\" -> \"one\\ntwo\\n\"");
     }
 }

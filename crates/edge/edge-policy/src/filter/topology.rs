@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use machinery::json::items;
 use serde_json::Value;
 
 use super::rules::elements;
@@ -68,12 +69,8 @@ impl Topology {
             .into_iter()
             .filter_map(|json| serde_json::from_slice::<Value>(json).ok())
         {
-            let of_pool = object["status"]["nodes"].as_array().into_iter().flatten();
-            let of_bucket = object["nodes"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .map(|node| &node["name"]);
+            let of_pool = items(&object["status"]["nodes"]);
+            let of_bucket = items(&object["nodes"]).map(|node| &node["name"]);
             let names = of_pool.chain(of_bucket).filter_map(Value::as_str);
             nodes.get_or_insert_default().extend(names.map(str::to_owned));
         }

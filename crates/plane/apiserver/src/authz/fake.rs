@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use machinery::json::items;
 use serde_json::Value;
 use smol_str::SmolStr;
 use source::{
@@ -39,10 +40,7 @@ impl FakeSource {
         let splice = json.find("\"resourceVersion\":\"\"").unwrap() + "\"resourceVersion\":\"".len();
         let head = Head {
             uid: SmolStr::new(text("uid")),
-            owners: metadata["ownerReferences"]
-                .as_array()
-                .into_iter()
-                .flatten()
+            owners: items(&metadata["ownerReferences"])
                 .map(|owner| SmolStr::new(owner["uid"].as_str().unwrap_or_default()))
                 .collect(),
             deleting: !metadata["deletionTimestamp"].is_null(),

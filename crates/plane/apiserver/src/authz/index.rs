@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use machinery::json::list;
 use rest::user::{MASTERS, UserInfo};
 use serde_json::Value;
 use smol_str::SmolStr;
@@ -228,10 +229,7 @@ fn read_binding(namespace: &str, name: &str, object: &Value) -> Binding {
         kind: text(&object["roleRef"]["kind"]),
         name: text(&object["roleRef"]["name"]),
     };
-    let subjects = object["subjects"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+    let subjects = list(&object["subjects"]);
     let subjects = subjects
         .iter()
         .filter_map(|subject| {

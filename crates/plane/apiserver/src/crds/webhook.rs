@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use machinery::json::items;
 use machinery::{meta, names};
 use rest::read::BODY_LIMIT;
 use serde_json::{Value, json};
@@ -64,10 +65,7 @@ impl Webhook {
         objects: &mut [&mut Value],
         api_version: &str,
     ) -> Result<(), ConversionError> {
-        let offered = self.config["conversionReviewVersions"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let offered = items(&self.config["conversionReviewVersions"]);
         let version = offered
             .filter_map(Value::as_str)
             .find(|version| REVIEW_VERSIONS.contains(version));

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use jiff::{SignedDuration, Timestamp};
 use machinery::ApiError;
+use machinery::json::items;
 use rest::body::Body;
 use rest::decode::{self, BodyFormat};
 use rest::options::{DeleteOptions, ListOptions, Propagation};
@@ -227,10 +228,7 @@ fn mark_deleted(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadli
     {
         return marked;
     }
-    let finalizers: Vec<String> = object["metadata"]["finalizers"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    let finalizers: Vec<String> = items(&object["metadata"]["finalizers"])
         .filter_map(|finalizer| finalizer.as_str().map(str::to_owned))
         .collect();
     let propagation = match call.served.strategy.dependents {

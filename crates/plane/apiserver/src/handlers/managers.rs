@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use machinery::json::list;
 use machinery::managed::{self, ApplyError, FieldSet, Version, Writer};
 use machinery::{ApiError, Gvk};
 use rest::canonical;
@@ -133,9 +134,7 @@ fn other_versions(call: &Call<'_>, object: &Value) -> Vec<Arc<Served>> {
 }
 
 fn entries(object: &Value) -> &[Value] {
-    object["metadata"]["managedFields"]
-        .as_array()
-        .map_or(&[], Vec::as_slice)
+    list(&object["metadata"]["managedFields"])
 }
 
 /// Whose an entry is.

@@ -87,7 +87,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
             self.source
                 .get(key)
                 .await
-                .map(|found| found.as_deref().map(parse).unwrap_or_default())
+                .map(|found| found.as_deref().map(stored::parse).unwrap_or_default())
         };
         match key.resource.as_str() {
             "pods" | "storage.k8s.io/volumeattachments" | "resource.k8s.io/resourceslices" => {
@@ -113,7 +113,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
             key.name.as_str()
         });
         let mut likely = pods.iter().filter(|pod| name.find(&pod.json).is_some());
-        Ok(likely.any(|pod| references::pod_uses(&parse(pod), key)))
+        Ok(likely.any(|pod| references::pod_uses(&stored::parse(pod), key)))
     }
 
     async fn is_used_by_volume(&self, node: &str, secret: &Key) -> Result<bool, source::Error> {
@@ -121,7 +121,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         for volume in self.list("persistentvolumes", None, &|_| true).await? {
             let volume = name
                 .find(&volume.json)
-                .map(|_| parse(&volume))
+                .map(|_| stored::parse(&volume))
                 .unwrap_or_default();
             if references::volume_uses(&volume, secret) && self.is_mounted(node, &volume).await? {
                 return Ok(true);
@@ -147,11 +147,6 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         let page = stored::matching(self.source.as_ref(), &resource, namespace, filter).await?;
         Ok(page.objects)
     }
-}
-
-/// An object that does not parse refers to nothing.
-fn parse(object: &Object) -> Value {
-    serde_json::from_slice(&object.json).unwrap_or_default()
 }
 
 impl<A: Authorizer> Authorizer for NodeAuthorizer<A> {
