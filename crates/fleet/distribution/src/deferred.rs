@@ -115,6 +115,9 @@ struct Pin {
     /// The piece that stores the revision, or `None` if the override's edits take effect immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     piece: Option<String>,
+    /// The piece that stores an `ApplyNow` revision. It stays in effect if one edit changes content and policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    immediate: Option<String>,
     /// The change set that the revision belonged to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     change_set: Option<String>,
@@ -247,7 +250,14 @@ impl Resolver<'_> {
         all.extend(live.iter().map(|it| (overrides::display_name(it), Some(*it))));
         let mut chosen = BTreeMap::new();
         for (name, policy) in all {
-            let pin = pins.as_ref().and_then(|it| it.get(&name));
+            let mut pin = pins.as_ref().and_then(|it| it.get(&name)).cloned();
+            if let Some(pin) = pin
+                .as_mut()
+                .filter(|it| it.immediate.is_some() && policy.is_some())
+            {
+                pin.piece = pin.immediate.take();
+            }
+            let pin = pin.as_ref();
             let current = policy.map(|it| self.pin(it));
             let is_due = current.as_ref().is_some_and(|current| {
                 let is_in_new_set =
@@ -282,12 +292,22 @@ impl Resolver<'_> {
     }
 
     fn pin(&self, policy: &Value) -> Pin {
-        if self.is_immediate(policy) {
+        if self.view.is_versioned && meta::namespace(policy).is_empty() {
             return Pin::default();
         }
-        let uid = meta::uid(self.view.subscription);
+        let piece = Some(version::digest(
+            meta::uid(self.view.subscription),
+            &content_of(policy),
+        ));
+        if self.is_immediate(policy) {
+            return Pin {
+                immediate: piece,
+                ..Pin::default()
+            };
+        }
         Pin {
-            piece: Some(version::digest(uid, &content_of(policy))),
+            piece,
+            immediate: None,
             change_set: api::change_set::from_object(policy).map(str::to_owned),
         }
     }
@@ -305,7 +325,7 @@ impl Resolver<'_> {
     fn store(&mut self, policy: &Value, pin: &Pin) {
         let view = self.view;
         let is_missing = |piece: &&String| (view.secret)(&version::secret_name(piece)).is_none();
-        let Some(piece) = pin.piece.as_ref().filter(is_missing) else {
+        let Some(piece) = pin.piece.as_ref().or(pin.immediate.as_ref()).filter(is_missing) else {
             return;
         };
         // An override that is too large to store cannot be deferred.
@@ -363,7 +383,7 @@ pub(crate) fn secret_names(base: &Value) -> impl Iterator<Item = String> + use<>
         .feeds
         .into_values()
         .flat_map(|it| it.overrides.into_values());
-    pins.filter_map(|it| Some(version::secret_name(&it.piece?)))
+    pins.filter_map(|it| Some(version::secret_name(&it.piece.or(it.immediate)?)))
 }
 
 /// Returns whether a Base references a Secret, without parsing its record.

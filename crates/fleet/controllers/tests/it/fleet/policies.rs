@@ -251,7 +251,7 @@ async fn wait_and_release(edit: &str, release: &str) {
     assert_eq!(app.label("later").await, after, "{case}");
     assert_eq!(
         (app.waiting().await, app.stored().await),
-        (vec![], usize::from(edit != "delete")),
+        (vec![], 1 + usize::from(edit != "delete")),
         "{case}"
     );
     app.fleet.stop().await;
@@ -281,6 +281,21 @@ async fn the_first_apply_later_override_ships_with_its_accompanying_edit() {
                 .await;
         }
         assert_eq!(app.label("later").await, "new", "{with}");
+        app.fleet.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edit_that_switches_to_apply_later_waits() {
+    for (value, waiting) in [("old", 0), ("new", 1)] {
+        let mut app = App::start(&[setting("it", "old", "ApplyNow")]).await;
+        assert_eq!(app.label("it").await, "old");
+        app.patch("it", &setting("it", value, "ApplyLater")).await;
+        assert_eq!(app.label("it").await, "old");
+        assert_eq!(app.waiting().await.len(), waiting);
+        app.edit_template(WEB, "own").await;
+        assert_eq!(app.label("it").await, value);
+        assert_eq!(app.stored().await, 1);
         app.fleet.stop().await;
     }
 }
