@@ -10,6 +10,7 @@ mod model;
 mod overrides;
 mod permissions;
 mod pods;
+mod replicas;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -107,6 +108,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
     clusters::check_warnings(&covered, &mut problems);
     let subscriptions = subscriptions::check_all(snapshot, &members, &mut problems);
     subscriptions::check_rollouts(snapshot, &mut problems);
+    replicas::check(snapshot, &members, &mut problems);
     overrides::check(snapshot, &mut problems);
     clusters::requests(&snapshot.requests, &mut problems);
     let mut search = clusters::check_search(&snapshot.pedia_clusters, &mut problems);

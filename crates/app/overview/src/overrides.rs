@@ -28,9 +28,37 @@ pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     if let Some(templates) = &snapshot.templates {
         check_unmatched(snapshot, templates, problems);
     }
+    problems.extend(misplaced_localizations(snapshot));
     for subscription in snapshot.subscriptions.iter().filter(|it| !meta::is_deleting(it)) {
         problems.extend(waiting_problems(subscription));
     }
+}
+
+/// A Localization applies only in the cluster whose namespace it is in.
+fn misplaced_localizations(snapshot: &Snapshot) -> Option<Problem> {
+    let namespaces: BTreeSet<&str> = snapshot
+        .clusters
+        .as_ref()?
+        .iter()
+        .map(|it| meta::namespace(it))
+        .collect();
+    let is_covered = |feed: Feed| {
+        let mut used = snapshot
+            .subscriptions
+            .iter()
+            .flat_map(|it| Feed::all_from_spec(it));
+        snapshot.scope == Scope::Fleet || used.any(|it| it.is_same(&feed))
+    };
+    let misplaced = user_overrides(snapshot).filter(|it| {
+        let namespace = meta::namespace(it);
+        !namespace.is_empty() && !namespaces.contains(namespace) && is_covered(feed_of(it))
+    });
+    let names: Vec<String> = misplaced.map(|it| qualified_name(it)).collect();
+    let phrase = ("is in no cluster's namespace", "are in no cluster's namespace");
+    let mut problem =
+        (!names.is_empty()).then(|| warning("OverrideUnmatched", "Localization", names, phrase))?;
+    problem.hint("List the namespaces", "kubectl get managedclusters -A".to_owned());
+    Some(problem)
 }
 
 /// Returns the overrides that the controllers report as waiting in a Subscription, grouped by kind and feed.
@@ -152,6 +180,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn reports_a_localization_outside_the_clusters_namespaces() {
+        let object = |namespace: &str| Arc::new(json!({"metadata": {"namespace": namespace, "name": "l"}}));
+        let snapshot = Snapshot {
+            clusters: Some(vec![object("ns-a")]),
+            localizations: vec![object("ns-a"), object("default")],
+            ..Snapshot::default()
+        };
+        let problem = misplaced_localizations(&snapshot).unwrap();
+        assert_eq!(
+            problem.summary,
+            "Localization default/l is in no cluster's namespace"
+        );
+    }
 
     #[test]
     fn reports_waiting_overrides() {

@@ -1,0 +1,102 @@
+//! Subscriptions that are available although the fleet may run other replicas than they ask for.
+
+use api::reasons;
+use machinery::meta;
+use placement::{Cluster, Subscription, UNDIVIDED_MESSAGE, model};
+use serde_json::Value;
+
+use crate::model::{Problem, Severity};
+use crate::{Members, Scope, Snapshot, bound_clusters, cli_args, condition, qualified_name, text};
+
+pub(crate) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut Vec<Problem>) {
+    for subscription in snapshot.subscriptions.iter().filter(|it| !meta::is_deleting(it)) {
+        let scheduled = condition(subscription, reasons::SCHEDULED_CONDITION);
+        if scheduled["status"] != "True" {
+            continue;
+        }
+        if text(&scheduled["message"]).ends_with(UNDIVIDED_MESSAGE) {
+            problems.push(warning(
+                "Undivided",
+                subscription,
+                "is not divided",
+                UNDIVIDED_MESSAGE,
+            ));
+        }
+        // The fleet's report names each cordoned cluster once.
+        if snapshot.scope == Scope::Subscriptions {
+            problems.extend(skipped_cordons(subscription, members));
+        }
+    }
+}
+
+/// A cordoned cluster keeps the objects of a renamed Subscription, and cannot be bound to its successor.
+fn skipped_cordons(subscription: &Value, members: &Members<'_>) -> Option<Problem> {
+    let subscribers = Subscription::from_value(subscription).ok()?.subscribers;
+    let bound = bound_clusters(subscription, members);
+    let is_selected = |cluster: Cluster| {
+        subscribers
+            .iter()
+            .any(|it| model::selects(&it.affinity, &cluster.labels))
+    };
+    let skipped = members.values().filter(|it| {
+        api::clusters::is_cordoned(it)
+            && !bound.contains(it)
+            && Cluster::from_value(it).is_some_and(is_selected)
+    });
+    let names: Vec<String> = skipped.map(|it| meta::name(it).to_owned()).collect();
+    let phrase = format!("is not bound to cordoned {}", crate::clusters::examples(&names));
+    let cause = "objects that an earlier Subscription delivered there keep running, and are neither updated nor counted";
+    (!names.is_empty()).then(|| warning("Cordoned", subscription, &phrase, cause))
+}
+
+fn warning(reason: &'static str, subscription: &Value, phrase: &str, cause: &str) -> Problem {
+    let name = qualified_name(subscription);
+    let summary = format!("Subscription {name} {phrase}");
+    let mut problem = Problem::new(Severity::Warning, reason, "Subscription", vec![name], summary);
+    problem.causes.push(cause.to_owned());
+    problem.hint("Explain", format!("tombolo explain {}", cli_args(subscription)));
+    problem
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn summaries(message: &str, bound: &[&str]) -> Vec<String> {
+        let cluster = |name: &str, env: &str| {
+            Arc::new(
+                json!({"metadata": {"namespace": name, "name": name, "labels": {"env": env}},
+                "spec": {"taints": [{"key": reasons::TAINT_CORDONED, "effect": "NoSchedule"}]}}),
+            )
+        };
+        let subscription = json!({"metadata": {"namespace": "shop", "name": "app"},
+            "spec": {"subscribers": [{"clusterAffinity": {"matchLabels": {"env": "prod"}}}]},
+            "status": {"bindingClusters": bound, "conditions": [{"type": "Scheduled", "status": "True", "message": message}]}});
+        let snapshot = Snapshot {
+            scope: Scope::Subscriptions,
+            clusters: Some(vec![cluster("a", "prod"), cluster("b", "test")]),
+            subscriptions: vec![Arc::new(subscription)],
+            ..Snapshot::default()
+        };
+        let mut problems = Vec::new();
+        check(&snapshot, &snapshot.members(), &mut problems);
+        problems.into_iter().map(|it| it.summary).collect()
+    }
+
+    #[test]
+    fn warns_of_undivided_replicas_and_of_selected_clusters_that_are_cordoned() {
+        assert_eq!(summaries("", &["a/a"]), [""; 0]);
+        assert_eq!(
+            summaries(UNDIVIDED_MESSAGE, &["a/a"]),
+            ["Subscription shop/app is not divided"]
+        );
+        assert_eq!(
+            summaries("", &[]),
+            ["Subscription shop/app is not bound to cordoned a"]
+        );
+    }
+}
