@@ -79,7 +79,9 @@ pub(crate) async fn run(
         .reconciles(shared.cache(&apps::DESCRIPTIONS))
         .serve(stop, |key| errors.reconcile(key))
         .await;
-    let pusher = pusher.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let pusher = pusher
+        .into_inner()
+        .unwrap_or_else(std::sync::PoisonError::into_inner);
     pusher.stop().await;
 }
 
