@@ -116,14 +116,14 @@ impl Config {
     /// # Errors
     /// For the first invalid pair.
     pub fn with_gates(mut self, text: &str) -> Result<Self, ConfigError> {
-        let own = [
+        let known = [
             "ClusterInit",
             "Deployer",
             "FeedInUseProtection",
             "FeedInventory",
             "MultiClusterService",
         ];
-        let gates = gates::parse(text, &own)?;
+        let gates = gates::parse(text, &known)?;
         if let Some(on) = gates.get("ClusterInit") {
             self.cluster_init = *on;
         }
@@ -178,11 +178,11 @@ mod tests {
             assert_eq!(read(text), expected, "{text:?}");
         }
         assert!(Config::default().with_gates("ClusterInit").is_err());
-        for (text, runs) in [("", true), ("Deployer=true", true), ("Deployer=false", false)] {
+        for (text, is_enabled) in [("", true), ("Deployer=true", true), ("Deployer=false", false)] {
             let config = Config::default().with_gates(text).unwrap();
             assert_eq!(
                 config.controllers.contains(&Controller::Deployer),
-                runs,
+                is_enabled,
                 "{text:?}"
             );
         }

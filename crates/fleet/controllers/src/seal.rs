@@ -24,7 +24,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(4);
 #[derive(Debug)]
 pub(crate) struct Sealer {
     fingerprints: Fingerprints,
-    own: PublicKey,
+    hub_key: PublicKey,
     /// The keys that open entries sealed to the hub.
     pub(crate) ring: Arc<KeyRing>,
 }
@@ -70,7 +70,7 @@ impl Sealer {
         let pair = KeyPair::from_secret(object).map_err(invalid)?;
         Ok(Self {
             fingerprints: Fingerprints::new(&fingerprint).map_err(invalid)?,
-            own: pair.public().clone(),
+            hub_key: pair.public().clone(),
             ring: Arc::new(KeyRing::new(pair)),
         })
     }
@@ -94,7 +94,7 @@ fn new_secret(env: &Env) -> Result<Value, sealing::Error> {
 
 impl Seal for Sealer {
     fn hub_key(&self) -> String {
-        self.own.to_string()
+        self.hub_key.to_string()
     }
 
     fn seal(&self, key: &str, object: &Feed, json: &[u8]) -> Result<Sealed, String> {

@@ -54,7 +54,7 @@ impl Deployer {
     }
 
     fn on_subscription(&self, change: &Change) {
-        // Either releases the `ApplyLater` overrides that are waiting.
+        // A new spec or overrides revision releases the `ApplyLater` overrides that are waiting.
         let is_edit = changed(change, &["/spec"])
             || differs(change, |it| {
                 meta::annotation(it, annotations::OVERRIDES_REVISION).map(str::to_owned)
@@ -70,8 +70,9 @@ impl Deployer {
             (Some(_) | None, Some(_)) | (None, None) => {}
         }
         self.handle_change_sets(change);
-        let releases = is_edit && meta::annotation(change.object(), annotations::WAITING_OVERRIDES).is_some();
-        if change.old.is_some() && (releases || changed(change, &["/spec/feeds"])) {
+        let is_release =
+            is_edit && meta::annotation(change.object(), annotations::WAITING_OVERRIDES).is_some();
+        if change.old.is_some() && (is_release || changed(change, &["/spec/feeds"])) {
             let uid = IndexKey::Uid(meta::uid(change.object()).to_owned());
             let bases = self.indexes().bases.keys(&[uid]);
             self.mark_outdated(bases);
@@ -149,9 +150,9 @@ impl Deployer {
     }
 
     fn on_description(&self, change: &Change) {
-        let has_work = |it: &Value| meta::is_deleting(it) || apps::is_helm(it);
+        let needs_reconcile = |it: &Value| meta::is_deleting(it) || apps::is_helm(it);
         let is_changed = changed(change, &["/metadata", "/spec"]);
-        if is_changed && change.new.as_deref().is_some_and(has_work) {
+        if is_changed && change.new.as_deref().is_some_and(needs_reconcile) {
             self.queue.add(Job::Description(change.key.clone()));
         }
         if changed(change, &["/spec"]) {
@@ -169,8 +170,8 @@ impl Deployer {
             FINALIZERS,
         ];
         let version = |it: &Value| meta::annotation(it, annotations::VERSION).map(str::to_owned);
-        let is_touched = changed(change, &ownership) || differs(change, version);
-        if is_touched || changed(change, &["/spec"]) {
+        let metadata_changed = changed(change, &ownership) || differs(change, version);
+        if metadata_changed || changed(change, &["/spec"]) {
             let owner = uid_key(change.object(), labels::CONFIG_UID);
             for key in self.indexes().bases.keys(&[owner]) {
                 self.queue.add(Job::Base(key));
@@ -193,7 +194,7 @@ impl Deployer {
         if changed(change, &["/spec/raw", "/status/manifestStatuses", DELETION]) {
             self.enqueue_waiting(meta::label(change.object(), labels::SUBSCRIPTION_UID));
         }
-        if is_touched || changed(change, &["/status"]) {
+        if metadata_changed || changed(change, &["/status"]) {
             self.enqueue_rollouts_of(change.object());
         }
     }
@@ -220,7 +221,7 @@ impl Deployer {
                 .collect();
             self.edited(&feeds);
             let indexes = self.indexes();
-            // A resolved range unblocks a Base a moment before its Description shows the new version.
+            // Resolving a chart's version range unblocks a Base just before its Description has the new version.
             let is_edit = changed(change, &["/template", "/spec", "/status/overrideVersions"])
                 || differs(change, api::chart_version::is_pending);
             for key in indexes.bases.keys(&feeds) {
@@ -307,7 +308,7 @@ impl Deployer {
             } else {
                 bases.list_namespace(&change.key.namespace)
             };
-            // A Base without a Subscription records nothing, and would apply the override.
+            // Skip Bases without a Subscription: they cannot defer an override, so a reconcile would apply it.
             users.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID).is_some());
             for base in &users {
                 self.queue.add(Job::Base(ObjectKey::from_object(base)));

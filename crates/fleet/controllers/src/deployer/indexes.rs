@@ -105,15 +105,15 @@ impl Indexes {
         [localizations.find(&key), globalizations.find(&key)].concat()
     }
 
-    /// Returns the tallies of a Subscription's Descriptions in the namespaces of its Bases. Descriptions elsewhere only
-    /// claim to belong to it.
-    pub(crate) fn tallies(&self, subscription: &Value) -> Vec<Arc<ReplicaCounts>> {
+    /// Returns the replica counts of a Subscription's Descriptions in the namespaces of its Bases. Descriptions
+    /// elsewhere have forged labels.
+    pub(crate) fn replica_counts(&self, subscription: &Value) -> Vec<Arc<ReplicaCounts>> {
         let uid = IndexKey::Uid(meta::uid(subscription).to_owned());
         let bases = self.bases.find(&uid);
         let namespaces: BTreeSet<&str> = bases.iter().map(|base| meta::namespace(base)).collect();
-        let mut tallies = self.descriptions.find(&uid);
-        tallies.retain(|it| namespaces.contains(meta::namespace(it.description())));
-        tallies
+        let mut counts = self.descriptions.find(&uid);
+        counts.retain(|it| namespaces.contains(meta::namespace(it.description())));
+        counts
     }
 
     /// Returns whether a Subscription has Rollouts or stored revisions.

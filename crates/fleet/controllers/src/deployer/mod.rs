@@ -45,11 +45,11 @@ pub(crate) enum Job {
     Status(ObjectKey),
     /// A Subscription's FeedInventory.
     Inventory(ObjectKey),
-    /// A Manifest's protection.
+    /// A Manifest's in-use protection.
     Manifest(ObjectKey),
     /// A payload that may have become unused.
     Payload(Digest),
-    /// A HelmChart's protection.
+    /// A HelmChart's in-use protection.
     Chart(ObjectKey),
     /// A Localization, or without a namespace a Globalization.
     Policy(ObjectKey),
@@ -64,7 +64,7 @@ pub(crate) struct Deployer {
     queue: Queue<Job>,
     /// Whether this controller creates FeedInventories.
     feed_inventory: bool,
-    own_kinds: CustomKinds,
+    custom_kinds: CustomKinds,
     in_use: InUse,
     settle: Settle,
     waits: Waits,
@@ -99,7 +99,7 @@ pub(crate) async fn run(
         indexes: Mutex::new(Indexes::new(shared)),
         queue: shared.context.queue("deployer", options),
         feed_inventory: config.feed_inventory,
-        own_kinds: config.own_kinds.clone(),
+        custom_kinds: config.own_kinds.clone(),
         in_use: config.in_use,
         settle: Settle::new(config.settle),
         waits: Waits::default(),

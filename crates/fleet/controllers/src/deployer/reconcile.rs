@@ -70,7 +70,7 @@ impl Deployer {
         let mut plan = subscription::plan(&subscription::View {
             subscription: &object,
             change_sets: &change_sets,
-            namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_leaving(name)),
+            namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_removing(name)),
             bases: &bases,
             template: &|feed| lookup(&templates, feed),
             hold_reason: &|base| {
@@ -96,11 +96,11 @@ impl Deployer {
     /// the label or add it in another namespace.
     pub(super) fn descriptions_of(&self, base: &Value) -> Vec<Arc<Value>> {
         let namespace = meta::namespace(base);
-        let tallies = self
+        let counts = self
             .indexes()
             .descriptions
             .find(&IndexKey::Uid(meta::uid(base).to_owned()));
-        let found = tallies.iter().map(|it| it.description());
+        let found = counts.iter().map(|it| it.description());
         let mut found: Vec<Arc<Value>> = found
             .filter(|it| meta::namespace(it) == namespace)
             .cloned()
@@ -120,7 +120,7 @@ impl Deployer {
     }
 
     /// Returns whether the cluster of a namespace is being deleted. It may still be bound while no scheduler runs.
-    fn is_leaving(&self, namespace: &str) -> bool {
+    fn is_removing(&self, namespace: &str) -> bool {
         let clusters = self.clusters_of(namespace);
         !clusters.is_empty() && clusters.iter().all(|it| meta::is_deleting(it))
     }
@@ -162,11 +162,12 @@ impl Deployer {
             inventory: inventory.as_deref(),
             namespace: cluster_namespace,
             descriptions: &self.descriptions_of(base),
-            all: &|| self.indexes().tallies(subscription),
+            all: &|| self.indexes().replica_counts(subscription),
             clusters: &|cluster_namespace| self.clusters_of(cluster_namespace),
         };
         let source = self.base_source(base, Some(subscription));
-        let held = min_available::holds_for_unbound(&move_context, &source.templates(&[]), &self.own_kinds);
+        let held =
+            min_available::holds_for_unbound(&move_context, &source.templates(&[]), &self.custom_kinds);
         held.first().map(ToString::to_string)
     }
 
@@ -210,11 +211,11 @@ impl Deployer {
                     inventory: inventory.as_deref(),
                     namespace: &key.namespace,
                     descriptions: &descriptions,
-                    all: &|| self.indexes().tallies(subscription),
+                    all: &|| self.indexes().replica_counts(subscription),
                     clusters: &|namespace| self.clusters_of(namespace),
                 };
                 let division =
-                    undivided::fill_missing_shares(&move_context, &rendered, &self.own_kinds, division);
+                    undivided::fill_missing_shares(&move_context, &rendered, &self.custom_kinds, division);
                 self.delay_moves(&move_context, &rendered, Job::Base(key.clone()), division)
             }
             None => (division, Vec::new()),
@@ -321,7 +322,7 @@ impl Deployer {
         };
         let uid = IndexKey::Uid(meta::uid(&object).to_owned());
         let mut releases = self.indexes().releases.find(&uid);
-        // Releases in other namespaces only claim to belong to it.
+        // Releases in other namespaces have forged labels.
         releases.retain(|it| meta::namespace(it) == key.namespace);
         let clusters = self.clusters_of(&key.namespace);
         let remaining = self.remaining_stateful_feed(&object);
@@ -389,10 +390,10 @@ impl Deployer {
         let Some(object) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key) else {
             return Outcome::Done;
         };
-        let (tallies, templates) = {
+        let (counts, templates) = {
             let mut indexes = self.indexes();
             let templates = indexes.templates_of(&Feed::all_from_spec(&object));
-            (indexes.tallies(&object), templates)
+            (indexes.replica_counts(&object), templates)
         };
         let bases = self
             .indexes()
@@ -400,7 +401,7 @@ impl Deployer {
             .find(&IndexKey::Uid(meta::uid(&object).to_owned()));
         let plan = status::plan(&status::View {
             subscription: &object,
-            descriptions: &tallies,
+            descriptions: &counts,
             bases: &bases,
             is_outdated: &|base| self.rendering.is_outdated(&ObjectKey::from_object(base)),
             cluster: &|namespace, name| {
@@ -409,7 +410,7 @@ impl Deployer {
                     .get(Some(namespace), name)
             },
             template: &|feed| lookup(&templates, feed),
-            generation: status::observed_generation(&object, self.inventory_of(&object).as_deref(), &tallies),
+            generation: status::observed_generation(&object, self.inventory_of(&object).as_deref(), &counts),
             now: self.shared.env.now(),
         });
         self.execute(&object, reasons::FAILED_AGGREGATE_STATUS, plan)
@@ -430,7 +431,7 @@ impl Deployer {
             subscription: &object,
             inventory: current.as_deref(),
             template: &|feed| lookup(&templates, feed),
-            custom_kinds: &self.own_kinds,
+            custom_kinds: &self.custom_kinds,
         });
         self.execute(&object, reasons::FEED_INVENTORY_NOT_SYNCED, plan)
             .await

@@ -83,14 +83,14 @@ impl Deployer {
             .unwrap_or_default();
         let (rollouts, revisions, bases, descriptions, templates) = {
             let mut indexes = self.indexes();
-            let (bases, tallies) = match subscription.as_deref() {
+            let (bases, counts) = match subscription.as_deref() {
                 Some(it) => (
                     indexes.bases.find(&IndexKey::Uid(meta::uid(it).to_owned())),
-                    indexes.tallies(it),
+                    indexes.replica_counts(it),
                 ),
                 None => (Vec::new(), Vec::new()),
             };
-            let descriptions: Vec<_> = tallies.iter().map(|it| Arc::clone(it.description())).collect();
+            let descriptions: Vec<_> = counts.iter().map(|it| Arc::clone(it.description())).collect();
             (
                 indexes.rollouts.find(&index_key),
                 indexes.revisions.find(&index_key),
@@ -197,12 +197,12 @@ impl Deployer {
             inventory: inventory.as_deref(),
             namespace,
             descriptions: &descriptions,
-            // Without other clusters in view, it takes over no replicas.
+            // Pass no other Descriptions, so that the cluster takes over no replicas.
             all: &Vec::new,
             clusters: &|namespace| self.clusters_of(namespace),
         };
         let undivided = Division::Shares(Vec::new());
-        let division = undivided::fill_missing_shares(&move_context, rendered, &self.own_kinds, undivided);
+        let division = undivided::fill_missing_shares(&move_context, rendered, &self.custom_kinds, undivided);
         let view = base::View {
             base,
             content: Content::Current,

@@ -93,8 +93,8 @@ impl Deployer {
             template: self.feed_inventory.then_some(inputs.template),
         };
         let now = self.settle.now();
-        let is_placed = || self.indexes().descriptions.has(&IndexKey::Uid(uid.to_owned()));
-        let waits = self.settle.waiting().check(uid, &view, is_placed, now);
+        let has_descriptions = || self.indexes().descriptions.has(&IndexKey::Uid(uid.to_owned()));
+        let scheduler_wait = self.settle.waiting().check(uid, &view, has_descriptions, now);
         let hold = |reason: &str, outcome: Outcome| {
             let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
             tracing::debug!(
@@ -115,11 +115,11 @@ impl Deployer {
         {
             return hold("the Base does not have the new feeds yet", Outcome::Done);
         }
-        if let Some((unsettled, remaining)) = waits {
+        if let Some((unsettled, remaining)) = scheduler_wait {
             return hold(unsettled.message(), Outcome::After(remaining));
         }
         let remaining = self.settle.edits().left(&uid.to_owned(), now)?;
-        if is_placed() {
+        if has_descriptions() {
             return hold("waiting for edits to settle", Outcome::After(remaining));
         }
         None

@@ -37,13 +37,13 @@ pub(crate) async fn run(context: &Context) {
     let mut resources = tokio::select! {
         biased;
         () = context.stop().cancelled() => return,
-        found = preferred(context) => found,
+        found = wait_for_resources(context) => found,
     };
     loop {
         let changed = async {
             loop {
                 tokio::time::sleep(DISCOVERY_PERIOD).await;
-                let found = preferred(context).await;
+                let found = wait_for_resources(context).await;
                 if found != resources {
                     return found;
                 }
@@ -59,15 +59,15 @@ pub(crate) async fn run(context: &Context) {
 }
 
 /// Waits until Clusters and ClusterResourceSets are served.
-async fn preferred(context: &Context) -> (ApiResource, ApiResource) {
+async fn wait_for_resources(context: &Context) -> (ApiResource, ApiResource) {
     kubeio::poll_until_some(
         "the kinds of Cluster API",
         DISCOVERY_PERIOD,
         context.env(),
         || async {
             let served = context.client().discover().await?.resources;
-            let sets = choose(&served, "addons.cluster.x-k8s.io", "clusterresourcesets");
-            Ok(choose(&served, "cluster.x-k8s.io", "clusters").zip(sets))
+            let sets = preferred_version(&served, "addons.cluster.x-k8s.io", "clusterresourcesets");
+            Ok(preferred_version(&served, "cluster.x-k8s.io", "clusters").zip(sets))
         },
     )
     .await
@@ -102,7 +102,7 @@ async fn reconcile(context: &Context, (clusters, sets): (ApiResource, ApiResourc
 }
 
 /// Returns the first supported version of a resource. Discovery lists the preferred one first.
-fn choose(served: &[Discovered], group: &str, plural: &str) -> Option<ApiResource> {
+fn preferred_version(served: &[Discovered], group: &str, plural: &str) -> Option<ApiResource> {
     let mut resources = served.iter().map(|it| &it.resource);
     resources
         .find(|it| it.group == group && it.plural == plural && VERSIONS.contains(&&*it.version))
@@ -199,13 +199,16 @@ mod tests {
             (&["v1alpha3"], None),
             (&[], None),
         ] {
-            let chosen = choose(&served(versions), "cluster.x-k8s.io", "clusters");
+            let chosen = preferred_version(&served(versions), "cluster.x-k8s.io", "clusters");
             assert_eq!(
                 chosen.map(|it| it.version.to_string()).as_deref(),
                 expected,
                 "{versions:?}"
             );
-            assert_eq!(choose(&served(versions), "other.x-k8s.io", "clusters"), None);
+            assert_eq!(
+                preferred_version(&served(versions), "other.x-k8s.io", "clusters"),
+                None
+            );
         }
     }
 }

@@ -108,7 +108,7 @@ pub fn desired_objects(
             "annotations": {annotations::AUTO_UPDATE: "true"},
         })
     };
-    let map = |name: &str, key: &str, objects: &[Value]| {
+    let config_map = |name: &str, key: &str, objects: &[Value]| {
         let object = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata(name),
             "data": {key: yaml(objects)},
@@ -132,9 +132,9 @@ pub fn desired_objects(
         },
     });
     vec![
-        map(RBAC, "rbac.yaml", &rbac),
+        config_map(RBAC, "rbac.yaml", &rbac),
         (kubernetes::SECRETS, token_secret),
-        map(DEPLOYMENT, "deploy.yaml", &[deployment]),
+        config_map(DEPLOYMENT, "deploy.yaml", &[deployment]),
         (sets.clone(), set),
     ]
 }
@@ -144,7 +144,7 @@ fn yaml(objects: &[Value]) -> String {
     documents.map(|text| format!("---\n{text}")).collect()
 }
 
-/// Returns the patch that updates an object to its desired content, unless it is up to date or frozen.
+/// Returns the patch that updates an object, unless it is up to date or has opted out of auto-update.
 pub fn update_patch(current: &Value, desired: &Value) -> Option<Value> {
     if desired["spec"].is_null() {
         return rbac::update_patch(current, desired, "data");
@@ -177,7 +177,7 @@ mod tests {
         Settings::from_secret(&json!({"data": data}))
     }
 
-    const GOOD: [(&str, &str); 4] = [
+    const VALID: [(&str, &str); 4] = [
         ("image", "example.com/tombolo:1"),
         ("parentURL", "https://hub.example.com:6443\n"),
         ("regToken", "abcdef.0123456789abcdef"),
@@ -186,22 +186,19 @@ mod tests {
 
     #[test]
     fn settings_name_the_key_that_is_wrong() {
-        let good = settings(&GOOD).unwrap();
-        assert_eq!(good.parent_url, "https://hub.example.com:6443");
-        assert!(
-            !format!("{good:?}").contains("abcdef"),
-            "a token is in nobody's log"
-        );
+        let valid = settings(&VALID).unwrap();
+        assert_eq!(valid.parent_url, "https://hub.example.com:6443");
+        assert!(!format!("{valid:?}").contains("abcdef"), "Debug omits the token");
         for (missing, key) in ["image", "parentURL", "regToken"].into_iter().enumerate() {
-            let mut partial = GOOD.to_vec();
+            let mut partial = VALID.to_vec();
             partial.remove(missing);
             assert!(settings(&partial).unwrap_err().contains(&format!("\"{key}\"")));
             partial.insert(0, (key, " "));
             assert!(settings(&partial).unwrap_err().contains(&format!("\"{key}\"")));
         }
-        let plain = [GOOD[0], ("parentURL", "http://hub"), GOOD[2]];
+        let plain = [VALID[0], ("parentURL", "http://hub"), VALID[2]];
         assert!(settings(&plain).unwrap_err().contains("https://"));
-        assert_eq!(settings(&GOOD[..3]).unwrap().ca, None);
+        assert_eq!(settings(&VALID[..3]).unwrap().ca, None);
     }
 
     #[test]
@@ -228,7 +225,7 @@ mod tests {
 
     #[test]
     fn delivers_rbac_token_and_agent_in_order_with_the_token_in_a_secret() {
-        let objects = desired_objects(&settings(&GOOD).unwrap(), &SETS, "fleet");
+        let objects = desired_objects(&settings(&VALID).unwrap(), &SETS, "fleet");
         let names: Vec<&str> = objects.iter().map(|(_, object)| meta::name(object)).collect();
         assert_eq!(names, [RBAC, TOKEN, DEPLOYMENT, RESOURCE_SET]);
         let resources: Vec<&str> = objects[3].1["spec"]["resources"]
@@ -264,7 +261,7 @@ mod tests {
 
     #[test]
     fn updates_mutable_fields_unless_frozen() {
-        let objects = desired_objects(&settings(&GOOD).unwrap(), &SETS, "fleet");
+        let objects = desired_objects(&settings(&VALID).unwrap(), &SETS, "fleet");
         for (_, object) in &objects {
             let mut current = object.clone();
             let field = if object["spec"].is_null() { "data" } else { "spec" };
@@ -275,7 +272,7 @@ mod tests {
             if field == "spec" {
                 assert_eq!(
                     current["spec"]["strategy"], "ApplyOnce",
-                    "Cluster API lets nobody change it"
+                    "the strategy is immutable"
                 );
             }
             current["metadata"]["annotations"] = json!({});

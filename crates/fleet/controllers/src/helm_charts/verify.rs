@@ -61,17 +61,17 @@ impl Verifier<'_> {
             return Outcome::Done;
         };
         let (old, generation) = (&object["status"], meta::generation(&object));
-        let known = |version: &Value| {
+        let cached = |version: &Value| {
             let version = version
                 .as_str()
                 .filter(|it| !it.is_empty() && old["observedGeneration"] == generation);
             version.map(str::to_owned)
         };
-        let own = match known(&old["version"]) {
+        let resolved = match cached(&old["version"]) {
             Some(version) => Ok(version),
             None => self.resolve(&key, &object).await,
         };
-        let mut status = match &own {
+        let mut status = match &resolved {
             Ok(version) => json!({"phase": "Found", "version": version, "reason": null}),
             // A cluster may reach a repository that the hub cannot, so only absence is `NotFound`.
             Err((is_absent, message)) => {
@@ -79,13 +79,13 @@ impl Verifier<'_> {
             }
         };
         status["observedGeneration"] = json!(generation);
-        let mut is_complete = own.is_ok();
+        let mut is_complete = resolved.is_ok();
         // An `ApplyLater` override that was edited or deleted may still be in effect with its range.
-        let earlier = old["overrideVersions"].as_object();
-        let earlier = earlier.filter(|_| old["observedGeneration"] == generation);
-        let mut versions = json!(earlier.cloned().unwrap_or_default());
+        let previous = old["overrideVersions"].as_object();
+        let previous = previous.filter(|_| old["observedGeneration"] == generation);
+        let mut versions = json!(previous.cloned().unwrap_or_default());
         for range in self.override_ranges(&object) {
-            let mut version = known(&old["overrideVersions"][&range]);
+            let mut version = cached(&old["overrideVersions"][&range]);
             if version.is_none() {
                 let mut overridden = Value::clone(&object);
                 overridden["spec"]["version"] = json!(range);

@@ -162,9 +162,9 @@ pub(super) fn revoke(objects: [&Option<Value>; 3], plan: &mut Plan) {
     }
 }
 
-/// Makes sure that no agent deletes anything, also one that does not know the annotation `keep`. A watch outlives its
-/// credential, and agents act on a deletion timestamp, so Descriptions and HelmReleases lose their finalizers before
-/// anything deletes them: they then vanish without one. The scheduler unbinds the cluster only after that.
+/// Keeps agents from deleting anything, even those that ignore the `keep` annotation. A watch outlives its credential,
+/// and agents act on a deletion timestamp. So Descriptions and HelmReleases lose their finalizers first, and are then
+/// deleted without ever having a timestamp. The scheduler unbinds the cluster only after that.
 fn detach(view: &View, plan: &mut Plan) {
     let is_detached = |object: &Value| meta::annotation(object, annotations::DETACHED) == Some("true");
     for (resource, object) in &view.remaining {
@@ -192,8 +192,8 @@ fn expel(view: &View, plan: &mut Plan) {
         }
     };
     delete(&view.access, plan);
-    let keeps = keeps_objects(&view.cluster);
-    if keeps && !plan.has_writes() {
+    let keep = keeps_objects(&view.cluster);
+    if keep && !plan.has_writes() {
         detach(view, plan);
     }
     if plan.has_writes() {
@@ -215,7 +215,7 @@ fn expel(view: &View, plan: &mut Plan) {
         }
         let owner = meta::label(object, labels::SUBSCRIPTION_UID);
         if *resource == apps::DESCRIPTIONS
-            && !keeps
+            && !keep
             && meta::has_finalizer(object, finalizers::APP)
             && let Some(subscription) = view.subscriptions.iter().find(|it| Some(meta::uid(it)) == owner)
         {
@@ -302,7 +302,7 @@ mod tests {
         assert_eq!(
             steps(&expelled),
             ["delete binding", "delete role", "delete account", "delete home"],
-            "nothing else while it could still write"
+            "access is revoked before anything else"
         );
         (expelled.binding, expelled.role, expelled.request) = (None, None, None);
         expelled.access.clear();
@@ -324,7 +324,7 @@ mod tests {
             .actions
             .iter()
             .map(|action| match action {
-                Action::Apply { .. } => panic!("nothing is applied"),
+                Action::Apply { .. } => panic!("unexpected Apply"),
                 Action::Delete { target, .. } => format!("delete {}", target.name),
                 Action::Patch { target, patch, .. } => {
                     format!("{} {}", target.name, patch["metadata"]["finalizers"])
@@ -369,22 +369,22 @@ mod tests {
 
     #[test]
     fn resumes_after_an_interruption_and_spares_foreign_objects() {
-        let mut late = View {
+        let mut resumed = View {
             binding: None,
             role: None,
             request: None,
             credential: None,
             ..view()
         };
-        assert_eq!(steps(&late), ["delete ns", "edge-7 []"]);
-        late.is_only_cluster = false;
-        assert_eq!(steps(&late), ["edge-7 []"]);
+        assert_eq!(steps(&resumed), ["delete ns", "edge-7 []"]);
+        resumed.is_only_cluster = false;
+        assert_eq!(steps(&resumed), ["edge-7 []"]);
         let foreign = json!({"metadata": {"name": "ns"}});
         assert_eq!(
             steps(&View {
                 is_only_cluster: true,
                 namespace: Some(foreign),
-                ..late
+                ..resumed
             }),
             ["edge-7 []"]
         );

@@ -17,12 +17,12 @@ pub(crate) struct Heartbeats(Mutex<BTreeMap<ObjectKey, (Option<String>, Instant)
 
 impl Heartbeats {
     /// Returns how long ago a cluster's current heartbeat was first seen.
-    pub(crate) fn age(&self, cluster: &ObjectKey, report: Option<&str>, now: Instant) -> Duration {
+    pub(crate) fn age(&self, cluster: &ObjectKey, heartbeat: Option<&str>, now: Instant) -> Duration {
         let mut inner = self.0.locked();
         match inner.get(cluster) {
-            Some((known, since)) if known.as_deref() == report => now.saturating_duration_since(*since),
+            Some((known, since)) if known.as_deref() == heartbeat => now.saturating_duration_since(*since),
             Some(_) | None => {
-                inner.insert(cluster.clone(), (report.map(str::to_owned), now));
+                inner.insert(cluster.clone(), (heartbeat.map(str::to_owned), now));
                 Duration::ZERO
             }
         }
@@ -39,13 +39,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_ages_until_there_is_another() {
+    fn a_new_heartbeat_resets_the_age() {
         let (heartbeats, start) = (Heartbeats::default(), Instant::now());
         let key = ObjectKey {
             namespace: "ns".into(),
             name: "edge-7".into(),
         };
-        for (at, report, age) in [
+        for (at, heartbeat, age) in [
             (0, None, 0),
             (5, Some("12:00"), 0),
             (9, Some("12:00"), 4),
@@ -53,7 +53,7 @@ mod tests {
             (20, Some("11:00"), 0),
             (50, Some("11:00"), 30),
         ] {
-            let actual = heartbeats.age(&key, report, start + Duration::from_secs(at));
+            let actual = heartbeats.age(&key, heartbeat, start + Duration::from_secs(at));
             assert_eq!(actual, Duration::from_secs(age), "at {at}");
         }
         heartbeats.forget(&key);

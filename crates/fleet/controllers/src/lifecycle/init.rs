@@ -75,10 +75,10 @@ pub(super) fn init_state(cluster: &Value, init: Init<'_>) -> InitState {
 /// Returns the Base of a cluster's init workload: the one in its spec, else the one in its annotation, else the newest
 /// default.
 fn init_base(cluster: &Value, bases: &[Arc<Value>]) -> Option<String> {
-    let fixed = cluster["spec"]["clusterInitBaseName"]
+    let from_spec = cluster["spec"]["clusterInitBaseName"]
         .as_str()
         .filter(|name| !name.is_empty());
-    let named = || meta::annotation(cluster, annotations::CLUSTER_INIT_BASE);
+    let annotated = || meta::annotation(cluster, annotations::CLUSTER_INIT_BASE);
     let newest = || {
         let is_default = |it: &&Arc<Value>| {
             !meta::is_deleting(it)
@@ -89,7 +89,7 @@ fn init_base(cluster: &Value, bases: &[Arc<Value>]) -> Option<String> {
             .max_by_key(|it| (meta::creation_timestamp(it), meta::name(it)))
             .map(|it| meta::name(it))
     };
-    fixed.or_else(named).or_else(newest).map(str::to_owned)
+    from_spec.or_else(annotated).or_else(newest).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -153,18 +153,18 @@ mod tests {
         assert_eq!(reconcile(&mut new, &[], &[]), waiting);
         assert_eq!(reconcile(&mut new, &bases, &[]), waiting);
         assert_eq!(new["spec"]["clusterInitBaseName"], "new");
-        let half = [
+        let partial = [
             description("new", "Success"),
             description("new", "Pending"),
             description("old", "Success"),
         ];
-        assert_eq!(reconcile(&mut new, &bases[1..], &half), waiting);
-        assert_eq!(reconcile(&mut new, &bases, &half[..1]), done);
-        assert_eq!(reconcile(&mut new, &bases, &half), done, "once begun is begun");
+        assert_eq!(reconcile(&mut new, &bases[1..], &partial), waiting);
+        assert_eq!(reconcile(&mut new, &bases, &partial[..1]), done);
+        assert_eq!(reconcile(&mut new, &bases, &partial), done, "stays initialized");
 
         let mut named = cluster();
         meta::set_annotation(&mut named, annotations::CLUSTER_INIT_BASE, "old");
-        assert_eq!(reconcile(&mut named, &bases, &half), done);
+        assert_eq!(reconcile(&mut named, &bases, &partial), done);
         assert_eq!(named["spec"]["clusterInitBaseName"], "old");
 
         let mut initialized = cluster();
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(
             reconcile(&mut initialized, &bases, &[]),
             ("ClusterInitDisabled".to_owned(), false),
-            "the fleet of before goes on"
+            "existing clusters are unaffected"
         );
         let mut skipped = cluster();
         meta::set_annotation(&mut skipped, annotations::SKIP_CLUSTER_INIT, "true");

@@ -110,8 +110,8 @@ async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<d
         None => Ok(None),
     };
     let cache = |resource: &ApiResource| shared.cache(resource).list_namespace(&key.namespace);
-    let others = cache(&clusters::MANAGED_CLUSTERS);
-    let is_only_cluster = others.len() <= 1;
+    let cached = cache(&clusters::MANAGED_CLUSTERS);
+    let is_only_cluster = cached.len() <= 1;
     let (mut access, mut remaining, mut subscriptions) = (Vec::new(), Vec::new(), Vec::new());
     if (deregister::is_expelled(cluster) || deregister::keeps_objects(cluster)) && is_only_cluster {
         let cluster_namespace = Some(key.namespace.as_str());

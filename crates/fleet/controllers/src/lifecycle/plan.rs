@@ -53,7 +53,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     }
     plan.next = match liveness {
         Liveness::Alive { remaining } => Next::RequeueAfter(remaining),
-        Liveness::Silent { .. } => Next::Done,
+        Liveness::TimedOut { .. } => Next::Done,
     };
     plan
 }
@@ -67,10 +67,10 @@ pub(crate) fn last_heartbeat(cluster: &Value) -> Option<&str> {
 /// Whether the cluster sent a heartbeat in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Liveness {
-    /// It did. Check again after `remaining`.
+    /// Check again after `remaining`.
     Alive { remaining: Duration },
-    /// It did not.
-    Silent { reason: &'static str, message: String },
+    /// The grace period has passed.
+    TimedOut { reason: &'static str, message: String },
 }
 
 fn check_liveness(cluster: &Value, now: Timestamp, report_age: Duration) -> Liveness {
@@ -104,7 +104,7 @@ fn check_liveness(cluster: &Value, now: Timestamp, report_age: Duration) -> Live
             "agent never posted cluster status",
         )
     };
-    Liveness::Silent {
+    Liveness::TimedOut {
         reason,
         message: format!("{message} (limit {}s)", grace.as_secs()),
     }
@@ -123,7 +123,7 @@ fn conditions(cluster: &Value, liveness: &Liveness, init_state: &InitState, now:
         });
         conditions = conditions::merge(&conditions, new);
     };
-    if let Liveness::Silent { reason, message } = liveness {
+    if let Liveness::TimedOut { reason, message } = liveness {
         set(reasons::READY, "Unknown", reason, message);
     }
     let (status, reason, message) = match init_state {
@@ -146,14 +146,14 @@ fn status_patch(cluster: &Value, liveness: &Liveness, conditions: &[Value]) -> O
     if status["conditions"].as_array().map(Vec::as_slice) != Some(conditions) {
         patch["conditions"] = json!(conditions);
     }
-    if matches!(liveness, Liveness::Silent { .. }) {
+    if matches!(liveness, Liveness::TimedOut { .. }) {
         for field in ["healthz", "livez", "readyz"] {
             if status[field] == true {
                 patch[field] = json!(false);
             }
         }
     }
-    (patch != json!({})).then(|| at_version(cluster, json!({"status": patch})))
+    (patch != json!({})).then(|| with_precondition(cluster, json!({"status": patch})))
 }
 
 /// Returns the patch for the taints, the init workload, the finalizer, the identity labels and the readiness history.
@@ -184,12 +184,12 @@ fn spec_patch(
         }
     }
     if let Some(ready) = conditions.iter().find(|it| it["type"] == reasons::READY)
-        && let Some(turns) =
+        && let Some(history) =
             transitions::updated_annotation(cluster, ready["status"] == "True", &conditions::time(now))
     {
-        patch["metadata"]["annotations"][annotations::READY_TRANSITIONS] = json!(turns);
+        patch["metadata"]["annotations"][annotations::READY_TRANSITIONS] = json!(history);
     }
-    (patch != json!({})).then(|| at_version(cluster, patch))
+    (patch != json!({})).then(|| with_precondition(cluster, patch))
 }
 
 /// Returns the taints that the conditions require. Other taints are kept.
@@ -232,13 +232,13 @@ fn remove_taint(taints: &mut Vec<Value>, key: &str) {
     taints.retain(|taint| !is_taint(taint, key));
 }
 
-/// Taints are the same by key and effect.
+/// A taint is identified by its key and effect.
 fn is_taint(taint: &Value, key: &str) -> bool {
     taint["key"] == key && taint["effect"] == "NoSchedule"
 }
 
 /// Adds a resource version precondition, because a merge patch replaces whole lists.
-fn at_version(cluster: &Value, mut patch: Value) -> Value {
+fn with_precondition(cluster: &Value, mut patch: Value) -> Value {
     if !patch["metadata"].is_object() {
         patch["metadata"] = json!({});
     }
@@ -261,7 +261,7 @@ mod tests {
         (now - jiff::SignedDuration::from_secs(seconds)).to_string()
     }
 
-    /// Seconds since creation, since the last report, and between heartbeats.
+    /// Builds a ManagedCluster. The arguments are seconds: its age, its last heartbeat's age and its heartbeat period.
     fn cluster(created: i64, reported: Option<i64>, heartbeat: Option<u64>) -> Value {
         let mut object =
             json!({"metadata": {"name": "c", "creationTimestamp": ago(created)}, "spec": {}, "status": {}});
@@ -277,7 +277,7 @@ mod tests {
 
     fn plan_at(cluster: &Value, at: &str) -> Plan {
         let now: Timestamp = at.parse().unwrap();
-        let reported = last_heartbeat(cluster).and_then(|last_heartbeat| last_heartbeat.parse().ok());
+        let reported = last_heartbeat(cluster).and_then(|time| time.parse().ok());
         let age = reported.map(|reported: Timestamp| now.duration_since(reported));
         plan_with_age(cluster, at, age.map_or(0, |age| age.as_secs()))
     }
@@ -295,10 +295,10 @@ mod tests {
     fn tolerates_member_clock_skew() {
         for skew in [-86_400, -600, 0, 600, 86_400] {
             let object = cluster(9_000, Some(skew), Some(60));
-            for (age, silent) in [(0, false), (179, false), (181, true)] {
+            for (age, timed_out) in [(0, false), (179, false), (181, true)] {
                 let status = after_actions(&object, plan_with_age(&object, NOW, age).actions);
                 let unknown = ready(&status).is_some_and(|(status, _)| status == "Unknown");
-                assert_eq!(unknown, silent, "wrong by {skew} s, {age} s old");
+                assert_eq!(unknown, timed_out, "skew {skew} s, age {age} s");
             }
         }
     }
@@ -328,41 +328,41 @@ mod tests {
     }
 
     #[test]
-    fn notices_silence() {
+    fn missed_heartbeats_set_ready_to_unknown() {
         let unknown = |reason: &str| Some(("Unknown".to_owned(), reason.to_owned()));
         let healthy = Some(("True".to_owned(), "ManagedClusterReady".to_owned()));
-        for (row, object, expected) in [
-            ("H1", cluster(60, None, Some(60)), None),
+        for (case, object, expected) in [
+            ("new, within grace", cluster(60, None, Some(60)), None),
             (
-                "H2",
+                "never reported",
                 cluster(190, None, Some(60)),
                 unknown("ClusterStatusNeverUpdated"),
             ),
             (
-                "H3",
+                "stopped reporting",
                 cluster(9_000, Some(240), Some(60)),
                 unknown("ClusterStatusUnknown"),
             ),
-            ("H4", cluster(9_000, Some(30), Some(60)), healthy.clone()),
+            ("reporting", cluster(9_000, Some(30), Some(60)), healthy.clone()),
             (
-                "H5",
+                "default period exceeded",
                 cluster(9_000, Some(600), None),
                 unknown("ClusterStatusUnknown"),
             ),
             ("9 minutes by default", cluster(9_000, Some(530), None), healthy),
         ] {
             let after = after(&object, NOW);
-            assert_eq!(ready(&after), expected, "{row}");
-            let silent = ready(&after).is_some_and(|(status, _)| status == "Unknown");
+            assert_eq!(ready(&after), expected, "{case}");
+            let timed_out = ready(&after).is_some_and(|(status, _)| status == "Unknown");
             assert_eq!(
-                silent,
+                timed_out,
                 after["spec"]["taints"]
                     .as_array()
                     .is_some_and(|it| !it.is_empty()),
-                "{row}"
+                "{case}"
             );
-            if silent {
-                assert_ne!(after["status"]["readyz"], true, "{row}");
+            if timed_out {
+                assert_ne!(after["status"]["readyz"], true, "{case}");
                 assert_eq!(
                     after["spec"]["taints"][0]["value"].as_str(),
                     ready(&after).map(|it| it.1).as_deref()
@@ -386,10 +386,10 @@ mod tests {
 
     #[test]
     fn writes_nothing_once_up_to_date() {
-        let silent = after(&cluster(9_000, Some(600), Some(60)), NOW);
-        let again = plan_at(&silent, NOW);
+        let timed_out = after(&cluster(9_000, Some(600), Some(60)), NOW);
+        let again = plan_at(&timed_out, NOW);
         assert_eq!(again, Plan::default());
-        let later = plan_at(&silent, "2026-01-01T13:00:00Z");
+        let later = plan_at(&timed_out, "2026-01-01T13:00:00Z");
         assert!(!later.has_writes(), "time alone changes nothing");
         let alive = after(&cluster(9_000, Some(30), Some(60)), NOW);
         let again = plan_at(&alive, NOW);
@@ -400,16 +400,16 @@ mod tests {
     #[test]
     fn removes_both_taints_and_keeps_foreign_ones() {
         let mut object = cluster(9_000, Some(30), Some(60));
-        let theirs = json!({"key": reasons::TAINT_UNSCHEDULABLE, "value": "x", "effect": "NoExecute"});
+        let foreign = json!({"key": reasons::TAINT_UNSCHEDULABLE, "value": "x", "effect": "NoExecute"});
         object["spec"]["taints"] = json!([
             {"key": reasons::TAINT_UNSCHEDULABLE, "value": "ClusterStatusUnknown", "effect": "NoSchedule"},
-            theirs,
+            foreign,
             {"key": reasons::TAINT_INITIALIZATION, "value": "ClusterInitWaiting", "effect": "NoSchedule"},
         ]);
-        assert_eq!(after(&object, NOW)["spec"]["taints"], json!([theirs]), "K3");
+        assert_eq!(after(&object, NOW)["spec"]["taints"], json!([foreign]));
         assert!(
             !plan_at(&after(&object, NOW), NOW).has_writes(),
-            "K3: what is absent is not taken off"
+            "no patch once the taints are gone"
         );
     }
 
@@ -427,7 +427,7 @@ mod tests {
                 taint("x", "NoExecute"),
                 taint("ClusterStatusUnknown", "NoSchedule")
             ]),
-            "K3"
+            "only the NoSchedule taint changes"
         );
     }
 

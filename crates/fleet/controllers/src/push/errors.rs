@@ -95,15 +95,15 @@ fn delivery_error(deployer: sync::Deployer, error: Option<String>, deleting: boo
         sync::Deployer::Agent => None,
         // The agent finalizes deleted Descriptions itself.
         sync::Deployer::Nobody(PushBlocked::Forbidden) if deleting => None,
-        sync::Deployer::Nobody(impasse) => Some(impasse.to_string()),
+        sync::Deployer::Nobody(blocked) => Some(blocked.to_string()),
         sync::Deployer::Hub => error.map(|error| {
-            let rest = if deleting {
+            let suffix = if deleting {
                 "; the applied objects remain in the cluster"
             } else {
                 ""
             };
             format!(
-                "the hub cannot push to the cluster: {error}{rest}; until that is fixed, set spec.syncMode \
+                "the hub cannot push to the cluster: {error}{suffix}; until that is fixed, set spec.syncMode \
                  to Pull to let the agent apply"
             )
         }),

@@ -58,7 +58,7 @@ pub(crate) async fn run(
         metrics: metrics.clone(),
         contents: Contents::new(Arc::new(Store(shared.client.clone())), Arc::clone(keys)),
         demand: Arc::new(demand::Reader::new(shared.client.clone())),
-        pushed: BTreeMap::new(),
+        active: BTreeMap::new(),
         tasks: JoinSet::new(),
     });
     let sync = |key: &ObjectKey| pusher.locked().sync(key);
@@ -92,16 +92,16 @@ struct Pusher {
     metrics: Metrics,
     /// Shared by all clusters, so that each payload is cached once.
     contents: Contents,
-    /// One for all clusters, which share its reads.
+    /// Shared by all clusters, so that they share list requests.
     demand: Arc<demand::Reader>,
     /// By ManagedCluster.
-    pushed: BTreeMap<ObjectKey, PushTask>,
+    active: BTreeMap<ObjectKey, PushTask>,
     tasks: JoinSet<()>,
 }
 
 /// The task that pushes to one cluster.
 struct PushTask {
-    link: ConnectionSettings,
+    settings: ConnectionSettings,
     mode: Mode,
     stop: CancellationToken,
     /// Cancelled when the task has ended.
@@ -118,7 +118,7 @@ impl Pusher {
             let mode = push_mode(&cluster)?;
             Some(
                 ConnectionSettings::from_cluster(&cluster, namespace_object.as_deref())
-                    .map(|link| (link, mode)),
+                    .map(|settings| (settings, mode)),
             )
         });
         let error = found.as_ref().and_then(|found| found.as_ref().err());
@@ -126,33 +126,33 @@ impl Pusher {
             self.errors.set(namespace, Some(error.to_string()));
         }
         let desired = found.and_then(Result::ok);
-        let current = self.pushed.get(key).map(|pushed| (&pushed.link, pushed.mode));
-        if current == desired.as_ref().map(|(link, mode)| (link, *mode)) {
+        let current = self.active.get(key).map(|task| (&task.settings, task.mode));
+        if current == desired.as_ref().map(|(settings, mode)| (settings, *mode)) {
             return;
         }
         // The previous task finishes its work in the background.
-        let previous = self.pushed.remove(key);
+        let previous = self.active.remove(key);
         if let Some(previous) = &previous {
             previous.stop.cancel();
         }
         tracing::info!(%namespace, %name, way = ?desired, "push responsibility changed");
-        if let Some((link, mode)) = desired {
-            let pushed = self.start(namespace.clone(), link, mode, previous);
-            self.pushed.insert(key.clone(), pushed);
+        if let Some((settings, mode)) = desired {
+            let task = self.start(namespace.clone(), settings, mode, previous);
+            self.active.insert(key.clone(), task);
         }
     }
 
     fn start(
         &mut self,
         namespace: String,
-        link: ConnectionSettings,
+        settings: ConnectionSettings,
         mode: Mode,
         previous: Option<PushTask>,
     ) -> PushTask {
         while self.tasks.try_join_next().is_some() {}
         let (stop, done) = (CancellationToken::new(), CancellationToken::new());
-        let pushed = PushTask {
-            link: link.clone(),
+        let task = PushTask {
+            settings: settings.clone(),
             mode,
             stop: stop.clone(),
             done: done.clone(),
@@ -169,18 +169,18 @@ impl Pusher {
                 shared: &shared,
                 errors: &errors,
                 namespace: &namespace,
-                link: &link,
+                settings: &settings,
                 contents: &contents,
                 demand: &demand,
             };
             push(&member, mode, &metrics, &stop).await;
         });
-        pushed
+        task
     }
 
     async fn stop(mut self) {
-        for pushed in self.pushed.values() {
-            pushed.stop.cancel();
+        for task in self.active.values() {
+            task.stop.cancel();
         }
         while self.tasks.join_next().await.is_some() {}
     }
@@ -200,7 +200,7 @@ struct Member<'a> {
     shared: &'a Arc<Shared>,
     errors: &'a DeliveryErrors,
     namespace: &'a str,
-    link: &'a ConnectionSettings,
+    settings: &'a ConnectionSettings,
     contents: &'a Contents,
     demand: &'a Arc<demand::Reader>,
 }
@@ -210,7 +210,7 @@ async fn push(member: &Member<'_>, mode: Mode, metrics: &Metrics, stop: &Cancell
     let Member {
         shared,
         namespace,
-        link,
+        settings,
         contents,
         demand,
         errors: _,
@@ -219,13 +219,13 @@ async fn push(member: &Member<'_>, mode: Mode, metrics: &Metrics, stop: &Cancell
         field_selector: format!("metadata.name={}", names::CHILD_DEPLOYER_SECRET),
         ..CacheOptions::namespace(namespace)
     };
-    let published = Cache::start(shared.client.clone(), kubernetes::SECRETS, options);
-    let mut changes = published.subscribe();
+    let secret = Cache::start(shared.client.clone(), kubernetes::SECRETS, options);
+    let mut changes = secret.subscribe();
     while !stop.is_cancelled() {
         let (route, client) = tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            connected = connect(member, &published, &mut changes) => connected,
+            connected = connect(member, &secret, &mut changes) => connected,
         };
         let session = stop.child_token();
         let deployer = Arc::new(Deployer::new(DeployerConfig {
@@ -265,7 +265,7 @@ async fn push(member: &Member<'_>, mode: Mode, metrics: &Metrics, stop: &Cancell
         };
         let mut running = pin!(run_with_grace(&session, namespace, deploying));
         let route_changed = async {
-            while find_route(link, &published) == Ok(route.clone()) {
+            while find_route(settings, &secret) == Ok(route.clone()) {
                 changes.next().await;
             }
         };
@@ -296,28 +296,28 @@ async fn run_with_grace(stop: &CancellationToken, namespace: &str, running: impl
     }
 }
 
-fn find_route(link: &ConnectionSettings, published: &Cache) -> Result<Route, route::RouteError> {
-    Route::new(link, published.list().first().map(|secret| &**secret))
+fn find_route(settings: &ConnectionSettings, secret: &Cache) -> Result<Route, route::RouteError> {
+    Route::new(settings, secret.list().first().map(|it| &**it))
 }
 
 /// Waits for a usable credential and returns a client for the member.
-async fn connect(member: &Member<'_>, published: &Cache, changes: &mut Changes) -> (Route, kubeio::Client) {
+async fn connect(member: &Member<'_>, secret: &Cache, changes: &mut Changes) -> (Route, kubeio::Client) {
     let Member {
         shared,
         errors,
         namespace,
-        link,
+        settings,
         contents: _,
         demand: _,
     } = *member;
-    published.ready().await;
+    secret.ready().await;
     loop {
-        let error = match find_route(link, published) {
+        let error = match find_route(settings, secret) {
             Ok(route) => match route.client(&shared.client) {
                 Ok(client) => {
                     errors.set(namespace, None);
                     let client = client.with_user_agent(names::CONTROLLERS).with_bounds(BOUNDS);
-                    let client = match link.rate {
+                    let client = match settings.rate {
                         Some(rate) => client.with_rate_limit(rate),
                         None => client,
                     };

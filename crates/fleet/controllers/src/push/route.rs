@@ -101,12 +101,12 @@ impl Route {
     ///
     /// # Errors
     /// If the Secret or a required key is missing.
-    pub fn new(link: &ConnectionSettings, published: Option<&Value>) -> Result<Self, RouteError> {
+    pub fn new(settings: &ConnectionSettings, published: Option<&Value>) -> Result<Self, RouteError> {
         let published = published.ok_or(RouteError::Secret)?;
         let token = secret::text(published, "token").ok_or(RouteError::Token)?;
-        if link.use_socket {
+        if settings.use_socket {
             return Ok(Self::Tunnel {
-                cluster_id: link.cluster_id.clone(),
+                cluster_id: settings.cluster_id.clone(),
                 token,
             });
         }
@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    fn link(mut cluster: Value) -> ConnectionSettings {
+    fn settings(mut cluster: Value) -> ConnectionSettings {
         cluster["spec"]["clusterId"] = json!("id");
         let namespace = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "id"}}});
         let foreign = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "other"}}});
@@ -175,8 +175,8 @@ mod tests {
             (json!({"kubeQPS": -1}), None),
             (json!({}), None),
         ] {
-            let link = link(json!({"status": status}));
-            let rate = link.rate.map(|rate| (rate.per_second, rate.burst));
+            let settings = settings(json!({"status": status}));
+            let rate = settings.rate.map(|rate| (rate.per_second, rate.burst));
             assert_eq!(rate, expected, "{status}");
         }
     }
@@ -201,8 +201,8 @@ mod tests {
             (false, without("token"), "Err(Token)"),
             (false, None, "Err(Secret)"),
         ] {
-            let link = link(json!({"status": {"useSocket": use_socket}}));
-            let route = Route::new(&link, published.as_ref());
+            let settings = settings(json!({"status": {"useSocket": use_socket}}));
+            let route = Route::new(&settings, published.as_ref());
             assert_eq!(format!("{route:?}"), expected, "{use_socket} {published:?}");
         }
     }

@@ -27,7 +27,7 @@ const NO_TOKEN: &str =
     "its ServiceAccount's token Secret is not populated: is the hub cluster's token controller running?";
 /// The number of retries, with exponential backoff, after which a missing token is reported.
 const TOKEN_WARNING_RETRIES: u32 = 6;
-/// One registration takes a handful of passes; more would be a loop.
+/// A registration takes a few passes. More than this means that another writer is reverting it.
 const MAX_PASSES: usize = 16;
 
 /// Runs the controller until the token is cancelled.

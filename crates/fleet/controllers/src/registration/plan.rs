@@ -169,7 +169,7 @@ fn ensure_account<'a>(view: &'a View, id: &str, namespace: &Value, plan: &mut Pl
         ));
         return None;
     };
-    grant(view, id, namespace, account, plan);
+    ensure_rbac(view, id, namespace, account, plan);
     Some(account)
 }
 
@@ -299,7 +299,7 @@ fn create(resource: &ApiResource, object: Value) -> Action {
 }
 
 /// Returns the labels that identify all objects of a member.
-fn own_labels(request: &Value) -> Map<String, Value> {
+fn member_labels(request: &Value) -> Map<String, Value> {
     let spec = &request["spec"];
     Map::from_iter([
         (labels::CREATED_BY.to_owned(), json!(labels::CREATED_BY_AGENT)),
@@ -317,7 +317,7 @@ fn new_namespace(view: &View) -> Value {
     let name = requested
         .filter(|name| !name.is_empty())
         .map_or_else(|| new_name(view), str::to_owned);
-    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": own_labels(&view.request)}})
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": member_labels(&view.request)}})
 }
 
 fn new_cluster(view: &View, namespace: &Value) -> Value {
@@ -325,7 +325,7 @@ fn new_cluster(view: &View, namespace: &Value) -> Value {
     let spec = &request["spec"];
     // A member chooses its labels, but cannot override those that identify it.
     let mut all = spec["clusterLabels"].as_object().cloned().unwrap_or_default();
-    all.extend(own_labels(request));
+    all.extend(member_labels(request));
     let mut cluster = json!({
         "apiVersion": clusters::MANAGED_CLUSTERS.api_version(), "kind": clusters::MANAGED_CLUSTERS.kind,
         "metadata": {
@@ -362,7 +362,7 @@ fn new_cluster(view: &View, namespace: &Value) -> Value {
 fn new_account(view: &View, namespace: &Value) -> Value {
     json!({
         "apiVersion": "v1", "kind": "ServiceAccount",
-        "metadata": {"namespace": meta::name(namespace), "name": new_name(view), "labels": own_labels(&view.request)},
+        "metadata": {"namespace": meta::name(namespace), "name": new_name(view), "labels": member_labels(&view.request)},
     })
 }
 
@@ -370,14 +370,14 @@ fn new_token(request: &Value, account: &Value) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": TOKEN_TYPE,
         "metadata": {
-            "namespace": meta::namespace(account), "name": meta::name(account), "labels": own_labels(request),
+            "namespace": meta::namespace(account), "name": meta::name(account), "labels": member_labels(request),
             "annotations": {annotations::SERVICE_ACCOUNT_NAME: meta::name(account)},
         },
     })
 }
 
 /// Creates or updates the roles and bindings.
-fn grant(view: &View, id: &str, namespace: &Value, account: &Value, plan: &mut Plan) {
+fn ensure_rbac(view: &View, id: &str, namespace: &Value, account: &Value, plan: &mut Plan) {
     let cluster_namespace = meta::name(namespace);
     let desired = [
         (
@@ -451,11 +451,7 @@ mod tests {
         for action in &plan.actions {
             match action {
                 Action::Create { resource, object } => {
-                    assert_ne!(
-                        meta::name(object),
-                        "",
-                        "it would be made twice if it arrived twice"
-                    );
+                    assert_ne!(meta::name(object), "", "generateName is not idempotent");
                     let slot = slot(view, resource);
                     assert!(slot.is_none(), "{} twice", resource.plural);
                     *slot = Some(object.clone());
@@ -466,12 +462,12 @@ mod tests {
                 Action::Patch { resource, patch, .. } => {
                     machinery::patch::merge_patch(slot(view, resource).as_mut().unwrap(), patch);
                 }
-                Action::Apply { .. } => panic!("nothing is applied"),
+                Action::Apply { .. } => panic!("unexpected Apply"),
                 Action::Delete { resource, .. } => {
-                    assert_eq!(*resource, kubernetes::SECRETS, "nothing else is taken away");
+                    assert_eq!(*resource, kubernetes::SECRETS, "only Secrets are deleted");
                     view.token = None;
                 }
-                Action::Event { .. } => panic!("nothing is told"),
+                Action::Event { .. } => panic!("unexpected Event"),
             }
         }
     }
@@ -489,7 +485,7 @@ mod tests {
             }
             apply(view, &plan);
         }
-        panic!("never settles");
+        panic!("did not converge");
     }
 
     fn credential_of(token: &str) -> Value {
@@ -548,7 +544,7 @@ mod tests {
     fn restores_the_objects_of_an_approved_cluster() {
         let complete = approved();
         assert_eq!(maintain(&complete), Plan::default());
-        let losses: [Case; 11] = [
+        let drifts: [Case; 11] = [
             ("another Secret in place of the token", |it| {
                 let name = it.token.as_ref().unwrap()["metadata"]["name"].clone();
                 it.token = Some(
@@ -574,9 +570,9 @@ mod tests {
             ("no token", |it| it.token = None),
             ("no account", |it| (it.service_account, it.token) = (None, None)),
         ];
-        for (case, lose) in losses {
+        for (case, drift) in drifts {
             let mut view = complete.clone();
-            lose(&mut view);
+            drift(&mut view);
             let mut next = converge_with(maintain, &mut view);
             if next == Next::RequeueAfter(TOKEN_POLL) {
                 view.token.as_mut().unwrap()["data"] = credential_of("bmV3");
@@ -664,7 +660,7 @@ mod tests {
         let cases: [Case; 4] = [
             ("its cluster is gone", |it| it.cluster = None),
             ("its namespace is gone", |it| it.namespace = None),
-            ("its request goes", |it| {
+            ("its request is terminating", |it| {
                 it.request["metadata"]["deletionTimestamp"] = json!("x");
             }),
             ("it was denied", |it| {
@@ -691,7 +687,7 @@ mod tests {
         assert_eq!(
             converge(&mut view),
             Next::RequeueAfter(TOKEN_POLL),
-            "the authority is missing"
+            "the CA is missing"
         );
         view.token.as_mut().unwrap()["data"] = json!({"token": "dG9r", "ca.crt": "Y2E="});
         assert_eq!(converge(&mut view), Next::Done);
@@ -725,7 +721,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_belongs_to_the_first_that_asked_for_it() {
+    fn blocks_a_duplicate_cluster_name() {
         let name_conflict = json!({
             "metadata": {"namespace": "clusternet-aaaaa", "name": "edge-7"}, "spec": {"clusterId": "id-of-another"}});
         let mut view = View {
@@ -734,7 +730,7 @@ mod tests {
             ..View::default()
         };
         let Next::Blocked(message) = converge(&mut view) else {
-            panic!("it waits")
+            panic!("expected Blocked")
         };
         for (part, expected) in [
             ("spec.clusterName", true),
@@ -746,13 +742,13 @@ mod tests {
         }
         assert!(
             view.namespace.is_none() && view.cluster.is_none(),
-            "nothing is made for it"
+            "nothing is created"
         );
         view.name_conflict = None;
         assert_ne!(
             converge(&mut view),
             Next::Blocked(message.clone()),
-            "the other left"
+            "the name is free again"
         );
         assert!(view.cluster.is_some());
         view.name_conflict = Some(name_conflict);
@@ -781,7 +777,7 @@ mod tests {
         );
         assert!(view.namespace.is_none());
         view.request["status"] = json!({"result": "Approved"});
-        assert_eq!(plan(&view), Plan::default(), "what is answered stays answered");
+        assert_eq!(plan(&view), Plan::default(), "a result is final");
     }
 
     #[test]
@@ -806,7 +802,7 @@ mod tests {
     }
 
     #[test]
-    fn uses_the_namespace_that_was_asked_for() {
+    fn uses_the_requested_namespace() {
         let mut object = request();
         object["spec"]["clusterNamespace"] = json!("edges");
         let Action::Create { object, .. } = &plan(&View {

@@ -29,15 +29,15 @@ pub fn read_request(cluster_id: &str) -> Value {
 /// renewing its ServiceAccount's token.
 pub fn namespace_rules(account: &str) -> Value {
     let all = ["create", "delete", "get", "list", "patch", "update", "watch"];
-    let change = ["get", "list", "patch", "update", "watch"];
+    let modify = ["get", "list", "patch", "update", "watch"];
     let status = ["get", "patch", "update"];
     json!([
-        {"apiGroups": ["apps.clusternet.io"], "resources": ["descriptions", "helmreleases"], "verbs": change},
+        {"apiGroups": ["apps.clusternet.io"], "resources": ["descriptions", "helmreleases"], "verbs": modify},
         {"apiGroups": ["apps.clusternet.io"], "resources": ["descriptions/status", "helmreleases/status"], "verbs": status},
         // Clusternet's agents wait for this informer to sync, although the namespace has no HelmCharts.
         {"apiGroups": ["apps.clusternet.io"], "resources": ["helmcharts"], "verbs": ["get", "list", "watch"]},
         // No delete: by registering again, a cluster would shed the taints and labels that operators gave it.
-        {"apiGroups": ["clusters.clusternet.io"], "resources": ["managedclusters"], "verbs": change},
+        {"apiGroups": ["clusters.clusternet.io"], "resources": ["managedclusters"], "verbs": modify},
         {"apiGroups": ["clusters.clusternet.io"], "resources": ["managedclusters/status"], "verbs": status},
         {"apiGroups": [""], "resources": ["secrets"], "verbs": all},
         {"apiGroups": ["", "events.k8s.io"], "resources": ["events"], "verbs": ["create", "patch", "update"]},
@@ -129,8 +129,8 @@ pub fn role_binding(cluster_id: &str, namespace: &str, account: &Value) -> Value
 /// Returns the patch that sets `field` to its desired value. Returns `None` if it is up to date, or if the object was
 /// frozen by removing the auto-update annotation.
 pub fn update_patch(current: &Value, desired: &Value, field: &str) -> Option<Value> {
-    let ours = meta::annotation(current, annotations::AUTO_UPDATE) == Some("true");
-    (ours && current[field] != desired[field])
+    let auto_update = meta::annotation(current, annotations::AUTO_UPDATE) == Some("true");
+    (auto_update && current[field] != desired[field])
         .then(|| json!({field: distribution::replacing(&current[field], &desired[field])}))
 }
 

@@ -22,7 +22,7 @@ use crate::shared::Shared;
 const UP_TO_DATE: &str = "asWanted";
 /// The field of a projected Role that names the ServiceAccount whose token it allows renewing. Empty in a frozen Role
 /// without that rule.
-const RENEWING: &str = "renewing";
+const TOKEN_ACCOUNT: &str = "renewing";
 /// The field of a projected Secret that holds a hash of its credential. It is never sent.
 const FINGERPRINT: &str = "fingerprint";
 
@@ -35,7 +35,7 @@ pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
     };
     let queue = shared.context.queue("cluster_credentials", options);
     let requests = shared.cache(&clusters::REGISTRATION_REQUESTS);
-    let granted = |change: &Change| request_of(meta::label(change.object(), labels::CLUSTER_ID));
+    let owner = |change: &Change| request_of(meta::label(change.object(), labels::CLUSTER_ID));
     Controller::for_queue(&queue, workers)
         .reconciles(requests)
         .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
@@ -46,11 +46,11 @@ pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
                 queue.add(ObjectKey::from_object(&request));
             }
         })
-        .watches_changes(&grants.cluster_roles, granted)
-        .watches_changes(&grants.cluster_role_bindings, granted)
-        .watches_changes(&grants.roles, granted)
-        .watches_changes(&grants.role_bindings, granted)
-        .watches_changes(&grants.tokens, granted)
+        .watches_changes(&grants.cluster_roles, owner)
+        .watches_changes(&grants.cluster_role_bindings, owner)
+        .watches_changes(&grants.roles, owner)
+        .watches_changes(&grants.role_bindings, owner)
+        .watches_changes(&grants.tokens, owner)
         .serve(stop, |key| reconcile(shared, &grants, &queue, key))
         .await;
 }
@@ -70,7 +70,7 @@ struct Grants {
 impl Grants {
     fn start(shared: &Shared) -> Self {
         let rbac = |resource: ApiResource| {
-            let ours = format!(
+            let selector = format!(
                 "{}={},{}={}",
                 labels::CREATED_BY,
                 labels::CREATED_BY_CONTROLLERS,
@@ -79,7 +79,7 @@ impl Grants {
             );
             let options = CacheOptions {
                 project: project_rbac,
-                ..CacheOptions::labels(ours)
+                ..CacheOptions::labels(selector)
             };
             Cache::start(shared.client.clone(), resource, options)
         };
@@ -138,7 +138,7 @@ impl Grants {
             && role[UP_TO_DATE] == true
             && cluster_role_binding["subjects"]
                 == rbac::cluster_subjects(&account, plan::cluster_name(request))
-            && [meta::name(&account), ""].contains(&role[RENEWING].as_str().unwrap_or_default())
+            && [meta::name(&account), ""].contains(&role[TOKEN_ACCOUNT].as_str().unwrap_or_default())
             && has_credential
     }
 }
@@ -189,7 +189,7 @@ fn project_rbac(object: Value) -> Value {
     let up_to_date = rbac::update_patch(&object, &json!({"rules": rules}), "rules").is_none();
     json!({
         "metadata": minimal_metadata(&object), "subjects": object["subjects"], UP_TO_DATE: up_to_date,
-        RENEWING: rbac::renewable_account(&object),
+        TOKEN_ACCOUNT: rbac::renewable_account(&object),
     })
 }
 

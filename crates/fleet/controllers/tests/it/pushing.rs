@@ -181,18 +181,18 @@ impl Fixture {
             .await;
     }
 
-    async fn await_phase(&self, await_phase: &str) -> Value {
+    async fn await_phase(&self, phase: &str) -> Value {
         self.hub
             .await_object(&apps::DESCRIPTIONS, Some(NAMESPACE), "app", |it| {
-                it["status"]["phase"] == await_phase
+                it["status"]["phase"] == phase
             })
             .await
     }
 
-    async fn await_value(&self, name: &str, await_value: &str) -> Value {
+    async fn await_value(&self, name: &str, value: &str) -> Value {
         self.member
             .await_object(&kubernetes::CONFIG_MAPS, Some("shop"), name, |it| {
-                it["data"]["key"] == await_value
+                it["data"]["key"] == value
             })
             .await
     }
@@ -324,7 +324,7 @@ async fn reports_a_missing_credential_until_it_is_published() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_namespace_of_another_cluster_is_not_pushed_from() {
+async fn does_not_push_when_the_cluster_id_mismatches() {
     let fixture = Fixture::start("Push", json!(true)).await;
     let other =
         json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "00000000-0000-4000-8000-000000000002"}}});
@@ -357,7 +357,7 @@ async fn a_hung_member_does_not_block_shutdown() {
     fixture.await_phase("Success").await;
     fixture.hangs.store(true, Ordering::SeqCst);
     fixture.set_description(&[shop(), config_map("c", "1")]).await;
-    // Its name is on record before it is applied.
+    // The object is listed in the status before it is applied.
     fixture
         .hub
         .await_object(&apps::DESCRIPTIONS, Some(NAMESPACE), "app", |it| {
@@ -375,12 +375,12 @@ async fn the_sync_mode_selects_the_deployer() {
     fixture.publish("one").await;
     fixture.set_description(&[shop(), config_map("c", "1")]).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let shops = fixture
+    let applied = fixture
         .member
         .client
         .get_opt(&kubernetes::NAMESPACES, None, "shop")
         .await;
-    assert_eq!(shops.unwrap(), None, "the agent's turn");
+    assert_eq!(applied.unwrap(), None, "in Pull mode the hub applies nothing");
     let mode = |mode: &str| json!({"spec": {"syncMode": mode}});
     let managed = &clusters::MANAGED_CLUSTERS;
     fixture
@@ -414,12 +414,12 @@ async fn reports_when_no_deployer_may_apply() {
                     .contains("feature gate AppPusher")
         })
         .await;
-    let shops = fixture
+    let applied = fixture
         .member
         .client
         .get_opt(&kubernetes::NAMESPACES, None, "shop")
         .await;
-    assert_eq!(shops.unwrap(), None);
+    assert_eq!(applied.unwrap(), None);
     fixture
         .hub
         .patch_status(

@@ -68,7 +68,7 @@ fn web(description: &Value) -> Value {
 }
 
 /// Waits until a cluster's Description has this image label and replica count.
-async fn image_arrives(fleet: &Fleet, namespace: &str, count: i64, image: &str) {
+async fn await_image(fleet: &Fleet, namespace: &str, count: i64, image: &str) {
     fleet
         .wait(&format!("{image} in {namespace}"), async || {
             let current = await_replicas(fleet, namespace, count).await;
@@ -78,7 +78,7 @@ async fn image_arrives(fleet: &Fleet, namespace: &str, count: i64, image: &str) 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_template_waits_for_the_division_that_belongs_to_it() {
+async fn a_template_edit_waits_for_rescheduling() {
     let mut fleet = Fleet::start().await;
     let namespaces = divided(&fleet).await;
     for weights_first in [false, true] {
@@ -103,7 +103,7 @@ async fn a_template_waits_for_the_division_that_belongs_to_it() {
         }
         schedule(&fleet, [5, u64::try_from(second).unwrap()]).await;
         for (namespace, count) in namespaces.iter().zip([5, second]) {
-            image_arrives(&fleet, namespace, count, &image).await;
+            await_image(&fleet, namespace, count, &image).await;
         }
     }
 
@@ -114,7 +114,7 @@ async fn a_template_waits_for_the_division_that_belongs_to_it() {
     )
     .await;
     for namespace in &namespaces {
-        image_arrives(&fleet, namespace, 5, "last").await;
+        await_image(&fleet, namespace, 5, "last").await;
     }
     fleet.stop().await;
 }
@@ -178,7 +178,7 @@ async fn delivers_a_change_set_once_it_is_complete() {
     let inventory = fleet.get(&apps::FEED_INVENTORIES, Some(app.0), app.1).await;
     assert_eq!(
         inventory["spec"]["feeds"][0]["desiredReplicas"], 10,
-        "the scheduler does not hear of it"
+        "the FeedInventory is not updated"
     );
     for namespace in &namespaces {
         await_replicas(&fleet, namespace, 5).await;
@@ -189,9 +189,9 @@ async fn delivers_a_change_set_once_it_is_complete() {
         json!({"spec": {"priority": 1}, "metadata": set(Some("release-1/2"))}),
     )
     .await;
-    let taken = |it: &Value| !api::change_set::is_frozen(it);
+    let unfrozen = |it: &Value| !api::change_set::is_frozen(it);
     let object = fleet
-        .await_object(&apps::SUBSCRIPTIONS, Some(app.0), app.1, taken)
+        .await_object(&apps::SUBSCRIPTIONS, Some(app.0), app.1, unfrozen)
         .await;
     assert_eq!(
         object["metadata"]["annotations"][annotations::CHANGE_SETS_TAKEN],
@@ -206,10 +206,10 @@ async fn delivers_a_change_set_once_it_is_complete() {
     let first = await_replicas(&fleet, &namespaces[0], 5).await;
     assert!(
         web(&first)["metadata"]["annotations"].is_null(),
-        "the clusters need not know"
+        "the annotation is not delivered"
     );
 
-    // The next set has other members, and the remains of the last one freeze nothing.
+    // The next set has other objects, and leftover annotations of the previous one freeze nothing.
     edit_template(
         &fleet,
         json!({"spec": {"replicas": 6}, "metadata": set(Some("release-2/1"))}),
@@ -233,7 +233,7 @@ async fn delivers_a_change_set_once_it_is_complete() {
         .await;
     edit_template(&fleet, json!({"metadata": set(None)})).await;
     fleet
-        .await_object(&apps::SUBSCRIPTIONS, Some(app.0), app.1, taken)
+        .await_object(&apps::SUBSCRIPTIONS, Some(app.0), app.1, unfrozen)
         .await;
     schedule(&fleet, [7, 0]).await;
     let last = await_replicas(&fleet, &namespaces[0], 7).await;
@@ -251,7 +251,7 @@ async fn delivers_a_change_set_once_it_is_complete() {
     fleet.stop().await;
 }
 
-/// A scheduler that knows no change sets moves a Subscription while its set is incomplete.
+/// A scheduler that ignores change sets moves a Subscription while its set is incomplete.
 #[tokio::test(start_paused = true)]
 async fn deletes_nothing_while_a_change_set_is_incomplete() {
     let mut fleet = Fleet::start().await;
@@ -297,18 +297,18 @@ async fn make_stateful(fleet: &Fleet) {
         .await;
 }
 
-/// A selector or a taint may unbind a silent cluster.
+/// A selector or a taint may unbind an unreachable cluster.
 #[tokio::test(start_paused = true)]
-async fn a_stateful_feed_waits_for_a_silent_unbound_cluster() {
+async fn a_stateful_feed_waits_for_an_unreachable_unbound_cluster() {
     let mut fleet = Fleet::start().await;
     let namespaces = divided(&fleet).await;
     make_stateful(&fleet).await;
     fleet.heartbeat(&namespaces[0], "edge-7").await;
-    let silent = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown",
+    let unreachable = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown",
         "reason": "ClusterStatusUnknown", "message": "", "lastTransitionTime": fleet.env.now().to_string()}]}});
     let member = (&clusters::MANAGED_CLUSTERS, &*namespaces[0], "edge-7");
     fleet
-        .patch(member.0, member.1, member.2, Some("status"), &silent)
+        .patch(member.0, member.1, member.2, Some("status"), &unreachable)
         .await;
     let object = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     let status = json!({"status": {"bindingClusters": [format!("{}/edge-8", namespaces[1])],
@@ -364,23 +364,23 @@ async fn a_stateful_feed_stops_in_one_cluster_before_it_starts_in_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_set_that_was_complete_freezes_no_newcomer() {
+async fn a_completed_change_set_does_not_freeze_new_subscriptions() {
     let mut fleet = Fleet::start().await;
     divided(&fleet).await;
     let set = |set: &str| json!({"metadata": {"annotations": {annotations::CHANGE_SET: set}}});
-    let await_taken = async |name: &str, set: &str| {
-        let has_taken = |it: &Value| api::change_set::completed(it).any(|it| it == set);
+    let await_completed = async |name: &str, set: &str| {
+        let has_completed = |it: &Value| api::change_set::completed(it).any(|it| it == set);
         fleet
-            .await_object(&apps::SUBSCRIPTIONS, Some("default"), name, has_taken)
+            .await_object(&apps::SUBSCRIPTIONS, Some("default"), name, has_completed)
             .await
     };
     edit_template(&fleet, set("x/2")).await;
     edit_subscription(&fleet, set("x/2")).await;
-    await_taken("app", "x/2").await;
+    await_completed("app", "x/2").await;
     edit_subscription(&fleet, set("y/1")).await;
-    let first = await_taken("app", "y/1").await;
+    let first = await_completed("app", "y/1").await;
     let new = json!({"metadata": {"name": "new"}, "spec": first["spec"]});
     fleet.create(&apps::SUBSCRIPTIONS, Some("default"), &new).await;
-    assert!(!api::change_set::is_frozen(&await_taken("new", "x/2").await));
+    assert!(!api::change_set::is_frozen(&await_completed("new", "x/2").await));
     fleet.stop().await;
 }

@@ -1,4 +1,4 @@
-//! `Applied` and `Available` are not `True` for what no cluster has reported.
+//! Tests that `Applied` and `Available` only become `True` once the clusters have reported.
 
 use api::{annotations, apps};
 use machinery::meta;
@@ -55,11 +55,11 @@ async fn an_edit_is_unapplied_until_a_cluster_reports_it() {
     await_neither(&fleet, "the latest generation is not applied yet").await;
     let description = fleet.await_one(&apps::DESCRIPTIONS, &namespace).await;
     assert_eq!(harness::replicas(&description), 2, "the edit has not settled");
-    let conditions = async || {
+    let version = async || {
         let subscription = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
         meta::resource_version(&subscription).to_owned()
     };
-    let before = conditions().await;
+    let before = version().await;
     let name = meta::name(&description);
     fleet
         .await_object(&apps::DESCRIPTIONS, Some(&namespace), name, |it| {
@@ -67,7 +67,7 @@ async fn an_edit_is_unapplied_until_a_cluster_reports_it() {
         })
         .await;
     fleet.idle().await;
-    assert_eq!(conditions().await, before, "they were never True in between");
+    assert_eq!(version().await, before, "the conditions never became True");
 
     report(&fleet, &namespace, 2).await;
     fleet.await_condition("Applied", "True", "").await;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::harness::Fleet;
 
-/// A hub that deletes namespaces, with the templates of an application.
+/// Starts a hub with a namespace controller and an application's templates.
 async fn hub() -> Fleet {
     let fleet = Fleet::start().await;
     fleet.start_gc().await;
@@ -91,18 +91,18 @@ impl Step {
     }
 }
 
-fn orders(steps: &[Step]) -> Vec<Vec<Step>> {
+fn permutations(steps: &[Step]) -> Vec<Vec<Step>> {
     if steps.is_empty() {
         return vec![Vec::new()];
     }
-    let beginning_with = |first: usize| {
+    let starting_with = |first: usize| {
         let mut rest = steps.to_vec();
         let first = rest.remove(first);
-        orders(&rest)
+        permutations(&rest)
             .into_iter()
             .map(move |order| [vec![first], order].concat())
     };
-    (0..steps.len()).flat_map(beginning_with).collect()
+    (0..steps.len()).flat_map(starting_with).collect()
 }
 
 /// Runs the steps in every order, each after the controllers have reacted to the one before.
@@ -110,9 +110,9 @@ fn orders(steps: &[Step]) -> Vec<Vec<Step>> {
     clippy::print_stderr,
     reason = "a failure shows the order that it happened in"
 )]
-async fn ends_in_every_order(steps: &[Step]) {
+async fn check_every_order(steps: &[Step]) {
     let mut fleet = hub().await;
-    for order in orders(steps) {
+    for order in permutations(steps) {
         eprintln!("{order:?}");
         let (cluster_namespace, _) = deliver(&fleet).await;
         let request = all(&fleet, &clusters::REGISTRATION_REQUESTS).await.remove(0);
@@ -176,12 +176,12 @@ async fn ends_in_every_order(steps: &[Step]) {
 #[tokio::test(start_paused = true)]
 async fn every_deletion_order_finishes_and_reports_leftovers() {
     use Step::{Cluster, ForceCluster, Namespace, Request, Subscription};
-    ends_in_every_order(&[Cluster, ForceCluster, Namespace, Subscription, Request]).await;
+    check_every_order(&[Cluster, ForceCluster, Namespace, Subscription, Request]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn deleting_a_namespace_deregisters_its_cluster() {
-    ends_in_every_order(&[Step::Namespace, Step::Subscription]).await;
+    check_every_order(&[Step::Namespace, Step::Subscription]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -159,7 +159,7 @@ impl Fleet {
     }
 
     /// Returns the resource version of every object of the main kinds.
-    pub(crate) async fn revisions(&self) -> Vec<(String, String)> {
+    pub(crate) async fn resource_versions(&self) -> Vec<(String, String)> {
         let mut all = Vec::new();
         let kinds = [
             apps::SUBSCRIPTIONS,
@@ -234,7 +234,7 @@ impl Fleet {
             .iter()
             .map(|it| format!("{}: {}", it["reason"], it["message"]))
             .collect();
-        panic!("{what} never came; events: {events:#?}");
+        panic!("timed out waiting for {what}; events: {events:#?}");
     }
 
     pub(crate) async fn await_object(
@@ -255,7 +255,7 @@ impl Fleet {
     }
 
     pub(crate) async fn await_gone(&self, resource: &ApiResource, namespace: Option<&str>, name: &str) {
-        self.wait(&format!("the end of {} {name}", resource.kind), async || {
+        self.wait(&format!("deletion of {} {name}", resource.kind), async || {
             self.client
                 .get_opt(resource, namespace, name)
                 .await
@@ -389,13 +389,13 @@ impl Fleet {
         let mut labels = json!({labels::CONFIG_GROUP: group, labels::CONFIG_VERSION: version, labels::CONFIG_KIND: kind,
                             labels::CONFIG_NAME: name});
         let mut object = json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}});
-        let mut full = format!("{plural}.{name}");
+        let mut full_name = format!("{plural}.{name}");
         if !namespace.is_empty() {
             labels[labels::CONFIG_NAMESPACE] = json!(namespace);
             object["metadata"]["namespace"] = json!(namespace);
-            full = format!("{plural}.{namespace}.{name}");
+            full_name = format!("{plural}.{namespace}.{name}");
         }
-        let manifest = json!({"metadata": {"name": full, "labels": labels}, "template": object});
+        let manifest = json!({"metadata": {"name": full_name, "labels": labels}, "template": object});
         self.create(&apps::MANIFESTS, Some("clusternet-reserved"), &manifest)
             .await;
     }

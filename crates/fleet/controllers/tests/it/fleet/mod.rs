@@ -80,9 +80,9 @@ async fn repairs_rbac_drift_and_publishes_a_new_credential() {
         )
         .await;
     fleet.run();
-    let as_before = |it: &serde_json::Value| it["rules"] == before["rules"];
+    let is_restored = |it: &serde_json::Value| it["rules"] == before["rules"];
     fleet
-        .await_object(&kubernetes::ROLES, Some(&cluster_namespace), role, as_before)
+        .await_object(&kubernetes::ROLES, Some(&cluster_namespace), role, is_restored)
         .await;
     fleet
         .patch(
@@ -94,7 +94,7 @@ async fn repairs_rbac_drift_and_publishes_a_new_credential() {
         )
         .await;
     fleet
-        .await_object(&kubernetes::ROLES, Some(&cluster_namespace), role, as_before)
+        .await_object(&kubernetes::ROLES, Some(&cluster_namespace), role, is_restored)
         .await;
     fleet
         .delete(&kubernetes::ROLE_BINDINGS, Some(&cluster_namespace), role)
@@ -105,15 +105,15 @@ async fn repairs_rbac_drift_and_publishes_a_new_credential() {
         })
         .await;
 
-    let accounts = fleet
+    let service_account = fleet
         .await_one(&kubernetes::SERVICE_ACCOUNTS, &cluster_namespace)
         .await;
-    let account = accounts["metadata"]["name"].as_str().unwrap();
+    let account = service_account["metadata"]["name"].as_str().unwrap();
     let new = json!({"data": {"token": "bmV3", "ca.crt": "Y2E="}});
     fleet
         .patch(&kubernetes::SECRETS, &cluster_namespace, account, None, &new)
         .await;
-    let id = accounts["metadata"]["labels"][labels::CLUSTER_ID]
+    let id = service_account["metadata"]["labels"][labels::CLUSTER_ID]
         .as_str()
         .unwrap();
     let request = format!("clusternet-{id}");
@@ -245,7 +245,7 @@ async fn a_name_is_taken_until_its_cluster_is_deleted() {
     let cluster_namespace = approved["status"]["dedicatedNamespace"].as_str().unwrap();
 
     // A cluster cannot change its identity through its labels.
-    let claim = json!({"metadata": {"labels":
+    let spoofed = json!({"metadata": {"labels":
         {labels::CLUSTER_NAME: "member-1", labels::CLUSTER_ID: "another", "region": "south"}}});
     fleet
         .patch(
@@ -253,10 +253,10 @@ async fn a_name_is_taken_until_its_cluster_is_deleted() {
             cluster_namespace,
             "edge-7",
             None,
-            &claim,
+            &spoofed,
         )
         .await;
-    let own = json!({labels::CLUSTER_NAME: "edge-7", labels::CLUSTER_ID: id, "region": "south"});
+    let expected = json!({labels::CLUSTER_NAME: "edge-7", labels::CLUSTER_ID: id, "region": "south"});
     fleet
         .await_object(
             &clusters::MANAGED_CLUSTERS,
@@ -264,7 +264,8 @@ async fn a_name_is_taken_until_its_cluster_is_deleted() {
             "edge-7",
             |it| {
                 let labels = &it["metadata"]["labels"];
-                own.as_object()
+                expected
+                    .as_object()
                     .unwrap()
                     .iter()
                     .all(|(key, value)| labels[key] == *value)
@@ -386,7 +387,7 @@ async fn labels_a_template_with_exactly_its_users() {
         labels.filter(|(_, value)| *value == kind).count()
     };
     let reserved = Some("clusternet-reserved");
-    let used = async |bases: usize, subscriptions: usize| {
+    let await_users = async |bases: usize, subscriptions: usize| {
         let matches =
             |it: &serde_json::Value| (users(it, "Base"), users(it, "Subscription")) == (bases, subscriptions);
         fleet
@@ -394,7 +395,7 @@ async fn labels_a_template_with_exactly_its_users() {
             .await
     };
     fleet.subscribe(&namespaces).await;
-    let labelled = used(5, 1).await;
+    let labelled = await_users(5, 1).await;
     for cluster_namespace in &namespaces {
         let base = fleet.await_one(&apps::BASES, cluster_namespace).await;
         assert_eq!(meta::label(&labelled, meta::uid(&base)), Some("Base"));
@@ -408,17 +409,17 @@ async fn labels_a_template_with_exactly_its_users() {
     for (cluster_namespace, description) in namespaces.iter().zip(&descriptions).skip(2) {
         fleet.finalize(cluster_namespace, description).await;
     }
-    used(2, 1).await;
+    await_users(2, 1).await;
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     for (cluster_namespace, description) in namespaces.iter().zip(&descriptions).take(2) {
         fleet.finalize(cluster_namespace, description).await;
     }
-    used(0, 0).await;
+    await_users(0, 0).await;
     fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn marks_a_silent_cluster_unknown_and_finalizes_its_descriptions() {
+async fn marks_an_unreachable_cluster_unknown_and_finalizes_its_descriptions() {
     let mut fleet = Fleet::start().await;
     let cluster_namespace = fleet.join("edge-7").await;
     fleet.heartbeat(&cluster_namespace, "edge-7").await;
@@ -501,7 +502,7 @@ async fn deregistering_a_cluster_affects_no_other() {
             &spoofed,
         )
         .await;
-    assert!(patched.unwrap_err().is_invalid(), "who it is stays");
+    assert!(patched.unwrap_err().is_invalid(), "clusterId is immutable");
     let spoofed = json!({"metadata": {"labels": {labels::CLUSTER_ID: theirs}}});
     fleet
         .patch(managed, &cluster_namespace, "edge-7", None, &spoofed)
@@ -611,25 +612,25 @@ async fn delivers_a_chart_with_the_manifests() {
     let mysql = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "name": "mysql", "namespace": "default"});
     let nginx =
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "my-nginx", "namespace": "foo"});
-    let everywhere = json!([
+    let global = json!([
         {"name": "labels", "type": "MergePatch", "value": "metadata:\n  labels:\n    some-label: some-value"},
         {"name": "unlabel", "type": "MergePatch", "value": r#"{"metadata":{"labels":{"some-other-label":null}}}"#},
     ]);
-    let here = json!([
+    let local = json!([
         {"name": "scale", "type": "JSONPatch", "value": r#"[{"path": "/spec/replicas", "value": 5, "op": "replace"}]"#},
         {"name": "image", "type": "JSONPatch",
          "value": "- path: /spec/template/spec/containers/0/image\n  value: nginx:alpine\n  op: replace"},
     ]);
     let values = json!([{"name": "tag", "type": "Helm", "value": "image:\n  tag: 8.0.26"}]);
     for (resource, namespace, name, feed, overrides) in [
-        (&apps::GLOBALIZATIONS, None, "nginx", &nginx, &everywhere),
+        (&apps::GLOBALIZATIONS, None, "nginx", &nginx, &global),
         (&apps::GLOBALIZATIONS, None, "mysql", &mysql, &values),
         (
             &apps::LOCALIZATIONS,
             Some(cluster_namespace.as_str()),
             "nginx",
             &nginx,
-            &here,
+            &local,
         ),
         (
             &apps::LOCALIZATIONS,
@@ -749,7 +750,7 @@ async fn reports_a_missing_feed_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn redoes_nothing_after_a_restart() {
+async fn writes_nothing_after_a_restart() {
     let mut fleet = Fleet::start().await;
     let cluster_namespace = fleet.join("edge-7").await;
     fleet.heartbeat(&cluster_namespace, "edge-7").await;
@@ -757,11 +758,11 @@ async fn redoes_nothing_after_a_restart() {
     fleet.subscribe(&[&cluster_namespace]).await;
     fleet.await_one(&apps::DESCRIPTIONS, &cluster_namespace).await;
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-    let before = fleet.revisions().await;
+    let before = fleet.resource_versions().await;
     fleet.stop().await;
     fleet.run();
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-    assert_eq!(fleet.revisions().await, before);
+    assert_eq!(fleet.resource_versions().await, before);
     fleet.stop().await;
 }
 

@@ -169,7 +169,7 @@ async fn sends_each_cluster_its_share_only() {
                 ));
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            assert!(!seen.contains(&12), "the full count never goes out");
+            assert!(!seen.contains(&12), "the total is never delivered");
             let localization = fleet.await_one(&apps::LOCALIZATIONS, namespace).await;
             let value = localization["spec"]["overrides"][0]["value"]
                 .as_str()
@@ -221,46 +221,46 @@ async fn batches_concurrent_reports() {
 async fn ignores_a_description_with_forged_labels() {
     let mut fleet = Fleet::start().await;
     let namespaces = divided(&fleet, &json!({})).await;
-    let listed = json!({"template": {"metadata": {"annotations": {annotations::STATEFUL: "true"}}}});
+    let stateful = json!({"template": {"metadata": {"annotations": {annotations::STATEFUL: "true"}}}});
     let (manifests, reserved) = (&apps::MANIFESTS, "clusternet-reserved");
     fleet
-        .patch(manifests, reserved, "deployments.foo.web", None, &listed)
+        .patch(manifests, reserved, "deployments.foo.web", None, &stateful)
         .await;
-    let is_listed = |it: &Value| it["metadata"]["annotations"][annotations::STATEFUL].is_string();
+    let is_stateful = |it: &Value| it["metadata"]["annotations"][annotations::STATEFUL].is_string();
     let inventories = &apps::FEED_INVENTORIES;
     fleet
-        .await_object(inventories, Some("default"), "app", is_listed)
+        .await_object(inventories, Some("default"), "app", is_stateful)
         .await;
     divide(&fleet, &namespaces, [Some(12), Some(0)]).await;
-    let given = await_replicas(&fleet, &namespaces[0], 12).await;
+    let first = await_replicas(&fleet, &namespaces[0], 12).await;
     let base = fleet.await_one(&apps::BASES, &namespaces[0]).await;
     let subscription = meta::label(&base, labels::SUBSCRIPTION_UID).unwrap().to_owned();
 
     let intruder = fleet.join("edge-9").await;
-    let claim = json!({
+    let forged = json!({
         "metadata": {
             "name": "claim-generic", "finalizers": ["of.the.child/own", finalizers::APP],
             "labels": {labels::SUBSCRIPTION_UID: subscription, labels::CONFIG_UID: meta::uid(&base)},
         },
         "spec": {"deployer": "Generic", "raw": []},
     });
-    fleet.create(&apps::DESCRIPTIONS, Some(&intruder), &claim).await;
+    fleet.create(&apps::DESCRIPTIONS, Some(&intruder), &forged).await;
     report_ready(&fleet, &intruder, "claim-generic", 1_000).await;
-    report_ready(&fleet, &namespaces[0], &given, 2).await;
+    report_ready(&fleet, &namespaces[0], &first, 2).await;
     divide(&fleet, &namespaces, [Some(2), Some(10)]).await;
     await_replicas(&fleet, &namespaces[0], 2).await;
-    let taken = await_replicas(&fleet, &namespaces[1], 10).await;
+    let second = await_replicas(&fleet, &namespaces[1], 10).await;
 
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
-    fleet.finalize(&namespaces[0], &given).await;
-    fleet.finalize(&namespaces[1], &taken).await;
+    fleet.finalize(&namespaces[0], &first).await;
+    fleet.finalize(&namespaces[1], &second).await;
     fleet
         .await_gone(&apps::SUBSCRIPTIONS, Some("default"), "app")
         .await;
-    let claim = fleet
+    let forged = fleet
         .get(&apps::DESCRIPTIONS, Some(&intruder), "claim-generic")
         .await;
-    assert!(!meta::is_deleting(&claim), "nor is it anybody's to delete");
+    assert!(!meta::is_deleting(&forged), "it is left alone");
     fleet.stop().await;
 }
 
@@ -273,9 +273,9 @@ async fn an_undivided_object_moves_once_it_is_ready_elsewhere() {
     }
     fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
     fleet.subscribe(&[&namespaces[0]]).await;
-    let floor = json!({"metadata": {"annotations": {annotations::MIN_AVAILABLE: "1"}}});
+    let minimum = json!({"metadata": {"annotations": {annotations::MIN_AVAILABLE: "1"}}});
     fleet
-        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &floor)
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &minimum)
         .await;
     let old = fleet.await_one(&apps::DESCRIPTIONS, &namespaces[0]).await;
     fleet.bind(&[&namespaces[1]]).await;

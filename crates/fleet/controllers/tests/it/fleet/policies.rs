@@ -18,8 +18,8 @@ fn policy(name: &str, when: &str) -> Value {
         "overrides": [{"name": "label", "type": "MergePatch", "value": patch}]}})
 }
 
-/// Waits until the Deployment that goes out has this label `by`.
-async fn await_by(fleet: &Fleet, namespace: &str, by: Option<&str>) {
+/// Waits until the delivered Deployment has this value for the label `by`.
+async fn await_label(fleet: &Fleet, namespace: &str, by: Option<&str>) {
     let description = fleet.await_one(&apps::DESCRIPTIONS, namespace).await;
     let name = description["metadata"]["name"].as_str().unwrap();
     let matches = |it: &Value| objects(it)[0]["metadata"]["labels"]["by"].as_str() == by;
@@ -34,18 +34,18 @@ async fn overrides_apply_now_or_with_the_next_change() {
     let namespace = fleet.join("edge-7").await;
     fleet.heartbeat(&namespace, "edge-7").await;
     fleet.manifest("apps/v1", "Deployment", "foo", "web").await;
-    let place = ("clusternet-reserved", "deployments.foo.web");
-    let manifest = fleet.get(&apps::MANIFESTS, Some(place.0), place.1).await;
+    let key = ("clusternet-reserved", "deployments.foo.web");
+    let manifest = fleet.get(&apps::MANIFESTS, Some(key.0), key.1).await;
     let uid = manifest["metadata"]["uid"].as_str().unwrap();
     fleet.subscribe(&[&namespace]).await;
-    await_by(&fleet, &namespace, None).await;
+    await_label(&fleet, &namespace, None).await;
 
     let localizations = (&apps::LOCALIZATIONS, Some(namespace.as_str()));
     let labelled = |it: &Value| it["metadata"]["labels"][uid] == "Deployment";
     fleet
         .create(localizations.0, localizations.1, &policy("now", "ApplyNow"))
         .await;
-    await_by(&fleet, &namespace, Some("now")).await;
+    await_label(&fleet, &namespace, Some("now")).await;
     let policy_object = fleet
         .await_object(localizations.0, localizations.1, "now", labelled)
         .await;
@@ -55,7 +55,7 @@ async fn overrides_apply_now_or_with_the_next_change() {
     );
     fleet.delete(localizations.0, localizations.1, "now").await;
     fleet.await_gone(localizations.0, localizations.1, "now").await;
-    await_by(&fleet, &namespace, None).await;
+    await_label(&fleet, &namespace, None).await;
 
     fleet
         .create(localizations.0, localizations.1, &policy("later", "ApplyLater"))
@@ -64,12 +64,10 @@ async fn overrides_apply_now_or_with_the_next_change() {
         .await_object(localizations.0, localizations.1, "later", labelled)
         .await;
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-    await_by(&fleet, &namespace, None).await;
+    await_label(&fleet, &namespace, None).await;
     let change = json!({"template": {"metadata": {"annotations": {"a": "b"}}}});
-    fleet
-        .patch(&apps::MANIFESTS, place.0, place.1, None, &change)
-        .await;
-    await_by(&fleet, &namespace, Some("later")).await;
+    fleet.patch(&apps::MANIFESTS, key.0, key.1, None, &change).await;
+    await_label(&fleet, &namespace, Some("later")).await;
     fleet.stop().await;
 }
 
@@ -83,13 +81,13 @@ async fn a_globalization_follows_the_labels_of_clusters() {
     let mut north = policy("north", "ApplyNow");
     north["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "north"}});
     fleet.create(&apps::GLOBALIZATIONS, None, &north).await;
-    await_by(&fleet, &namespace, None).await;
+    await_label(&fleet, &namespace, None).await;
     for (area, by) in [("north", Some("north")), ("south", None)] {
         let labels = json!({"metadata": {"labels": {"area": area}}});
         fleet
             .patch(&clusters::MANAGED_CLUSTERS, &namespace, "edge-7", None, &labels)
             .await;
-        await_by(&fleet, &namespace, by).await;
+        await_label(&fleet, &namespace, by).await;
     }
     fleet.delete(&apps::GLOBALIZATIONS, None, "north").await;
     fleet.await_gone(&apps::GLOBALIZATIONS, None, "north").await;
@@ -103,7 +101,7 @@ struct App {
 }
 
 impl App {
-    /// With these Globalizations in effect from the start.
+    /// Starts the fleet with these Globalizations already in effect.
     async fn start(overrides: &[Value]) -> Self {
         let fleet = Fleet::start().await;
         let namespace = fleet.join("edge-7").await;
@@ -159,7 +157,7 @@ impl App {
         reports.map(|it| (it.waiting.name, it.waiting.deleted)).collect()
     }
 
-    async fn stored(&self) -> usize {
+    async fn revision_count(&self) -> usize {
         let (client, selector) = (&self.fleet.client, ListOptions::labels(labels::REVISION));
         let listed = client.list(&kubernetes::SECRETS, Some(RESERVED), &selector).await;
         listed.unwrap().items.len()
@@ -170,7 +168,7 @@ const RESERVED: &str = "clusternet-reserved";
 const WEB: &str = "deployments.foo.web";
 
 /// An override that sets the label of its own name.
-fn setting(name: &str, value: &str, when: &str) -> Value {
+fn label_override(name: &str, value: &str, when: &str) -> Value {
     let mut object = policy(name, when);
     object["spec"]["overrides"][0]["value"] = json!(format!("metadata: {{labels: {{{name}: {value}}}}}"));
     object
@@ -188,8 +186,8 @@ async fn apply_later_waits_through_restarts_and_unrelated_edits() {
 async fn wait_and_release(edit: &str, release: &str) {
     let case = format!("{edit}, released by the {release}");
     let (old, new) = (
-        setting("later", "old", "ApplyLater"),
-        setting("later", "new", "ApplyLater"),
+        label_override("later", "old", "ApplyLater"),
+        label_override("later", "new", "ApplyLater"),
     );
     let mut app = App::start(Vec::from_iter((edit != "create").then_some(old)).as_slice()).await;
     let before = app.label("later").await;
@@ -218,7 +216,11 @@ async fn wait_and_release(edit: &str, release: &str) {
         )
         .await;
     fleet
-        .create(&apps::GLOBALIZATIONS, None, &setting("now", "set", "ApplyNow"))
+        .create(
+            &apps::GLOBALIZATIONS,
+            None,
+            &label_override("now", "set", "ApplyNow"),
+        )
         .await;
     let (after, second) = (
         json!((edit != "delete").then_some("new")),
@@ -250,7 +252,7 @@ async fn wait_and_release(edit: &str, release: &str) {
     }
     assert_eq!(app.label("later").await, after, "{case}");
     assert_eq!(
-        (app.waiting().await, app.stored().await),
+        (app.waiting().await, app.revision_count().await),
         (vec![], 1 + usize::from(edit != "delete")),
         "{case}"
     );
@@ -259,11 +261,11 @@ async fn wait_and_release(edit: &str, release: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_apply_later_override_ships_with_its_accompanying_edit() {
-    for with in ["template", "spec", "change set", "apply now"] {
+    for trigger in ["template", "spec", "change set", "apply now"] {
         let mut app = App::start(&[]).await;
-        let mut later = setting("later", "new", "ApplyLater");
+        let mut later = label_override("later", "new", "ApplyLater");
         app.fleet.idle().await;
-        match with {
+        match trigger {
             "template" => {
                 app.fleet.stop().await;
                 app.edit_template(WEB, "own").await;
@@ -273,14 +275,14 @@ async fn the_first_apply_later_override_ships_with_its_accompanying_edit() {
             _ => {}
         }
         app.fleet.create(&apps::GLOBALIZATIONS, None, &later).await;
-        if with == "template" {
+        if trigger == "template" {
             app.fleet.run();
-        } else if with == "apply now" {
+        } else if trigger == "apply now" {
             assert_eq!(app.label("later").await, Value::Null);
             app.patch("later", &json!({"spec": {"overridePolicy": "ApplyNow"}}))
                 .await;
         }
-        assert_eq!(app.label("later").await, "new", "{with}");
+        assert_eq!(app.label("later").await, "new", "{trigger}");
         app.fleet.stop().await;
     }
 }
@@ -288,21 +290,21 @@ async fn the_first_apply_later_override_ships_with_its_accompanying_edit() {
 #[tokio::test(start_paused = true)]
 async fn an_edit_that_switches_to_apply_later_waits() {
     for (value, waiting) in [("old", 0), ("new", 1)] {
-        let mut app = App::start(&[setting("it", "old", "ApplyNow")]).await;
+        let mut app = App::start(&[label_override("it", "old", "ApplyNow")]).await;
         assert_eq!(app.label("it").await, "old");
-        app.patch("it", &setting("it", value, "ApplyLater")).await;
+        app.patch("it", &label_override("it", value, "ApplyLater")).await;
         assert_eq!(app.label("it").await, "old");
         assert_eq!(app.waiting().await.len(), waiting);
         app.edit_template(WEB, "own").await;
         assert_eq!(app.label("it").await, value);
-        assert_eq!(app.stored().await, 1);
+        assert_eq!(app.revision_count().await, 1);
         app.fleet.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn replicas_move_while_an_override_waits() {
-    let mut app = App::start(&[setting("later", "old", "ApplyLater")]).await;
+    let mut app = App::start(&[label_override("later", "old", "ApplyLater")]).await;
     let ten = json!({"template": {"spec": {"replicas": 10}}});
     app.fleet.patch(&apps::MANIFESTS, RESERVED, WEB, None, &ten).await;
     let dividing = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Static"}});
@@ -319,14 +321,15 @@ async fn replicas_move_while_an_override_waits() {
             (&web["spec"]["replicas"], &web["metadata"]["labels"]["later"]),
             (&json!(share), &json!("old"))
         );
-        app.patch("later", &setting("later", value, "ApplyLater")).await;
+        app.patch("later", &label_override("later", value, "ApplyLater"))
+            .await;
     }
     app.fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_effective_override_follows_the_labels_of_clusters() {
-    let mut south = setting("later", "old", "ApplyLater");
+    let mut south = label_override("later", "old", "ApplyLater");
     south["spec"]["clusterAffinity"] = json!({"matchLabels": {"area": "south"}});
     let mut app = App::start(&[south]).await;
     assert_eq!(app.label("later").await, Value::Null);
@@ -352,7 +355,7 @@ async fn a_localization_waits_when_a_rollout_comes_and_goes() {
         .create(
             &apps::LOCALIZATIONS,
             Some(&app.namespace),
-            &setting("later", "new", "ApplyLater"),
+            &label_override("later", "new", "ApplyLater"),
         )
         .await;
     let rollout = json!({"metadata": {"name": "ro"}, "spec": {"subscription": "app"}});
@@ -370,7 +373,7 @@ async fn a_localization_waits_when_a_rollout_comes_and_goes() {
     app.fleet.stop().await;
 }
 
-/// Earlier releases and Subscriptions without overrides have no record.
+/// Bases from earlier releases, and Bases without overrides, lack the annotation that lists the effective overrides.
 #[tokio::test(start_paused = true)]
 async fn an_upgrade_rewrites_no_description() {
     let mut app = App::start(&[]).await;
@@ -379,7 +382,7 @@ async fn an_upgrade_rewrites_no_description() {
     assert_eq!(meta::annotation(&base, annotations::OVERRIDES_IN_FORCE), None);
     for (name, when) in [("later", "ApplyLater"), ("now", "ApplyNow")] {
         app.fleet
-            .create(&apps::GLOBALIZATIONS, None, &setting(name, "old", when))
+            .create(&apps::GLOBALIZATIONS, None, &label_override(name, "old", when))
             .await;
     }
     app.edit_template(WEB, "own").await;
@@ -393,13 +396,14 @@ async fn an_upgrade_rewrites_no_description() {
         .create(
             &apps::GLOBALIZATIONS,
             None,
-            &setting("waiting", "new", "ApplyLater"),
+            &label_override("waiting", "new", "ApplyLater"),
         )
         .await;
     let before = app.fleet.await_one(&apps::DESCRIPTIONS, &app.namespace).await;
     app.fleet.run();
     app.fleet.idle().await;
-    app.patch("later", &setting("later", "new", "ApplyLater")).await;
+    app.patch("later", &label_override("later", "new", "ApplyLater"))
+        .await;
     app.fleet.idle().await;
     assert_eq!(
         app.fleet.await_one(&apps::DESCRIPTIONS, &app.namespace).await,

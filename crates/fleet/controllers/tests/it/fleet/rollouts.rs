@@ -25,7 +25,7 @@ async fn revisions(fleet: &Fleet) -> usize {
 }
 
 /// Updates the template.
-async fn write(fleet: &Fleet, text: &str) {
+async fn set_text(fleet: &Fleet, text: &str) {
     let patch = json!({"template": {"data": {"text": text}}});
     fleet
         .patch(&apps::MANIFESTS, MANIFEST.0, MANIFEST.1, None, &patch)
@@ -68,7 +68,7 @@ async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
     fleet.heartbeat(&canary, "canary").await;
     fleet.heartbeat(&edge, "edge").await;
     fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
-    write(&fleet, "one").await;
+    set_text(&fleet, "one").await;
     let rollout = json!({"metadata": {"name": "careful"}, "spec": {
         "subscription": "app", "progressDeadline": "30s",
         "waves": [{"name": "canary", "clusterSelector": {"matchLabels": {labels::CLUSTER_NAME: "canary"}}}],
@@ -88,7 +88,7 @@ async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
         .list(&apps::DESCRIPTIONS, Some(&edge), &ListOptions::default())
         .await
         .unwrap();
-    assert!(none.items.is_empty(), "its wave has not come");
+    assert!(none.items.is_empty(), "its wave has not started");
     await_and_report(&fleet, &canary, "one", "Success").await;
     await_and_report(&fleet, &edge, "one", "Success").await;
     let complete = await_phase(&fleet, "Complete").await;
@@ -97,7 +97,7 @@ async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
     assert_eq!(revisions(&fleet).await, 2, "a template and an index");
 
     // A bad version, with a controller restart halfway through.
-    write(&fleet, "bad").await;
+    set_text(&fleet, "bad").await;
     await_and_report(&fleet, &canary, "bad", "Failure").await;
     fleet.stop().await;
     fleet.env.advance(31);
@@ -154,7 +154,7 @@ async fn delivers_a_version_whichever_watch_lags() {
         let namespace = fleet.join("canary").await;
         fleet.heartbeat(&namespace, "canary").await;
         fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
-        write(&fleet, "one").await;
+        set_text(&fleet, "one").await;
         let rollout = json!({"metadata": {"name": "careful"}, "spec": {"subscription": "app"}});
         fleet.create(&rollouts::ROLLOUTS, Some("default"), &rollout).await;
         fleet.stop().await;
@@ -168,7 +168,7 @@ async fn delivers_a_version_whichever_watch_lags() {
         let versions = async {
             await_and_report(&fleet, &namespace, "one", "Success").await;
             await_phase(&fleet, "Complete").await;
-            write(&fleet, "two").await;
+            set_text(&fleet, "two").await;
             await_and_report(&fleet, &namespace, "two", "Success").await;
         };
         // On paused time, and less than any periodic resync.
@@ -193,7 +193,7 @@ async fn works_on_a_hub_without_the_rollout_crd() {
     let namespace = fleet.join("edge-7").await;
     fleet.heartbeat(&namespace, "edge-7").await;
     fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
-    write(&fleet, "one").await;
+    set_text(&fleet, "one").await;
     fleet.subscribe(&[&namespace]).await;
     await_and_report(&fleet, &namespace, "one", "Success").await;
     fleet.stop().await;
@@ -282,7 +282,7 @@ async fn start_with_success_time(fleet: &Fleet) -> [String; 2] {
     fleet.heartbeat(&canary, "canary").await;
     fleet.heartbeat(&edge, "edge").await;
     fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
-    write(fleet, "one").await;
+    set_text(fleet, "one").await;
     fleet.subscribe(&[]).await;
     let bound = json!({"status": {"bindingClusters": [format!("{canary}/canary"), format!("{edge}/edge")]}});
     fleet
@@ -308,11 +308,11 @@ async fn await_wave(fleet: &Fleet, condition: impl Fn(&Value) -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_canary_proves_with_a_heartbeat_that_it_outlived_the_success_time() {
+async fn a_canary_needs_a_heartbeat_after_the_success_time() {
     for is_alive in [true, false] {
         let mut fleet = Fleet::start().await;
         let [canary, edge] = start_with_success_time(&fleet).await;
-        write(&fleet, "two").await;
+        set_text(&fleet, "two").await;
         await_and_report(&fleet, &canary, "two", "Success").await;
         await_wave(&fleet, |it| it["availableSince"].is_string()).await;
         fleet.stop().await;
@@ -353,7 +353,7 @@ async fn a_restart_releases_neither_half_a_change_set_nor_a_paused_version() {
     fleet
         .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &set)
         .await;
-    write(&fleet, "two").await;
+    set_text(&fleet, "two").await;
     for phase in ["Complete", "Paused"] {
         fleet.idle().await;
         fleet.stop().await;

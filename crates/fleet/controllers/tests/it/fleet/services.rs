@@ -155,8 +155,8 @@ async fn deletes_derived_objects_with_the_import_even_across_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn reports_why_an_import_is_blocked() {
     let mut fleet = Fleet::with_services().await;
-    let theirs = json!({"metadata": {"name": DERIVED}, "spec": {"ports": [{"port": 1}]}});
-    fleet.create(&kubernetes::SERVICES, Some("shop"), &theirs).await;
+    let foreign = json!({"metadata": {"name": DERIVED}, "spec": {"ports": [{"port": 1}]}});
+    fleet.create(&kubernetes::SERVICES, Some("shop"), &foreign).await;
     fleet.import("mine", service_labels()).await;
     fleet.import("bare", json!({})).await;
     fleet
@@ -210,7 +210,7 @@ async fn deletes_derived_objects_when_the_gate_is_disabled() {
         .with_controllers(["-serviceimport", "*"])
         .unwrap();
     fleet.run();
-    // Another process may have the controller.
+    // Nothing is deleted, because another process may run the controller.
     fleet.join("south").await;
     fleet.await_endpoints(&[r#"north ["10.1.0.1"]"#]).await;
     fleet.stop().await;
