@@ -120,7 +120,12 @@ pub async fn apply(
         None => None,
     };
     let history = HistoryRecorder::start(hub, name, &subscriptions, &plan.objects).await;
-    let hold = Hold::begin(hub, &subscriptions, &plan.intent(owner.as_ref(), options.prune)).await?;
+    let hold = Hold::begin(
+        hub,
+        &subscriptions,
+        &plan.planned_writes(owner.as_ref(), options.prune),
+    )
+    .await?;
     let writes = plan.write(hub, options, &mut reporter).await;
     hold.release(hub, writes).await?;
     history.record(hub).await;
@@ -223,7 +228,7 @@ impl ApplyPlan {
         dry_run: DryRunMode,
     ) -> Result<Step, Error> {
         warn_if_managed(hub, &desired);
-        let earlier = |kind: &str, name: &str| {
+        let earlier_step = |kind: &str, name: &str| {
             let mut steps = self.steps.iter();
             steps.rfind(|it| meta::kind(&it.desired.object) == kind && it.desired.name() == name)
         };
@@ -232,7 +237,7 @@ impl ApplyPlan {
         let crd = desired
             .crd
             .as_deref()
-            .and_then(|it| earlier(meta::kind(it), meta::name(it)));
+            .and_then(|it| earlier_step(meta::kind(it), meta::name(it)));
         if crd.is_some_and(|it| !it.is_change()) {
             desired.crd = None;
         }
@@ -247,7 +252,7 @@ impl ApplyPlan {
             .iter()
             .find(|it| role["kind"] == it.kind && role["name"] == it.name);
         let binds_own_role =
-            own_role.is_some_and(|it| earlier(&it.kind, &it.name).is_none_or(Step::is_change));
+            own_role.is_some_and(|it| earlier_step(&it.kind, &it.name).is_none_or(Step::is_change));
         let dry_run_result = match write(hub, &desired, live.as_ref(), Some(tracking), dry_run).await {
             // The hub can check whether the user may bind a role only once the role is stored.
             Err(Error::Hub { source, .. })
@@ -275,7 +280,7 @@ impl ApplyPlan {
         losses
     }
 
-    fn intent<'a>(&'a self, owner: Option<&'a Value>, prune: Prune) -> PlannedWrites<'a> {
+    fn planned_writes<'a>(&'a self, owner: Option<&'a Value>, prune: Prune) -> PlannedWrites<'a> {
         let steps = self
             .steps
             .iter()
@@ -305,7 +310,7 @@ impl ApplyPlan {
         let (mut discovery, mut written) = (None, Vec::new());
         for step in std::mem::take(&mut self.steps) {
             let feed = Feed::from_object(&step.desired.object);
-            let is_done = step.dry_run_result.action == "unchanged"
+            let is_unchanged = step.dry_run_result.action == "unchanged"
                 && !step.is_change()
                 && !applied::contains_feed(&written, &feed);
             let Step {
@@ -313,7 +318,7 @@ impl ApplyPlan {
                 mut dry_run_result,
                 ..
             } = step;
-            if !is_done {
+            if !is_unchanged {
                 use_served_name(hub, &mut desired, &mut discovery).await?;
                 let is_client_side = options.tracking == Tracking::Annotation;
                 let live = if is_client_side {
@@ -696,7 +701,7 @@ mod tests {
             if let Ok(stored) = sent {
                 let container = &stored["spec"]["template"]["spec"]["containers"][0];
                 let expected = json!({"name": "web", "image": "new", "imagePullPolicy": "Always"});
-                assert_eq!(*container, expected, "what the hub filled in stays");
+                assert_eq!(*container, expected, "server defaults are preserved");
             }
         }
     }

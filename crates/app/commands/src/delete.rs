@@ -359,13 +359,13 @@ impl<'a> DeletePlan<'a> {
                 Error::Several(vec![error, note])
             });
         }
-        let intent = PlannedWrites {
+        let planned = PlannedWrites {
             command,
             changes: rest.iter().map(|it| &it.1).collect(),
             ..PlannedWrites::default()
         };
         let remaining = if is_real { self.remaining() } else { Vec::new() };
-        let hold = Hold::begin(hub, &remaining, &intent).await?;
+        let hold = Hold::begin(hub, &remaining, &planned).await?;
         hold.release(hub, send_deletes(hub, &rest, flags).await).await?;
         wait_until_deleted(hub, discovery, &rest, flags, started, out).await
     }
@@ -419,11 +419,11 @@ async fn is_protected(hub: &Hub, object: &ObjectRef, live: &Value) -> bool {
         return !is_dropped(live);
     }
     // A template does not show its Manifest's finalizers. The gate applies to all Manifests, so any one will do.
-    let one = ListOptions {
+    let first_only = ListOptions {
         limit: 1,
         ..ListOptions::default()
     };
-    let manifests = hub.client.list(&MANIFESTS, None, &one).await;
+    let manifests = hub.client.list(&MANIFESTS, None, &first_only).await;
     !manifests.is_ok_and(|it| it.items.iter().any(is_dropped))
 }
 
@@ -480,7 +480,7 @@ async fn wait_until_deleted(
     }
     let (waiting_since, mut pause) = (Instant::now(), POLL_BACKOFF.0);
     while !pending.is_empty() {
-        let is_last = flags.wait.is_none_or(|limit| started.elapsed() >= limit);
+        let is_last_poll = flags.wait.is_none_or(|limit| started.elapsed() >= limit);
         for Pending { object, mut reported } in std::mem::take(&mut pending) {
             let title = title(object);
             let live = hub
@@ -502,22 +502,22 @@ async fn wait_until_deleted(
                 continue;
             };
             let reason = blocked_by(object, &live);
-            if let Some(limit) = flags.wait.filter(|_| is_last) {
+            if let Some(limit) = flags.wait.filter(|_| is_last_poll) {
                 failures.record(Err(Error::Failed(format!(
                     "{title} is still terminating after {limit:?} (--timeout), and waits for {reason}"
                 ))))?;
                 continue;
             }
-            if flags.names_only && is_last {
+            if flags.names_only && is_last_poll {
                 writeln!(out, "{}", deleted(object))?;
             } else if !flags.names_only
                 && reason != reported
-                && (is_last || waiting_since.elapsed() >= PROGRESS_DELAY)
+                && (is_last_poll || waiting_since.elapsed() >= PROGRESS_DELAY)
             {
                 writeln!(out, "{title} is terminating, and waits for {reason}")?;
                 reported = reason;
             }
-            if !is_last {
+            if !is_last_poll {
                 pending.push(Pending { object, reported });
             }
         }

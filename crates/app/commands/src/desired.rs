@@ -247,10 +247,10 @@ mod tests {
             let spec = codec::yaml::parse_one(spec).unwrap();
             let object = json!({"apiVersion": format!("{group}/v1"), "kind": "K", "metadata": {"name": "n"}, "spec": spec});
             let error = reject_null_selectors(&object).err().map(|it| it.to_string());
-            let named = error
+            let reported_path = error
                 .as_deref()
                 .and_then(|it| it.strip_prefix("K \"n\": ")?.split(' ').next());
-            assert_eq!(named.unwrap_or_default(), path, "{error:?}");
+            assert_eq!(reported_path.unwrap_or_default(), path, "{error:?}");
         }
     }
 }

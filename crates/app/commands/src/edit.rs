@@ -134,16 +134,20 @@ mod tests {
         let live = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "managedFields": []},
             "data": {"colour": "red"}});
         let blue = run_editor("sed -i s/red/blue/", &live, &|_| {})
-            .expect("an editor")
+            .expect("the editor runs")
             .expect("a change");
         assert_eq!(
             blue.object,
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"colour": "blue"}})
         );
-        assert!(run_editor("true", &live, &|_| {}).expect("an editor").is_none());
+        assert!(
+            run_editor("true", &live, &|_| {})
+                .expect("the editor runs")
+                .is_none()
+        );
         assert!(
             run_editor("truncate -s 0", &live, &|_| {})
-                .expect("an editor")
+                .expect("the editor runs")
                 .is_none()
         );
         let message = run_editor("false", &live, &|_| {})
@@ -163,10 +167,10 @@ mod tests {
         ] {
             let message = run_editor(editor, &live, &|_| {})
                 .err()
-                .expect("it cannot be stored")
+                .expect("the edit fails")
                 .to_string();
             let (_, path) = message.rsplit_once("your changes are saved in ").expect(&message);
-            let saved = std::fs::read_to_string(path).expect("the file is there");
+            let saved = std::fs::read_to_string(path).expect("the file is saved");
             assert!(saved.contains("# mine"), "{saved}");
             std::fs::remove_file(path).expect("the saved file can be removed");
         }

@@ -126,13 +126,13 @@ mod tests {
         let missing = |name: &str| Err(Error::Missing(format!("{name} is not there")));
         let mut failures = Failures::default();
         for outcome in [missing("a"), Ok(()), missing("b")] {
-            failures.record(outcome).expect("it goes on");
+            failures.record(outcome).expect("not fatal");
         }
         let message = failures.finish().expect_err("two failed").to_string();
         assert_eq!(message, "a is not there\nerror: b is not there");
 
         let mut failures = Failures::default();
-        failures.record(missing("a")).expect("it goes on");
+        failures.record(missing("a")).expect("not fatal");
         assert_eq!(
             failures.finish().expect_err("one failed").to_string(),
             "a is not there"

@@ -353,7 +353,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
     match decision {
         Decision::Bind {
             binding,
-            unscheduled: short,
+            unscheduled,
             is_undivided,
         } => {
             let mut text = if placement::status_patch(&object["status"], binding).is_some() {
@@ -362,7 +362,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
             } else {
                 "Nothing is about to change.".to_owned()
             };
-            for (feed, count) in short {
+            for (feed, count) in unscheduled {
                 text.push_str(&format!(
                     " No cluster has capacity for {count} replica(s) of {feed}."
                 ));
@@ -511,7 +511,7 @@ mod tests {
 
     #[test]
     fn prints_each_cluster_with_its_share_and_reason() {
-        let subscription = Subscription::from_value(&subscription()).expect("a good one");
+        let subscription = Subscription::from_value(&subscription()).expect("valid");
         let row = |name: &str, bound, verdict, reason: &str, remedy: &str| ClusterExplanation {
             cluster: ClusterKey::new("ns", name),
             bound,
@@ -528,7 +528,7 @@ mod tests {
         ];
         let mut out = Vec::new();
         let none = BTreeMap::new();
-        print_text(&mut out, &subscription, &rows, &none, 2).expect("it is written");
+        print_text(&mut out, &subscription, &rows, &none, 2).unwrap();
         assert_eq!(
             String::from_utf8_lossy(&out),
             "Subscription default/app: replicated, bound to 1 of 2 cluster(s)\n\
@@ -543,7 +543,7 @@ mod tests {
         };
         let rollout_states = BTreeMap::from([("ns".to_owned(), state)]);
         let mut out = Vec::new();
-        print_text(&mut out, &subscription, &rows, &rollout_states, 2).expect("it is written");
+        print_text(&mut out, &subscription, &rows, &rollout_states, 2).unwrap();
         let text = String::from_utf8_lossy(&out);
         assert!(
             text.contains("REPLICAS   VERSION    WAVE\n") && text.contains("3 of web   0d9e42c7   canary\n"),
@@ -554,7 +554,7 @@ mod tests {
             .capacity
             .insert("apps/v1/Deployment/shop/web".to_owned(), 7);
         let mut out = Vec::new();
-        print_text(&mut out, &subscription, &rows, &none, 2).expect("it is written");
+        print_text(&mut out, &subscription, &rows, &none, 2).unwrap();
         let text = String::from_utf8_lossy(&out);
         assert!(
             text.contains("CAPACITY\n") && text.contains("7 of web\n"),

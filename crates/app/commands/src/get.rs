@@ -316,7 +316,7 @@ async fn watch(
         ..ListOptions::labels(&flags.selector)
     };
     let mut printer = Printer::new(hub, query, flags);
-    let (form, mut from) = match flags.format {
+    let (response_format, mut version) = match flags.format {
         Format::Table | Format::Wide => {
             let table = hub.client.table(resource, namespace, None, &list_options).await;
             let table = as_table(table.map_err(failed())?);
@@ -338,8 +338,8 @@ async fn watch(
         let options = WatchOptions {
             label_selector: flags.selector.clone(),
             field_selector: field_selector.clone(),
-            resource_version: from.clone(),
-            format: form,
+            resource_version: version.clone(),
+            format: response_format,
             ..WatchOptions::default()
         };
         let mut changes = hub
@@ -349,7 +349,7 @@ async fn watch(
             .map_err(failed())?;
         while let Some(event) = changes.next().await {
             let event = event.map_err(failed())?;
-            event.resource_version().clone_into(&mut from);
+            event.resource_version().clone_into(&mut version);
             match event {
                 WatchEvent::Added(object) | WatchEvent::Modified(object) | WatchEvent::Deleted(object) => {
                     printer.object(object, out)?;
@@ -416,7 +416,7 @@ mod tests {
                 "rows": [{"cells": ["wide", name], "object": {"metadata": {}}}]})
         };
         let columns = json!([{"name": "Note", "priority": 1}, {"name": "Name"}]);
-        let custom: Format = "custom-columns=NAME:.metadata.name".parse().expect("fine");
+        let custom: Format = "custom-columns=NAME:.metadata.name".parse().unwrap();
         let object = |name: &str| json!({"metadata": {"name": name}});
         for (format, events) in [
             // Servers define the columns only in the first event.
@@ -431,7 +431,7 @@ mod tests {
             };
             let mut out = Vec::new();
             for event in events {
-                printer.object(event, &mut out).expect("memory takes it");
+                printer.object(event, &mut out).unwrap();
             }
             assert_eq!(String::from_utf8_lossy(&out), "NAME\na\nb\n", "{format:?}");
         }

@@ -93,8 +93,8 @@ fn encode(content: &Value) -> String {
 }
 
 fn decode(secret: &Value) -> Option<Value> {
-    let (packed, mut text) = (api::secret::bytes(secret, KEY)?, String::new());
-    GzDecoder::new(&packed[..])
+    let (gzipped, mut text) = (api::secret::bytes(secret, KEY)?, String::new());
+    GzDecoder::new(&gzipped[..])
         .take(MAX_CONTENT_BYTES)
         .read_to_string(&mut text)
         .ok()?;
@@ -634,14 +634,14 @@ impl Rollback<'_> {
         }
         let overrides: Vec<Feed> = desired.into_iter().filter(is_override).collect();
         let owner = hold::record_applied(hub, subscription, &overrides, &[]).await?;
-        let intent = PlannedWrites {
+        let planned = PlannedWrites {
             command: undo_command(subscription, number),
             changes: changed.into_iter().chain(pruned.iter().map(|it| &it.1)).collect(),
             owner: Some(&owner),
             is_full_apply: true,
             exempt: Vec::new(),
         };
-        let hold = Hold::begin(hub, &all, &intent).await?;
+        let hold = Hold::begin(hub, &all, &planned).await?;
         let writes = async {
             hold::prune(hub, &pruned, DryRunMode::No).await?;
             self.restore(DryRunMode::No).await.map(drop)
@@ -745,7 +745,7 @@ mod tests {
         let first = Revision { number: 1, secret };
         assert!(
             first.matches(&with("overrides", json!([{"b": 2}]))),
-            "it says nothing about overrides"
+            "a revision without overrides matches any"
         );
         assert!(!first.matches(&with("templates", json!([]))));
         assert_eq!(decode(&json!({"data": {KEY: encode(&content)}})), Some(content));
@@ -808,10 +808,10 @@ mod tests {
             json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "spec": {"version": version},
                 "metadata": {"name": "db", "uid": version, "finalizers": ["f"], "labels": labels}, "status": {}})
         };
-        let user = "20fa46fc-d1d6-4080-b27e-bc6790b47feb";
-        let old = normalize(chart(json!({user: "Base"}), "1"));
+        let uid = "20fa46fc-d1d6-4080-b27e-bc6790b47feb";
+        let old = normalize(chart(json!({uid: "Base"}), "1"));
         assert_eq!(old["metadata"], json!({"name": "db"}));
-        let live = normalize(chart(json!({user: "Subscription", "a": "b"}), "2"));
+        let live = normalize(chart(json!({uid: "Subscription", "a": "b"}), "2"));
         assert_eq!(
             restore_patch(live, &old),
             json!({"metadata": {"labels": {"a": null}}, "spec": {"version": "1"}})

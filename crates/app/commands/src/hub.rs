@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn prefers_the_flag_then_the_data_dir_then_the_environment() {
         let files = |location: &HubLocation| {
-            let files = location.files().expect("named");
+            let files = location.files().expect("a kubeconfig is set");
             files
                 .iter()
                 .map(|file| file.display().to_string())
@@ -192,7 +192,7 @@ mod tests {
             kubeconfig_env: Some(":c::d".into()),
             ..HubLocation::default()
         };
-        assert_eq!(files(&all), ["a:b"], "one file, whatever its name");
+        assert_eq!(files(&all), ["a:b"], "--kubeconfig is not split at colons");
         let dir = HubLocation {
             kubeconfig: None,
             ..all
@@ -203,10 +203,10 @@ mod tests {
             ..dir
         };
         assert_eq!(files(&kubeconfig_env), ["c", "d"]);
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().unwrap();
         let kubectl_config = home.path().join(".kube/config");
-        std::fs::create_dir(home.path().join(".kube")).expect("a folder");
-        std::fs::write(&kubectl_config, "").expect("a file");
+        std::fs::create_dir(home.path().join(".kube")).unwrap();
+        std::fs::write(&kubectl_config, "").unwrap();
         let kubectl = HubLocation {
             kubeconfig_env: Some(":".into()),
             home: Some(home.path().to_owned()),
@@ -217,7 +217,7 @@ mod tests {
 
     #[tokio::test]
     async fn uses_the_context_and_resolves_paths_relative_to_the_kubeconfig() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config");
         let text = "
             current-context: here
@@ -228,27 +228,23 @@ mod tests {
             - {name: a, cluster: {server: 'http://a'}}
             - {name: b, cluster: {server: 'http://b/', certificate-authority: keys/ca}}
             users: [{name: u, user: {}}]";
-        std::fs::write(&path, text).expect("a file");
-        std::fs::create_dir(dir.path().join("keys")).expect("a folder");
+        std::fs::write(&path, text).unwrap();
+        std::fs::create_dir(dir.path().join("keys")).unwrap();
         let pem = rcgen::generate_simple_self_signed(["b".to_owned()])
             .expect("a certificate")
             .cert
             .pem();
-        std::fs::write(dir.path().join("keys/ca"), &pem).expect("a file");
+        std::fs::write(dir.path().join("keys/ca"), &pem).unwrap();
         let mut location = HubLocation {
             kubeconfig: Some(path),
             ..HubLocation::default()
         };
-        let hub = Hub::connect(&location, Namespaces::FromContext)
-            .await
-            .expect("it can be used");
+        let hub = Hub::connect(&location, Namespaces::FromContext).await.unwrap();
         assert_eq!(hub.endpoint.server, "http://b");
         assert_eq!(hub.endpoint.ca, Some(pem.into_bytes()));
         assert_eq!(hub.scope, Scope::new(Namespaces::FromContext, "shop".into()));
         location.choice.context = Some("there".into());
-        let hub = Hub::connect(&location, Namespaces::FromContext)
-            .await
-            .expect("it can be used");
+        let hub = Hub::connect(&location, Namespaces::FromContext).await.unwrap();
         assert_eq!(hub.endpoint.server, "http://a");
         assert_eq!(hub.endpoint.ca, None);
         assert_eq!(hub.scope, Scope::new(Namespaces::FromContext, "default".into()));

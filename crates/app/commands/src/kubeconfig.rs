@@ -49,8 +49,8 @@ pub async fn templates_kubeconfig(
     let name = subscription.map_or("templates".to_owned(), |(namespace, name)| {
         format!("templates/{namespace}/{name}")
     });
-    let (kubeconfig, choice) = &hub.source;
-    let document = kubeconfig.with_server_path(choice, &path, &name);
+    let (kubeconfig, overrides) = &hub.source;
+    let document = kubeconfig.with_server_path(overrides, &path, &name);
     let document = document.map_err(Error::hub("cannot copy the kubeconfig"))?;
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
 }
@@ -59,10 +59,10 @@ pub async fn templates_kubeconfig(
 /// other kubeconfig is returned unchanged. This lets commands work while `KUBECONFIG` names a templates kubeconfig.
 pub(crate) fn hub_kubeconfig(
     kubeconfig: Kubeconfig,
-    choice: &ConfigOverrides,
+    overrides: &ConfigOverrides,
 ) -> (Kubeconfig, ConfigOverrides, Option<String>) {
     let strip_endpoint = || {
-        let mut document = kubeconfig.with_server_path(choice, "", "hub").ok()?;
+        let mut document = kubeconfig.with_server_path(overrides, "", "hub").ok()?;
         let server = &mut document["clusters"][0]["cluster"]["server"];
         let (hub, subscription) = split_endpoint_url(server.as_str()?)?;
         let subscription = subscription.map(|(namespace, name)| format!("{namespace}/{name}"));
@@ -73,7 +73,7 @@ pub(crate) fn hub_kubeconfig(
             subscription,
         ))
     };
-    strip_endpoint().unwrap_or_else(|| (kubeconfig, choice.clone(), None))
+    strip_endpoint().unwrap_or_else(|| (kubeconfig, overrides.clone(), None))
 }
 
 /// Prints a kubeconfig for a member cluster.
@@ -108,22 +108,22 @@ pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) 
         .map_err(Error::hub(format!(
             "cluster {cluster:?} has not published a credential yet"
         )))?;
-    let stored = secret["data"]["token"]
+    let stored_token = secret["data"]["token"]
         .as_str()
         .and_then(|token| STANDARD.decode(token).ok());
-    let stored = stored
+    let stored_token = stored_token
         .and_then(|token| String::from_utf8(token).ok())
         .ok_or_else(|| Error::Missing(format!("Secret {namespace}/{CHILD_DEPLOYER_SECRET} has no token")))?;
     let proxy = format!("/apis/proxies.clusternet.io/v1alpha1/sockets/{id}/proxy/direct");
-    let member = member_token(hub, cluster, &proxy, stored.trim(), &request).await?;
+    let member = member_token(hub, cluster, &proxy, stored_token.trim(), &request).await?;
     let document = document(hub, cluster, &proxy, &response_token(&proxy_token)?, &member);
     write!(out, "{}", codec::yaml::to_string(&document))?;
     Ok(())
 }
 
 fn response_token(response: &Value) -> Result<String, Error> {
-    let response_token = response["status"]["token"].as_str();
-    response_token
+    let token = response["status"]["token"].as_str();
+    token
         .map(ToOwned::to_owned)
         .ok_or_else(|| Error::Missing("the TokenRequest response has no token".into()))
 }
@@ -133,7 +133,7 @@ async fn member_token(
     hub: &Hub,
     cluster: &str,
     proxy: &str,
-    stored: &str,
+    stored_token: &str,
     request: &Value,
 ) -> Result<String, Error> {
     let path = format!(
@@ -144,7 +144,7 @@ async fn member_token(
     let request = Request::post(path)
         .header("content-type", "application/json")
         .header("impersonate-user", "clusternet")
-        .header("impersonate-extra-clusternet-token", stored)
+        .header("impersonate-extra-clusternet-token", stored_token)
         .body(request.to_string().into_bytes())
         .map_err(|error| Error::Missing(format!("{context}: {error}")))?;
     let response = hub

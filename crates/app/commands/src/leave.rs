@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use agent::LeaveOptions;
 use api::clusters::MANAGED_CLUSTERS;
-use api::install::{BOOTSTRAP_SECRET, MemberOptions, member as child_objects};
+use api::install::{BOOTSTRAP_SECRET, MemberOptions, member as member_objects};
 use api::kubernetes as k8s;
 use api::labels::{CLUSTER_ID, CLUSTER_NAME};
 use api::names::{AGENT, APP_DEPLOYER, PARENT_CLUSTER_SECRET, SEARCH_READER, SYSTEM_NAMESPACE};
@@ -96,7 +96,7 @@ pub async fn leave(
     )
     .await?;
     let shared = is_namespace_shared(member_client).await?;
-    for object in child_objects(&MemberOptions::default()).iter().rev() {
+    for object in member_objects(&MemberOptions::default()).iter().rev() {
         let Some(resource) = resource_of(object) else {
             continue;
         };
@@ -214,14 +214,18 @@ async fn read_join_state(member_client: &Client) -> Result<JoinState, Error> {
         .get_opt(&k8s::SECRETS, namespace, BOOTSTRAP_SECRET)
         .await;
     let agent = member_client.get_opt(&k8s::DEPLOYMENTS, namespace, AGENT).await;
-    Ok(from_objects(
+    Ok(parse_join_state(
         registration.map_err(failed())?.as_ref(),
         bootstrap.map_err(failed())?.as_ref(),
         agent.map_err(failed())?.as_ref(),
     ))
 }
 
-fn from_objects(registration: Option<&Value>, bootstrap: Option<&Value>, agent: Option<&Value>) -> JoinState {
+fn parse_join_state(
+    registration: Option<&Value>,
+    bootstrap: Option<&Value>,
+    agent: Option<&Value>,
+) -> JoinState {
     let registered = registration.and_then(|secret| meta::label(secret, CLUSTER_NAME));
     let requested_name = || {
         let mut args = agent?["spec"]["template"]["spec"]["containers"][0]["args"]
@@ -393,7 +397,7 @@ mod tests {
             (None, None, Some(&agent(Value::Null)), None, None),
             (None, Some(&json!({"data": {"token": "?"}})), None, None, None),
         ] {
-            let found = from_objects(registration.as_ref(), bootstrap, agent);
+            let found = parse_join_state(registration.as_ref(), bootstrap, agent);
             assert_eq!(found.name.as_deref(), name, "{found:?}");
             assert_eq!(
                 found.token.as_ref().map(|token| token.id.as_str()),

@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_missing_kubectl_error_names_the_flag() {
-        let error = generate("no-such-kubectl", &KubectlArgs::default()).expect_err("there is none");
+        let error = generate("no-such-kubectl", &KubectlArgs::default()).expect_err("not installed");
         assert!(error.to_string().contains("--kubectl"), "{error}");
         let error = generate("false", &KubectlArgs::default()).expect_err("it fails");
         assert!(matches!(error, Error::Usage(_)));

@@ -21,7 +21,7 @@ use crate::{Confirm, DeliveredObjects, Error, Hub, Lister as _, clusters, confir
 const REMOVAL_POLL_ATTEMPTS: u32 = 240;
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of attempts to write taints, which may conflict with heartbeats.
-const CONFLICT_TRIES: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 /// Whether a cluster gets new Subscriptions and replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,15 +66,15 @@ pub async fn cordon(
 
 /// Returns whether it changed anything.
 async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result<bool, kubeio::Error> {
-    let (mut tries, cordons) = (1, desired == Scheduling::Cordoned);
-    while is_cordoned(&cluster) != cordons {
+    let (mut attempts, should_cordon) = (1, desired == Scheduling::Cordoned);
+    while is_cordoned(&cluster) != should_cordon {
         let mut taints: Vec<Value> = api::clusters::taints(&cluster).to_vec();
         taints.retain(|taint| taint["key"] != TAINT_CORDONED);
-        taints.extend(cordons.then(|| json!({"key": TAINT_CORDONED, "effect": "NoSchedule"})));
+        taints.extend(should_cordon.then(|| json!({"key": TAINT_CORDONED, "effect": "NoSchedule"})));
         let version = meta::resource_version(&cluster);
         let body = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
         match patch(hub, &cluster, &body).await {
-            Err(error) if error.is_conflict() && tries < CONFLICT_TRIES => tries += 1,
+            Err(error) if error.is_conflict() && attempts < MAX_ATTEMPTS => attempts += 1,
             outcome => return outcome.map(|_| true),
         }
         cluster = hub
@@ -122,8 +122,8 @@ pub async fn remove_cluster(
         let body = json!({"metadata": {"uid": meta::uid(&cluster), "annotations": {KEEP: "true"}}});
         patch(hub, &cluster, &body).await.map_err(failed())?;
     }
-    let keeps = delivered == DeliveredObjects::Keep || has(KEEP) || has(EXPEL);
-    if !keeps && confirm == Confirm::Ask {
+    let keep_objects = delivered == DeliveredObjects::Keep || has(KEEP) || has(EXPEL);
+    if !keep_objects && confirm == Confirm::Ask {
         let descriptions = hub
             .client
             .objects(&DESCRIPTIONS, namespace, "")
@@ -136,7 +136,7 @@ pub async fn remove_cluster(
         );
         confirm.ask(&heading, &to_delete)?;
     }
-    if !keeps && !is_ready(&cluster) {
+    if !keep_objects && !is_ready(&cluster) {
         hub.warn(&format!(
             "cluster {name:?} is not ready, so its objects may stay in it"
         ));
@@ -149,7 +149,11 @@ pub async fn remove_cluster(
         .delete(&MANAGED_CLUSTERS, namespace, name, &options)
         .await
         .map_err(failed())?;
-    let kept = if keeps { "; its objects stay in it" } else { "" };
+    let kept = if keep_objects {
+        "; its objects stay in it"
+    } else {
+        ""
+    };
     for _ in 0..REMOVAL_POLL_ATTEMPTS {
         if hub
             .client

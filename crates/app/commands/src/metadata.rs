@@ -154,14 +154,14 @@ async fn change(
     selection: &Selection,
     changes: &MetadataChanges,
     existing: ExistingValues,
-    (field, done): (&str, &str),
+    (field, verb): (&str, &str),
     output: Option<&Format>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
     let (mut failures, mut results) = (Failures::default(), ResultPrinter::new(output));
     for object in ObjectRef::find(hub, &discovery, selection, out).await? {
-        let changed = change_one(hub, &object, changes, existing, (field, done)).await;
+        let changed = change_one(hub, &object, changes, existing, (field, verb)).await;
         let report = |(action, live)| results.add(out, &format!("{} {action}", object.title()), live);
         failures.record(changed.and_then(report))?;
     }
@@ -174,7 +174,7 @@ pub(crate) async fn change_one<'a>(
     object: &ObjectRef,
     changes: &MetadataChanges,
     existing: ExistingValues,
-    (field, done): (&str, &'a str),
+    (field, verb): (&str, &'a str),
 ) -> Result<(&'a str, Value), Error> {
     let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
     let failed = || format!("cannot update the {field} of {}", object.title());
@@ -191,7 +191,7 @@ pub(crate) async fn change_one<'a>(
         .patch(resource, namespace, name, None, Patch::Merge, &patch)
         .await;
     patched
-        .map(|patched| (done, patched))
+        .map(|patched| (verb, patched))
         .map_err(Error::hub(failed()))
 }
 
@@ -241,7 +241,7 @@ mod tests {
             );
         }
         let bare = parse("a=1 b-")
-            .expect("fine")
+            .unwrap()
             .change(&json!({}), "labels", ExistingValues::Keep);
         assert_eq!(bare.map(Value::Object), Ok(json!({"a": "1"})));
     }

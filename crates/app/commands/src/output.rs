@@ -330,8 +330,8 @@ mod tests {
             assert_eq!(sanitize(text), expected, "{text:?}");
             let mut out = Vec::new();
             let row = vec![text.to_owned(), "|".to_owned()];
-            print_table(&mut out, &["A".to_owned(), "B".to_owned()], &[row]).expect("memory takes it");
-            let printed = String::from_utf8(out).expect("text");
+            print_table(&mut out, &["A".to_owned(), "B".to_owned()], &[row]).unwrap();
+            let printed = String::from_utf8(out).expect("UTF-8");
             assert_eq!(printed.lines().count(), 2, "{printed:?}");
             assert!(
                 printed.lines().flat_map(str::chars).all(|c| !c.is_control()),
@@ -357,10 +357,10 @@ mod tests {
         let (indexes, header) = view.header(&table);
         let (mut out, mut columns) = (Vec::new(), Columns::default());
         let rows = [vec![header], view.rows(&table, &indexes)].concat();
-        columns.print(&mut out, &rows).expect("memory takes it");
+        columns.print(&mut out, &rows).unwrap();
         let late = [["c".to_owned(), "deployment.apps/x".to_owned(), "0/1".to_owned()].to_vec()];
-        columns.print(&mut out, &late).expect("memory takes it");
-        let text = String::from_utf8(out).expect("text");
+        columns.print(&mut out, &late).unwrap();
+        let text = String::from_utf8(out).expect("UTF-8");
         assert_eq!(
             text,
             "NAMESPACE   NAME                       READY\n\
@@ -398,8 +398,8 @@ mod tests {
         let print = |format: &str, objects: &[Value], is_single: bool| {
             let mut out = Vec::new();
             let format: Format = format.parse().expect(format);
-            print_objects(&mut out, &format, objects.to_vec(), is_single).expect("memory takes it");
-            String::from_utf8(out).expect("text")
+            print_objects(&mut out, &format, objects.to_vec(), is_single).unwrap();
+            String::from_utf8(out).expect("UTF-8")
         };
         for (format, expected) in [
             ("name", "deployment.apps/a\ndeployment.apps/b\n"),

@@ -317,12 +317,12 @@ fn addressable_type(discovery: &ApiDiscovery, kind: &ApiResource) -> Option<Reso
 /// if any.
 fn unknown_type_error(discovery: &ApiDiscovery, word: String, matched: Option<&ApiResource>) -> Error {
     let templates = || discovery.all().filter(|it| it.group == SHADOW);
-    let holder = matched.and_then(|matched| templates().find(|it| it.plural == matched.plural));
-    if let Some(holder) = holder {
-        let group = discovery.group_of(holder);
+    let owner = matched.and_then(|matched| templates().find(|it| it.plural == matched.plural));
+    if let Some(owner) = owner {
+        let group = discovery.group_of(owner);
         Error::PluralTaken {
             word,
-            plural: holder.plural.to_string(),
+            plural: owner.plural.to_string(),
             group: if group.is_empty() { "core" } else { group }.to_owned(),
         }
     } else if templates().next().is_some() {
@@ -470,7 +470,7 @@ mod tests {
         assert_eq!(
             titles,
             ["service", "deployment.apps"],
-            "pods are no templates here"
+            "pods are not in the shadow group"
         );
         for word in ["pods", "none"] {
             assert!(resolve_types(&discovery(), word).is_err(), "{word}");
@@ -554,7 +554,7 @@ mod tests {
             ApiResource::namespaced("a.io", "v1", "gateways", "Gateway"),
             "gw",
         ));
-        let discovered_api = ApiDiscovery::new(resources, shadow);
+        let api_discovery = ApiDiscovery::new(resources, shadow);
         for (word, api_version, kind, expected) in [
             ("gateways", "b.io/v1", "Gateway", "gateways"),
             ("gateways.b.io", "b.io/v2", "Gateway", "gateways"),
@@ -577,13 +577,13 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                resolve_types(&discovered_api, word).expect(word)[0]
+                resolve_types(&api_discovery, word).expect(word)[0]
                     .resource
                     .plural,
                 expected,
                 "{word}"
             );
-            let found = by_kind(&discovered_api, &Gvk::new(api_version, kind)).expect(api_version);
+            let found = by_kind(&api_discovery, &Gvk::new(api_version, kind)).expect(api_version);
             assert_eq!(found.plural, expected, "{api_version}");
         }
     }
@@ -618,7 +618,7 @@ mod tests {
 
     #[test]
     fn an_explicit_group_never_resolves_to_another() {
-        let mut discovered_api = discovery();
+        let mut api_discovery = discovery();
         for (group, plural, kind, short) in [
             ("a.io", "subscriptions", "Subscription", "subs"),
             ("a.io", "services", "Service", "ksvc"),
@@ -629,13 +629,13 @@ mod tests {
             (SHADOW, "gates", "Gateway", ""),
             (SHADOW, "gateways", "Gateway", ""),
         ] {
-            let before_ours = discovered_api.resources.len() - 1;
+            let before_ours = api_discovery.resources.len() - 1;
             let resource = ApiResource::namespaced(group, "v1", plural, kind);
-            discovered_api
+            api_discovery
                 .resources
                 .insert(before_ours, discovered(resource, short));
         }
-        discovered_api.shadow = serde_json::json!({"resources": [{"name": "gateways", "group": "b.io"}]});
+        api_discovery.shadow = serde_json::json!({"resources": [{"name": "gateways", "group": "b.io"}]});
         let describe = |found: Result<ApiResource, Error>| match found {
             Ok(it) => format!("{}.{}", it.plural, it.group),
             Err(Error::PluralTaken { group, .. }) => format!("taken by {group}"),
@@ -659,12 +659,12 @@ mod tests {
             ("gateways.v1.b.io", "b.io/v1", "Gateway", "gateways.shadow"),
             ("gateway.c.io", "c.io/v1", "Gateway", "gates.shadow"),
         ] {
-            let typed = resolve_types(&discovered_api, word).map(|mut all| all.remove(0).resource);
+            let typed = resolve_types(&api_discovery, word).map(|mut all| all.remove(0).resource);
             assert_eq!(describe(typed), expected, "{word}");
             let kind = Gvk::new(api_version, kind);
-            assert_eq!(describe(by_kind(&discovered_api, &kind)), expected, "{kind}");
+            assert_eq!(describe(by_kind(&api_discovery, &kind)), expected, "{kind}");
         }
-        let all = resolve_types(&discovered_api, "all").expect("a category");
+        let all = resolve_types(&api_discovery, "all").expect("a category");
         assert!(all.iter().all(|it| it.resource.group == SHADOW), "{all:?}");
     }
 }

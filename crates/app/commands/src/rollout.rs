@@ -57,11 +57,11 @@ pub async fn rollout_status(
     let is_table = matches!(format, Format::Table | Format::Wide);
     let mut printed = String::new();
     while follow == Follow::UntilDone && !is_finished(&rollout) {
-        let now = summary(&rollout);
-        if is_table && now != printed {
-            writeln!(out, "{now}")?;
+        let current = summary(&rollout);
+        if is_table && current != printed {
+            writeln!(out, "{current}")?;
             out.flush()?;
-            printed = now;
+            printed = current;
         }
         rollout = wait_for_change(hub, &rollout).await?;
     }
@@ -98,10 +98,10 @@ pub async fn rollout_action(
     if action == RolloutOperation::Undo(None) && confirm == Confirm::Ask && action.applies_to(&rollout) {
         confirm_undo(hub, &rollout).await?;
     }
-    let done = action.send(hub, &rollout).await?;
+    let verb = action.send(hub, &rollout).await?;
     Ok(writeln!(
         out,
-        "rollout.apps.tombolo.io/{} {done}",
+        "rollout.apps.tombolo.io/{} {verb}",
         meta::name(&rollout)
     )?)
 }
@@ -137,7 +137,7 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
         it["spec"]["feeds"] = version.templates().map(|(feed, _)| feed.to_value()).collect();
         Some(it)
     };
-    let Some((now, restored)) =
+    let Some((current, restored)) =
         with_feeds_of("targetVersion").zip(with_feeds_of(undo_version_field(rollout)))
     else {
         let feeds = Feed::all_from_spec(subscription)
@@ -148,7 +148,7 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
             "The earlier version cannot be read. If it lacks one of these, that is deleted with its data:";
         return Confirm::Ask.ask(heading, &feeds);
     };
-    *subscription = now;
+    *subscription = current;
     let mut data_loss = DataLoss::new(&all);
     data_loss.write(None, &restored);
     data_loss.confirm(hub, Confirm::Ask).await
@@ -175,13 +175,13 @@ impl RolloutOperation {
     /// Returns an [`Error`] if the action does not apply or the hub rejects it.
     pub async fn send(self, hub: &Hub, rollout: &Value) -> Result<&'static str, Error> {
         let (namespace, name) = (Some(meta::namespace(rollout)), meta::name(rollout));
-        let (patch, done) = action_patch(rollout, self)?;
+        let (patch, verb) = action_patch(rollout, self)?;
         let patched = hub
             .client
             .patch(&ROLLOUTS, namespace, name, None, Patch::Merge, &patch)
             .await;
         patched.map_err(Error::hub(format!("cannot update Rollout {name}")))?;
-        Ok(done)
+        Ok(verb)
     }
 }
 
@@ -227,8 +227,8 @@ impl Resolved {
 }
 
 async fn find(hub: &Hub, text: &str) -> Result<Resolved, Error> {
-    let (matching, name) = explain::subscription_name(text.strip_prefix("rollout/").unwrap_or(text))?;
-    let namespace = hub.scope.namespace_for(&ROLLOUTS, matching)?;
+    let (namespace, name) = explain::subscription_name(text.strip_prefix("rollout/").unwrap_or(text))?;
+    let namespace = hub.scope.namespace_for(&ROLLOUTS, namespace)?;
     let title = format!("{}/{name}", namespace.unwrap_or_default());
     match hub.client.get(&ROLLOUTS, namespace, name).await {
         Ok(rollout) => return Ok(Resolved::Rollout(rollout)),
@@ -484,7 +484,7 @@ mod tests {
             ),
         ] {
             let actual = match action_patch(&rollout(status.clone()), action) {
-                Ok((_, done)) => done.to_owned(),
+                Ok((_, verb)) => verb.to_owned(),
                 Err(error) => error.to_string(),
             };
             assert_eq!(actual, expected, "{action:?} {status}");

@@ -41,9 +41,11 @@ impl Scope {
             return Ok(None);
         }
         match &self.flag {
-            Namespaces::Explicit(given) if !object_namespace.is_empty() && object_namespace != given => {
+            Namespaces::Explicit(explicit)
+                if !object_namespace.is_empty() && object_namespace != explicit =>
+            {
                 Err(Error::Usage(format!(
-                    "the object's namespace {object_namespace:?} does not match --namespace {given:?}"
+                    "the object's namespace {object_namespace:?} does not match --namespace {explicit:?}"
                 )))
             }
             Namespaces::FromContext | Namespaces::Explicit(_) | Namespaces::All
@@ -52,7 +54,7 @@ impl Scope {
                 Ok(Some(object_namespace))
             }
             Namespaces::FromContext => Ok(Some(&self.context_namespace)),
-            Namespaces::Explicit(given) => Ok(Some(given)),
+            Namespaces::Explicit(explicit) => Ok(Some(explicit)),
             Namespaces::All => Err(Error::Usage(format!(
                 "{} cannot be addressed by name across all namespaces; use --namespace instead of --all-namespaces",
                 resource.plural
@@ -69,7 +71,7 @@ impl Scope {
         match &self.flag {
             _ if !resource.namespaced => None,
             Namespaces::FromContext => Some(&self.context_namespace),
-            Namespaces::Explicit(given) => Some(given),
+            Namespaces::Explicit(explicit) => Some(explicit),
             Namespaces::All => None,
         }
     }
@@ -83,13 +85,13 @@ mod tests {
     fn the_context_is_a_default_and_the_flag_is_enforced() {
         let namespaced = ApiResource::namespaced("shadow", "v1alpha1", "deployments", "Deployment");
         let cluster = ApiResource::cluster("shadow", "v1alpha1", "namespaces", "Namespace");
-        let given = || Namespaces::Explicit("a".into());
+        let explicit = || Namespaces::Explicit("a".into());
         for (flag, object_namespace, expected, listed) in [
             (Namespaces::FromContext, "", Ok("shop"), Some("shop")),
             (Namespaces::FromContext, "b", Ok("b"), Some("shop")),
-            (given(), "", Ok("a"), Some("a")),
-            (given(), "a", Ok("a"), Some("a")),
-            (given(), "b", Err("does not match"), Some("a")),
+            (explicit(), "", Ok("a"), Some("a")),
+            (explicit(), "a", Ok("a"), Some("a")),
+            (explicit(), "b", Err("does not match"), Some("a")),
             (Namespaces::All, "", Err("--namespace"), None),
             (Namespaces::All, "b", Ok("b"), None),
         ] {
@@ -100,7 +102,7 @@ mod tests {
                 (found, _) => panic!("{scope:?} {object_namespace:?}: {found:?}"),
             }
             assert_eq!(scope.list_namespace(&namespaced), listed, "{scope:?}");
-            assert_eq!(scope.namespace_for(&cluster, "").expect("it has none"), None);
+            assert_eq!(scope.namespace_for(&cluster, "").expect("cluster-scoped"), None);
             assert_eq!(scope.list_namespace(&cluster), None);
         }
     }

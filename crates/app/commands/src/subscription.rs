@@ -347,14 +347,14 @@ mod tests {
             "b=",
         ] {
             let affinity: ClusterSelector = text.parse().expect(text);
-            let (typed, stored) = (
+            let (parsed, stored) = (
                 LabelSelector::parse(text).unwrap(),
                 LabelSelector::from_value(&affinity.0).unwrap(),
             );
             for labels in &clusters {
                 assert_eq!(
                     stored.matches_labels(labels),
-                    typed.matches_labels(labels),
+                    parsed.matches_labels(labels),
                     "{text} {labels}"
                 );
             }

@@ -32,8 +32,8 @@ pub(crate) fn documents(bytes: &[u8], warn: &mut dyn FnMut(String)) -> Result<Ve
     if let Some(yaml::Error { line, message, .. }) = first_error {
         warn(format!("line {line}: {message}; the last value is used"));
     }
-    let is_damaged = |document: &Value| document.to_string().contains(char::REPLACEMENT_CHARACTER);
-    if is_lossy && documents.iter().any(is_damaged) {
+    let has_replacement = |document: &Value| document.to_string().contains(char::REPLACEMENT_CHARACTER);
+    if is_lossy && documents.iter().any(has_replacement) {
         warn("bytes that are not valid UTF-8 were replaced with U+FFFD; save the file as UTF-8".to_owned());
     }
     Ok(documents)

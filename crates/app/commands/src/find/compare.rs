@@ -261,10 +261,10 @@ fn remove_empty_metadata(value: &mut Value) {
 
 impl Comparison {
     fn new(objects: Vec<Value>, mut missing: Vec<String>, incomplete: BTreeSet<String>) -> Self {
-        let (mut variants, mut holders) = (Vec::<Variant>::new(), BTreeSet::new());
+        let (mut variants, mut present) = (Vec::<Variant>::new(), BTreeSet::new());
         for object in objects {
             let cluster = cluster_of(&object).to_owned();
-            holders.insert(cluster.clone());
+            present.insert(cluster.clone());
             let object = comparable(object);
             match variants.iter_mut().find(|variant| variant.object == object) {
                 Some(variant) => variant.clusters.push(cluster),
@@ -275,7 +275,7 @@ impl Comparison {
             }
         }
         variants.sort_by_key(|variant| std::cmp::Reverse(variant.clusters.len()));
-        missing.retain(|name| !holders.contains(name) && !incomplete.contains(name));
+        missing.retain(|name| !present.contains(name) && !incomplete.contains(name));
         Self {
             variants,
             missing,

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_diff_shows_neither_noise_nor_the_values_of_a_secret() {
+    fn a_diff_omits_bookkeeping_fields_and_secret_values() {
         let expected = "T1 Changed c/web/pod/x
   spec.image: a -> =b
 T2 Changed c/web/secret/x

@@ -65,10 +65,10 @@ async fn read(
         token = continue_token(&page);
         // The server sorts a namespace by name, so the first objects by kind are known only at the end of the
         // namespace.
-        let cut = min_count.and_then(|count| objects.get(count.saturating_sub(1)));
-        let has_enough = cut
+        let last_wanted = min_count.and_then(|count| objects.get(count.saturating_sub(1)));
+        let has_enough = last_wanted
             .zip(objects.last())
-            .is_some_and(|(cut, last)| sort_key(cut)[..2] != sort_key(last)[..2]);
+            .is_some_and(|(wanted, last)| sort_key(wanted)[..2] != sort_key(last)[..2]);
         if token.is_empty() || has_enough {
             break meta::resource_version(&page).to_owned();
         }

@@ -198,9 +198,9 @@ pub async fn search_kubeconfig(
         .get_path(&format!("{path}/api"))
         .await
         .map_err(search_error)?;
-    let (kubeconfig, choice) = &hub.source;
+    let (kubeconfig, overrides) = &hub.source;
     let document = kubeconfig
-        .with_server_path(choice, &path, cluster.unwrap_or("search"))
+        .with_server_path(overrides, &path, cluster.unwrap_or("search"))
         .map_err(Error::hub("cannot copy the kubeconfig"))?;
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
 }

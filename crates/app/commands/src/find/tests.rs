@@ -138,8 +138,8 @@ async fn a_limit_shows_the_start_of_the_whole_list_without_reading_it_all() {
 }
 
 #[tokio::test]
-async fn tables_have_one_line_for_each_object_whatever_it_holds() {
-    let odd = |_: &str| {
+async fn control_characters_do_not_break_table_rows() {
+    let unsafe_text = |_: &str| {
         let rest = json!({"metadata": {"namespace": null}, "status": {"phase": "=1,\u{1b}[2J\nb"}});
         json!({"items": [object("a", "Widget", "w", &rest)]})
     };
@@ -152,7 +152,7 @@ async fn tables_have_one_line_for_each_object_whatever_it_holds() {
         ("o=custom-columns=PHASE:.status.phase", "PHASE\n=1,^[[2J...\n"),
         ("o=custom-columns=NAME:.metadata.name no-headers", "w\n"),
     ] {
-        assert_eq!(run(flags, odd).await.0, expected, "{flags}");
+        assert_eq!(run(flags, unsafe_text).await.0, expected, "{flags}");
     }
     assert_eq!(
         run("o=csv no-headers limit=1", pods).await.0,

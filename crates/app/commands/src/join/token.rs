@@ -200,14 +200,14 @@ mod tests {
             let found = usable_token(&secret(data(&with(groups))), "edge-7");
             assert_eq!(found.as_deref(), expected, "{groups}");
         }
-        let good = with(&own);
-        for missing in 0..good.len() {
-            let mut partial = good.to_vec();
+        let complete = with(&own);
+        for missing in 0..complete.len() {
+            let mut partial = complete.to_vec();
             partial.remove(missing);
             let found = usable_token(&secret(data(&partial)), "edge-7");
-            assert_eq!(found, None, "without {}", good[missing].0);
+            assert_eq!(found, None, "without {}", complete[missing].0);
         }
-        let mut other = secret(data(&good));
+        let mut other = secret(data(&complete));
         other["type"] = json!("Opaque");
         assert_eq!(usable_token(&other, "edge-7"), None);
     }

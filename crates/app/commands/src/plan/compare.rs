@@ -188,7 +188,7 @@ impl Comparison<'_> {
                 }
             }
         }
-        let named = |object: &Arc<Value>| {
+        let cluster_key = |object: &Arc<Value>| {
             let name = meta::label(object, labels::CLUSTER_NAME).unwrap_or_default();
             ClusterKey::new(meta::namespace(object), name)
         };
@@ -206,7 +206,7 @@ impl Comparison<'_> {
             .map(|key| key.namespace.clone())
             .collect();
         // Include unbound clusters that still have a Base or a Description.
-        let rest = bases.iter().chain(before).map(named);
+        let rest = bases.iter().chain(before).map(cluster_key);
         current.extend(rest.filter(|key| !known.contains(&key.namespace)));
         let all: BTreeSet<&ClusterKey> = current.union(&planned).collect();
         let cluster_changes = all.into_iter().map(|cluster| {

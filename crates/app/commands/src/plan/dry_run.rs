@@ -124,8 +124,8 @@ pub(super) fn simulate(
         notes.extend(awaited_change_sets(&after, hub_objects));
     }
     let bases = bases_after(&after, live, hub_objects);
-    let (descriptions, held) = descriptions_after(&after, inventory.as_ref(), live, &bases, hub_objects);
-    for (reason, count) in held {
+    let (descriptions, blocked) = descriptions_after(&after, inventory.as_ref(), live, &bases, hub_objects);
+    for (reason, count) in blocked {
         notes.push(format!(
             "Nothing changes in {count} cluster(s) for now: {reason}."
         ));
@@ -166,7 +166,7 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<String> {
     let own_policies = policies().filter(|it| super::uses(&feeds, &[Feed::from_value(&it["spec"]["feed"])]));
     let own_templates = feeds.iter().filter_map(|feed| hub_objects.templates.get(feed));
     let related: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
-    let carriers = |set: &str| {
+    let objects_in_set = |set: &str| {
         let templates = hub_objects
             .feeds
             .iter()
@@ -177,13 +177,13 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<String> {
             .collect()
     };
     let was_complete = |set: &str| {
-        let mut taken = hub_objects
+        let mut completed_sets = hub_objects
             .subscriptions
             .iter()
             .flat_map(|it| api::change_set::completed(it));
-        taken.any(|it| it == set)
+        completed_sets.any(|it| it == set)
     };
-    let sets = change_set::state(after, &related, &carriers, &was_complete).incomplete;
+    let sets = change_set::state(after, &related, &objects_in_set, &was_complete).incomplete;
     sets.iter()
         .map(|set| format!("These changes would be held: {set}."))
         .collect()
@@ -198,12 +198,12 @@ fn inventory_after(
     notes: &mut Vec<String>,
 ) -> Option<Value> {
     let inferred = live.inventory.as_ref().into_iter().flat_map(inferred_kinds);
-    let own_kinds: CustomKinds = inferred.chain(config.own_kinds.iter().cloned()).collect();
+    let custom_kinds: CustomKinds = inferred.chain(config.own_kinds.iter().cloned()).collect();
     let plan = inventory::plan(&inventory::View {
         subscription: after,
         inventory: live.inventory.as_ref(),
         template: &|feed| hub_objects.templates.get(feed).cloned(),
-        custom_kinds: &own_kinds,
+        custom_kinds: &custom_kinds,
     });
     if let Next::Blocked(reason) = &plan.next {
         notes.push(format!("The division of replicas does not change: {reason}."));
@@ -314,11 +314,11 @@ impl Scheduling<'_> {
         match placement.decision {
             Decision::Bind {
                 binding,
-                unscheduled: short,
+                unscheduled,
                 is_undivided,
             } => {
                 write_binding(after, &binding);
-                for (feed, count) in short {
+                for (feed, count) in unscheduled {
                     notes.push(format!(
                         "No cluster has capacity for {count} replica(s) of {feed}."
                     ));
@@ -414,10 +414,8 @@ fn bind_with<'a>(
     };
     match decide(&snapshot).decision {
         Decision::Bind {
-            binding,
-            unscheduled: short,
-            ..
-        } => Some((binding, short)),
+            binding, unscheduled, ..
+        } => Some((binding, unscheduled)),
         Decision::Predict(_)
         | Decision::Unschedulable { .. }
         | Decision::Waiting(_)
@@ -470,7 +468,7 @@ fn descriptions_after(
         let in_namespace = members.entry(meta::namespace(cluster)).or_default();
         in_namespace.push(Arc::clone(cluster));
     }
-    let (mut descriptions, mut held) = (Vec::new(), BTreeMap::new());
+    let (mut descriptions, mut blocked) = (Vec::new(), BTreeMap::new());
     let mut by_base: BTreeMap<(&str, &str), Vec<Arc<Value>>> = BTreeMap::new();
     for description in &live.descriptions {
         let base = meta::label(description, labels::CONFIG_UID).unwrap_or_default();
@@ -506,11 +504,11 @@ fn descriptions_after(
             packing: &Packing::default(),
         });
         if let Next::Blocked(reason) = plan.next {
-            *held.entry(reason).or_default() += 1;
+            *blocked.entry(reason).or_default() += 1;
         }
         descriptions.extend(apply_actions(current, &apps::DESCRIPTIONS, plan.actions));
     }
-    (descriptions, held)
+    (descriptions, blocked)
 }
 
 fn has_waiting_overrides(base: &Value) -> bool {

@@ -264,7 +264,7 @@ fn templates_and_overrides_change_fields() {
     assert_eq!(
         fleet.plan_and_apply(),
         ["a kept; spec.replicas: 4 -> 5"],
-        "the local one is stronger"
+        "the Localization takes precedence"
     );
     let mut broken = Value::clone(&local);
     broken["spec"]["overrides"][0]["type"] = json!("Magic");
@@ -355,7 +355,7 @@ fn replicas_that_depend_on_capacity_are_ranges() {
         fleet.reconcile();
     };
     bind(&mut fleet, [3, 1]);
-    assert_eq!(lines(&fleet.plan()), [""; 0], "all of it is placed");
+    assert_eq!(lines(&fleet.plan()), [""; 0], "all replicas are placed");
     // Scaling down needs no capacity prediction.
     fleet.template(&deployment("nginx:1", 2));
     assert_eq!(lines(&fleet.plan()), ["a kept; Some(3) to Known(Some(1))"]);

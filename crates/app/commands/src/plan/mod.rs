@@ -247,9 +247,9 @@ impl Edit {
         let failed = Error::hub(format!("cannot delete {}", desired.title()));
         request.await.map_err(failed)?;
         // For a template, the finalizers that count are on its Manifest.
-        let can_stay = desired.resource.group != SHADOW;
-        let held = live.filter(|live| can_stay && meta::finalizers(live).next().is_some());
-        Ok(held.map(mark_deleting))
+        let has_own_finalizers = desired.resource.group != SHADOW;
+        let terminating = live.filter(|live| has_own_finalizers && meta::finalizers(live).next().is_some());
+        Ok(terminating.map(mark_deleting))
     }
 
     fn states(&self) -> impl Iterator<Item = &Value> {
@@ -343,7 +343,7 @@ impl Edits {
         options: &PlanOptions,
         notes: &mut Vec<String>,
     ) -> Result<Vec<Value>, Error> {
-        let mut touched: Vec<Value> = Vec::new();
+        let mut affected: Vec<Value> = Vec::new();
         for edit in self.0.iter().filter(|edit| edit.resource == SUBSCRIPTIONS) {
             let mut after = match (&edit.after, &edit.before) {
                 (Some(after), _) => after.clone(),
@@ -355,28 +355,28 @@ impl Edits {
                 .before
                 .as_ref()
                 .map_or_else(|| json!({}), |it| it["status"].clone());
-            touched.push(after);
+            affected.push(after);
         }
         let templates = self.0.iter().filter(|edit| edit.resource != SUBSCRIPTIONS);
         let changes: Vec<(&Edit, Vec<Feed>)> = templates.map(|edit| (edit, edit.feeds())).collect();
         if changes.is_empty() {
-            return Ok(touched);
+            return Ok(affected);
         }
         let same =
             |a: &Value, b: &Value| meta::namespace(a) == meta::namespace(b) && meta::name(a) == meta::name(b);
         for subscription in list(hub, &SUBSCRIPTIONS, None, "").await? {
-            if touched.iter().any(|it| same(it, &subscription)) {
+            if affected.iter().any(|it| same(it, &subscription)) {
                 continue;
             }
             let feeds = Feed::all_from_spec(&subscription);
             let uses = |(_, changed): &(&Edit, Vec<Feed>)| uses(&feeds, changed);
             if !meta::is_deleting(&subscription) && changes.iter().any(uses) {
-                touched.push(Value::clone(&subscription));
+                affected.push(Value::clone(&subscription));
             }
         }
         let mut is_new_and_unused = false;
         for (edit, changed) in &changes {
-            if !touched.iter().any(|it| uses(&Feed::all_from_spec(it), changed)) {
+            if !affected.iter().any(|it| uses(&Feed::all_from_spec(it), changed)) {
                 notes.push(format!("No Subscription uses {}.", edit.title));
                 is_new_and_unused |= edit.is_template() && edit.before.is_none();
             }
@@ -396,7 +396,7 @@ impl Edits {
                 waiting.join(", ")
             ));
         }
-        Ok(touched)
+        Ok(affected)
     }
 
     /// Reads the hub's objects and applies the edits to them.
@@ -495,12 +495,12 @@ fn uses(feeds: &[Feed], changed: &[Feed]) -> bool {
 
 /// Returns a copy of an object that has a deletion timestamp.
 fn mark_deleting(object: &Value) -> Value {
-    let mut mark_deleting = object.clone();
-    if !meta::is_deleting(&mark_deleting) {
+    let mut marked = object.clone();
+    if !meta::is_deleting(&marked) {
         // The time does not matter.
-        mark_deleting["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z");
+        marked["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z");
     }
-    mark_deleting
+    marked
 }
 
 /// Replaces a template's Manifest with the one that the edit would produce.
@@ -619,12 +619,12 @@ mod tests {
     fn converts_a_template_to_a_manifest_like_the_hub() {
         let mut templates = FeedIndex::default();
         apply_template_edit(&edit(None, Some(config_map("1"))), &mut templates);
-        let created = templates.get(&feed()).cloned().expect("it is made");
+        let created = templates.get(&feed()).cloned().expect("it is created");
         assert_eq!(created["template"]["data"], json!({"a": "1"}));
         assert_eq!(created["template"]["metadata"]["resourceVersion"], json!(null));
         let change = edit(Some(config_map("1")), Some(config_map("2")));
         apply_template_edit(&change, &mut templates);
-        let changed = templates.get(&feed()).cloned().expect("it is there");
+        let changed = templates.get(&feed()).cloned().expect("it exists");
         assert_eq!(changed["template"]["data"], json!({"a": "2"}));
         assert_eq!(changed["metadata"], created["metadata"]);
         apply_template_edit(&edit(Some(config_map("2")), None), &mut templates);
@@ -648,7 +648,7 @@ mod tests {
                 .templates
                 .get(&feed())
                 .map(|it| Value::clone(it))
-                .expect("it is made");
+                .expect("it is created");
             hub_objects.templates.remove(&manifest);
             manifest["metadata"]["finalizers"] = json!([finalizer]);
             hub_objects.templates.insert(&Arc::new(manifest));

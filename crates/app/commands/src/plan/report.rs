@@ -127,13 +127,13 @@ impl Report {
         } else {
             format!(" ({})", moves.join(", "))
         };
-        let has_ranges = if totals.has_ranges {
+        let note = if totals.has_ranges {
             "; replicas depend on free capacity"
         } else {
             ""
         };
         format!(
-            "{} cluster(s) would change{moves}; objects: {} added, {} changed, {} removed{has_ranges}.",
+            "{} cluster(s) would change{moves}; objects: {} added, {} changed, {} removed{note}.",
             totals.clusters, totals.added, totals.changed, totals.removed
         )
     }
@@ -271,13 +271,13 @@ fn print_object(change: &ObjectChange, out: &mut (dyn Write + Send)) -> Result<(
     Ok(())
 }
 
-fn format_count(format_count: Option<i64>) -> String {
-    format_count.map_or_else(|| "-".to_owned(), |format_count| format_count.to_string())
+fn format_count(count: Option<i64>) -> String {
+    count.map_or_else(|| "-".to_owned(), |count| count.to_string())
 }
 
 fn format_planned(replicas: &Replicas) -> String {
     match replicas.planned {
-        PlannedReplicas::Known(format_planned) => format_count(format_planned),
+        PlannedReplicas::Known(count) => format_count(count),
         PlannedReplicas::Between(min, max) => format!("{min} to {max}"),
     }
 }
@@ -378,8 +378,8 @@ mod tests {
 
     fn printed(report: &Report) -> String {
         let mut out = Vec::new();
-        report.print(&mut out).expect("memory takes it");
-        String::from_utf8(out).expect("text")
+        report.print(&mut out).unwrap();
+        String::from_utf8(out).expect("UTF-8")
     }
 
     #[test]
