@@ -27,13 +27,15 @@ fn version(rollout: &Value) -> &str {
 /// Returns the buttons that apply to a Rollout. Each carries the version that the page showed.
 pub(crate) fn for_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> {
     let is_paused = api::rollouts::is_paused(rollout);
-    let is_offered = |order: RolloutOperation| match order {
+    let is_offered = |operation: RolloutOperation| match operation {
         RolloutOperation::Pause => !is_paused && !RolloutOperation::Retry.applies_to(rollout),
         RolloutOperation::Resume => is_paused,
-        RolloutOperation::Undo(_) | RolloutOperation::Retry => order.applies_to(rollout),
+        RolloutOperation::Undo(_) | RolloutOperation::Retry => operation.applies_to(rollout),
     };
-    let orders = ACTIONS.into_iter().filter(|(_, order)| is_offered(*order));
-    let action = |(label, order): (&'static str, RolloutOperation)| {
+    let operations = ACTIONS
+        .into_iter()
+        .filter(|(_, operation)| is_offered(*operation));
+    let action = |(label, operation): (&'static str, RolloutOperation)| {
         let query = query_string(&[("rollout", meta::name(rollout)), ("version", version(rollout))]);
         let short = distribution::rollout::short_version(version(rollout));
         Action {
@@ -43,11 +45,11 @@ pub(crate) fn for_rollout(subscription: &Value, rollout: &Value) -> Vec<Action> 
                 href::application(subscription),
                 label.to_lowercase()
             ),
-            question: (order == RolloutOperation::Undo(None))
+            question: (operation == RolloutOperation::Undo(None))
                 .then(|| format!("Roll all clusters back from version {short}?")),
         }
     };
-    orders.map(action).collect()
+    operations.map(action).collect()
 }
 
 /// Returns the Undo button for a Subscription that has a history and no Rollout.
@@ -71,16 +73,16 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
         return Err(unknown());
     };
     let rollout = Some(location.get("rollout")).filter(|it| !it.is_empty());
-    let order = ACTIONS
+    let operation = ACTIONS
         .into_iter()
         .find(|(label, _)| label.to_lowercase() == verb);
-    let (_, order) = order
+    let (_, operation) = operation
         .filter(|_| [namespace, name].into_iter().chain(rollout).all(is_name))
         .ok_or_else(unknown)?;
     let (hub, conflict) = (&source.hub, |message: &str| {
         ApiError::new(Reason::Conflict, message)
     });
-    let failed = |error: commands::Error| {
+    let to_api_error = |error: commands::Error| {
         if let commands::Error::Missing(message) = &error {
             conflict(message)
         } else {
@@ -93,22 +95,28 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
             .get(&ROLLOUTS, Some(namespace), rollout)
             .await
             .map_err(|error| api_error(&error))?;
-        if matches!(order, RolloutOperation::Undo(_) | RolloutOperation::Retry)
+        if matches!(operation, RolloutOperation::Undo(_) | RolloutOperation::Retry)
             && version(&rollout) != location.get("version")
         {
             return Err(conflict(
                 "the Rollout has a newer version than the page showed; nothing was changed",
             ));
         }
-        return order.send(hub, &rollout).await.map(drop).map_err(failed);
+        return operation
+            .send(hub, &rollout)
+            .await
+            .map(drop)
+            .map_err(to_api_error);
     }
     let subscription = hub
         .client
         .get(&SUBSCRIPTIONS, Some(namespace), name)
         .await
         .map_err(|error| api_error(&error))?;
-    let target = commands::undo_target(hub, &subscription).await.map_err(failed)?;
-    if order != RolloutOperation::Undo(None)
+    let target = commands::undo_target(hub, &subscription)
+        .await
+        .map_err(to_api_error)?;
+    if operation != RolloutOperation::Undo(None)
         || target.is_none()
         || target != location.get("revision").parse().ok()
     {
@@ -118,5 +126,5 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
     }
     commands::undo(hub, &subscription, target, &mut std::io::sink())
         .await
-        .map_err(failed)
+        .map_err(to_api_error)
 }

@@ -87,7 +87,7 @@ mod tests {
         let metadata =
             json!({"name": "kept", "annotations": {"example.com/original": "{\"p\":\"hunter2\"}"}});
         let secret = json!({"kind": "Secret", "metadata": metadata, "data": {"p": "hunter2"}, "stringData": {"q": "hunter2"}});
-        for mut holder in [
+        for mut resource in [
             secret.clone(),
             json!({"kind": "Manifest", "metadata": metadata, "template": secret}),
             json!({"kind": "Bundle", "spec": {"objects": [secret]}}),
@@ -95,8 +95,8 @@ mod tests {
             json!({"kind": "PediaCluster", "metadata": metadata, "spec": {"tokenData": "hunter2"}}),
             json!({"kind": "Localization", "metadata": metadata, "spec": {"feed": {"kind": "Secret"}, "overrides": [{"value": "hunter2"}]}}),
         ] {
-            object(&mut holder);
-            let text = holder.to_string();
+            object(&mut resource);
+            let text = resource.to_string();
             assert!(!text.contains("hunter2") && text.contains("kept"), "{text}");
         }
     }

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::source::api_error;
 
 const PAGE_SIZE: usize = 100;
-/// Longer than the time for which the results are used.
+/// Outlasts the time for which the cache serves one set of results.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(25);
 
 #[derive(Debug, Default)]

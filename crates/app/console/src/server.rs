@@ -55,7 +55,7 @@ const FILES: [(&str, &str, &str); 3] = [
 const BODY_LIMIT: usize = 4_096;
 /// The minimum pause between two renders of an open page. [`PAUSE_FACTOR`] can lengthen it.
 const RENDER_INTERVAL: Duration = Duration::from_millis(300);
-/// An open page takes at most a quarter of a core, or of a connection to a distant hub.
+/// The pause as a multiple of the render time, so that an open page renders at most a quarter of the time.
 const PAUSE_FACTOR: u32 = 3;
 /// The caches are dropped when no page has been open for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(3);
@@ -67,7 +67,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_hours(6);
 pub struct Console(Arc<State>);
 
 struct State {
-    place: HubLocation,
+    location: HubLocation,
     placement: placement::Config,
     address: SocketAddr,
     env: Env,
@@ -109,10 +109,10 @@ fn login_url(address: SocketAddr, token: &str) -> String {
 }
 
 impl Console {
-    /// A console that is reached at `address`. It reads the kubeconfig of `place` when the first page is opened.
-    pub fn new(place: HubLocation, placement: placement::Config, address: SocketAddr, env: Env) -> Self {
+    /// A console that is reached at `address`. It reads the kubeconfig of `location` when the first page is opened.
+    pub fn new(location: HubLocation, placement: placement::Config, address: SocketAddr, env: Env) -> Self {
         Self(Arc::new(State {
-            place,
+            location,
             placement,
             address,
             key: access::token(&env),
@@ -177,7 +177,7 @@ impl Console {
             connected.last_used = Instant::now();
             return Ok(connected.source.clone());
         }
-        let hub = Hub::connect(&self.0.place, Namespaces::All).await?;
+        let hub = Hub::connect(&self.0.location, Namespaces::All).await?;
         let (source, now) = (
             Source::start(hub, self.0.placement.clone(), self.0.env.clone()),
             Instant::now(),
@@ -325,8 +325,8 @@ impl Console {
         let events = futures::stream::unfold(start, async |(console, uri, session, sent, durations)| {
             if !sent.is_empty() {
                 // A single slow render, such as one that filled a cache, does not lengthen the pause.
-                let usual = durations[0].min(durations[1]);
-                sleep((usual * PAUSE_FACTOR).clamp(RENDER_INTERVAL, Duration::from_secs(5))).await;
+                let render_time = durations[0].min(durations[1]);
+                sleep((render_time * PAUSE_FACTOR).clamp(RENDER_INTERVAL, Duration::from_secs(5))).await;
             }
             console.is_valid(&session).then_some(())?;
             let started = Instant::now();
@@ -384,9 +384,9 @@ fn forbidden(reason: &str) -> Response<Body> {
     )
 }
 
-fn unauthorized(has_tried: bool) -> Response<Body> {
-    let used =
-        has_tried.then(|| Block::Notice(Health::Warning.status("This link has been used or has expired.")));
+fn unauthorized(is_login_attempt: bool) -> Response<Body> {
+    let used = is_login_attempt
+        .then(|| Block::Notice(Health::Warning.status("This link has been used or has expired.")));
     let hint = Block::hint("Open the link that this command prints:", "tombolo console");
     message(
         StatusCode::UNAUTHORIZED,

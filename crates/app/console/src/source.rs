@@ -27,9 +27,9 @@ const MEMBER_WAIT: Duration = Duration::from_millis(50);
 const HUB_WAIT: Duration = LOAD_TIMEOUT.saturating_mul(2);
 /// A watch outlives the permission it was started with and does not notice a dead server, so a one-object list is
 /// repeated at this interval.
-const RECHECK: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// For data that cannot be watched.
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The byte limits for one member response and for all cached member data.
 const MEMBER_LIMITS: (usize, usize) = (16 << 20, 256 << 20);
 
@@ -179,7 +179,7 @@ impl Source {
             Ok(client.map_err(|error| api_error(&error))?.with_bounds(bounds))
         };
         let policy = RefreshPolicy {
-            interval: RECHECK,
+            interval: RECHECK_INTERVAL,
             max_wait: HUB_WAIT,
         };
         let client = self
@@ -200,7 +200,11 @@ impl Source {
             "{} {path} {} {}",
             server.id, options.label_selector, options.field_selector
         );
-        let interval = if *resource == SOCKETS { POLL } else { RECHECK };
+        let interval = if *resource == SOCKETS {
+            POLL_INTERVAL
+        } else {
+            RECHECK_INTERVAL
+        };
         let (client, resource, options) = (
             server.client.clone(),
             resource.clone(),
@@ -255,7 +259,7 @@ impl Source {
             .searches
             .get(
                 format!("{token} {query}"),
-                self.hub_server().policy(RECHECK),
+                self.hub_server().policy(RECHECK_INTERVAL),
                 load,
             )
             .await;
@@ -272,8 +276,8 @@ impl Source {
             max_wait: Duration::from_millis(20),
         };
         let inspect = |_| {
-            let (hub, suspects) = (self.hub.clone(), UnavailableItems::from_snapshot(&snapshot));
-            async move { suspects.inspect(&hub).await }
+            let (hub, unavailable) = (self.hub.clone(), UnavailableItems::from_snapshot(&snapshot));
+            async move { unavailable.inspect(&hub).await }
         };
         let causes = self.causes.get(key, policy, inspect).await;
         causes.unwrap_or_default().add_to(&mut snapshot);
@@ -295,7 +299,11 @@ impl Source {
         };
         let is_dynamic = subscription["spec"]["dividingScheduling"]["type"] == "Dynamic";
         let policy = RefreshPolicy {
-            interval: if is_dynamic { RECHECK } else { POLL },
+            interval: if is_dynamic {
+                RECHECK_INTERVAL
+            } else {
+                POLL_INTERVAL
+            },
             max_wait: MEMBER_WAIT,
         };
         self.explanations
@@ -308,11 +316,8 @@ impl Source {
 
 impl Server {
     fn policy(&self, interval: Duration) -> RefreshPolicy {
-        let patience = if self.id.is_empty() { HUB_WAIT } else { MEMBER_WAIT };
-        RefreshPolicy {
-            interval,
-            max_wait: patience,
-        }
+        let max_wait = if self.id.is_empty() { HUB_WAIT } else { MEMBER_WAIT };
+        RefreshPolicy { interval, max_wait }
     }
 }
 

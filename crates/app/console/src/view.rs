@@ -94,7 +94,7 @@ pub(crate) enum Cell {
     Status(Status),
     /// RFC 3339. The script shows it as an age, so a page does not change with every second.
     Time(String),
-    /// A part of a whole, and its caption.
+    /// A progress bar: value, maximum and caption.
     Meter(i128, i128, String),
 }
 
@@ -184,7 +184,7 @@ pub(crate) enum Block {
     Hint(String, String),
     Notice(Status),
     Problems(Vec<Problem>),
-    /// The title of each is its link, and its figure is its status.
+    /// Headline numbers: the link is the title, and the status text is the number.
     Figures(Vec<Tile>),
     Tiles(Vec<Tile>),
     /// Tiles for a large fleet.
@@ -200,7 +200,7 @@ pub(crate) enum Block {
     Drawing(Drawing),
     Yaml(String),
     Log(String),
-    /// A caption, and links to other parts.
+    /// A caption, and links to other pages.
     Pager(String, Vec<Link>),
 }
 

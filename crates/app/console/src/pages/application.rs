@@ -140,7 +140,7 @@ fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Loc
         .filter_map(|it| Some((it, *by_key.get(&(meta::namespace(it.object), it.name()))?)))
         .collect();
     rows.sort_by_key(|(_, row)| (row.verdict == "unmatched", row.verdict == "chosen"));
-    let (shown, pager) = location.part("placements", &rows, ROWS);
+    let (shown, pager) = location.paginate("placements", &rows, ROWS);
     let cells = shown.iter().map(|(cluster, row)| {
         let health = match row.verdict {
             "chosen" => Health::Ok,

@@ -184,17 +184,17 @@ fn capacity(cluster: Cluster<'_>) -> Block {
             milli(&status["resourceUsage"][usage]),
             milli(&status["allocatable"][name]),
         ) {
-            (Some(used), Some(all)) => Cell::Meter(
+            (Some(used), Some(total)) => Cell::Meter(
                 used,
-                all,
-                format!("{} of {} {unit} used", amount(used), amount(all)),
+                total,
+                format!("{} of {} {unit} used", amount(used), amount(total)),
             ),
-            (None, Some(all)) => format!("{} {unit} allocatable", amount(all)).into(),
+            (None, Some(total)) => format!("{} {unit} allocatable", amount(total)).into(),
             (_, None) => "".into(),
         }
     };
     let ((ready, nodes), pods) = (cluster.nodes(), &status["podStatistics"]);
-    let (running, all) = (number(&pods["runningPods"]), number(&pods["totalPods"]));
+    let (running, total) = (number(&pods["runningPods"]), number(&pods["totalPods"]));
     Block::Facts(vec![
         (
             "Nodes",
@@ -205,7 +205,7 @@ fn capacity(cluster: Cluster<'_>) -> Block {
             if pods.is_null() {
                 "".into()
             } else {
-                Cell::Meter(running, all, format!("{running} of {all} running"))
+                Cell::Meter(running, total, format!("{running} of {total} running"))
             },
         ),
         ("CPU", resource("cpu", "cpuUsage", 1.0, "cores")),
@@ -261,13 +261,17 @@ fn applications(
         )];
     }
     all.sort_by_key(|(_, (status, ..))| status.health);
-    let (shown, pager) = location.part("applications", &all, ROWS);
-    let rows = shown.iter().map(|(subscription, (status, ready, all))| {
+    let (shown, pager) = location.paginate("applications", &all, ROWS);
+    let rows = shown.iter().map(|(subscription, (status, ready, total))| {
         let name = link(qualified_name(subscription), href::application(subscription));
         [
             name.into(),
             status.clone().into(),
-            Cell::Meter(*ready as i128, *all as i128, format!("{ready} of {all} ready")),
+            Cell::Meter(
+                *ready as i128,
+                *total as i128,
+                format!("{ready} of {total} ready"),
+            ),
         ]
     });
     [Block::table(["Subscription", "Status here", "Objects"], rows)]

@@ -113,7 +113,7 @@ pub(super) async fn sections(
                 "There is no YurtAppSet. To see its fields:",
                 "kubectl explain yurtappsets.spec",
             ),
-            &|all| set_table(all, cluster, location),
+            &|all| app_set_table(all, cluster, location),
         ),
         section(
             "Gateways",
@@ -161,7 +161,7 @@ fn name_cell(object: &Value, cluster: Option<&str>) -> Cell {
 }
 
 /// The edge nodes of a pool whose proxy reports that they may not survive a reboot offline.
-fn at_risk(nodes: &[Arc<Value>], pool: &str) -> Vec<String> {
+fn nodes_at_risk(nodes: &[Arc<Value>], pool: &str) -> Vec<String> {
     let nodes = nodes.iter().filter(|it| {
         meta::label(it, NODE_POOL_LABEL) == Some(pool)
             && matches!(
@@ -188,7 +188,7 @@ fn pool_table(
     }
     let mut pools = pools.to_vec();
     pools.sort_by_key(|it| number(&it["status"]["unreadyNodeNum"]) == 0);
-    let (shown, pager) = location.part("pools", &pools, ROWS);
+    let (shown, pager) = location.paginate("pools", &pools, ROWS);
     let rows = shown.iter().map(|pool| {
         let status = &pool["status"];
         let (ready, unready) = (number(&status["readyNodeNum"]), number(&status["unreadyNodeNum"]));
@@ -228,7 +228,7 @@ fn pool_table(
             } else {
                 health.status(format!("{unready} offline")).note(names).into()
             },
-            match at_risk(nodes, meta::name(pool)) {
+            match nodes_at_risk(nodes, meta::name(pool)) {
                 names if names.is_empty() => "".into(),
                 names => Health::Warning
                     .status(format!("{} at risk", names.len()))
@@ -253,10 +253,10 @@ fn pool_table(
     .collect()
 }
 
-fn set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) -> Vec<Block> {
-    let (shown, pager) = location.part("workloads", sets, ROWS);
+fn app_set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) -> Vec<Block> {
+    let (shown, pager) = location.paginate("workloads", sets, ROWS);
     let rows = shown.iter().map(|set| {
-        let (ready, all) = (
+        let (ready, total) = (
             number(&set["status"]["readyWorkloads"]),
             number(&set["status"]["totalWorkloads"]),
         );
@@ -269,7 +269,7 @@ fn set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) ->
         [
             name_cell(set, cluster),
             status.into(),
-            Cell::Meter(ready, all, format!("{ready} of {all} ready")),
+            Cell::Meter(ready, total, format!("{ready} of {total} ready")),
         ]
     });
     [Block::table(["YurtAppSet", "Status", "Pools"], rows)]
@@ -288,7 +288,7 @@ fn failed_condition(device: &Value) -> Option<&Value> {
 fn device_table(devices: &[Arc<Value>], cluster: Option<&str>, location: &Location) -> Vec<Block> {
     let mut devices: Vec<&Value> = devices.iter().map(|it| &**it).collect();
     devices.sort_by_cached_key(|it| failed_condition(it).is_none());
-    let (shown, pager) = location.part("devices", &devices, ROWS);
+    let (shown, pager) = location.paginate("devices", &devices, ROWS);
     let rows = shown.iter().map(|device| {
         let (spec, status) = (&device["spec"], &device["status"]);
         let state = match failed_condition(device) {
@@ -338,6 +338,6 @@ mod tests {
             let metadata = json!({"name": status, "labels": {NODE_POOL_LABEL: pool}});
             Arc::new(json!({"metadata": metadata, "status": {"conditions": [{"type": "OfflineReady", "status": status}]}}))
         });
-        assert_eq!(at_risk(&nodes, "a"), ["False", "Unknown"]);
+        assert_eq!(nodes_at_risk(&nodes, "a"), ["False", "Unknown"]);
     }
 }

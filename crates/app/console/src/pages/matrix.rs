@@ -119,8 +119,8 @@ pub(super) fn blocks(
         })
     });
     let ((rows, more_rows), (columns, more_columns)) = (
-        location.part("clusters", &rows, ROWS),
-        location.part("objects", &columns, COLUMNS),
+        location.paginate("clusters", &rows, ROWS),
+        location.paginate("objects", &columns, COLUMNS),
     );
     let head = ["Cluster".to_owned()]
         .into_iter()

@@ -87,7 +87,7 @@ impl Location {
     }
 
     /// Returns the page of `items` that the parameter `key` selects, and a pager if there are several pages.
-    fn part<'a, T>(&self, key: &str, items: &'a [T], size: usize) -> (&'a [T], Option<Block>) {
+    fn paginate<'a, T>(&self, key: &str, items: &'a [T], size: usize) -> (&'a [T], Option<Block>) {
         let last = items.len().saturating_sub(1) / size;
         let number = self
             .get(key)
@@ -156,7 +156,7 @@ mod tests {
         ] {
             let location =
                 Location::from_uri(&format!("//example.com/?q=a%26b&rows={value}").parse().unwrap());
-            let (page, Some(Block::Pager(_, links))) = location.part("rows", &items, 3) else {
+            let (page, Some(Block::Pager(_, links))) = location.paginate("rows", &items, 3) else {
                 panic!("no pager")
             };
             assert_eq!(page, expected, "{value}");
@@ -166,7 +166,7 @@ mod tests {
             );
         }
         assert_eq!(
-            Location::from_uri(&Uri::default()).part("rows", &items[..0], 3),
+            Location::from_uri(&Uri::default()).paginate("rows", &items[..0], 3),
             (&[][..], None)
         );
     }

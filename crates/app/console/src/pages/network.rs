@@ -181,7 +181,7 @@ pub(super) fn blocks(
             "The drawing has {MAX_DRAWN} Gateways: public ones, and then the most impaired."
         ))
     }));
-    let (shown, pager) = location.part("gateways", &sorted, ROWS);
+    let (shown, pager) = location.paginate("gateways", &sorted, ROWS);
     let rows = shown.iter().map(|it| {
         let address = match it.active(TUNNEL).next() {
             Some(endpoint) if endpoint.under_nat => format!("behind NAT {}", endpoint.public_ip),
@@ -213,7 +213,7 @@ pub(super) fn blocks(
                 "tombolo raven diagnose",
             )];
         }
-        let (shown, pager) = location.part("tunnels", &tunnels, ROWS);
+        let (shown, pager) = location.paginate("tunnels", &tunnels, ROWS);
         let rows = shown
             .iter()
             .map(|((a, b), status)| [format!("{a} – {b}").into(), status.clone().into()]);
@@ -244,14 +244,14 @@ mod tests {
                 json!({"metadata": {"name": node, "annotations": {netplan::report::ANNOTATION: report.to_string()}}}),
             )
         };
-        for (back, now, expected) in [
+        for (reverse_path, now, expected) in [
             ("Direct", 0, "direct"),
             ("Down", 0, "down"),
             ("Direct", 600, "unknown"),
         ] {
             let found = tunnels(
                 &[gateway("a"), gateway("b")],
-                &[lease("a", "b", "Direct"), lease("b", "a", back)],
+                &[lease("a", "b", "Direct"), lease("b", "a", reverse_path)],
                 now,
             );
             assert_eq!(found.values().map(|it| &*it.text).collect::<Vec<_>>(), [expected]);

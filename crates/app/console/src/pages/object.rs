@@ -217,11 +217,11 @@ async fn owners(source: &Source, target: Object<'_>, object: &Value) -> Option<B
 /// Lists two levels of dependents, such as a Deployment's ReplicaSets and their pods.
 async fn dependents(source: &Source, cluster: &str, object: &Value) -> Vec<Block> {
     let (mut all, mut has_more) = (Vec::new(), false);
-    for seniority in ["0", "1"].into_iter().filter(|_| !meta::uid(object).is_empty()) {
+    for depth in ["0", "1"].into_iter().filter(|_| !meta::uid(object).is_empty()) {
         let parameters = [
             ("clusters", cluster),
             ("ownerUID", meta::uid(object)),
-            ("ownerSeniority", seniority),
+            ("ownerSeniority", depth),
         ];
         match SearchResults::list(&source.hub.client, &parameters).await {
             Ok(found) if !found.objects.is_empty() => {
@@ -303,7 +303,7 @@ async fn events(source: &Source, member: &Member, cluster: &str, object: &Value)
 
 async fn read_log(client: Client, path: String) -> Result<Value, ApiError> {
     static COLOURS: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r"\x1b\[[0-9;?]*[A-Za-z]").expect("it is valid"));
+        LazyLock::new(|| Regex::new(r"\x1b\[[0-9;?]*[A-Za-z]").expect("a valid regex"));
     let request = Request::get(path)
         .body(Vec::new())
         .map_err(|error| api_error(&error))?;

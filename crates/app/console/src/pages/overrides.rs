@@ -22,7 +22,7 @@ const MAX_FIELDS: usize = 20;
 /// One override, and the clusters that it selects.
 struct AppliedOverride<'a> {
     feed: &'a Feed,
-    /// The overrides of the first cluster in their order, up to this one.
+    /// The overrides that apply in the first cluster, in order, ending with this one.
     stack: Vec<Arc<Value>>,
     clusters: Vec<Cluster<'a>>,
 }
@@ -103,9 +103,9 @@ pub(super) fn blocks(
         .map(|it| Feed::from_value(&it["spec"]["feed"]))
         .collect();
     feeds.retain(|feed| targets.iter().any(|it| it.is_same(feed)));
-    let mut local: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
+    let mut by_namespace: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
     for policy in &snapshot.localizations {
-        local
+        by_namespace
             .entry(meta::namespace(policy))
             .or_default()
             .push(policy.clone());
@@ -118,7 +118,9 @@ pub(super) fn blocks(
     {
         let all = Overrides {
             globalizations: &snapshot.globalizations,
-            localizations: local.get(meta::namespace(cluster.object)).map_or(&[], |it| it),
+            localizations: by_namespace
+                .get(meta::namespace(cluster.object))
+                .map_or(&[], |it| it),
             clusters: std::slice::from_ref(cluster.object),
             division: None,
         };
@@ -149,7 +151,7 @@ pub(super) fn blocks(
     let mut entries: Vec<_> = entries.into_iter().collect();
     // In the order in which they are applied, so a later one wins.
     entries.sort_by_key(|((namespace, _), it)| (it.feed, !namespace.is_empty(), it.stack.len()));
-    let (shown, pager) = location.part("overrides", &entries, PER_PAGE);
+    let (shown, pager) = location.paginate("overrides", &entries, PER_PAGE);
     let rows = shown.iter().map(|((namespace, name), it)| {
         let kind = if namespace.is_empty() {
             "Globalization"

@@ -40,14 +40,14 @@ fn health(problem: &overview::Problem, report: &Report, now: Timestamp) -> Healt
 /// The badge beside a page's title.
 pub(super) fn overall(report: &Report, now: Timestamp) -> Status {
     let worst = report.problems.iter().map(|it| health(it, report, now)).min();
-    let number = report
+    let count = report
         .problems
         .iter()
         .filter(|it| Some(health(it, report, now)) == worst)
         .count();
     match worst {
-        Some(Health::Error) => Health::Error.status(pluralize(number, "error", "errors")),
-        Some(Health::Warning) => Health::Warning.status(pluralize(number, "warning", "warnings")),
+        Some(Health::Error) => Health::Error.status(pluralize(count, "error", "errors")),
+        Some(Health::Warning) => Health::Warning.status(pluralize(count, "warning", "warnings")),
         Some(_) => Health::Busy.status("Changes in progress"),
         None if report.skipped.is_empty() => Health::Ok.status("No problems"),
         None => Health::Ok.status("No problems in what you may see"),
@@ -135,7 +135,7 @@ fn pod(cause: &PodCause) -> Cell {
 pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location) -> Section {
     let mut all: Vec<&overview::Problem> = report.problems.iter().collect();
     all.sort_by_key(|it| health(it, report, snapshot.now));
-    let (shown, pager) = location.part("problems", &all, PER_PAGE);
+    let (shown, pager) = location.paginate("problems", &all, PER_PAGE);
     let problem = |it: &&overview::Problem| {
         let other_page = page_of(it, snapshot).filter(|href| *href != location.path);
         Problem {

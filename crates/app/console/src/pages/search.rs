@@ -20,7 +20,7 @@ const EXAMPLES: [&str; 6] = [
     "kind:node",
 ];
 
-/// The column STATUS of `tombolo find`, with a health.
+/// Returns the STATUS column of `tombolo find`, classified by health.
 pub(super) fn status(object: &Value) -> Option<Status> {
     let text = short_status(object);
     let counts = text.strip_suffix(" ready").and_then(|it| it.split_once('/'));

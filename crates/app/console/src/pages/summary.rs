@@ -144,8 +144,8 @@ fn clusters(snapshot: &Snapshot, filter: &Filter<'_>) -> Vec<Block> {
         (Health::Ok, "healthy"),
     ];
     let legend = legend.into_iter().filter_map(|(health, what)| {
-        let number = named.iter().filter(|it| it.status.health == health).count();
-        (number > 0).then(|| health.status(format!("{number} {what}")))
+        let count = named.iter().filter(|it| it.status.health == health).count();
+        (count > 0).then(|| health.status(format!("{count} {what}")))
     });
     let legend = legend.collect();
     let worst = named
@@ -172,7 +172,7 @@ fn applications(report: &Report, snapshot: &Snapshot, location: &Location) -> Ve
             "tombolo apply -f app.yaml --subscription NAME --to-all",
         )];
     }
-    let (shown, pager) = location.part("applications", &report.subscriptions, ROWS);
+    let (shown, pager) = location.paginate("applications", &report.subscriptions, ROWS);
     let rows = shown.iter().map(|it| {
         let (available, all) = (it.available_clusters, it.clusters);
         let meter = Cell::Meter(available as i128, all as i128, format!("{available} of {all}"));
@@ -195,8 +195,8 @@ fn rollouts(report: &Report, snapshot: &Snapshot, location: &Location) -> Vec<Bl
             .iter()
             .filter_map(|it| Some((it, it.rollout.as_ref()?)))
     };
-    let mut open: Vec<_> = all().filter(|(_, it)| it.phase != "Complete").collect();
-    open.sort_by_key(|(_, it)| rollout::phase(&it.phase).health);
+    let mut active: Vec<_> = all().filter(|(_, it)| it.phase != "Complete").collect();
+    active.sort_by_key(|(_, it)| rollout::phase(&it.phase).health);
     if is_hidden(snapshot, &ROLLOUTS) {
         return vec![Block::text("You may not list Rollouts.")];
     } else if all().next().is_none() {
@@ -204,10 +204,10 @@ fn rollouts(report: &Report, snapshot: &Snapshot, location: &Location) -> Vec<Bl
             "No application is delivered in waves. To see the fields of a Rollout:",
             "kubectl explain rollouts.spec",
         )];
-    } else if open.is_empty() {
+    } else if active.is_empty() {
         return vec![Block::text("No rollout is under way.")];
     }
-    let (shown, pager) = location.part("rollouts", &open, ROWS);
+    let (shown, pager) = location.paginate("rollouts", &active, ROWS);
     let rows = shown.iter().map(|(application, it)| {
         [
             name(application),
@@ -248,7 +248,7 @@ mod tests {
             Block::Dots(dots),
         ] = &clusters(&snapshot, &Filter::new(""))[..]
         else {
-            panic!("other blocks");
+            panic!("unexpected blocks");
         };
         assert_eq!(
             (worst.len(), &*worst[0].link.text, dots.len()),
