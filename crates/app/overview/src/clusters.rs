@@ -78,7 +78,7 @@ pub fn has_lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> b
         && tunnels.is_some_and(|ids| !ids.contains(api::clusters::id(cluster)))
 }
 
-pub(crate) fn members(
+pub(crate) fn check_members(
     members: &Members<'_>,
     tunnels: Option<&BTreeSet<String>>,
     problems: &mut Vec<Problem>,
@@ -174,7 +174,7 @@ pub(crate) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
     }
 }
 
-pub(crate) fn requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
+pub(crate) fn check_requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
     let mut group = Group::default();
     for request in requests
         .iter()
@@ -202,25 +202,25 @@ pub(crate) fn requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
 pub fn search_lag(cluster: &Value) -> Option<(String, Option<Timestamp>)> {
     let synced = condition(cluster, "ResourcesSynced");
     // Clusterpedia does not set the ResourcesSynced condition.
-    let decisive = if synced.is_null() {
+    let sync_condition = if synced.is_null() {
         condition(cluster, "Ready")
     } else {
         synced
     };
-    if decisive["status"] == "True" {
+    if sync_condition["status"] == "True" {
         return None;
     }
     let conditions = ["Validated", "ClusterHealthy", "SynchroRunning"].map(|kind| condition(cluster, kind));
     let cause = conditions
         .into_iter()
         .find(|it| it["status"] == "False")
-        .unwrap_or(decisive);
+        .unwrap_or(sync_condition);
     let message = match (text(&cause["reason"]), text(&cause["message"])) {
         ("", _) => "synchronization has not started".to_owned(),
         (reason, "") => reason.to_owned(),
         (reason, message) => format!("{reason}: {message}"),
     };
-    Some((message, transition_time(decisive)))
+    Some((message, transition_time(sync_condition)))
 }
 
 pub(crate) fn check_search(clusters: &[Arc<Value>], problems: &mut Vec<Problem>) -> Option<SearchStatus> {

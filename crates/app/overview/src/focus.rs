@@ -56,11 +56,11 @@ fn narrow_subscription(subscription: &Value, cluster: &Arc<Value>, descriptions:
         available["status"] = json!(if causes.is_empty() { "True" } else { "False" });
         available["message"] = json!(causes.join("; "));
     }
-    let mut narrow_subscription = subscription.clone();
-    narrow_subscription["status"] = json!({
+    let mut narrowed = subscription.clone();
+    narrowed["status"] = json!({
         "bindingClusters": [qualified_name(cluster)], "completedReleases": u8::from(causes.is_empty()),
         "aggregatedStatuses": statuses,
         "conditions": [condition(subscription, reasons::SCHEDULED_CONDITION), available],
     });
-    narrow_subscription
+    narrowed
 }

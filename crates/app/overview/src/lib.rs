@@ -104,13 +104,13 @@ pub fn report(snapshot: &Snapshot) -> Report {
         }
     };
     hub::check(&snapshot.hub, &mut problems);
-    let counts = clusters::members(&covered, snapshot.tunnels.as_ref(), &mut problems);
+    let counts = clusters::check_members(&covered, snapshot.tunnels.as_ref(), &mut problems);
     clusters::check_warnings(&covered, &mut problems);
     let subscriptions = subscriptions::check_all(snapshot, &members, &mut problems);
     subscriptions::check_rollouts(snapshot, &mut problems);
     replicas::check(snapshot, &members, &mut problems);
     overrides::check(snapshot, &mut problems);
-    clusters::requests(&snapshot.requests, &mut problems);
+    clusters::check_requests(&snapshot.requests, &mut problems);
     let mut search = clusters::check_search(&snapshot.pedia_clusters, &mut problems);
     if let Some(search) = search.as_mut().filter(|_| snapshot.hub.search_error.is_some()) {
         // The conditions are stale: they date from when search last ran.

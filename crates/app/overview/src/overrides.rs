@@ -66,11 +66,9 @@ fn waiting_problems(subscription: &Value) -> Vec<Problem> {
     let reports = deferred::reported(subscription);
     let mut groups: BTreeMap<_, Vec<(&str, &Report)>> = BTreeMap::new();
     for report in &reports {
-        let waiting_problems = &report.waiting;
-        let (kind, name) = waiting_problems.name.split_once(' ').unwrap_or_default();
-        let group = groups
-            .entry((kind, &*waiting_problems.feed, waiting_problems.deleted))
-            .or_default();
+        let waiting = &report.waiting;
+        let (kind, name) = waiting.name.split_once(' ').unwrap_or_default();
+        let group = groups.entry((kind, &*waiting.feed, waiting.deleted)).or_default();
         group.push((name, report));
     }
     let mut problems = Vec::new();

@@ -1,4 +1,4 @@
-//! Subscriptions that are available although the fleet may run other replicas than they ask for.
+//! Warns about available Subscriptions whose running replicas may differ from the requested ones.
 
 use api::reasons;
 use machinery::meta;

@@ -28,25 +28,25 @@ pub(crate) fn check_all(
     members: &Members<'_>,
     problems: &mut Vec<Problem>,
 ) -> Vec<SubscriptionStatus> {
-    let (mut statuses, mut collateral) = (Vec::new(), Vec::new());
+    let (mut statuses, mut affected) = (Vec::new(), Vec::new());
     for subscription in &snapshot.subscriptions {
         let problem = problem(snapshot, subscription, members);
         statuses.push(status(snapshot, subscription, problem.as_ref()));
         match problem {
             // One cluster that is down must not fill the screen with every Subscription that is bound to it.
             Some(problem) if problem.reason == CLUSTERS_NOT_READY => {
-                collateral.push(qualified_name(subscription))
+                affected.push(qualified_name(subscription))
             }
             problem => problems.extend(problem),
         }
         problems.extend(warnings(subscription));
     }
-    if !collateral.is_empty() {
-        let subject = pluralize(collateral.len(), "Subscription is", "Subscriptions are");
+    if !affected.is_empty() {
+        let subject = pluralize(affected.len(), "Subscription is", "Subscriptions are");
         let summary = format!("{subject} available except in clusters that are not ready");
         problems.push(Problem {
-            causes: vec![examples(&collateral)],
-            ..Problem::new(Severity::Error, CLUSTERS_NOT_READY, KIND, collateral, summary)
+            causes: vec![examples(&affected)],
+            ..Problem::new(Severity::Error, CLUSTERS_NOT_READY, KIND, affected, summary)
         });
     }
     statuses.sort_by(|a, b| {
@@ -114,16 +114,16 @@ fn condition_problem(
 
 /// Splits a condition's message into one line per cause. Causes are joined by `; ` and begin with a count.
 fn split_causes(message: &str) -> Vec<String> {
-    let mut split_causes: Vec<String> = Vec::new();
+    let mut causes: Vec<String> = Vec::new();
     for part in message.split("; ").filter(|part| !part.is_empty()) {
-        match split_causes.last_mut() {
+        match causes.last_mut() {
             Some(last) if !part.starts_with(|c: char| c.is_ascii_digit()) => {
                 *last = format!("{last}; {part}")
             }
-            Some(_) | None => split_causes.push(part.to_owned()),
+            Some(_) | None => causes.push(part.to_owned()),
         }
     }
-    split_causes
+    causes
 }
 
 /// Returns the problem that makes a Subscription unhealthy, if any.
@@ -257,12 +257,12 @@ fn add_retained_clusters(
 }
 
 fn add_pod_causes(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
-    let own = snapshot
+    let probes = snapshot
         .pods
         .iter()
         .filter(|(probe, _)| probe.subscription == meta::uid(subscription));
     let mut failure = None;
-    for (probe, outcome) in own {
+    for (probe, outcome) in probes {
         let cause = match outcome {
             Ok(failing) => failing.as_ref().and_then(|it| pods::cause(probe, it)),
             Err(cause) => {
@@ -334,10 +334,10 @@ pub(crate) fn check_rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
         .rollouts
         .iter()
         .filter(|it| is_covered(it) && !meta::is_deleting(it));
-    problems.extend(covered.filter_map(|it| rollout(it)));
+    problems.extend(covered.filter_map(|it| rollout_problem(it)));
 }
 
-fn rollout(rollout: &Value) -> Option<Problem> {
+fn rollout_problem(rollout: &Value) -> Option<Problem> {
     use {RolloutPhase as Phase, Severity::Error, Severity::Warning};
     let progressing = condition(rollout, reasons::PROGRESSING);
     let (severity, reason, phrase) = match (text(&progressing["reason"]), api::rollouts::phase(rollout)) {

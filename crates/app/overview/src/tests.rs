@@ -84,7 +84,7 @@ fn set_probe_results(snapshot: &mut Snapshot, pod: &Value, events: &[Value]) {
 }
 
 #[test]
-fn a_subscription_is_judged_by_its_conditions() {
+fn conditions_determine_a_subscriptions_health() {
     let conditions = |all: Value| json!({"status": {"conditions": all}});
     let mut old = cond("Available", "True", "");
     old["observedGeneration"] = json!(0);
@@ -517,7 +517,7 @@ fn search_lag_and_denied_registrations_are_warnings() {
 }
 
 #[test]
-fn the_hubs_own_state_comes_first() {
+fn hub_problems_are_listed_first() {
     let mut snapshot = fleet(&[]);
     let synced = json!({"status": {"conditions": [cond("ResourcesSynced", "True", "")]}});
     snapshot.pedia_clusters = vec![Arc::new(synced)];
