@@ -38,10 +38,10 @@ pub(crate) async fn run(args: SimulateEdgexArgs, shutdown: CancellationToken) ->
         metadata.local_addr()?,
         command.local_addr()?,
     )?;
-    let other = simulator.clone();
+    let clone = simulator.clone();
     tokio::select! {
         () = serve(metadata, BODY_LIMIT, move |request| simulator.metadata(request)) => {}
-        () = serve(command, BODY_LIMIT, move |request| other.command(request)) => {}
+        () = serve(command, BODY_LIMIT, move |request| clone.command(request)) => {}
         () = shutdown.cancelled() => {}
     }
     Ok(())

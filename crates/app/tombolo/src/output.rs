@@ -98,9 +98,9 @@ mod tests {
     use super::*;
 
     /// An output that accepts a number of writes and then fails.
-    struct Head(usize, ErrorKind);
+    struct FailingWriter(usize, ErrorKind);
 
-    impl Write for Head {
+    impl Write for FailingWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0 = self.0.checked_sub(1).ok_or(self.1)?;
             Ok(bytes.len())
@@ -114,7 +114,7 @@ mod tests {
     /// Runs a command that does three steps, prints after each, and exits with `code`. Returns the number of steps
     /// done, the exit code, and whether there is an error message.
     fn run(on_error: OnWriteError, lines: usize, write_error: ErrorKind, code: u8) -> (usize, u8, bool) {
-        let mut out = CommandOutput::new(Head(lines, write_error), on_error);
+        let mut out = CommandOutput::new(FailingWriter(lines, write_error), on_error);
         let mut done = 0;
         let outcome = (0..3).try_for_each(|_| {
             done += 1;

@@ -1,4 +1,4 @@
-//! The commands that serve search or span products: `find`, `kubeconfig`, `install` and `crds`.
+//! The `find`, `kubeconfig`, `install` and `crds` commands.
 
 use std::io::Write;
 

@@ -41,8 +41,8 @@ pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Re
     if is_terminal {
         let _ignored = write!(std::io::stderr(), "\r");
     }
-    let Contents { info: copied, bytes } = contents;
-    let (revision, objects, file) = (copied.revision.0, copied.objects, args.file.display());
+    let Contents { info, bytes } = contents;
+    let (revision, objects, file) = (info.revision.0, info.objects, args.file.display());
     match args.summary.output {
         SummaryFormat::Json => writeln!(
             out,
@@ -63,8 +63,8 @@ pub(crate) async fn restore(args: RestoreArgs, out: &mut (dyn Write + Send)) -> 
     let encryption = args.encryption.encryption_provider_config.as_deref();
     let Restored { contents, clusters } =
         assembly::restore(&args.file, &args.data_dir, encryption, &Env::system()).await?;
-    let Contents { info: copied, bytes } = contents;
-    let (revision, objects, data_dir) = (copied.revision.0, copied.objects, args.data_dir.display());
+    let Contents { info, bytes } = contents;
+    let (revision, objects, data_dir) = (info.revision.0, info.objects, args.data_dir.display());
     match args.summary.output {
         SummaryFormat::Json => writeln!(
             out,

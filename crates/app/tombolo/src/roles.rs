@@ -46,7 +46,7 @@ pub(crate) async fn hub(args: HubRoleArgs, shutdown: CancellationToken) -> Resul
             listen: SocketAddr::from((args.bind_address, port.unwrap_or(PEER_PORT))),
             advertise: match advertise {
                 Some(advertise) => advertise,
-                None => own_address(client.server())?,
+                None => local_address(client.server())?,
             },
         }),
     };
@@ -56,7 +56,7 @@ pub(crate) async fn hub(args: HubRoleArgs, shutdown: CancellationToken) -> Resul
 }
 
 /// Returns the local address from which this host reaches a server, without sending anything.
-fn own_address(server: &str) -> anyhow::Result<String> {
+fn local_address(server: &str) -> anyhow::Result<String> {
     let find = || {
         let authority = server
             .parse::<http::Uri>()
@@ -221,14 +221,14 @@ mod tests {
             Err(error) => return error.to_string(),
         };
         let Command::Role(RoleCommand::Agent(args)) = cli.command else {
-            panic!("an agent was asked for");
+            panic!("expected the agent command");
         };
         agent_config(&args, &Env::system()).map_or_else(|error| format!("{error:#}"), |_| String::new())
     }
 
     #[test]
     fn errors_name_the_invalid_agent_flags() {
-        let good = "--cluster-reg-parent-url https://parent --cluster-reg-token abcdef.0123456789abcdef";
+        let required = "--cluster-reg-parent-url https://parent --cluster-reg-token abcdef.0123456789abcdef";
         for (more, flags) in [
             ("", &[][..]),
             ("--leader-elect", &[]),
@@ -246,7 +246,7 @@ mod tests {
             ("--tunnel-targets web.shop:80,db:5432 --tunnel-targets *", &[]),
             ("--tunnel-targets web.shop", &["--tunnel-targets"]),
         ] {
-            let error = agent_error(&format!("{good} {more}"));
+            let error = agent_error(&format!("{required} {more}"));
             assert_eq!(error.is_empty(), flags.is_empty(), "{more}: {error}");
             for flag in flags {
                 assert!(error.contains(flag), "{more}: {error}");
@@ -278,7 +278,7 @@ mod tests {
         let filter = "debug,h2=info,hyper=info,rustls=info,tower=info";
         assert_eq!(cli.logging(), (filter, runtime::LogFormat::Json));
         let Command::Role(RoleCommand::Scheduler(args)) = cli.command else {
-            panic!("a scheduler was asked for");
+            panic!("expected the scheduler command");
         };
         let lease = scheduler_config(&args, &Env::system()).unwrap().election.unwrap();
         let actual = (
@@ -298,7 +298,7 @@ mod tests {
         let cli = parse(&line);
         assert_eq!(cli.logging(), ("warn,joined=info", runtime::LogFormat::Text));
         let Command::Role(RoleCommand::Agent(args)) = cli.command else {
-            panic!("an agent was asked for");
+            panic!("expected the agent command");
         };
         let config = agent_config(&args, &Env::system()).unwrap();
         let actual = (
@@ -318,7 +318,7 @@ mod tests {
 
         let parse = |line: &str| {
             let Command::Role(RoleCommand::Controllers(args)) = parse(line).command else {
-                panic!("controllers were asked for");
+                panic!("expected the controllers command");
             };
             controllers_config(&args, &Env::system())
         };
@@ -341,7 +341,7 @@ mod tests {
             ("/no/host", None),
             ("", None),
         ] {
-            let found = own_address(server);
+            let found = local_address(server);
             assert_eq!(found.as_deref().ok(), expected, "{server}");
             if let Err(error) = found {
                 assert!(error.to_string().contains("--peer-advertise-address"), "{error}");

@@ -129,7 +129,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
                 .map_err(anyhow::Error::from)?)
         }
         Command::SimulateEdgex(args) => Ok(crate::edgex::run(args, shutdown_on_signal()?).await?),
-        Command::Person(command) => {
+        Command::Client(command) => {
             let mut out = CommandOutput::new(std::io::stdout(), on_write_error(&command));
             let outcome = run_client_command(command, &mut out).await;
             out.finish(outcome)
@@ -481,7 +481,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     if let Some(limitation) = assembly::sim::LIMITATION {
         writeln!(std::io::stderr(), "warning: {limitation}").map_err(anyhow::Error::from)?;
     }
-    let Some(span) = args.fresh_seeds_for else {
+    let Some(time_limit) = args.fresh_seeds_for else {
         let config = config(args.seed.unwrap_or(1));
         let outcome = if large || args.lasts.is_some() {
             // Progress messages are best effort.
@@ -505,7 +505,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     let env = Env::system();
     // Keep the seed short enough to type.
     let first = args.seed.unwrap_or_else(|| env.random_u64() % 1_000_000_000);
-    let end = env.now() + span;
+    let end = env.now() + time_limit;
     let runs = assembly::sim::run_seeds(config(first), || env.now() < end, out).map_err(failed)?;
     Ok(writeln!(out, "{runs} seeds passed, starting at {first}").map_err(anyhow::Error::from)?)
 }

@@ -1,4 +1,4 @@
-//! Preprocesses a command line, which may be that of a daemon that a role replaces.
+//! Preprocesses the command line, including those written for the daemons that Tombolo replaces.
 
 use std::ffi::OsString;
 
@@ -8,7 +8,7 @@ use tombolo_node::compat::{self, IgnoredFlag};
 pub(crate) fn preprocess_args(args: Vec<OsString>) -> (Vec<OsString>, Vec<IgnoredFlag>) {
     let (mut args, ignored) = compat::filter_args(args);
     super::leading::move_after_command(&mut args);
-    super::search::protect_terms(&mut args);
+    super::search::escape_negated_terms(&mut args);
     (args, ignored)
 }
 
@@ -25,7 +25,7 @@ mod tests {
         use clap::CommandFactory as _;
         let cli = Cli::command();
         for (role, _) in ROLES {
-            let command = cli.find_subcommand(role).expect("it is a command");
+            let command = cli.find_subcommand(role).expect("each role is a subcommand");
             for flag in command.get_arguments().filter_map(clap::Arg::get_long) {
                 assert_eq!(find(role, flag), None, "{role} {flag}");
             }

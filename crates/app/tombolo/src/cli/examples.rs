@@ -180,12 +180,12 @@ mod tests {
     }
 
     #[test]
-    fn every_everyday_command_has_an_example_that_is_not_wrapped() {
+    fn every_client_command_has_an_example_that_is_not_wrapped() {
         let mut root = crate::cli::command();
-        let everyday = root
+        let client_commands = root
             .get_subcommands_mut()
             .filter(|it| ClientCommand::has_subcommand(it.get_name()));
-        for command in everyday {
+        for command in client_commands {
             let help = command.render_help().to_string();
             assert!(help.contains("\nExamples:\n  "), "{help}");
         }

@@ -177,9 +177,9 @@ pub(crate) struct EditArgs {
 
 impl EditArgs {
     pub(crate) fn editor(&self) -> &str {
-        let named = [&self.editor, &self.usual_editor].into_iter().flatten();
-        let mut named = named.filter(|editor| !editor.is_empty());
-        named.next().map_or("vi", String::as_str)
+        let editors = [&self.editor, &self.usual_editor].into_iter().flatten();
+        let mut editors = editors.filter(|editor| !editor.is_empty());
+        editors.next().map_or("vi", String::as_str)
     }
 }
 

@@ -78,7 +78,7 @@ impl Cli {
             | Command::Sim(_)
             | Command::SimulateEdgex(_)
             | Command::UpgradeStaticPod(_)
-            | Command::Person(_) => None,
+            | Command::Client(_) => None,
         };
         self.global.logging(role)
     }
@@ -111,7 +111,7 @@ pub(crate) enum Command {
     /// Serve a simulated EdgeX from memory, to try `tombolo iot` without one.
     SimulateEdgex(crate::edgex::SimulateEdgexArgs),
     #[command(flatten)]
-    Person(ClientCommand),
+    Client(ClientCommand),
     #[command(flatten)]
     Role(RoleCommand),
     /// Replace a static pod's manifest, and restore it unless the upgrade is confirmed. Run by YurtStaticSet workers.

@@ -38,19 +38,14 @@ fn page() -> String {
         "\n## Ignored flags\n\nThe roles accept these flags of the programs that they replace, so that existing command lines keep \
          working. They have no effect, and each logs a warning.\n\n| flags | of | because |\n|---|---|---|\n",
     );
-    for FlagGroup {
-        flags,
-        roles,
-        reason: why,
-    } in IGNORED
-    {
+    for FlagGroup { flags, roles, reason } in IGNORED {
         let flags: Vec<String> = flags.iter().map(|(flag, _)| format!("`--{flag}`")).collect();
         let roles = if roles.is_empty() {
             "all roles".to_owned()
         } else {
             roles.join(", ")
         };
-        let _infallible = writeln!(text, "| {} | {roles} | {why} |", flags.join(" "));
+        let _infallible = writeln!(text, "| {} | {roles} | {reason} |", flags.join(" "));
     }
     text
 }
@@ -116,8 +111,8 @@ fn flags_may_appear_among_the_arguments_of_label() {
         "deployment -n shop web --overwrite a=b c-",
     ] {
         let argv = ["tombolo", "label"].into_iter().chain(line.split(' '));
-        let Command::Person(ClientCommand::Label(args)) = Cli::parse_from(argv).command else {
-            panic!("{line}: it is another command");
+        let Command::Client(ClientCommand::Label(args)) = Cli::parse_from(argv).command else {
+            panic!("{line}: unexpected command");
         };
         assert_eq!(args.words, ["deployment", "web", "a=b", "c-"], "{line}");
         assert!(args.overwrite, "{line}");

@@ -76,16 +76,16 @@ struct LifecycleArgs {
     #[arg(long, value_name = "DURATION", default_value = "40s")]
     node_monitor_grace_period: String,
     /// Nodes per second whose Pods are evicted in a healthy zone.
-    #[arg(long, value_name = "RATE", default_value = "0.1", value_parser = not_negative)]
+    #[arg(long, value_name = "RATE", default_value = "0.1", value_parser = non_negative)]
     node_eviction_rate: f64,
     /// Nodes per second whose Pods are evicted in a large unhealthy zone.
-    #[arg(long, value_name = "RATE", default_value = "0.01", value_parser = not_negative)]
+    #[arg(long, value_name = "RATE", default_value = "0.01", value_parser = non_negative)]
     secondary_node_eviction_rate: f64,
     /// A zone with more nodes than this is large. Evictions stop in smaller zones that are unhealthy.
     #[arg(long, value_name = "N", default_value_t = 50)]
     large_cluster_size_threshold: usize,
     /// A zone is unhealthy when this share of its nodes, and at least three, are not ready.
-    #[arg(long, value_name = "SHARE", default_value = "0.55", value_parser = not_negative)]
+    #[arg(long, value_name = "SHARE", default_value = "0.55", value_parser = non_negative)]
     unhealthy_zone_threshold: f64,
 }
 
@@ -102,7 +102,7 @@ impl LifecycleArgs {
     }
 }
 
-fn not_negative(text: &str) -> Result<f64, &'static str> {
+fn non_negative(text: &str) -> Result<f64, &'static str> {
     let number = text
         .parse()
         .ok()
@@ -190,8 +190,8 @@ impl Args for Workers {
 
 impl FromArgMatches for Workers {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = |(flag, controller)| Some((controller, usize::from(*matches.get_one::<u16>(flag)?)));
-        Ok(Self(WORKER_FLAGS.into_iter().filter_map(given).collect()))
+        let parse_flag = |(flag, controller)| Some((controller, usize::from(*matches.get_one::<u16>(flag)?)));
+        Ok(Self(WORKER_FLAGS.into_iter().filter_map(parse_flag).collect()))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -209,7 +209,7 @@ mod tests {
     fn parse(line: &str) -> Result<PoolsArgs, clap::Error> {
         let (argv, _) = preprocess_args(line.split_whitespace().map(Into::into).collect());
         let Command::Role(RoleCommand::Pools(args)) = Cli::try_parse_from(argv)?.command else {
-            panic!("another command");
+            panic!("unexpected command");
         };
         Ok(*args)
     }

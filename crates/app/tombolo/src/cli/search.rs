@@ -215,7 +215,7 @@ pub(crate) struct ComponentArgs {
 
 /// Prefixes each negated term of `find`, such as `-status.phase:Running`, with a space, so that it is not parsed as a
 /// flag.
-pub(super) fn protect_terms(argv: &mut [std::ffi::OsString]) {
+pub(super) fn escape_negated_terms(argv: &mut [std::ffi::OsString]) {
     let mut rest = argv.iter_mut().skip(1);
     while let Some(arg) = rest.next() {
         match arg.to_str() {
@@ -243,7 +243,7 @@ mod tests {
     use crate::cli::{Cli, ClientCommand, Command, preprocess_args};
 
     #[test]
-    fn a_storage_configuration_is_read_as_windows_saves_it() {
+    fn reads_a_storage_config_with_bom_crlf_or_utf16() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let flags = <super::SearchArgs as clap::Args>::augment_args(clap::Command::new("search"));
         let flags = flags.get_matches_from(["search", "--storage-config", file.path().to_str().unwrap()]);
@@ -297,8 +297,8 @@ mod tests {
     fn negated_terms_and_flags_mix_in_any_order() {
         let line = "tombolo --log info find -ns:a -w kind:pod -status.phase:Running -( -a[b=c].d:e ) -ocustom-columns=N:.metadata.name";
         let (argv, _) = preprocess_args(line.split(' ').map(Into::into).collect());
-        let Command::Person(ClientCommand::Find(args)) = Cli::parse_from(argv).command else {
-            panic!("another command");
+        let Command::Client(ClientCommand::Find(args)) = Cli::parse_from(argv).command else {
+            panic!("unexpected command");
         };
         assert!(args.watch);
         assert_eq!(

@@ -408,7 +408,7 @@ mod tests {
             ),
         ] {
             let cli = Cli::parse_from(["tombolo", "create"].into_iter().chain(line.split(' ')));
-            let Command::Person(ClientCommand::Create(mut args)) = cli.command else {
+            let Command::Client(ClientCommand::Create(mut args)) = cli.command else {
                 panic!("{line}");
             };
             args.take_trailing_flags().expect(line);
