@@ -198,8 +198,8 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
         client,
         dialer: Arc::new(tunnel::TcpDialer),
     };
-    let work = ::agent::run(config, member, Arc::new(hub), env, shutdown.clone());
-    Ok(status.serve_during(&args.status, work, shutdown).await?)
+    let running = ::agent::run(config, member, Arc::new(hub), env, shutdown.clone());
+    Ok(status.serve_during(&args.status, running, shutdown).await?)
 }
 
 impl AgentArgs {

@@ -104,7 +104,7 @@ fn describe(status: &Status, now: Timestamp) -> String {
     let seconds = since
         .parse()
         .map_or(0, |since: Timestamp| now.as_second() - since.as_second());
-    let mut facts = vec![
+    let mut fields = vec![
         ("Node:", format!("{node} in pool {pool}")),
         (
             "Cloud:",
@@ -113,28 +113,28 @@ fn describe(status: &Status, now: Timestamp) -> String {
     ];
     for server in servers {
         let health = server.problem.as_deref().unwrap_or("healthy");
-        facts.push(("Server:", format!("{}: {health}", server.url)));
+        fields.push(("Server:", format!("{}: {health}", server.url)));
     }
-    facts.push((
+    fields.push((
         "Ready:",
         not_ready
             .as_ref()
-            .map_or("yes".to_owned(), |why| format!("no: {why}")),
+            .map_or("yes".to_owned(), |reason| format!("no: {reason}")),
     ));
-    facts.extend(proxy.storage_error.clone().map(|error| ("Disk:", error)));
-    facts.push(("Queued writes:", proxy.queued_writes.to_string()));
-    facts.push((
+    fields.extend(proxy.storage_error.clone().map(|error| ("Disk:", error)));
+    fields.push(("Queued writes:", proxy.queued_writes.to_string()));
+    fields.push((
         "Pool leader:",
         proxy.leader.as_deref().unwrap_or("none").to_owned(),
     ));
-    facts.extend(
+    fields.extend(
         proxy
             .peers
             .iter()
             .map(|(name, state)| ("Peer:", format!("{name}: {state}"))),
     );
-    let facts = columns(
-        facts
+    let fields = columns(
+        fields
             .into_iter()
             .map(|(name, value)| [name.to_owned(), value])
             .collect(),
@@ -169,7 +169,7 @@ fn describe(status: &Status, now: Timestamp) -> String {
         .map(String::clone)
     });
     format!(
-        "{facts}\n{}",
+        "{fields}\n{}",
         columns([header.map(str::to_owned)].into_iter().chain(streams).collect())
     )
 }
@@ -186,7 +186,7 @@ pub(crate) fn age(seconds: u64) -> String {
 /// Formats a table. Control characters are removed, because pods choose the selectors.
 pub(crate) fn columns<const N: usize>(mut rows: Vec<[String; N]>) -> String {
     for cell in rows.iter_mut().flatten() {
-        cell.retain(|letter| !letter.is_control());
+        cell.retain(|c| !c.is_control());
         cell.extend(cell.is_empty().then_some('-'));
     }
     let width = |column: usize| {

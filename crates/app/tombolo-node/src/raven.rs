@@ -191,9 +191,9 @@ impl AgentFlags {
     }
 
     fn keepalive(&self) -> anyhow::Result<Keepalive> {
-        let or = |seconds: u16, default| if seconds == 0 { default } else { u64::from(seconds) };
-        let interval = or(self.keep_alive_interval, 5);
-        let timeout = or(self.keep_alive_timeout, 3 * interval);
+        let or_default = |seconds: u16, default| if seconds == 0 { default } else { u64::from(seconds) };
+        let interval = or_default(self.keep_alive_interval, 5);
+        let timeout = or_default(self.keep_alive_timeout, 3 * interval);
         if timeout <= interval {
             bail!("--keep-alive-timeout {timeout} must be greater than --keep-alive-interval {interval}");
         }
@@ -229,13 +229,13 @@ pub(crate) fn address(flag: &str, text: Option<&str>, default: SocketAddr) -> an
     let Some(text) = text else {
         return Ok(default);
     };
-    let on = |ip: IpAddr| {
+    let with_ip = |ip: IpAddr| {
         text.strip_prefix(':')
             .unwrap_or(text)
             .parse()
             .map(|port| SocketAddr::new(ip, port))
     };
-    let address = text.parse().or_else(|_| on(default.ip()));
+    let address = text.parse().or_else(|_| with_ip(default.ip()));
     address.map_err(|_| anyhow!("{flag} {text:?} is not [IP:]PORT"))
 }
 

@@ -165,25 +165,25 @@ fn describe(report: &Report, now: i64) -> String {
         (Some(gateway), None) => format!(" in Gateway {gateway}"),
         (None, _) => String::new(),
     };
-    let mut facts = vec![(
+    let mut fields = vec![(
         "Node:",
         format!("{}{role} ({} ago)", report.node, since(report.time)),
     )];
     if let (Some(nat), Some(address)) = (&report.nat_type, report.public_address) {
-        facts.push(("NAT:", format!("{nat}, seen as {address}")));
+        fields.push(("NAT:", format!("{nat}, seen as {address}")));
     }
-    facts.extend(report.idle.clone().map(|reason| ("Idle:", reason)));
-    facts.extend(report.errors.iter().map(|error| ("Error:", error.clone())));
-    facts.extend(
+    fields.extend(report.idle.clone().map(|reason| ("Idle:", reason)));
+    fields.extend(report.errors.iter().map(|error| ("Error:", error.clone())));
+    fields.extend(
         report
             .warnings
             .iter()
             .map(|warning| ("Warning:", warning.clone())),
     );
     let problems = report.problems.iter();
-    facts.extend(problems.map(|it| ("Ignored:", format!("Gateway {}: {}", it.gateway, it.message))));
+    fields.extend(problems.map(|it| ("Ignored:", format!("Gateway {}: {}", it.gateway, it.message))));
     let mut text = columns(
-        facts
+        fields
             .into_iter()
             .map(|(name, value)| [name.to_owned(), value])
             .collect(),

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_empty_values_and_names_invalid_flags() {
+    fn empty_values_use_defaults_and_errors_name_the_flag() {
         let parsed =
             config("--proxy-external-addr=:443 --proxy-internal-secure-addr= --server-cert-ips=,192.0.2.1")
                 .unwrap();

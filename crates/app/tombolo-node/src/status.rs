@@ -29,16 +29,16 @@ pub struct StatusServer {
 }
 
 impl StatusServer {
-    /// Runs `work`, serving the endpoints meanwhile unless the port is 0.
+    /// Runs `role`, serving the endpoints meanwhile unless the port is 0.
     pub async fn serve_during<E: std::error::Error + Send + Sync + 'static>(
         self,
         args: &StatusArgs,
-        work: impl Future<Output = Result<(), E>>,
+        role: impl Future<Output = Result<(), E>>,
         shutdown: CancellationToken,
     ) -> anyhow::Result<()> {
         let port = args.secure_port.unwrap_or(self.default_port);
         if port == 0 {
-            return Ok(work.await?);
+            return Ok(role.await?);
         }
         let listener = listen(SocketAddr::from((args.bind_address, port))).await?;
         // Keep serving until the role has fully stopped, even after `shutdown`.
@@ -54,7 +54,7 @@ impl StatusServer {
         );
         tokio::select! {
             biased;
-            result = work => Ok(result?),
+            result = role => Ok(result?),
             served = serving => {
                 shutdown.cancel();
                 Ok(served?)
