@@ -325,11 +325,11 @@ fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
             patch["metadata"]["annotations"][kept::ANNOTATION] = json!(kept);
         }
     }
-    for note in SYNCED_ANNOTATIONS {
-        let text = meta::annotation(object, note);
-        if meta::annotation(current, note) != text {
+    for key in SYNCED_ANNOTATIONS {
+        let text = meta::annotation(object, key);
+        if meta::annotation(current, key) != text {
             let patch = patch.get_or_insert_with(|| json!({"metadata": {}}));
-            patch["metadata"]["annotations"][note] = json!(text);
+            patch["metadata"]["annotations"][key] = json!(text);
         }
     }
     if let Some(patch) = patch {
@@ -346,7 +346,7 @@ enum RenderError {
     #[error(transparent)]
     Pack(#[from] PackError),
     #[error("{0} cannot be delivered: it would be mistaken for a payload reference or an encrypted object")]
-    Document(Feed),
+    ReservedKind(Feed),
 }
 
 /// Returns the feeds that would be added, changed or removed if the Descriptions were rendered from `templates`.
@@ -427,7 +427,7 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
             let object = overrides::manifest(view.overrides, feed, manifest, &mut applied)?;
             let rendered_feed = Feed::from_object(&object);
             if entry::is_document(&rendered_feed) {
-                return Err(RenderError::Document(rendered_feed));
+                return Err(RenderError::ReservedKind(rendered_feed));
             }
             let division = view.overrides.division;
             let must_inline = min_available::reports_readiness(feed)

@@ -207,7 +207,7 @@ fn delivers_a_chart_that_was_not_found() {
     assert_eq!(
         helm["spec"]["raw"],
         json!(["IA=="]),
-        "a blank: Kubernetes takes no empty bytes"
+        "one space, because format `byte` rejects an empty string"
     );
     assert!(!reconcile(&world).has_writes());
 }
@@ -316,7 +316,7 @@ fn stores_payloads_before_referencing_them() {
 }
 
 #[test]
-fn rejects_wrapper_documents_as_templates() {
+fn rejects_templates_of_reserved_kinds() {
     for kind in ["PayloadReference", "Sealed"] {
         let mut world = World::default();
         add_manifest(&mut world, "ConfigMap", "a");

@@ -199,10 +199,10 @@ mod tests {
     fn a_set_takes_effect_when_it_is_complete() {
         let (web, other) = ("Deployment web r/2", "Localization loc r/2");
         for (case, own, completed, related, elsewhere, expected) in [
-            ("nothing carries one", "", "", &[][..], &[][..], ""),
+            ("no annotation", "", "", &[][..], &[][..], ""),
             ("one of two", "r/2", "", &[], &[], "r/2"),
             ("both", "r/2", "", &[web], &[], ""),
-            ("the other concerns somebody else", "r/2", "", &[], &[other], ""),
+            ("includes an unrelated object", "r/2", "", &[], &[other], ""),
             ("only a template", "", "", &[web], &[], "r/2"),
             ("another name", "r/2", "", &["Deployment web s/2"], &[], "r/2 s/2"),
             (
@@ -213,19 +213,12 @@ mod tests {
                 &[],
                 "r/2 r/3",
             ),
-            ("more than wanted", "r/1", "", &["Deployment web r/1"], &[], ""),
-            ("it was complete", "r/2", "r/2", &[], &[], ""),
-            ("it was for another", "", "", &["Deployment web done/2"], &[], ""),
-            ("and is given again", "done/2", "", &[], &[], ""),
-            ("the next one is not", "s/2", "r/2", &[web], &[], "s/2"),
-            (
-                "nonsense freezes nothing",
-                "r",
-                "",
-                &["Deployment web r/0"],
-                &[],
-                "",
-            ),
+            ("over the count", "r/1", "", &["Deployment web r/1"], &[], ""),
+            ("recorded as complete", "r/2", "r/2", &[], &[], ""),
+            ("recorded elsewhere", "", "", &["Deployment web done/2"], &[], ""),
+            ("completed set reused", "done/2", "", &[], &[], ""),
+            ("next set incomplete", "s/2", "r/2", &[web], &[], "s/2"),
+            ("invalid annotations", "r", "", &["Deployment web r/0"], &[], ""),
         ] {
             let state = state_for(own, completed, related, elsewhere);
             let sets: Vec<&str> = state.incomplete.iter().map(|it| &*it.set).collect();
@@ -256,7 +249,7 @@ mod tests {
         let expected = json!({FROZEN_BY: "r/4", CHANGE_SETS_TAKEN: "q/2"});
         assert_eq!(
             patch["metadata"]["annotations"], expected,
-            "what concerns it no more is forgotten"
+            "sets that no longer affect it are dropped"
         );
         machinery::patch::merge_patch(&mut subscription, patch);
         let mut again = Plan::default();

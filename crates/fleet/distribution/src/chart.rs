@@ -68,7 +68,7 @@ pub fn frozen(chart: &Value) -> Value {
 }
 
 /// Copies the part of a [`frozen`] chart's status that rendering needs into its stripped `content`.
-pub(crate) fn keep_resolutions(frozen: &Value, content: &mut Value) {
+pub(crate) fn copy_resolved_versions(frozen: &Value, content: &mut Value) {
     let versions = &frozen["status"][OVERRIDE_VERSIONS];
     if versions.as_object().is_some_and(|it| !it.is_empty()) {
         content["status"] = json!({OVERRIDE_VERSIONS: versions});

@@ -15,13 +15,13 @@ pub(crate) fn defaulted(object: &Value) -> Value {
         single: as_written,
         in_resource_list: as_written,
     };
-    let mut view = object.clone();
-    if protobuf::normalize(&mut view, quantities, Stage::Read).is_err() {
+    let mut filled = object.clone();
+    if protobuf::normalize(&mut filled, quantities, Stage::Read).is_err() {
         return object.clone();
     }
     let rules = strategy::for_resource(resource.group, resource.plural);
     for fill in [rules.default, rules.create].into_iter().flatten() {
-        fill(&mut view);
+        fill(&mut filled);
     }
     // These come from address allocation and default admission plugins.
     let extra = match (meta::api_version(object), meta::kind(object)) {
@@ -29,24 +29,24 @@ pub(crate) fn defaulted(object: &Value) -> Value {
         ("v1", "Pod") => json!({"serviceAccountName": "default", "tolerations": []}),
         _ => Value::Null,
     };
-    if let Some(spec) = view.get_mut("spec") {
+    if let Some(spec) = filled.get_mut("spec") {
         strategy::default_object(spec, extra);
     }
-    restore_dropped(&mut view, object);
-    view
+    restore_dropped(&mut filled, object);
+    filled
 }
 
 /// Puts back what normalization drops, such as `annotations: {}`.
-fn restore_dropped(view: &mut Value, object: &Value) {
-    match (view, object) {
-        (Value::Object(view), Value::Object(fields)) => {
+fn restore_dropped(filled: &mut Value, object: &Value) {
+    match (filled, object) {
+        (Value::Object(filled), Value::Object(fields)) => {
             for (key, field) in fields {
-                restore_dropped(view.entry(key).or_insert_with(|| field.clone()), field);
+                restore_dropped(filled.entry(key).or_insert_with(|| field.clone()), field);
             }
         }
-        (Value::Array(view), Value::Array(items)) => {
-            for (view, item) in view.iter_mut().zip(items) {
-                restore_dropped(view, item);
+        (Value::Array(filled), Value::Array(items)) => {
+            for (filled, item) in filled.iter_mut().zip(items) {
+                restore_dropped(filled, item);
             }
         }
         _ => {}

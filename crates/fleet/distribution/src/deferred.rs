@@ -343,9 +343,9 @@ impl Resolver<'_> {
 
     fn finish(self, record: &Record) -> EffectiveOverrides {
         let (base, mut effective) = (self.view.base, self.effective);
-        let dividing = self.view.overrides.localizations.iter();
-        let dividing = dividing.filter(|it| division::is_generated(it));
-        effective.localizations.extend(dividing.cloned());
+        let generated = self.view.overrides.localizations.iter();
+        let generated = generated.filter(|it| division::is_generated(it));
+        effective.localizations.extend(generated.cloned());
         let record = (!record.feeds.is_empty() || record.revision.is_some()).then(|| json!(record));
         let waiting = (!self.waiting.is_empty()).then(|| json!(self.waiting));
         // The Base is patched first, because a Secret that no Base references is deleted.
@@ -372,8 +372,8 @@ fn annotate<const N: usize>(object: &Value, values: [(&str, Option<Value>); N]) 
 /// Returns whether a Description was rendered with any revision of an override. A truncated list matches all.
 fn is_listed(description: &Value, policy: &Value) -> bool {
     let listed = meta::annotation(description, annotations::OVERRIDES).unwrap_or_default();
-    let title = overrides::display_name(policy);
-    listed.ends_with('…') || listed.split("; ").any(|it| it.split(" (").next() == Some(&title))
+    let name = overrides::display_name(policy);
+    listed.ends_with('…') || listed.split("; ").any(|it| it.split(" (").next() == Some(&name))
 }
 
 /// Returns the names of the Secrets that a Base references.

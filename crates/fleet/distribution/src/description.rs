@@ -247,7 +247,7 @@ mod tests {
             steps.push(match action {
                 Action::Create { .. } => "create".to_owned(),
                 Action::Patch { patch, .. } => format!("patch {}", patch["metadata"]),
-                Action::Apply { .. } => panic!("nothing is applied"),
+                Action::Apply { .. } => panic!("unexpected server-side apply"),
                 Action::Delete { target, .. } => format!("delete {}", target.name),
                 Action::Event { note, .. } => note.clone(),
             });
@@ -305,11 +305,11 @@ mod tests {
         deleted["metadata"]["deletionTimestamp"] = json!("x");
         meta::set_label(&mut fenced, FENCED, "true");
         for (case, clusters, stateful_feed, released) in [
-            ("silent", vec![cluster(Some("Unknown"))], Some(&feed), false),
-            ("silent without it", vec![cluster(Some("Unknown"))], None, true),
+            ("unreachable", vec![cluster(Some("Unknown"))], Some(&feed), false),
+            ("stateless", vec![cluster(Some("Unknown"))], None, true),
             ("fenced", vec![Arc::new(fenced)], Some(&feed), true),
             ("deleted", vec![Arc::new(deleted)], Some(&feed), true),
-            ("gone", vec![], Some(&feed), true),
+            ("no cluster", vec![], Some(&feed), true),
         ] {
             let plan = plan(&View {
                 description: &description,

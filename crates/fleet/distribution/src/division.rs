@@ -219,7 +219,7 @@ mod tests {
         }
         let unknown = |division| match division {
             Division::Unknown { reason, .. } => reason,
-            Division::Undivided | Division::Shares(_) => panic!("it is known"),
+            Division::Undivided | Division::Shares(_) => panic!("expected an unknown division"),
         };
         assert_eq!(
             unknown(for_cluster(
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(
             unknown(for_cluster(None, None, "ns-a")),
             None,
-            "an orphan keeps what it has"
+            "an orphaned Base is left unchanged"
         );
     }
 }

@@ -130,7 +130,7 @@ pub fn fuzz_services(bytes: &[u8]) {
         machinery::meta::name(&export),
     )];
     ids.extend(services::ServiceId::from_labels(&import));
-    let cluster_namespace = |_: &str| services::import::source_cluster(Some(&namespace), &clusters);
+    let source = |_: &str| services::import::source_cluster(Some(&namespace), &clusters);
     for id in &ids {
         for gate in [
             services::export::FeatureGate::On,
@@ -152,9 +152,9 @@ pub fn fuzz_services(bytes: &[u8]) {
             namespace: machinery::meta::namespace(&import),
             imports: &imports,
             slices: &slices,
-            source_cluster: &cluster_namespace,
+            source_cluster: &source,
             service: Some(&service),
         }));
-        drop(services::import::plan_conflicts(id, &slices, &cluster_namespace));
+        drop(services::import::plan_conflicts(id, &slices, &source));
     }
 }

@@ -251,32 +251,40 @@ mod tests {
 
     #[test]
     fn sums_a_replicas_requirements() {
-        assert_eq!(requirements(&json!({})).unwrap(), json!({}), "R1");
+        assert_eq!(requirements(&json!({})).unwrap(), json!({}), "no containers");
         let main = container(
             &json!({"memory": "256Mi", "cpu": "500m", "foo": "2"}),
             &json!({"memory": "384Mi", "cpu": "500m", "foo": "3"}),
         );
-        let r2 = json!({"resources": {"requests": {"memory": "256Mi", "cpu": "500m", "foo": "2"},
+        let base = json!({"resources": {"requests": {"memory": "256Mi", "cpu": "500m", "foo": "2"},
                                       "limits": {"memory": "384Mi", "cpu": "500m", "foo": "3"}}});
-        assert_eq!(requirements_for(std::slice::from_ref(&main), &[]), r2, "R2");
+        assert_eq!(
+            requirements_for(std::slice::from_ref(&main), &[]),
+            base,
+            "one container"
+        );
         let small = container(
             &json!({"memory": "1Mi", "bar": "1"}),
             &json!({"memory": "1Mi", "bar": "2"}),
         );
-        let mut r3 = r2.clone();
-        r3["resources"]["requests"]["bar"] = json!("1");
-        r3["resources"]["limits"]["bar"] = json!("2");
-        assert_eq!(requirements_for(std::slice::from_ref(&main), &[small]), r3, "R3");
+        let mut raised = base.clone();
+        raised["resources"]["requests"]["bar"] = json!("1");
+        raised["resources"]["limits"]["bar"] = json!("2");
+        assert_eq!(
+            requirements_for(std::slice::from_ref(&main), &[small]),
+            raised,
+            "small init"
+        );
         let large = container(
             &json!({"memory": "512Mi", "foo": "3"}),
             &json!({"memory": "512Mi", "foo": "4"}),
         );
-        let mut r4 = r2;
+        let mut maxed = base;
         for (field, foo) in [("requests", "3"), ("limits", "4")] {
-            r4["resources"][field]["memory"] = json!("512Mi");
-            r4["resources"][field]["foo"] = json!(foo);
+            maxed["resources"][field]["memory"] = json!("512Mi");
+            maxed["resources"][field]["foo"] = json!(foo);
         }
-        assert_eq!(requirements_for(&[main], &[large]), r4, "R4");
+        assert_eq!(requirements_for(&[main], &[large]), maxed, "large init");
         let both = container(
             &json!({"memory": "128Mi", "cpu": "500m"}),
             &json!({"memory": "256Mi", "cpu": "500m"}),
@@ -285,7 +293,7 @@ mod tests {
         assert_eq!(
             requirements_for(&[both, only_limits], &[]),
             json!({"resources": {"requests": {"memory": "256Mi", "cpu": "1"}, "limits": {"memory": "384Mi", "cpu": "1"}}}),
-            "R5"
+            "a missing request defaults to the limit"
         );
         assert!(
             requirements(&json!({"containers": [container(&json!({"cpu": "lots"}), &json!({}))]})).is_err()
@@ -298,12 +306,12 @@ mod tests {
         for kind in ["Deployment", "ReplicaSet", "StatefulSet"] {
             let feed = Feed::from_value(&json!({"apiVersion": "apps/v1", "kind": kind, "name": "x"}));
             let entry = entry(&feed, &object, &CustomKinds::default()).unwrap();
-            assert_eq!(entry["desiredReplicas"], 3, "R6 {kind}");
-            assert_eq!(entry["replicaJsonPath"], "/spec/replicas", "R6 {kind}");
+            assert_eq!(entry["desiredReplicas"], 3, "{kind}");
+            assert_eq!(entry["replicaJsonPath"], "/spec/replicas", "{kind}");
             assert_eq!(
                 entry["replicaRequirements"],
                 json!({"nodeSelector": {"a": "b"}}),
-                "R6 {kind}"
+                "{kind}"
             );
         }
         let feed = Feed::from_value(&json!({"apiVersion": "example.com/v1", "kind": "Shard", "name": "x"}));
@@ -357,7 +365,7 @@ mod tests {
         let listed = &patch["metadata"]["annotations"][annotations::STATEFUL];
         assert_eq!(
             *listed, "apps/v1/Deployment/x",
-            "the scheduler hears what may not run twice"
+            "stateful feeds are listed for the scheduler"
         );
         let absent = plan(&View {
             subscription: &subscription,

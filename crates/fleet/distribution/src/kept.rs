@@ -107,7 +107,7 @@ mod tests {
             ("not rendered", false, 2, true, Value::Null, true),
             ("not applied", true, 1, false, spec(&[]), true),
             ("being rendered", false, 2, true, spec(&[claim(true)]), false),
-            ("taken back", true, 1, false, spec(&[claim(false)]), false),
+            ("keep removed", true, 1, false, spec(&[claim(false)]), false),
         ] {
             let mut current = json!({"metadata": {"generation": 2}, "spec": spec(&[claim(rendered)]),
                 "status": {"phase": "Success", "observedGeneration": observed}});

@@ -116,7 +116,7 @@ pub fn hold(context: &MoveContext<'_>, division: Division) -> (Division, Vec<Hol
         let Some(current) = delivered(context.descriptions, &share.feed, &share.path) else {
             continue;
         };
-        if let Some(hold) = keep_divided(context, &share.feed, (share.replicas, current), min_available) {
+        if let Some(hold) = divided_hold(context, &share.feed, (share.replicas, current), min_available) {
             share.replicas = hold.kept;
             held.push(hold);
         }
@@ -140,7 +140,7 @@ pub fn holds_for_unbound(
         let feed = Feed::from_value(entry);
         let path = entry["replicaJsonPath"].as_str()?;
         let current = delivered(context.descriptions, &feed, path)?;
-        let held = keep_divided(context, &feed, (0, current), min_available)?;
+        let held = divided_hold(context, &feed, (0, current), min_available)?;
         // While the Base stays, so do all of its replicas.
         Some(Hold {
             kept: current,
@@ -150,7 +150,7 @@ pub fn holds_for_unbound(
     let objects = context.descriptions.iter().flat_map(|it| moves::objects(it));
     let others = objects.filter_map(|object| {
         let path = custom_kinds.paths(&Feed::from_object(&object), &object)?.replicas;
-        keep_undivided(context, (&object, &path), version, min_available)
+        undivided_hold(context, (&object, &path), version, min_available)
     });
     divided.chain(others).collect()
 }
@@ -160,7 +160,7 @@ pub fn holds_for_unbound(
 ///
 /// For example, 5 replicas that are replicated to two bound clusters make 10 desired. With `50%`, the unbound cluster
 /// keeps its 5 until the other two have 5 ready between them.
-fn keep_undivided(
+fn undivided_hold(
     context: &MoveContext<'_>,
     (object, path): (&Value, &str),
     version: &[(&Feed, &Value)],
@@ -222,7 +222,7 @@ fn keep_undivided(
         None => sum.saturating_add(current),
     };
     let ready = ready_elsewhere(context, feed, shares, &by_cluster);
-    let held = hold_back(
+    let held = minimum_hold(
         context,
         feed,
         (0, current),
@@ -240,7 +240,7 @@ fn shares<'a>(context: &MoveContext<'a>, feed: &Feed) -> Option<Vec<(&'a str, u6
 }
 
 /// Returns the hold for scaling a feed from `current` to `desired`, or `None` if it can scale immediately.
-fn keep_divided(
+fn divided_hold(
     context: &MoveContext<'_>,
     feed: &Feed,
     (desired, current): (u64, u64),
@@ -256,7 +256,7 @@ fn keep_divided(
     let min_available = min_available.resolve(context.desired(feed)?);
     let (shares, all) = (shares(context, feed)?, (context.all)());
     let ready = ready_elsewhere(context, feed, shares, &by_namespace(&all));
-    hold_back(context, feed, (desired, current), (min_available, ready))
+    minimum_hold(context, feed, (desired, current), (min_available, ready))
 }
 
 /// Returns the number of ready replicas in other clusters, each counted up to its share. A cluster with 5 ready
@@ -288,7 +288,7 @@ fn ready_elsewhere(
 
 /// Returns the hold that maintains the minimum. With 8 current replicas, a share of 2, a minimum of 8 and 5 ready
 /// elsewhere, the cluster keeps 8 - 5 = 3.
-fn hold_back(
+fn minimum_hold(
     context: &MoveContext<'_>,
     feed: &Feed,
     (desired, current): (u64, u64),
@@ -416,24 +416,24 @@ mod tests {
     #[test]
     fn shrinks_as_others_become_ready() {
         for (case, text, current, shares, ready, expected) in [
-            ("growing is never held", "100%", 2, [5, 5, 0], [0, 0, 0], 5),
-            ("nothing is ready elsewhere", "100%", 8, [2, 8, 0], [8, 0, 0], 8),
-            ("some are", "100%", 8, [2, 8, 0], [8, 5, 0], 5),
-            ("enough are", "100%", 8, [2, 8, 0], [8, 8, 0], 2),
-            ("a lower floor", "50%", 8, [2, 8, 0], [8, 0, 0], 5),
+            ("scaling up", "100%", 2, [5, 5, 0], [0, 0, 0], 5),
+            ("none ready elsewhere", "100%", 8, [2, 8, 0], [8, 0, 0], 8),
+            ("some ready", "100%", 8, [2, 8, 0], [8, 5, 0], 5),
+            ("enough ready", "100%", 8, [2, 8, 0], [8, 8, 0], 2),
+            ("lower minimum", "50%", 8, [2, 8, 0], [8, 0, 0], 5),
             ("a count", "3", 8, [2, 8, 0], [8, 0, 0], 3),
-            ("a count that holds already", "1", 8, [2, 8, 0], [8, 0, 0], 2),
-            ("more than is wanted", "99", 8, [2, 8, 0], [8, 0, 0], 8),
+            ("count already met", "1", 8, [2, 8, 0], [8, 0, 0], 2),
+            ("count above desired", "99", 8, [2, 8, 0], [8, 0, 0], 8),
             (
-                "what another is to lose does not count",
+                "surplus replicas elsewhere do not count",
                 "100%",
                 5,
                 [0, 0, 10],
                 [5, 5, 0],
                 5,
             ),
-            ("nonsense holds all", "many", 8, [2, 8, 0], [8, 0, 0], 8),
-            ("none", "0", 8, [2, 8, 0], [8, 0, 0], 2),
+            ("invalid means 100%", "many", 8, [2, 8, 0], [8, 0, 0], 8),
+            ("zero minimum", "0", 8, [2, 8, 0], [8, 0, 0], 2),
         ] {
             assert_eq!(
                 replicas_for_a(&subscription(text, shares), ready, Some(current)),
@@ -444,15 +444,11 @@ mod tests {
         assert_eq!(
             replicas_for_a(&subscription("100%", [2, 8, 0]), [0, 0, 0], None),
             2,
-            "what is new has nothing to keep"
+            "a newly bound cluster has no replicas to keep"
         );
         let mut plain = subscription("100%", [2, 8, 0]);
         plain["metadata"] = json!({});
-        assert_eq!(
-            replicas_for_a(&plain, [8, 0, 0], Some(8)),
-            2,
-            "nothing is declared"
-        );
+        assert_eq!(replicas_for_a(&plain, [8, 0, 0], Some(8)), 2, "no minimum");
     }
 
     /// In every step of a move, the ready replicas stay at or above the minimum, and the move completes.
@@ -468,7 +464,7 @@ mod tests {
                     rounds += 1;
                     assert!(
                         rounds < 100,
-                        "floor {min_available}: {ready:?} never becomes {target:?}"
+                        "minimum {min_available}: {ready:?} never becomes {target:?}"
                     );
                     let subscription = subscription(&text, target);
                     for (current, namespace) in current.iter_mut().zip(["ns-a", "ns-b", "ns-c"]) {
@@ -485,7 +481,7 @@ mod tests {
                     let sum: u64 = ready.iter().sum();
                     assert!(
                         sum >= min_available,
-                        "floor {min_available}: {ready:?} on the way to {target:?}"
+                        "minimum {min_available}: {ready:?} on the way to {target:?}"
                     );
                 }
             }
@@ -496,11 +492,11 @@ mod tests {
     #[test]
     fn ignores_replicas_of_an_unready_cluster() {
         for (case, shares, ready, lost, expected) in [
-            ("all are heard of", [2, 4, 4], [8, 4, 4], "", 2),
-            ("one is not", [2, 4, 4], [8, 4, 4], "ns-c", 4),
-            ("none is to have anything there", [2, 8, 0], [8, 8, 4], "ns-c", 2),
-            ("the only other", [2, 8, 0], [8, 8, 0], "ns-b", 8),
-            ("itself", [2, 8, 0], [8, 8, 0], "ns-a", 2),
+            ("all clusters ready", [2, 4, 4], [8, 4, 4], "", 2),
+            ("one unready", [2, 4, 4], [8, 4, 4], "ns-c", 4),
+            ("unready without a share", [2, 8, 0], [8, 8, 4], "ns-c", 2),
+            ("only target unready", [2, 8, 0], [8, 8, 0], "ns-b", 8),
+            ("source unready", [2, 8, 0], [8, 8, 0], "ns-a", 2),
         ] {
             let subscription = subscription("80%", shares);
             assert_eq!(
@@ -544,7 +540,7 @@ mod tests {
     fn keeps_undivided_workloads_until_ready_elsewhere() {
         for (case, text, kind, bound, ready, expected) in [
             (
-                "not there yet",
+                "none ready yet",
                 "1",
                 "Deployment",
                 &["ns-b/b"][..],
@@ -552,16 +548,9 @@ mod tests {
                 Some((0, 1)),
             ),
             ("enough", "1", "Deployment", &["ns-b/b"], 1, None),
+            ("percentage", "50%", "Deployment", &["ns-b/b"], 2, Some((2, 3))),
             (
-                "a share of them",
-                "50%",
-                "Deployment",
-                &["ns-b/b"],
-                2,
-                Some((2, 3)),
-            ),
-            (
-                "of two",
+                "two bound clusters",
                 "50%",
                 "Deployment",
                 &["ns-b/b", "ns-c/c"],
@@ -569,9 +558,9 @@ mod tests {
                 Some((4, 5)),
             ),
             ("all", "100%", "Deployment", &["ns-b/b"], 5, None),
-            ("nobody takes over", "1", "Deployment", &[], 0, Some((0, 1))),
-            ("nothing is declared", "0", "Deployment", &["ns-b/b"], 0, None),
-            ("it may not run twice", "1", "StatefulSet", &["ns-b/b"], 0, None),
+            ("no bound cluster", "1", "Deployment", &[], 0, Some((0, 1))),
+            ("no minimum", "0", "Deployment", &["ns-b/b"], 0, None),
+            ("stateful workload", "1", "StatefulSet", &["ns-b/b"], 0, None),
             ("no replicas", "1", "DaemonSet", &["ns-b/b"], 0, None),
         ] {
             let mut feed = json!({"apiVersion": "apps/v1", "kind": kind, "namespace": "shop", "name": "web"});
@@ -602,7 +591,7 @@ mod tests {
 
     /// Returns whether cluster a, which runs 2 of the 6 replicas of `old`, keeps its Base when only b is bound and the
     /// only feed is `listed`.
-    fn is_kept(strategy: &str, kind: &str, listed: &str, ready: u64, b: Option<Workload<'_>>) -> bool {
+    fn is_kept(strategy: &str, kind: &str, listed: &str, ready: u64, in_b: Option<Workload<'_>>) -> bool {
         let (api_version, kind) = kind.rsplit_once('/').unwrap();
         let object = |name: &str, replicas: u64| json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": {"replicas": replicas}});
         let feed = |name: &str| Feed::from_object(&object(name, 0));
@@ -616,7 +605,7 @@ mod tests {
             )
         };
         let mut all = vec![description("a", ("old", 2, ready))];
-        all.extend(b.map(|workload| description("b", workload)));
+        all.extend(in_b.map(|workload| description("b", workload)));
         let mut entry = feed(listed).to_value();
         let mut subscription = json!({"metadata": {"annotations": {MIN_AVAILABLE: "100%"}},
             "spec": {"schedulingStrategy": strategy, "feeds": [entry]}, "status": {"bindingClusters": ["b/b"]}});
@@ -703,7 +692,7 @@ mod tests {
             assert_eq!(text.parse::<MinAvailable>().ok(), expected, "{text:?}");
         }
         let validation_error = MinAvailable::validation_error(&subscription("x", [0; 3]));
-        let validation_error = validation_error.expect("it is none").to_string();
+        let validation_error = validation_error.expect("the value is invalid").to_string();
         assert!(
             validation_error.contains(MIN_AVAILABLE)
                 && validation_error.contains("\"x\"")

@@ -1,4 +1,4 @@
-//! Tests of overrides: the cases O1 to O8 of the compatibility facts, and the behaviour that those leave unspecified.
+//! Tests of applying Localizations and Globalizations to manifests and charts.
 
 use serde_json::json;
 
@@ -307,7 +307,7 @@ fn orders_globalizations_before_localizations() {
     assert_eq!(
         applied.to_string(),
         "Localization ns/here; Localization ns/g; Localization ns/l",
-        "the builder calls all of them Localizations"
+        "the test helper gives every policy the kind Localization"
     );
 }
 

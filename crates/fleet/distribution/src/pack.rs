@@ -373,24 +373,24 @@ mod tests {
         };
         let large = || secret(&"x".repeat(100_000));
         for (case, item, cluster, expected) in [
-            ("the agent", secret("1"), cluster("agent", "Pull"), "agent 1"),
-            ("the parent", secret("1"), cluster("agent", "Push"), "parent 2"),
-            ("a large one", large(), cluster("agent", "Pull"), "agent 3"),
+            ("pull mode", secret("1"), cluster("agent", "Pull"), "agent 1"),
+            ("push mode", secret("1"), cluster("agent", "Push"), "parent 2"),
+            ("large Secret", large(), cluster("agent", "Pull"), "agent 3"),
             (
                 "an agent without a key",
                 secret("1"),
                 cluster("", "Push"),
                 "clear",
             ),
-            ("a large one in clear", large(), cluster("", "Pull"), "clear"),
+            ("large, no key", large(), cluster("", "Pull"), "clear"),
             (
-                "an agent of another kind",
+                "a third-party agent",
                 secret("1"),
                 json!({"status": {"lastObservedTime": "2026-01-01T00:00:00Z"}}),
                 "clear",
             ),
             (
-                "no Secret",
+                "not a Secret",
                 config_map("a", 10),
                 cluster("agent", "Pull"),
                 "clear",
@@ -413,7 +413,7 @@ mod tests {
                 format!("Secret shop/s cannot be encrypted for its cluster: {expected}")
             );
             let packed = pack(vec![config_map("a", 10)], cluster.as_ref(), None, &packing).unwrap();
-            assert_eq!(seal_of(&packed), "clear", "what is no Secret goes out");
+            assert_eq!(seal_of(&packed), "clear", "other kinds need no key");
         }
     }
 
@@ -468,7 +468,7 @@ mod tests {
         let current = json!({"spec": {"raw": before.raw}});
         for (case, current, rejected_size, sizes, expected, too_large) in [
             (
-                "nobody has refused",
+                "no size was rejected",
                 None,
                 None,
                 &[("a", 10), ("b", 9_000)][..],
@@ -476,7 +476,7 @@ mod tests {
                 0,
             ),
             (
-                "there is room",
+                "below the rejected size",
                 None,
                 Some(20_000),
                 &[("a", 10), ("b", 9_000)],
@@ -492,7 +492,7 @@ mod tests {
                 1,
             ),
             (
-                "it stays as it was",
+                "the previous entry is kept",
                 Some(&current),
                 Some(9_000),
                 &[("a", 11), ("b", 9_000)],
@@ -500,7 +500,7 @@ mod tests {
                 1,
             ),
             (
-                "the two largest",
+                "the two largest are left out",
                 None,
                 Some(9_000),
                 &[("a", 10), ("b", 9_000), ("c", 8_000)],
@@ -516,7 +516,7 @@ mod tests {
             );
             let again = json!({"spec": {"raw": packed.raw.clone()}});
             let again = pack(config_maps(sizes), None, Some(&again), &packing(rejected_size)).unwrap();
-            assert_eq!(again.raw, packed.raw, "{case}: nothing more to write");
+            assert_eq!(again.raw, packed.raw, "{case}: not idempotent");
         }
         let packed = pack(config_maps(&[("b", 9_000)]), None, None, &packing(Some(9_000))).unwrap();
         let reason = packed.too_large[0].to_string();
@@ -551,7 +551,7 @@ mod tests {
                 1,
             ),
             (
-                "in two pieces",
+                "two chunks",
                 vec![config_map("a", 1_000_000)],
                 Some(supporting_cluster()),
                 &storing,
@@ -559,7 +559,7 @@ mod tests {
                 2,
             ),
             (
-                "an agent of another kind",
+                "a third-party agent",
                 vec![config_map("a", 40_000)],
                 Some(json!({"status": {}})),
                 &storing,
@@ -575,7 +575,7 @@ mod tests {
                 0,
             ),
             (
-                "others read in it",
+                "must be inline",
                 vec![workload],
                 Some(supporting_cluster()),
                 &storing,
@@ -583,7 +583,7 @@ mod tests {
                 0,
             ),
             (
-                "nowhere to store",
+                "no payload store",
                 vec![config_map("a", 40_000)],
                 Some(supporting_cluster()),
                 &Packing::default(),

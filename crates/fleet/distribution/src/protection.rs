@@ -117,8 +117,8 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
 /// remove stale ones. A terminating Base counts until its cluster has deleted the objects. Above the limit,
 /// Subscriptions take precedence, and then existing labels.
 fn labels(view: &View<'_>) -> Map<String, Value> {
-    let own_feed = Feed::from_template(view.template);
-    let using = view.bases.iter().filter(|base| uses(base, own_feed.as_ref()));
+    let target = Feed::from_template(view.template);
+    let using = view.bases.iter().filter(|base| uses(base, target.as_ref()));
     let mut users = BTreeMap::new();
     for base in using {
         if let Some(subscription) = meta::label(base, labels::SUBSCRIPTION_UID).filter(|uid| !uid.is_empty())
@@ -145,17 +145,17 @@ fn labels(view: &View<'_>) -> Map<String, Value> {
 
 /// Returns whether an object lists the template among its feeds.
 fn uses(object: &Value, template: Option<&Feed>) -> bool {
-    template.is_some_and(|own_feed| {
+    template.is_some_and(|target| {
         Feed::all_from_spec(object)
             .iter()
-            .any(|feed| feed.is_same(own_feed))
+            .any(|feed| feed.is_same(target))
     })
 }
 
 /// Returns the Subscriptions that use the template and are not terminating.
 fn users<'a>(view: &View<'a>) -> Vec<&'a Arc<Value>> {
-    let own_feed = Feed::from_template(view.template);
-    let using = |it: &&Arc<Value>| !meta::is_deleting(it) && uses(it, own_feed.as_ref());
+    let target = Feed::from_template(view.template);
+    let using = |it: &&Arc<Value>| !meta::is_deleting(it) && uses(it, target.as_ref());
     view.subscriptions.iter().filter(using).collect()
 }
 
@@ -165,13 +165,13 @@ fn name(object: &Value) -> String {
 
 /// Returns the patch that removes a template from a Subscription's feeds.
 fn remove_feed(subscription: &Value, template: &Value) -> Action {
-    let own_feed = Feed::from_template(template);
+    let target = Feed::from_template(template);
     let others: Vec<&Value> = apps::feeds(subscription)
         .iter()
         .filter(|feed| {
-            !own_feed
+            !target
                 .as_ref()
-                .is_some_and(|own_feed| Feed::from_value(feed).is_same(own_feed))
+                .is_some_and(|target| Feed::from_value(feed).is_same(target))
         })
         .collect();
     let patch = json!({
@@ -316,12 +316,12 @@ mod tests {
         assert_eq!(
             reconcile(&bases),
             (0, LABELS_LIMIT - 4, 4),
-            "others come: nothing is written"
+            "new Bases over the limit cause no write"
         );
         assert_eq!(
             reconcile(&bases[200..]),
             (1, LABELS_LIMIT - 4, 4),
-            "some go: others take their places"
+            "labels of deleted Bases are replaced"
         );
         assert_eq!(reconcile(&bases[..2]), (1, 2, 2));
     }
@@ -351,7 +351,7 @@ mod tests {
             bases: &[],
             in_use: InUse::Protect,
         });
-        assert!(!again.has_writes(), "said once");
+        assert!(!again.has_writes(), "the annotation is written once");
         let unused = plan(&View {
             template: &template,
             subscriptions: &subscriptions[2..],

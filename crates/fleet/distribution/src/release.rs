@@ -337,7 +337,7 @@ mod tests {
 
         put_description(&mut world, &[(mysql(), "a: 2"), (chart("web", &secret), "")]);
         let Next::Blocked(message) = reconcile(&world).next else {
-            panic!("it waits")
+            panic!("expected a blocked plan")
         };
         assert!(message.contains("app-x7k2p-helm-foo-web"), "{message}");
         world.release(
@@ -419,7 +419,7 @@ mod tests {
         let plan = reconcile(&world);
         assert!(!plan.has_writes());
         let Next::Blocked(message) = plan.next else {
-            panic!("it is refused")
+            panic!("expected a blocked plan")
         };
         assert!(
             message.starts_with("spec.charts[1]: ") && message.contains("charts[0]"),
@@ -439,7 +439,7 @@ mod tests {
             assert!(!plan.has_writes());
             world.apply(&plan);
             let Next::Blocked(message) = plan.next else {
-                panic!("{field} is taken")
+                panic!("invalid {field} was accepted")
             };
             (world.events.pop().unwrap(), message)
         };

@@ -248,23 +248,23 @@ mod tests {
         let wait = SchedulerWaits::default().check("u", &view, || true, Duration::ZERO);
         wait.map(|(it, _)| match it {
             WaitReason::Undivided(_) => "undivided",
-            WaitReason::Stale(_) => "unanswered",
-            WaitReason::Partial(_) => "short",
+            WaitReason::Stale(_) => "stale",
+            WaitReason::Partial(_) => "partial",
         })
     }
 
     #[test]
     fn waits_until_the_division_matches_its_inputs() {
-        let unanswered = Some("unanswered");
+        let stale = Some("stale");
         for (case, kind, shares, desired, template, expected) in [
-            ("as wanted", "Static", json!([5, 5]), 10, Some(10), None),
+            ("up to date", "Static", json!([5, 5]), 10, Some(10), None),
             (
                 "the inventory is behind",
                 "Static",
                 json!([5, 5]),
                 10,
                 Some(5),
-                unanswered,
+                stale,
             ),
             (
                 "the division is behind",
@@ -272,29 +272,22 @@ mod tests {
                 json!([5, 5]),
                 5,
                 Some(5),
-                unanswered,
+                stale,
             ),
             ("all in one", "Static", json!([5, 0]), 5, Some(5), None),
-            ("another's inventory", "Static", json!([5, 5]), 10, None, None),
-            ("too few", "Static", json!([5, 4]), 10, Some(10), unanswered),
+            ("foreign inventory", "Static", json!([5, 5]), 10, None, None),
+            ("too few", "Static", json!([5, 4]), 10, Some(10), stale),
             (
-                "no room, perhaps",
+                "dynamic, too few",
                 "Dynamic",
                 json!([5, 4]),
                 10,
                 Some(10),
-                Some("short"),
+                Some("partial"),
             ),
+            ("dynamic, too many", "Dynamic", json!([5, 6]), 10, Some(10), stale),
             (
-                "too many by room",
-                "Dynamic",
-                json!([5, 6]),
-                10,
-                Some(10),
-                unanswered,
-            ),
-            (
-                "a feed that was whole",
+                "a feed without shares",
                 "Static",
                 json!([]),
                 10,
@@ -310,26 +303,22 @@ mod tests {
         }
         let mut edited = subscription("Static", &json!([5, 5]));
         edited["spec"]["priority"] = json!(7);
-        assert_eq!(wait_for(&edited, 10, Some(10)), unanswered, "the spec was edited");
+        assert_eq!(wait_for(&edited, 10, Some(10)), stale, "the spec was edited");
         edited["spec"]["schedulingStrategy"] = json!("Replication");
-        assert_eq!(
-            wait_for(&edited, 10, Some(10)),
-            unanswered,
-            "the strategy was edited"
-        );
+        assert_eq!(wait_for(&edited, 10, Some(10)), stale, "the strategy was edited");
         edited["status"]["specHash"] = json!(spec_hash::compute(&edited["spec"]));
-        assert_eq!(wait_for(&edited, 7, Some(8)), None, "numbers are of no matter");
+        assert_eq!(wait_for(&edited, 7, Some(8)), None, "replication ignores counts");
         let mut without_hash = subscription("Static", &json!([5, 5]));
         without_hash["spec"]["priority"] = json!(7);
         without_hash["status"]["specHash"] = Value::Null;
         assert_eq!(
             wait_for(&without_hash, 10, Some(10)),
             None,
-            "the scheduler tells no hash"
+            "the scheduler reports no hash"
         );
         let mut undivided = subscription("Static", &json!([5, 5]));
         undivided["status"]["replicas"] = json!({});
-        assert_eq!(wait_for(&undivided, 10, Some(9)), None, "nobody has a weight");
+        assert_eq!(wait_for(&undivided, 10, Some(9)), None, "all weights are 0");
     }
 
     #[test]
@@ -346,20 +335,20 @@ mod tests {
             let wait = tracker.check("u", &view, || true, at(now));
             wait.map(|(_, remaining)| remaining.as_secs())
         };
-        let fixed = subscription("Static", &json!([5, 5]));
-        assert_eq!(wait_for(&fixed, 10, 0), None);
-        assert_eq!(wait_for(&fixed, 5, 100), Some(30), "a new question");
-        assert_eq!(wait_for(&fixed, 5, 110), Some(20));
-        assert_eq!(wait_for(&fixed, 5, 130), None, "no answer");
-        assert_eq!(wait_for(&fixed, 5, 1_000), None, "the same question");
-        assert_eq!(wait_for(&fixed, 6, 1_000), Some(30));
+        let even = subscription("Static", &json!([5, 5]));
+        assert_eq!(wait_for(&even, 10, 0), None);
+        assert_eq!(wait_for(&even, 5, 100), Some(30), "inputs changed");
+        assert_eq!(wait_for(&even, 5, 110), Some(20));
+        assert_eq!(wait_for(&even, 5, 130), None, "timed out");
+        assert_eq!(wait_for(&even, 5, 1_000), None, "inputs unchanged");
+        assert_eq!(wait_for(&even, 6, 1_000), Some(30));
         let short = subscription("Dynamic", &json!([5, 4]));
         assert_eq!(wait_for(&short, 12, 2_000), Some(30));
         let shorter = subscription("Dynamic", &json!([5, 5]));
         assert_eq!(
             wait_for(&shorter, 12, 2_001),
             None,
-            "that was the answer: there is no more room"
+            "a new partial result is final"
         );
         let less = subscription("Static", &json!([5, 4]));
         assert_eq!(wait_for(&less, 12, 3_000), Some(30));
@@ -367,14 +356,14 @@ mod tests {
         assert_eq!(
             wait_for(&lesser, 12, 3_001),
             Some(29),
-            "an answer to something else"
+            "a new result that is still stale keeps waiting"
         );
     }
 
     #[test]
     fn the_first_placement_waits_only_for_a_share() {
         for (case, kind, shares, desired, expected) in [
-            ("no room for all", "Dynamic", json!([3, 2]), 6, None),
+            ("short of capacity", "Dynamic", json!([3, 2]), 6, None),
             ("scaled meanwhile", "Static", json!([3, 3]), 8, None),
             ("no share is known", "Static", json!([]), 6, Some(30)),
         ] {
@@ -411,10 +400,10 @@ mod tests {
         for (case, priority, hash, is_delivered, now, expected) in [
             ("the first placement", 1, 77, false, 0, None),
             ("an edit", 2, 77, true, 100, Some(30)),
-            ("it has decided", 2, 78, true, 101, None),
+            ("new hash", 2, 78, true, 101, None),
             ("another edit", 3, 78, true, 200, Some(30)),
-            ("it says nothing new", 3, 78, true, 230, None),
-            ("nor is it asked to", 3, 78, true, 300, None),
+            ("timed out", 3, 78, true, 230, None),
+            ("after the timeout", 3, 78, true, 300, None),
         ] {
             subscription["spec"]["priority"] = json!(priority);
             subscription["status"]["specHash"] = json!(hash);

@@ -163,7 +163,7 @@ mod tests {
             assert!(machinery::names::is_dns1035_label(name).is_ok(), "{name}");
         }
         let distinct: std::collections::BTreeSet<_> = names.iter().collect();
-        assert_eq!(distinct.len(), names.len(), "what is cut off still counts");
+        assert_eq!(distinct.len(), names.len(), "truncated names stay distinct");
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_needs_kubernetes_1_21() {
+    fn requires_kubernetes_1_21() {
         for (version, expected) in [
             ("v1.21.0-beta.1", true),
             ("v1.21.0", true),

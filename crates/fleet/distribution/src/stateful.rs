@@ -275,7 +275,7 @@ mod tests {
             };
             let templates = [(&Feed::from_value(&feed(kind)), &Value::Null)];
             let (Division::Shares(shares), _) = delay(&context, &templates, division) else {
-                panic!("it is divided")
+                panic!("expected shares")
             };
             shares[0].replicas
         })
@@ -294,56 +294,56 @@ mod tests {
                 [5, 5, 0],
             ),
             (
-                "the giver has not heard",
+                "source not updated yet",
                 [2, 8, 0],
                 [Some((5, 5)), Some((5, 5)), none],
                 "",
                 [2, 5, 0],
             ),
             (
-                "the giver was told",
+                "source updated, still running",
                 [2, 8, 0],
                 [Some((2, 5)), Some((5, 5)), none],
                 "",
                 [2, 5, 0],
             ),
             (
-                "the giver has begun",
+                "source scaling down",
                 [2, 8, 0],
                 [Some((2, 4)), Some((5, 5)), none],
                 "",
                 [2, 6, 0],
             ),
             (
-                "the giver is done",
+                "source scaled down",
                 [2, 8, 0],
                 [Some((2, 2)), Some((5, 5)), none],
                 "",
                 [2, 8, 0],
             ),
             (
-                "two take",
+                "two targets, none free",
                 [0, 6, 4],
                 [Some((0, 6)), Some((4, 4)), none],
                 "",
                 [0, 4, 0],
             ),
             (
-                "the first takes first",
+                "granted in binding order",
                 [0, 6, 4],
                 [Some((0, 3)), Some((4, 4)), none],
                 "",
                 [0, 6, 1],
             ),
             (
-                "what was taken is taken",
+                "earlier grants count",
                 [0, 6, 4],
                 [Some((0, 3)), Some((6, 4)), none],
                 "",
                 [0, 6, 1],
             ),
             (
-                "a cluster that is lost",
+                "source fenced",
                 [0, 10, 0],
                 [Some((5, 5)), Some((5, 5)), none],
                 "a",
@@ -366,7 +366,7 @@ mod tests {
 
     /// In every step of a move, at most the desired replicas run, and the move completes.
     #[test]
-    fn a_move_never_runs_anything_twice() {
+    fn a_move_never_exceeds_the_desired_count() {
         for kind in KINDS {
             for target in [[0_u64, 10, 0], [5, 5, 0], [1, 2, 7], [0, 0, 10]] {
                 let mut states: [State; 3] = [Some((8, 8)), Some((2, 2)), None];

@@ -67,7 +67,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         return plan;
     }
     // Agents report this on their Descriptions, which users rarely read.
-    for message in unexecuted(view.descriptions) {
+    for message in missing_helm(view.descriptions) {
         plan.push(Action::warning(
             subscription,
             reasons::CHARTS_NOT_EXECUTED,
@@ -442,19 +442,19 @@ fn object_count(feeds: &[Feed]) -> usize {
 }
 
 /// Returns the distinct messages of deployers that have no `helm` binary.
-fn unexecuted(descriptions: &[Arc<ReplicaCounts>]) -> BTreeSet<&str> {
-    let is_unexecuted = |description: &Value| {
+fn missing_helm(descriptions: &[Arc<ReplicaCounts>]) -> BTreeSet<&str> {
+    let lacks_helm = |description: &Value| {
         let mut conditions = description["status"]["conditions"]
             .as_array()
             .into_iter()
             .flatten();
         conditions.any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED)
     };
-    let unexecuted = descriptions
+    let affected = descriptions
         .iter()
         .map(|it| it.description())
-        .filter(|it| is_unexecuted(it));
-    unexecuted
+        .filter(|it| lacks_helm(it));
+    affected
         .filter_map(|it| it["status"]["reason"].as_str())
         .collect()
 }

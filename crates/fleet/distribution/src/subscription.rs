@@ -176,7 +176,7 @@ fn new_base(view: &View<'_>, cluster_namespace: &Value) -> Value {
             names::base_name(meta::name(subscription), &suffix)
         })
         .find(|name| !(view.is_taken)(namespace, name))
-        .expect("names never run out");
+        .expect("the range is unbounded");
     let mut base = json!({
         "apiVersion": apps::BASES.api_version(), "kind": apps::BASES.kind,
         "metadata": {

@@ -101,7 +101,7 @@ fn warns_about_missing_feeds() {
     world.events.clear();
     for expected in [&["NonexistentNamespace"][..], &[]] {
         let plan = reconcile(&world);
-        assert!(!plan.has_writes(), "an event is nothing to write");
+        assert!(!plan.has_writes(), "events do not count as writes");
         world.apply(&plan);
         assert_eq!(std::mem::take(&mut world.events), expected);
         add_template(&mut world, "Namespace", "missing");
@@ -206,7 +206,7 @@ fn waits_for_a_terminating_base_before_creating_another() {
     subscribe(&mut world, &["a"]);
     assert!(
         !reconcile(&world).has_writes(),
-        "the old one still holds objects in the cluster"
+        "the terminating Base still has objects in the cluster"
     );
     let name = meta::name(&world.list(&apps::BASES)[0]).to_owned();
     world.release(&apps::BASES, "ns-a", &name, finalizers::APP);

@@ -170,7 +170,7 @@ mod tests {
                 &CustomKinds::default(),
                 division,
             );
-            assert!(division.share(&map).is_none(), "it has no replicas");
+            assert!(division.share(&map).is_none(), "a ConfigMap has no replicas");
             division.share(&api).map(|share| share.replicas)
         })
     }
@@ -189,7 +189,7 @@ mod tests {
         let none = json!({});
         for (case, strategy, current, listed, replicas, expected) in [
             (
-                "dropped while they wait",
+                "feed dropped before their wave",
                 "Dividing",
                 [Some(4), Some(3), Some(3)],
                 vec![web.clone()],
@@ -197,7 +197,7 @@ mod tests {
                 [Some(4), Some(3), Some(3)],
             ),
             (
-                "one comes back",
+                "one cluster rolls back",
                 "Dividing",
                 [None, Some(3), Some(3)],
                 vec![web.clone()],
@@ -205,7 +205,7 @@ mod tests {
                 [Some(4), Some(3), Some(3)],
             ),
             (
-                "all come back",
+                "all clusters roll back",
                 "Dividing",
                 [None; 3],
                 vec![web.clone()],
@@ -213,7 +213,7 @@ mod tests {
                 [Some(4), Some(3), Some(3)],
             ),
             (
-                "one joins",
+                "a cluster joins",
                 "Dividing",
                 [Some(5), Some(5), None],
                 vec![web.clone()],
@@ -221,7 +221,7 @@ mod tests {
                 [Some(5), Some(5), Some(0)],
             ),
             (
-                "nothing is left to divide",
+                "no divisible feed remains",
                 "Dividing",
                 [Some(4), Some(6), None],
                 vec![map],
@@ -229,7 +229,7 @@ mod tests {
                 [Some(4), Some(6), Some(0)],
             ),
             (
-                "no answer about a new one",
+                "new feed not divided yet",
                 "Dividing",
                 [None; 3],
                 vec![web.clone(), api.clone()],
@@ -237,7 +237,7 @@ mod tests {
                 [Some(4), Some(3), Some(3)],
             ),
             (
-                "nobody has a weight",
+                "all weights are 0",
                 "Dividing",
                 [None; 3],
                 vec![web, api],
@@ -245,7 +245,7 @@ mod tests {
                 [None; 3],
             ),
             (
-                "whole objects",
+                "replication",
                 "Replication",
                 [Some(4), None, None],
                 vec![],

@@ -158,8 +158,8 @@ impl Version {
         let uid = meta::uid(subscription);
         let index = Index::load(name, subscription, secret)?;
         let load_all = |pieces: &[String]| -> Result<Vec<Arc<Value>>, LoadError> {
-            let load_all = |piece: &String| unpack(piece, uid, secret).map(Arc::new);
-            pieces.iter().map(load_all).collect()
+            let load = |piece: &String| unpack(piece, uid, secret).map(Arc::new);
+            pieces.iter().map(load).collect()
         };
         Ok(Self {
             name: name.to_owned(),
@@ -298,7 +298,7 @@ fn content_of(template: &Value) -> Value {
         let mut chart = frozen.clone();
         overrides::strip(&mut chart);
         overrides::strip_chart(&mut chart);
-        chart::keep_resolutions(&frozen, &mut chart);
+        chart::copy_resolved_versions(&frozen, &mut chart);
         return chart;
     }
     json!({

@@ -118,16 +118,12 @@ fn the_name_depends_only_on_the_content() {
     let mut placed = app.clone();
     placed["spec"]["subscribers"] = json!([{"clusterAffinity": {}}]);
     placed["metadata"]["resourceVersion"] = json!("8");
-    assert_eq!(name(&placed, "1", &[Arc::clone(&policy)]), base, "where it goes");
+    assert_eq!(name(&placed, "1", &[Arc::clone(&policy)]), base, "subscribers");
     let mut again = Value::clone(&policy);
     again["metadata"]["creationTimestamp"] = json!("2027-01-01T00:00:00Z");
     again["metadata"]["uid"] = json!("other");
     again["spec"]["overridePolicy"] = json!("ApplyLater");
-    assert_eq!(
-        name(&app, "1", &[Arc::new(again)]),
-        base,
-        "the same policy, made again"
-    );
+    assert_eq!(name(&app, "1", &[Arc::new(again)]), base, "a recreated policy");
     let mut elsewhere = Value::clone(&policy);
     elsewhere["spec"]["feed"]["name"] = json!("of-somebody-else");
     assert_eq!(
@@ -178,7 +174,7 @@ fn rejects_missing_or_corrupt_pieces() {
     assert_eq!(
         Version::load(one.name(), &subscription("v", &["a"]), &get),
         Err(LoadError::Corrupt(own.clone())),
-        "another Subscription's is not given out"
+        "another Subscription's version is rejected"
     );
     for (case, data) in [
         ("other content", secret::encode(pack(&json!({"feeds": []})))),

@@ -70,7 +70,7 @@ impl World {
     pub(crate) fn delete(&mut self, resource: &ApiResource, namespace: &str, name: &str) {
         let mut object = Value::clone(
             self.get(resource, namespace, name)
-                .expect("what is deleted exists"),
+                .expect("the object to delete exists"),
         );
         object["metadata"]["deletionTimestamp"] = json!("2026-01-02T00:00:00Z");
         self.put(resource, object);
@@ -80,7 +80,7 @@ impl World {
     pub(crate) fn release(&mut self, resource: &ApiResource, namespace: &str, name: &str, finalizer: &str) {
         let mut object = Value::clone(
             self.get(resource, namespace, name)
-                .expect("what is released exists"),
+                .expect("the object to finalize exists"),
         );
         meta::remove_finalizer(&mut object, finalizer);
         self.put(resource, object);
@@ -103,12 +103,12 @@ impl World {
                 } => {
                     let current = self
                         .get(resource, &target.namespace, &target.name)
-                        .expect("what is patched exists");
+                        .expect("the object to patch exists");
                     if let Some(version) = patch["metadata"]["resourceVersion"].as_str() {
                         assert_eq!(
                             version,
                             meta::resource_version(current),
-                            "planned from an old state"
+                            "resourceVersion conflict"
                         );
                     }
                     let mut object = Value::clone(current);
@@ -118,7 +118,7 @@ impl World {
                     }
                     self.put(resource, object);
                 }
-                Action::Apply { .. } => panic!("nothing is applied"),
+                Action::Apply { .. } => panic!("unexpected server-side apply"),
                 Action::Delete { resource, target } => self.delete(resource, &target.namespace, &target.name),
                 Action::Event { reason, .. } => self.events.push(reason.clone()),
             }

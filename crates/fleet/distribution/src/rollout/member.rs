@@ -54,9 +54,9 @@ impl Member {
         let mut bases: BTreeMap<&str, &Arc<Value>> = BTreeMap::new();
         for base in all_bases.iter().filter(|it| !meta::is_deleting(it)) {
             // If there are several Bases, which should not happen, the newest wins, as in the Subscription's plan.
-            let age = |it: &Value| (meta::creation_timestamp(it).to_owned(), meta::name(it).to_owned());
+            let created = |it: &Value| (meta::creation_timestamp(it).to_owned(), meta::name(it).to_owned());
             let newest = bases.entry(meta::namespace(base)).or_insert(base);
-            if age(newest) < age(base) {
+            if created(newest) < created(base) {
                 *newest = base;
             }
         }

@@ -98,8 +98,8 @@ impl Reconciler<'_> {
         self.events.push(Action::warning(self.rollout, reason, note));
     }
 
-    pub(super) fn emit(&mut self, reason: &str, emit: String) {
-        self.events.push(Action::normal(self.rollout, reason, emit));
+    pub(super) fn emit(&mut self, reason: &str, note: String) {
+        self.events.push(Action::normal(self.rollout, reason, note));
     }
 
     /// Forgets versions whose Secrets were deleted, because they cannot be rolled back to. An unknown target belongs to

@@ -144,7 +144,7 @@ impl Spec {
                 }
             })
             .find(|name| waves.iter().all(|wave| wave.name != *name))
-            .expect("names never run out");
+            .expect("the range is unbounded");
         waves.push(Wave {
             name,
             selection: Selection::Rest,

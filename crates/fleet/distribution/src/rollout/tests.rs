@@ -38,7 +38,7 @@ fn writes_of(plan: &Plan) -> String {
     let lines = plan.actions.iter().filter_map(|action| match action {
         Action::Create { object, .. } => Some(format!("create {}", meta::name(object))),
         Action::Patch { target, patch, .. } => Some(format!("patch {} {patch}", target.name)),
-        Action::Apply { .. } => panic!("nothing is applied"),
+        Action::Apply { .. } => panic!("unexpected server-side apply"),
         Action::Delete { target, .. } => Some(format!("delete {}", target.name)),
         Action::Event { .. } => None,
     });
@@ -225,7 +225,7 @@ impl Fleet {
                         base::Content::Version(&version)
                     }
                     Err(error) => panic!(
-                        "{} is told a version that is gone: {error}",
+                        "{} is assigned a missing version: {error}",
                         meta::namespace(&base)
                     ),
                 },
@@ -270,7 +270,7 @@ impl Fleet {
                 .unwrap_or_default();
             let is_bad = image
                 .strip_prefix("bad")
-                .is_some_and(|clusters_hit| clusters_hit.is_empty() || clusters_hit.contains(name));
+                .is_some_and(|affected| affected.is_empty() || affected.contains(name));
             let available = i64::from(!is_bad);
             let status = json!({
                 "phase": "Success", "observedGeneration": meta::generation(&description),
@@ -304,7 +304,7 @@ impl Fleet {
                 return;
             }
         }
-        panic!("it never settles: {}", self.summary());
+        panic!("did not converge: {}", self.summary());
     }
 
     fn pass_time(&mut self, seconds: u64) {
@@ -481,7 +481,7 @@ fn a_failing_later_wave_rolls_back_earlier_ones() {
 }
 
 #[test]
-fn a_relapse_counts_once_it_has_lasted_for_the_deadline() {
+fn becoming_unavailable_again_restarts_the_deadline() {
     let mut fleet = stable(
         "abcd",
         &json!({"waves": [{"count": 1}], "successTime": "1h", "progressDeadline": "5m"}),
@@ -503,7 +503,7 @@ fn a_relapse_counts_once_it_has_lasted_for_the_deadline() {
     fleet.reconcile_rollout();
     assert!(
         fleet.summary().starts_with("Progressing"),
-        "a moment is no failure: {}",
+        "failed before the deadline: {}",
         fleet.summary()
     );
     set_available(&mut fleet, 1);
@@ -693,7 +693,7 @@ fn reverted_content_is_delivered_without_waves() {
     assert_eq!(
         fleet.world.list(&kubernetes::SECRETS).len(),
         2,
-        "what was on its way is forgotten"
+        "the abandoned version is deleted"
     );
 }
 

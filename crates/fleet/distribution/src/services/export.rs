@@ -247,8 +247,8 @@ mod tests {
 
     impl Fixture {
         fn new() -> Self {
-            let (world, service) = (World::default(), FeatureGate::On);
-            let mut fixture = Self { world, gate: service };
+            let (world, gate) = (World::default(), FeatureGate::On);
+            let mut fixture = Self { world, gate };
             fixture.export(json!({"labels": {labels::SUBSCRIPTION_NAMESPACE: "shop"}}));
             fixture.put_service("ClusterIP");
             fixture.slice("my-service-x7k", &["10.0.0.1", "10.0.0.2"]);
@@ -391,13 +391,13 @@ mod tests {
         let steps: [(&str, Change, &[&str], &str); 12] = [
             ("nothing", |_| {}, &[before], "True Exported"),
             (
-                "an endpoint goes",
+                "an endpoint is removed",
                 |it| it.slice("my-service-x7k", &["10.0.0.2"]),
                 &["test-my-service-x7k 10.0.0.2"],
                 "True Exported",
             ),
             (
-                "a slice comes",
+                "a slice is added",
                 |it| it.slice("my-service-a", &["fd00::1"]),
                 &["test-my-service-a fd00::1", before],
                 "True Exported",
@@ -409,7 +409,7 @@ mod tests {
                 "True Exported",
             ),
             (
-                "a slice goes",
+                "a slice is deleted",
                 |it| {
                     it.world
                         .delete(&kubernetes::ENDPOINT_SLICES, "test", "my-service-x7k");
@@ -418,7 +418,7 @@ mod tests {
                 "True Exported",
             ),
             (
-                "an address that is nobody's",
+                "a loopback address",
                 |it| it.slice("my-service-x7k", &["10.0.0.1", "127.0.0.1"]),
                 &["test-my-service-x7k 10.0.0.1"],
                 "True AddressesLeftOut",
@@ -443,25 +443,25 @@ mod tests {
                 "True Exported",
             ),
             (
-                "the Service goes",
+                "the Service is deleted",
                 |it| it.world.delete(&kubernetes::SERVICES, "test", "my-service"),
                 &[],
                 "False ServiceNotFound",
             ),
             (
-                "the Service becomes a name",
+                "the Service becomes ExternalName",
                 |it| it.put_service("ExternalName"),
                 &[],
                 "False InvalidServiceType",
             ),
             (
-                "the export goes",
+                "the export is deleted",
                 |it| it.world.delete(&mcs::SERVICE_EXPORTS, "test", "my-service"),
                 &[],
                 "",
             ),
             (
-                "the gate is closed",
+                "the feature gate is disabled",
                 |it| it.gate = FeatureGate::Off,
                 &[],
                 "False NotServed",
@@ -534,7 +534,7 @@ mod tests {
         assert_eq!(
             meta::label(copy, labels::SUBSCRIPTION_NAMESPACE),
             None,
-            "the export does not say it any more"
+            "the label was removed from the export"
         );
     }
 
@@ -568,7 +568,7 @@ mod tests {
             it.map(|it| (it["status"].clone(), it["reason"].clone(), it["message"].clone()))
                 .collect::<Vec<_>>()
         };
-        assert!(conflicts(&fixture).is_empty(), "nothing is known");
+        assert!(conflicts(&fixture).is_empty(), "no conflict is reported yet");
         let annotate = |fixture: &mut Fixture, annotations: &Value| {
             let slices = &kubernetes::ENDPOINT_SLICES;
             let mut copy = Value::clone(

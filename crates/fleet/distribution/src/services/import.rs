@@ -376,11 +376,11 @@ pub fn plan_conflicts(
             .collect();
         if !port_set.is_empty() {
             let since = meta::creation_timestamp(slice);
-            let (first, port_sets) = port_sets
+            let (first, merged) = port_sets
                 .entry(source.cluster)
                 .or_insert_with(|| (since, PortSet::new()));
             *first = since.min(*first);
-            port_sets.extend(port_set);
+            merged.extend(port_set);
         }
     }
     let conflict = conflict(&port_sets);

@@ -85,7 +85,7 @@ impl Hub {
         })
     }
 
-    fn compare(&self) -> Plan {
+    fn conflict_plan(&self) -> Plan {
         let slices = self.0.list(&kubernetes::ENDPOINT_SLICES);
         plan_conflicts(&id(), &slices, &|namespace| self.source_cluster(namespace))
     }
@@ -193,7 +193,7 @@ fn follows_changes_in_clusters() {
             &[],
         ),
         (
-            "an export goes",
+            "an export is deleted",
             |it| {
                 it.0.delete(&kubernetes::ENDPOINT_SLICES, "ns-north", "test-my-service-x7k")
             },
@@ -209,14 +209,14 @@ fn follows_changes_in_clusters() {
             &[],
         ),
         (
-            "a namespace goes",
+            "a namespace is deleted",
             |it| it.0.delete(&kubernetes::NAMESPACES, "", "ns-north"),
             &[SOUTH],
             "south",
             &[],
         ),
         (
-            "a ManagedCluster names another's id",
+            "a ManagedCluster claims another cluster's ID",
             |it| {
                 let forged = json!({"metadata": {"namespace": "ns-north", "name": "north"}, "spec": {"clusterId": "id-south"}});
                 it.0.put(&clusters::MANAGED_CLUSTERS, forged);
@@ -226,7 +226,7 @@ fn follows_changes_in_clusters() {
             &[],
         ),
         (
-            "slices of a namespace that is no cluster's, and such as no agent writes",
+            "slices outside cluster namespaces, or without an agent's labels",
             |it| {
                 it.0.put(&kubernetes::NAMESPACES, json!({"metadata": {"name": "other"}}));
                 it.slice("other", "a", &["10.3.0.1"], "http");
@@ -243,7 +243,7 @@ fn follows_changes_in_clusters() {
             &[],
         ),
         (
-            "a slice that calls itself another cluster's",
+            "a slice labelled with another cluster's name",
             |it| {
                 let mut labels = id().labels(labels::CREATED_BY_AGENT);
                 labels.insert(SERVICE_NAME.to_owned(), json!(DERIVED));
@@ -261,7 +261,7 @@ fn follows_changes_in_clusters() {
             &[],
         ),
         (
-            "an address that is nobody's",
+            "a loopback address",
             |it| {
                 it.slice(
                     "ns-north",
@@ -275,7 +275,7 @@ fn follows_changes_in_clusters() {
             &["AddressesLeftOut"],
         ),
         (
-            "a port that one lacks",
+            "a cluster lacks a port",
             |it| it.slice("ns-north", "test-my-service-x7k", &["10.1.0.2"], "web"),
             &[r#"north ["10.1.0.2"]"#, SOUTH],
             BOTH,
@@ -315,7 +315,7 @@ fn an_import_can_select_its_clusters() {
 fn follows_changes_to_imports() {
     check(&[
         (
-            "a second import of the same",
+            "a duplicate import",
             |it| it.import("second", &json!({})),
             &[NORTH, SOUTH],
             BOTH,
@@ -329,7 +329,7 @@ fn follows_changes_to_imports() {
             &["UnsupportedImportType"],
         ),
         (
-            "the import is of something else",
+            "the import names another Service",
             |it| {
                 it.import(
                     "mine",
@@ -341,7 +341,7 @@ fn follows_changes_to_imports() {
             &[],
         ),
         (
-            "the import goes",
+            "the import is deleted",
             |it| it.0.delete(&mcs::SERVICE_IMPORTS, "shop", "mine"),
             &[],
             "",
@@ -419,7 +419,7 @@ fn reports_a_foreign_service_without_changing_it() {
         json!({"metadata": {"namespace": "shop", "name": DERIVED}, "spec": {"selector": {"app": "x"}}});
     hub.0.put(&kubernetes::SERVICES, theirs.clone());
     let Next::Blocked(message) = hub.plan().next else {
-        panic!("it is blocked")
+        panic!("expected a blocked plan")
     };
     assert!(message.contains(DERIVED), "{message}");
     let (slices, clusters, events) = hub.reconcile().summary();
@@ -432,9 +432,9 @@ fn reports_a_foreign_service_without_changing_it() {
 fn reports_port_conflicts() {
     let mut hub = Hub::new();
     let conflict = |hub: &mut Hub| {
-        let plan = hub.compare();
+        let plan = hub.conflict_plan();
         hub.0.apply(&plan);
-        assert_eq!(hub.compare(), Plan::default());
+        assert_eq!(hub.conflict_plan(), Plan::default());
         let slices = hub.0.list(&kubernetes::ENDPOINT_SLICES);
         let all: Vec<Option<String>> = slices
             .iter()

@@ -257,7 +257,7 @@ mod tests {
             let mut omitted = BTreeSet::new();
             let endpoints = read(&slice, &mut omitted).map_or(0, |content| content.endpoints.len());
             assert_eq!(endpoints == 1, expected, "{kind} {address}");
-            assert_eq!(omitted.is_empty(), expected, "{kind} {address}: told");
+            assert_eq!(omitted.is_empty(), expected, "{kind} {address}: omitted");
         }
     }
 

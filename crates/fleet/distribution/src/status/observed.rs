@@ -66,8 +66,8 @@ mod tests {
         let inventory = json!({"spec": {"feeds": [feed]}});
         let current_hash = spec_hash::compute(&spec);
         for (case, scheduled, hash, sent, expected) in [
-            ("all has followed", Some("True"), current_hash, 3, Some(2)),
-            ("not decided yet", Some("True"), 1, 3, Some(1)),
+            ("caught up", Some("True"), current_hash, 3, Some(2)),
+            ("old spec hash", Some("True"), 1, 3, Some(1)),
             ("no cluster fits", Some("False"), current_hash, 3, Some(1)),
             ("replicas have not moved", Some("True"), current_hash, 5, Some(1)),
             ("another scheduler", None, 1, 3, None),

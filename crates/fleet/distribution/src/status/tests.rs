@@ -98,20 +98,20 @@ fn sums_up_what_clusters_report() {
 
 #[test]
 fn a_status_about_an_earlier_generation_does_not_count() {
-    let mut stateful = feed(DEPLOYMENT);
+    let mut entry = feed(DEPLOYMENT);
     for kind in ["Deployment", "ReplicaSet", "StatefulSet"] {
-        stateful["kind"] = json!(kind);
-        stateful["observedStatus"] = ready(3);
+        entry["kind"] = json!(kind);
+        entry["observedStatus"] = ready(3);
         for (generation, expected) in [
             (Value::Null, None),
             (json!(3), None),
             (json!(4), Some("has not observed its latest generation")),
         ] {
-            stateful["generation"] = generation;
+            entry["generation"] = generation;
             assert_eq!(
-                report::parse_entry(&stateful, &Value::Null).cause.as_deref(),
+                report::parse_entry(&entry, &Value::Null).cause.as_deref(),
                 expected,
-                "{stateful}"
+                "{entry}"
             );
         }
     }
@@ -260,7 +260,7 @@ fn conditions_group_clusters_by_cause_and_keep_foreign_ones() {
     };
     assert_eq!(
         patch["metadata"]["resourceVersion"], "7",
-        "others write the list, too"
+        "conditions have other writers, so the patch needs a precondition"
     );
     let status = &patch["status"];
     assert_eq!(condition(status, "Scheduled"), &scheduled);
@@ -410,7 +410,7 @@ fn an_undelivered_feed_is_neither_applied_nor_available() {
                     assert!(message.contains(&expected), "{case}: {message}");
                 }
                 if is_tombolo {
-                    assert_eq!(applied["message"], expected, "and nothing else: {case}");
+                    assert_eq!(applied["message"], expected, "only cause: {case}");
                 }
             }
             None => assert_eq!(applied["status"], "True", "{case}: {applied}"),
@@ -492,7 +492,7 @@ fn truncates_the_status_of_5000_clusters() {
     assert_eq!(
         listed.len(),
         12,
-        "all of the rare cause, the first ten of the other"
+        "both clusters with the rare cause, and ten with the common one"
     );
     assert_eq!(
         condition(&status, "Available")["message"],
@@ -741,7 +741,7 @@ fn healthy_objects_are_not_available_while_something_is_missing_or_unreported() 
 }
 
 #[test]
-fn a_workload_needs_the_replicas_it_was_sent_unless_its_cluster_decides_them() {
+fn a_workload_needs_its_delivered_replicas_unless_the_field_is_ignored() {
     let ignored = json!({annotations::IGNORE_FIELDS: "/spec/replicas"});
     for (spec, annotations, expected) in [
         (json!({"replicas": 5}), json!({}), "False"),
@@ -763,7 +763,7 @@ fn the_failing_object_and_its_cause_are_in_the_message() {
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "foo", "name": "data"});
     let quota = json!({"observedGeneration": 1, "unavailableReplicas": 2, "conditions": [
         {"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "exceeded quota"}]});
-    let set = json!({"apiVersion": "example.com/v1", "kind": "Queue", "name": "q", "generation": 3});
+    let queue = json!({"apiVersion": "example.com/v1", "kind": "Queue", "name": "q", "generation": 3});
     for (mut entry, observed, message) in [
         (
             claim,
@@ -776,7 +776,7 @@ fn the_failing_object_and_its_cause_are_in_the_message() {
             "Deployment foo/web has 2 replica(s) missing: FailedCreate: exceeded quota",
         ),
         (
-            set,
+            queue,
             json!({"observedGeneration": 2}),
             "Queue q has not observed its latest generation",
         ),

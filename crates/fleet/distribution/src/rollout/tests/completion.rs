@@ -1,5 +1,5 @@
-//! A wave completes only on evidence, and so does a rollback. Every plan starts from the stored objects alone, as after
-//! a restart of the controllers.
+//! Tests of when a wave or a rollback counts as complete. Every plan starts from the stored objects alone, as after a
+//! restart of the controllers.
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn selecting(stage: &str, optional: bool) -> Value {
 
 #[test]
 fn a_selector_that_matches_nothing_holds_unless_the_wave_is_optional() {
-    for (remedy, note) in [
+    for (fixed, note) in [
         (selecting("canary", false), "completed all waves"),
         (selecting("canray", true), "(no clusters in canary)"),
     ] {
@@ -41,7 +41,7 @@ fn a_selector_that_matches_nothing_holds_unless_the_wave_is_optional() {
         fleet.converge();
         fleet.check_after(100_000, "Progressing 1/2 0/3 a=1 b=1 c=1");
         fleet.check_message("False RolloutBlocked: the clusterSelector of wave canary matches none");
-        fleet.set_rollout("ro", &remedy);
+        fleet.set_rollout("ro", &fixed);
         fleet.check("Complete 2/2 3/3 a=2 b=2 c=2");
         fleet.check_message(note);
     }
@@ -106,7 +106,7 @@ fn a_cluster_that_was_offline_before_is_only_unreachable() {
 }
 
 #[test]
-fn a_cluster_that_goes_silent_with_the_version_fails_and_delays_the_rollback() {
+fn a_cluster_lost_after_its_update_fails_and_delays_the_rollback() {
     for (has_reported, optional) in [(false, false), (true, false), (true, true)] {
         let mut spec = selecting("canary", optional);
         spec["successTime"] = json!("1m");
@@ -181,7 +181,7 @@ fn only_a_heartbeat_after_the_success_time_completes_a_wave() {
 }
 
 #[test]
-fn a_rollback_is_over_when_the_clusters_run_the_old_version() {
+fn a_rollback_completes_when_the_clusters_run_the_old_version() {
     for (field, value) in [
         ("/status/phase", json!("Failure")),
         (

@@ -175,7 +175,7 @@ proptest! {
         let expected = match phase {
             "Complete" => &status["targetVersion"],
             "RolledBack" => &status["stableVersion"],
-            other => panic!("it ends as {other}: {}", fleet.summary()),
+            other => panic!("unexpected phase {other}: {}", fleet.summary()),
         };
         for base in fleet.world.list(&apps::BASES) {
             prop_assert_eq!(meta::annotation(&base, annotations::VERSION), expected.as_str());
