@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(
             undivided,
             json!({"status": {"replicas": {"a": null}}}),
-            "old feeds are taken out by name"
+            "removed feeds are set to null"
         );
         for (field, malformed) in [
             ("bindingClusters", json!(["ns-01/def", "junk", "ns-03/xyz"])),

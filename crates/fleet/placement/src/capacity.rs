@@ -274,27 +274,27 @@ mod tests {
     #[test]
     fn counts_what_fits_on_a_node() {
         for (row, pods, expected) in [
-            ("C1", [pod("1", "4Gi"), pod("1", "4Gi")], 2),
-            ("C2", [pod("1", "4Gi"), pod("6", "4Gi")], 1),
-            ("C3", [pod("1", "4Gi"), pod("1", "11Gi")], 1),
+            ("pod slots", [pod("1", "4Gi"), pod("1", "4Gi")], 2),
+            ("CPU", [pod("1", "4Gi"), pod("6", "4Gi")], 1),
+            ("memory", [pod("1", "4Gi"), pod("1", "11Gi")], 1),
             ("over-committed", [pod("1", "4Gi"), pod("9", "4Gi")], 0),
         ] {
             assert_eq!(capacity(&node("n"), &pods), expected, "{row}");
         }
-        assert_eq!(sum([4, 10].into_iter()), 14, "C4");
+        assert_eq!(sum([4, 10].into_iter()), 14, "nodes add up");
         assert_eq!(sum([MAX_REPLICAS, MAX_REPLICAS].into_iter()), MAX_REPLICAS);
         let overcommitted = [pod("9", "4Gi")];
         let nodes = [node("n"), node("m")];
         assert_eq!(
             requirements(&json!({})).capacity(&nodes, &overcommitted),
             4,
-            "one node's lack is not another's"
+            "an overcommitted node does not reduce the total"
         );
         let any = Requirements::default();
         assert_eq!(
             any.capacity(&nodes, &overcommitted),
             7,
-            "who needs nothing needs a slot"
+            "a replica without requests still needs a pod slot"
         );
     }
 
@@ -314,7 +314,11 @@ mod tests {
         // The largest init container takes 5 CPUs and the overhead 0.5, which leaves 2.5.
         assert_eq!(capacity(&node("n"), &[large.clone()]), 2);
         large["spec"]["initContainers"].as_array_mut().unwrap().reverse();
-        assert_eq!(capacity(&node("n"), &[large]), 0, "the sidecar runs beside it");
+        assert_eq!(
+            capacity(&node("n"), &[large]),
+            0,
+            "sidecars add to later init containers"
+        );
     }
 
     #[test]
@@ -349,35 +353,40 @@ mod tests {
         let foo = json!({"key": "foo", "operator": "Exists", "effect": "NoSchedule"});
         let (user1, bar) = ("dedicated=user1:NoSchedule", "foo=bar:NoSchedule");
         for (row, tolerations, taints, fits) in [
-            ("F1", json!([]), &[user1][..], false),
+            ("no toleration", json!([]), &[user1][..], false),
             (
-                "F2",
+                "default operator",
                 json!([{"key": "dedicated", "value": "user1", "effect": "NoSchedule"}]),
                 &[user1],
                 true,
             ),
-            ("F3", json!([dedicated("user2")]), &[user1], false),
-            ("F4", json!([foo]), &[bar], true),
+            ("wrong value", json!([dedicated("user2")]), &[user1], false),
+            ("operator Exists", json!([foo]), &[bar], true),
             (
-                "F5",
+                "all taints tolerated",
                 json!([dedicated("user2"), foo]),
                 &["dedicated=user2:NoSchedule", bar],
                 true,
             ),
             (
-                "F6",
+                "weaker effect",
                 json!([keyed("foo", "bar", "PreferNoSchedule")]),
                 &[bar],
                 false,
             ),
-            ("F7", json!([keyed("foo", "bar", "")]), &[bar], true),
+            ("any effect", json!([keyed("foo", "bar", "")]), &[bar], true),
             (
-                "F8",
+                "soft taint, other value",
                 json!([dedicated("user2")]),
                 &["dedicated=user1:PreferNoSchedule"],
                 true,
             ),
-            ("F9", json!([]), &["dedicated=user1:PreferNoSchedule"], true),
+            (
+                "soft taint",
+                json!([]),
+                &["dedicated=user1:PreferNoSchedule"],
+                true,
+            ),
             (
                 "another effect",
                 json!([dedicated("user1")]),

@@ -57,18 +57,15 @@ pub fn by_weight_up_to(desired: u32, weights: &[u64], caps: &[Option<u32>]) -> O
 /// 1 + 1. Ties keep the given order, so callers pass clusters in key order. A change that exceeds the total capacity is
 /// limited to it.
 pub fn by_capacity(change: i64, capacities: &[u32]) -> Vec<i64> {
-    let total: i64 = capacities.iter().map(|capacities| i64::from(*capacities)).sum();
+    let total: i64 = capacities.iter().map(|free| i64::from(*free)).sum();
     if change.unsigned_abs() >= total.unsigned_abs() {
         return capacities
             .iter()
-            .map(|capacities| i64::from(*capacities) * change.signum())
+            .map(|free| i64::from(*free) * change.signum())
             .collect();
     }
     let (change, total) = (i128::from(change), i128::from(total));
-    let exact: Vec<i128> = capacities
-        .iter()
-        .map(|capacities| i128::from(*capacities) * change)
-        .collect();
+    let exact: Vec<i128> = capacities.iter().map(|free| i128::from(*free) * change).collect();
     let share = |exact: &i128| i64::try_from(exact / total).expect("a share is at most the whole change");
     let mut shares: Vec<i64> = exact.iter().map(share).collect();
     let rest = change - shares.iter().map(|share| i128::from(*share)).sum::<i128>();
@@ -140,7 +137,7 @@ mod tests {
             ("scale down", -6, &[3, 6, 9], &[-1, -2, -3]),
             ("small scale down", -2, &[3, 6, 9], &[0, -1, -1]),
             ("no change", 0, &[3, 6], &[0, 0]),
-            ("nowhere", 3, &[], &[]),
+            ("no clusters", 3, &[], &[]),
         ];
         for (row, change, capacities, expected) in table {
             assert_eq!(by_capacity(change, capacities), expected, "{row}");
@@ -152,14 +149,14 @@ mod tests {
         fn never_exceeds_a_clusters_capacity(
             change in -5_000_000_000_i64..5_000_000_000, capacities in proptest::collection::vec(any::<u32>(), 0..20)
         ) {
-            let total: i64 = capacities.iter().map(|capacities| i64::from(*capacities)).sum();
+            let total: i64 = capacities.iter().map(|free| i64::from(*free)).sum();
             let shares = by_capacity(change, &capacities);
             prop_assert_eq!(shares.iter().sum::<i64>(), change.clamp(-total, total));
-            prop_assert!(shares.iter().zip(&capacities).all(|(share, capacities)| share.unsigned_abs() <= u64::from(*capacities)));
+            prop_assert!(shares.iter().zip(&capacities).all(|(share, free)| share.unsigned_abs() <= u64::from(*free)));
         }
 
         #[test]
-        fn loses_no_replica_and_gives_none_to_the_weightless(
+        fn shares_sum_to_desired_and_skip_zero_weights(
             desired in any::<u32>(), weights in proptest::collection::vec(0_u64..1_000, 1..20)
         ) {
             let shares = by_weight(desired, &weights);

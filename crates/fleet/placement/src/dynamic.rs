@@ -63,9 +63,9 @@ pub fn assign<'a>(current: Shares<'a>, inventory: &Inventory, candidates: &[Cand
                 unscheduled.insert(key, rest);
             }
         } else if missing < 0 {
-            let replicas_of = replicas_of(&shares, &key);
+            let replicas = replicas_of(&shares, &key);
             let clusters = shares.clusters().to_vec();
-            shares.add(&key, &clusters, &divide::by_capacity(missing, &replicas_of));
+            shares.add(&key, &clusters, &divide::by_capacity(missing, &replicas));
         }
     }
     if is_new {
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn changes_an_existing_binding() {
-        const HELD: &str = "c1 c2 c3 | f1 1 3 0 | f2 | f3 1 1 1";
+        const BOUND: &str = "c1 c2 c3 | f1 1 3 0 | f2 | f3 1 1 1";
         const TENS: &[u32] = &[10, 10, 10];
         let capacities: [&[u32]; 4] = [TENS, &[], &[10, 20, 30], &[]];
         let (all, moved) = ("c1 c2 c3", "c1 c2 c4");
@@ -185,7 +185,7 @@ mod tests {
                 moved,
                 "c1 c2 c3 c4 | f1 3 4 0 1 | f2 | f3 0 0 1 0",
             ),
-            ("only the candidates change", "f1 4 | f2 | f3 3", moved, HELD),
+            ("only the candidates change", "f1 4 | f2 | f3 3", moved, BOUND),
             (
                 "new undivided feed",
                 "f1 4 | f2 | f3 3 | f4",
@@ -193,7 +193,7 @@ mod tests {
                 "c1 c2 c3 | f1 1 3 0 | f2 | f3 1 1 1 | f4",
             ),
         ] {
-            let assigned = assign(shares(HELD), &inventory(feeds), &candidates(names, &capacities));
+            let assigned = assign(shares(BOUND), &inventory(feeds), &candidates(names, &capacities));
             assert_eq!(assigned.shares, shares(expected), "{row}");
             assert_eq!(assigned.unscheduled, BTreeMap::new(), "{row}");
         }
@@ -266,9 +266,9 @@ mod tests {
         /// No capacity is exceeded, all desired replicas that fit are placed, and assigning again changes nothing.
         #[test]
         fn places_what_fits_and_is_idempotent(
-            replicas_of in proptest::collection::vec(0_i64..50, 3), capacity in proptest::collection::vec(0_u32..50, 3), desired in 0_u32..200
+            replicas in proptest::collection::vec(0_i64..50, 3), capacity in proptest::collection::vec(0_u32..50, 3), desired in 0_u32..200
         ) {
-            let current = Shares::new(["c1", "c2", "c3"].map(key).to_vec(), BTreeMap::from([(feed_key("f1"), replicas_of.clone())]));
+            let current = Shares::new(["c1", "c2", "c3"].map(key).to_vec(), BTreeMap::from([(feed_key("f1"), replicas.clone())]));
             let before = current.total(&feed_key("f1"));
             let inventory = inventory(&format!("f1 {desired}"));
             let candidates = candidates("c1 c2 c3", &[&capacity]);

@@ -139,12 +139,12 @@ fn closest_mismatch(subscription: &Subscription, cluster: &Cluster) -> (String, 
             .collect()
     };
     let subscribers = subscription.subscribers.iter().enumerate();
-    let closest_mismatch = subscribers
+    let closest = subscribers
         .map(|(index, subscriber)| (index, missing(&subscriber.affinity)))
         // A subscriber that does not match but has no unmet terms has no affinity.
         .filter(|(_, missing)| !missing.is_empty())
         .min_by_key(|(_, missing)| missing.len());
-    let Some((index, missing)) = closest_mismatch else {
+    let Some((index, missing)) = closest else {
         return (
             "no subscriber has a clusterAffinity".to_owned(),
             "set clusterAffinity in one of spec.subscribers".to_owned(),

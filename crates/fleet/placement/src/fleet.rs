@@ -103,7 +103,7 @@ impl Fleet {
                 let slot = self.free.pop().unwrap_or_else(|| {
                     self.slots.push(None);
                     self.tainted.push(false);
-                    Slot::try_from(self.slots.len() - 1).expect("memory ends sooner")
+                    Slot::try_from(self.slots.len() - 1).expect("fewer than 2^32 clusters")
                 });
                 self.slots[slot as usize] = Some(Arc::clone(&new));
                 self.by_key.insert(position, slot);
@@ -209,7 +209,7 @@ impl Fleet {
 
     pub(crate) fn cluster(&self, slot: Slot) -> &Cluster {
         let cluster = self.slots[slot as usize].as_deref();
-        cluster.expect("only what is there has a place in an order")
+        cluster.expect("an indexed slot is occupied")
     }
 
     pub(crate) fn is_tainted(&self, slot: Slot) -> bool {
@@ -263,7 +263,7 @@ impl Fleet {
         }
         for (key, value) in old.iter().flatten() {
             if new.as_ref().and_then(|new| new.get(key)) != Some(value) {
-                self.unlist(key, value, slot);
+                self.unindex_label(key, value, slot);
             }
         }
         for (key, value) in new.iter().flatten() {
@@ -286,7 +286,7 @@ impl Fleet {
         }
     }
 
-    fn unlist(&mut self, key: &str, value: &str, slot: Slot) {
+    fn unindex_label(&mut self, key: &str, value: &str, slot: Slot) {
         let Some(values) = self.labels.get_mut(key) else {
             return;
         };
@@ -305,8 +305,8 @@ impl Fleet {
     fn search(&self, selector: &LabelSelector) -> Vec<Slot> {
         let terms = selector.requirements().iter();
         let lists = terms.filter_map(|term| self.candidate_lists(term));
-        let rarest = lists.min_by_key(|lists| lists.iter().map(|list| list.len()).sum::<usize>());
-        let mut found: Vec<Slot> = match rarest {
+        let shortest = lists.min_by_key(|lists| lists.iter().map(|list| list.len()).sum::<usize>());
+        let mut found: Vec<Slot> = match shortest {
             Some(lists) => lists.concat(),
             None => self.by_key.slots.clone(),
         };

@@ -160,7 +160,7 @@ fn outcome(fleet: &Fleet, object: &Value, start: usize) -> (String, Option<Value
         assert_eq!(
             (&decision, &fail_over),
             (&placement.decision, &placement.fail_over),
-            "why it is so changes nothing"
+            "`place` and `decide` must agree"
         );
         let patch = match &decision {
             Decision::Bind { binding, .. } => {

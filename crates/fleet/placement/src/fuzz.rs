@@ -63,11 +63,11 @@ pub fn fuzz_place(bytes: &[u8]) {
     assert_eq!(
         placement.decision,
         decide(&snapshot).decision,
-        "why it is so changes nothing"
+        "`place` and `decide` must agree"
     );
     assert!(
         !matches!(placement.decision, Decision::Predict(_)),
-        "all that was asked is answered"
+        "all requested predictions were supplied"
     );
     if let Decision::Bind { binding, .. } = placement.decision {
         assert!(

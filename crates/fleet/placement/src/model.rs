@@ -416,7 +416,7 @@ fn dynamic(details: &Value) -> Result<Strategy, InvalidSubscription> {
             value: strategy.to_owned(),
         });
     }
-    let is_given = |field: &&str| match &details[*field] {
+    let is_set = |field: &&str| match &details[*field] {
         Value::Null => false,
         Value::Array(items) => !items.is_empty(),
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => true,
@@ -427,7 +427,7 @@ fn dynamic(details: &Value) -> Result<Strategy, InvalidSubscription> {
         "minClusters",
         "maxClusters",
     ];
-    match ignored.iter().find(|field| is_given(field)) {
+    match ignored.iter().find(|field| is_set(field)) {
         Some(field) => Err(InvalidSubscription::Unsupported {
             field: format!("{PATH}.{field}"),
         }),
@@ -527,7 +527,7 @@ mod tests {
             "feeds": [{"name": "bar", "namespace": "foo", "apiVersion": "abc.com/v1", "kind": "Demo"}],
         });
         let subscription = Subscription::from_value(&json!({"spec": spec})).unwrap();
-        assert_eq!(subscription.spec_hash, 2_608_449_479, "Q14");
+        assert_eq!(subscription.spec_hash, 2_608_449_479, "Clusternet's hash");
     }
 
     #[test]

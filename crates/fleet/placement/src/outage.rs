@@ -80,7 +80,7 @@ impl Health {
     }
 
     /// Returns the end of the cooldown if the cluster is flapping.
-    fn flaps_until(&self) -> Option<Timestamp> {
+    fn cooldown_end(&self) -> Option<Timestamp> {
         let (last, _) = *self.transitions.last()?;
         let begin = last.checked_sub(FLAPPING_WINDOW).unwrap_or(Timestamp::MIN);
         // The first entry is the initial state rather than a transition, unless older entries were dropped.
@@ -145,17 +145,15 @@ fn cluster_state(
     let tainted = cluster.taints.iter();
     let tainted = tainted.filter_map(|taint| taints::tolerated_until(taint, tolerations, time.1));
     let tainted = tainted.min();
-    let known_until = tainted.filter(taints::is_finite_deadline);
+    let expiry = tainted.filter(taints::is_finite_deadline);
     let mut cordons = cluster.taints.iter().filter(|taint| taint.is_cordon());
     let is_cordoned = cordons.any(|taint| taints::repels(taint, tolerations));
     match readiness(cluster, tolerations, time) {
         None | Some((ClusterState::Recovering { .. }, _)) if is_cordoned => {
-            Some((ClusterState::Held(HoldReason::Cordoned), known_until))
+            Some((ClusterState::Held(HoldReason::Cordoned), expiry))
         }
-        Some((cluster_state, until)) => {
-            Some((cluster_state, [until, known_until].into_iter().flatten().min()))
-        }
-        None => tainted.map(|_| (ClusterState::Held(HoldReason::Tainted), known_until)),
+        Some((cluster_state, until)) => Some((cluster_state, [until, expiry].into_iter().flatten().min())),
+        None => tainted.map(|_| (ClusterState::Held(HoldReason::Tainted), expiry)),
     }
 }
 
@@ -171,14 +169,14 @@ fn readiness(
         .iter()
         .any(|taint| taint.is_not_ready() && taints::repels(taint, tolerations));
     let is_future = |until: &Timestamp| now.is_some_and(|now| now < *until);
-    let flaps = health.flaps_until().filter(is_future);
+    let cooldown = health.cooldown_end().filter(is_future);
     // The taint of a cluster that is ready again is about to be removed.
     if !is_tainted_unready || health.ready == Some(true) {
         if fail_over == FailOver::Off {
             return is_tainted_unready.then_some((ClusterState::Held(HoldReason::Off), None));
         }
-        let until = flaps.or_else(|| health.failback_at().filter(is_future));
-        let flapping = flaps.is_some();
+        let until = cooldown.or_else(|| health.failback_at().filter(is_future));
+        let flapping = cooldown.is_some();
         return (is_tainted_unready || until.is_some())
             .then_some((ClusterState::Recovering { flapping }, until));
     }
@@ -191,7 +189,7 @@ fn readiness(
     if health.fenced {
         return Some((lost, None));
     }
-    if let Some(until) = flaps {
+    if let Some(until) = cooldown {
         return Some((ClusterState::Held(HoldReason::Flapping), Some(until)));
     }
     let toleration = taints::not_ready_toleration(tolerations);
@@ -322,7 +320,7 @@ impl<'a> Outages<'a> {
             Some(ClusterState::Held(_)) | Some(ClusterState::Recovering { .. }) => true,
             Some(ClusterState::Lost { .. }) => feeds
                 .iter()
-                .any(|feeds| feeds.desired.is_none() || self.takes_part(key, feeds)),
+                .any(|feed| feed.desired.is_none() || self.takes_part(key, feed)),
             None => false,
         }
     }
@@ -393,7 +391,7 @@ impl<'a> Outages<'a> {
                 ClusterState::Held(HoldReason::NoTarget) => Group::NoTarget,
                 ClusterState::Held(HoldReason::Frozen) => Group::Frozen,
                 ClusterState::Held(HoldReason::Waiting) => Group::Waiting,
-                ClusterState::Lost { .. } if feeds.iter().any(|feeds| self.takes_part(key, feeds)) => {
+                ClusterState::Lost { .. } if feeds.iter().any(|feed| self.takes_part(key, feed)) => {
                     Group::Stateful
                 }
                 ClusterState::Lost { .. } if kept_on_lost && is_bound => Group::NoTarget,

@@ -6,9 +6,9 @@ use crate::{
     Binding, Config, Decision, Fleet, Inventory, Placement, Prediction, Subscription, place, status_patch,
 };
 
-/// Builds a cluster from its name and keywords: `silent` (not ready and tainted), `back` (ready but still tainted),
-/// `fenced`, `closed` (a user's taint), `evicts=SECONDS` (a user's `NoExecute` since then), `since=SECONDS` and
-/// `turns=…`. Each cluster has a `name` label and `a=1`.
+/// Builds a cluster from its name and keywords: `unready` (not ready and tainted), `recovered` (ready, still tainted),
+/// `fenced`, `tainted` (a user's taint), `evicts=SECONDS` (a user's `NoExecute` since then), `since=SECONDS` and
+/// `history=…`. Each cluster has a `name` label and `a=1`.
 fn cluster(text: &str) -> Value {
     let mut words = text.split(' ');
     let name = words.next().unwrap();
@@ -33,7 +33,7 @@ fn cluster(text: &str) -> Value {
                     taint["timeAdded"] = json!(at(seconds).to_string());
                 }
             }
-            Some(("turns", transitions)) => {
+            Some(("history", transitions)) => {
                 let transitions = transitions.split(',').map(|transition| {
                     let (sign, seconds) = transition.split_at(1);
                     format!("{sign}{}", at(seconds.parse().unwrap()))
@@ -45,12 +45,12 @@ fn cluster(text: &str) -> Value {
                     &transitions.join(","),
                 );
             }
-            _ if word == "silent" => {
+            _ if word == "unready" => {
                 object["status"]["conditions"][0]["status"] = json!("Unknown");
                 taints(&mut object, reasons::TAINT_UNSCHEDULABLE);
             }
-            _ if word == "back" => taints(&mut object, reasons::TAINT_UNSCHEDULABLE),
-            _ if word == "closed" => taints(&mut object, "mine"),
+            _ if word == "recovered" => taints(&mut object, reasons::TAINT_UNSCHEDULABLE),
+            _ if word == "tainted" => taints(&mut object, "mine"),
             _ if word == "cordoned" => taints(&mut object, reasons::TAINT_CORDONED),
             _ if word == "fenced" => {
                 meta::set_label(&mut object, FENCED, "true");
@@ -230,22 +230,22 @@ fn check(kinds: &[&str], rows: &[Row<'_>]) {
 
 #[test]
 fn replicas_move_after_the_tolerated_time_if_others_fit() {
-    let (b, fenced) = ("b silent since=1000", "b silent since=1000 fenced");
+    let (b, fenced) = ("b unready since=1000", "b unready since=1000 fenced");
     check(
         WEB,
         &[
             (
-                "just silent",
+                "just became unready",
                 "a5 b5",
                 &[b],
                 1_000,
                 "a5 b5: Waiting, again at 1300",
             ),
-            ("nearly", "a5 b5", &[b], 1_299, "a5 b5: Waiting, again at 1300"),
-            ("long enough", "a5 b5", &[b], 1_300, "a10: Moved"),
+            ("1 s left", "a5 b5", &[b], 1_299, "a5 b5: Waiting, again at 1300"),
+            ("time is up", "a5 b5", &[b], 1_300, "a10: Moved"),
             ("moved already", "a10", &[b], 9_000, "a10: Moved"),
-            ("never there", "a10", &[b], 1_001, "a10: Moved, again at 1300"),
-            ("said to be down", "a5 b5", &[fenced], 1_001, "a10: Moved"),
+            ("never bound", "a10", &[b], 1_001, "a10: Moved, again at 1300"),
+            ("fenced", "a5 b5", &[fenced], 1_001, "a10: Moved"),
         ],
     );
     let clusters = ["a", b];
@@ -267,12 +267,12 @@ fn replicas_move_after_the_tolerated_time_if_others_fit() {
 /// Otherwise the returning cluster's agent would delete the volume and its data.
 #[test]
 fn undivided_feeds_stay_on_a_lost_cluster() {
-    let silent = "b silent since=1000";
+    let unready = "b unready since=1000";
     for dynamic in [false, true] {
         for (current, clusters, expected) in [
-            ("a5 b5", ["a", silent], "a10 b0 | : Moved"),
-            ("a10 b0", ["a", silent], "a10 b0 | : Moved"),
-            ("a10", ["a", silent], "a10 | : Moved"),
+            ("a5 b5", ["a", unready], "a10 b0 | : Moved"),
+            ("a10 b0", ["a", unready], "a10 b0 | : Moved"),
+            ("a10", ["a", unready], "a10 | : Moved"),
         ] {
             let case = Case {
                 dynamic,
@@ -287,43 +287,43 @@ fn undivided_feeds_stay_on_a_lost_cluster() {
 fn no_execute_is_tolerated_for_toleration_seconds() {
     let (b, c) = ("b evicts=1000", "c evicts=990");
     let rows: [(_, &[&str], _, _, _); 9] = [
-        ("not at all", &["a", b], None, 1_000, "a10: AllReady"),
+        ("no toleration", &["a", b], None, 1_000, "a10: AllReady"),
         (
-            "for a while",
+            "within tolerationSeconds",
             &["a", b],
             Some(60),
             1_059,
             "a5 b5: Waiting, again at 1060",
         ),
-        ("no longer", &["a", b], Some(60), 1_060, "a10: AllReady"),
-        ("for no time", &["a", b], Some(0), 1_000, "a10: AllReady"),
-        ("for ever", &["a", b], Some(-1), 9_000, "a5 b5: AllReady"),
+        ("expired", &["a", b], Some(60), 1_060, "a10: AllReady"),
+        ("zero seconds", &["a", b], Some(0), 1_000, "a10: AllReady"),
+        ("no limit", &["a", b], Some(-1), 9_000, "a5 b5: AllReady"),
         (
-            "nobody knows since when",
+            "taint without timeAdded",
             &["a", "b evicts=?"],
             Some(60),
             9_000,
             "a5 b5: Waiting",
         ),
         (
-            "and brings nothing new",
+            "a tainted cluster is not newly bound",
             &["a", b, c],
             Some(60),
             1_001,
             "a5 b5: Waiting, again at 1050",
         ),
         (
-            "the other is silent",
-            &["a silent since=1000", b],
+            "the other is unready",
+            &["a unready since=1000", b],
             Some(60),
             1_001,
             "a5 b5: Waiting, again at 1060",
         ),
-        ("nobody else", &["a closed", b], Some(60), 1_060, "kept: AllReady"),
+        ("no target", &["a tainted", b], Some(60), 1_060, "kept: AllReady"),
     ];
     for dynamic in [false, true] {
         for (case, clusters, tolerated, now, expected) in rows {
-            if dynamic && case == "nobody else" {
+            if dynamic && case == "no target" {
                 // A tainted cluster keeps its replicas, and no cluster can take the rest.
                 continue;
             }
@@ -366,39 +366,39 @@ fn undivided_feeds_leave_when_a_toleration_expires() {
 
 #[test]
 fn replicas_stay_if_no_other_cluster_fits() {
-    let b = "b silent since=1000";
+    let b = "b unready since=1000";
     let rows: [(&str, &str, &[&str], i64, &str); 6] = [
-        ("nobody else", "b10", &[b], 9_000, "b10: NoTarget"),
+        ("no target", "b10", &[b], 9_000, "b10: NoTarget"),
         (
-            "all silent",
+            "all unready",
             "a5 b5",
-            &["a silent since=900", b],
+            &["a unready since=900", b],
             9_000,
             "a5 b5: NoTarget",
         ),
         (
-            "the other is closed",
+            "the other is tainted",
             "a5 b5",
-            &["a closed", b],
+            &["a tainted", b],
             9_000,
             "kept: NoTarget",
         ),
         (
-            "before it is time",
+            "before the toleration expires",
             "a5 b5",
-            &["a closed", b],
+            &["a tainted", b],
             1_001,
             "kept: Waiting, again at 1300",
         ),
         (
-            "a third takes it",
+            "a third cluster takes the tainted one's share",
             "a5 b5",
-            &["a closed", b, "c"],
+            &["a tainted", b, "c"],
             1_001,
             "b5 c5: Waiting, again at 1300",
         ),
         (
-            "the other weighs nothing",
+            "the other has weight 0",
             "b10 z0",
             &["z", b],
             9_000,
@@ -412,44 +412,50 @@ fn replicas_stay_if_no_other_cluster_fits() {
 
 #[test]
 fn replicas_move_back_after_a_delay() {
-    let b = "b since=5000 turns=+0,-1000,+5000";
-    let tainted = "b back since=5000 turns=+0,-1000,+5000";
+    let b = "b since=5000 history=+0,-1000,+5000";
+    let tainted = "b recovered since=5000 history=+0,-1000,+5000";
     check(
         WEB,
         &[
-            ("just back", "a10", &[b], 5_001, "a10: Moved, again at 5060"),
-            ("long enough", "a10", &[b], 5_060, "a5 b5: AllReady"),
+            ("recovered", "a10", &[b], 5_001, "a10: Moved, again at 5060"),
+            ("time is up", "a10", &[b], 5_060, "a5 b5: AllReady"),
             (
-                "with its taint",
+                "taint not removed yet",
                 "a10",
                 &[tainted],
                 5_001,
                 "a10: Moved, again at 5060",
             ),
-            ("for long", "a10", &["b back since=5000"], 9_000, "a10: Moved"),
             (
-                "it never went",
+                "stale taint",
+                "a10",
+                &["b recovered since=5000"],
+                9_000,
+                "a10: Moved",
+            ),
+            (
+                "replicas never moved",
                 "a5 b5",
                 &[tainted],
                 5_001,
                 "a5 b5: AllReady, again at 5060",
             ),
             (
-                "with its taint for long",
+                "stale taint, replicas never moved",
                 "a5 b5",
-                &["b back since=5000"],
+                &["b recovered since=5000"],
                 9_000,
                 "a5 b5: AllReady",
             ),
             (
                 "a new cluster",
                 "a10",
-                &["b since=5000 turns=+5000"],
+                &["b since=5000 history=+5000"],
                 5_001,
                 "a5 b5: AllReady",
             ),
             (
-                "nobody saw it turn",
+                "no recorded transitions",
                 "a10",
                 &["b since=5000"],
                 5_001,
@@ -462,34 +468,34 @@ fn replicas_move_back_after_a_delay() {
 
 #[test]
 fn a_flapping_cluster_causes_no_moves() {
-    let off = "b silent since=1400 turns=+0,-1000,+1100,-1200,+1300,-1400";
-    let on = "b since=1300 turns=+0,-1000,+1100,-1200,+1300";
-    let thrice = "b silent since=1200 turns=+0,-1000,+1100,-1200";
-    let slow = "b silent since=9000 turns=+0,-1000,+3000,-5000,+7000,-9000";
-    let full = "b silent since=1400 turns=+700,-800,+900,-1000,+1100,-1200,+1300,-1400";
+    let off = "b unready since=1400 history=+0,-1000,+1100,-1200,+1300,-1400";
+    let on = "b since=1300 history=+0,-1000,+1100,-1200,+1300";
+    let thrice = "b unready since=1200 history=+0,-1000,+1100,-1200";
+    let slow = "b unready since=9000 history=+0,-1000,+3000,-5000,+7000,-9000";
+    let full = "b unready since=1400 history=+700,-800,+900,-1000,+1100,-1200,+1300,-1400";
     check(
         WEB,
         &[
             ("stays", "a5 b5", &[off], 1_750, "a5 b5: Flapping, again at 2000"),
-            ("until it is steady", "a5 b5", &[off], 2_000, "a10: Moved"),
+            ("cooled down, unready", "a5 b5", &[off], 2_000, "a10: Moved"),
             (
-                "does not come back",
+                "no failback during the cooldown",
                 "a10",
                 &[on],
                 1_400,
                 "a10: Flapping, again at 1900",
             ),
-            ("until it is steady, too", "a10", &[on], 1_900, "a5 b5: AllReady"),
+            ("cooled down, ready", "a10", &[on], 1_900, "a5 b5: AllReady"),
             (
-                "three turns are not many",
+                "three transitions are not flapping",
                 "a5 b5",
                 &[thrice],
                 1_500,
                 "a10: Moved",
             ),
-            ("many in a long time", "a5 b5", &[slow], 9_300, "a10: Moved"),
+            ("outside the window", "a5 b5", &[slow], 9_300, "a10: Moved"),
             (
-                "more than are remembered",
+                "history is full",
                 "a5 b5",
                 &[full],
                 1_999,
@@ -502,15 +508,15 @@ fn a_flapping_cluster_causes_no_moves() {
 
 #[test]
 fn stateful_replicas_stay_on_an_unfenced_cluster() {
-    let lost = "b silent since=1000";
-    let fenced = "b silent since=1000 fenced";
-    let back = "b since=5000 turns=+0,-1000,+5000";
+    let lost = "b unready since=1000";
+    let fenced = "b unready since=1000 fenced";
+    let back = "b since=5000 history=+0,-1000,+5000";
     for (case, kinds, current, other, now, expected) in [
-        ("it stays", DB, "a5 b5", lost, 9_000, "a5 b5: Stateful"),
-        ("said to be down", DB, "a5 b5", fenced, 9_000, "a10: Moved"),
-        ("nothing of it is there", DB, "a10", lost, 9_000, "a10: Moved"),
+        ("not fenced", DB, "a5 b5", lost, 9_000, "a5 b5: Stateful"),
+        ("fenced", DB, "a5 b5", fenced, 9_000, "a10: Moved"),
+        ("no replicas there", DB, "a10", lost, 9_000, "a10: Moved"),
         (
-            "beside what may",
+            "only the stateless feed moves",
             BOTH,
             "a5 b5",
             lost,
@@ -518,14 +524,14 @@ fn stateful_replicas_stay_on_an_unfenced_cluster() {
             "a10 b0 | a5 b5: Stateful",
         ),
         (
-            "soon after",
+            "within the toleration",
             BOTH,
             "a5 b5",
             lost,
             1_299,
             "a5 b5 | a5 b5: Waiting, again at 1300",
         ),
-        ("back again", DB, "a5 b5", back, 5_060, "a5 b5: AllReady"),
+        ("ready again", DB, "a5 b5", back, 5_060, "a5 b5: AllReady"),
     ] {
         let clusters = ["a", other];
         for dynamic in [false, true] {
@@ -533,7 +539,7 @@ fn stateful_replicas_stay_on_an_unfenced_cluster() {
                 dynamic,
                 ..Case::new(kinds, current, &clusters)
             };
-            assert_eq!(fixture.outcome(now), expected, "{case}, by room: {dynamic}");
+            assert_eq!(fixture.outcome(now), expected, "{case}, dynamic: {dynamic}");
         }
     }
     let gone = Case::new(DB, "a5 b5", &["a"]);
@@ -543,7 +549,7 @@ fn stateful_replicas_stay_on_an_unfenced_cluster() {
 /// A feed that moved away stays away while the cluster recovers, although another feed never left it.
 #[test]
 fn the_failback_delay_applies_per_feed() {
-    let clusters = ["a", "b since=5000 turns=+0,-1000,+5000"];
+    let clusters = ["a", "b since=5000 history=+0,-1000,+5000"];
     let case = Case::new(BOTH, "a5 b5", &clusters);
     let mut object = case.object();
     object["status"]["replicas"]["apps/v1/Deployment/x"] = json!([10, 0]);
@@ -559,7 +565,7 @@ fn the_failback_delay_applies_per_feed() {
 
 #[test]
 fn a_disabled_gate_moves_nothing() {
-    for b in ["b silent since=1000", "b silent since=1000 fenced", "b"] {
+    for b in ["b unready since=1000", "b unready since=1000 fenced", "b"] {
         let clusters = ["a", b];
         let case = Case {
             fail_over: FailOver::Off,
@@ -572,7 +578,7 @@ fn a_disabled_gate_moves_nothing() {
 #[test]
 fn a_message_names_clusters_and_is_bounded() {
     let mut clusters = vec!["a".to_owned()];
-    clusters.extend((0..12).map(|n| format!("b{n:02} silent since=1000")));
+    clusters.extend((0..12).map(|n| format!("b{n:02} unready since=1000")));
     let clusters: Vec<&str> = clusters.iter().map(String::as_str).collect();
     let report = Case::new(WEB, "a10", &clusters).place(1_100).fail_over.unwrap();
     assert!(
@@ -609,7 +615,7 @@ fn simulates_outages_and_flapping() {
         if let Some((_, ready)) = transitions.iter().find(|(when, _)| *when == now) {
             let time = at(now).to_string();
             let transition = transitions::updated_annotation(&second, *ready, &time).unwrap();
-            let mut state = cluster(if *ready { "b" } else { "b silent" });
+            let mut state = cluster(if *ready { "b" } else { "b unready" });
             meta::set_annotation(&mut state, api::annotations::READY_TRANSITIONS, &transition);
             second = state;
             next = now;
@@ -629,7 +635,7 @@ fn simulates_outages_and_flapping() {
             panic!("{placement:?}")
         };
         next = placement.requeue_at.map_or(-1, Timestamp::as_second);
-        assert_ne!(next, now, "a look that asks for another one at once");
+        assert_ne!(next, now, "requeued without a delay");
         if let Some(patch) = status_patch(&object["status"], binding)
             && patch["status"].get("replicas").is_some()
         {
@@ -647,14 +653,14 @@ fn simulates_outages_and_flapping() {
     ];
     let moves: Vec<(i64, &str)> = moves.iter().map(|(now, shares)| (*now, &**shares)).collect();
     assert_eq!(moves, expected);
-    assert!(decisions < 40, "{decisions} looks");
+    assert!(decisions < 40, "{decisions} decisions");
 }
 
-const FLAPPING_READY: &str = "b since=1300 turns=+0,-1000,+1100,-1200,+1300";
+const FLAPPING_READY: &str = "b since=1300 history=+0,-1000,+1100,-1200,+1300";
 
 #[test]
 fn the_report_is_stable_while_a_cluster_flaps() {
-    let off = "b silent since=1400 turns=+0,-1000,+1100,-1200,+1300,-1400";
+    let off = "b unready since=1400 history=+0,-1000,+1100,-1200,+1300,-1400";
     for (current, is_active) in [("a10", true), ("a10 b0", true), ("a5 b5", false)] {
         for b in [FLAPPING_READY, off] {
             let report = Case::new(&["Deployment", UNDIVIDED_KIND], current, &["a", b])
@@ -672,13 +678,13 @@ fn the_report_is_stable_while_a_cluster_flaps() {
 
 #[test]
 fn an_unstable_cluster_is_a_last_resort() {
-    for b in [FLAPPING_READY, "b since=1390 turns=+0,-1000,+1390"] {
+    for b in [FLAPPING_READY, "b since=1390 history=+0,-1000,+1390"] {
         for (current, clusters, expected) in [
             ("a10", &[b][..], "b10"),
             ("a5 b5", &[b], "b10"),
             ("b4", &[b], "b10"),
             ("a10", &[b, "c"], "c10"),
-            ("a10", &["a silent since=0", b], "a10"),
+            ("a10", &["a unready since=0", b], "a10"),
         ] {
             for dynamic in [false, true] {
                 let case = Case {
@@ -702,9 +708,9 @@ fn a_cordoned_cluster_keeps_its_replicas_and_gets_no_more() {
         for (current, b, expected) in [
             ("a5 b5", "b cordoned", "a5 b5: AllReady"),
             ("a2 b2", "b cordoned", "a8 b2: AllReady"),
-            ("a2 b2", "b cordoned turns=-900,+990", "a8 b2: AllReady"),
+            ("a2 b2", "b cordoned history=-900,+990", "a8 b2: AllReady"),
             ("", "b cordoned", "a10: AllReady"),
-            ("a5 b5", "b cordoned silent since=0", "a10: Moved"),
+            ("a5 b5", "b cordoned unready since=0", "a10: Moved"),
         ] {
             let clusters = ["a", b];
             let case = Case {

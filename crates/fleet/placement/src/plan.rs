@@ -92,11 +92,11 @@ fn schedule<'a>(snapshot: &Snapshot<'a>, evaluation: &mut Option<Evaluation<'a>>
 fn can_take(snapshot: &Snapshot<'_>, division: Division<'_>, cluster: &Cluster) -> bool {
     let subscription = snapshot.subscription;
     let has_weight = !matches!(division, Division::ByWeight(_)) || weight(subscription, cluster) > 0;
-    let is_open = || {
+    let is_tolerated = || {
         let mut taints = cluster.taints.iter();
         taints.all(|taint| !taints::repels(taint, &subscription.tolerations))
     };
-    has_weight && is_open()
+    has_weight && is_tolerated()
 }
 
 /// Runs one scheduling attempt. Sets `kept_on_lost` if replicas that fit nowhere else stay on lost clusters.
@@ -292,7 +292,7 @@ impl<'a> CurrentShares<'a> {
             };
             let positions: Vec<usize> = (0..stays_bound.len()).filter(is_included).collect();
             let pick = |feed: &str, list: &Vec<i64>| {
-                let fits = list.len() == stays_bound.len();
+                let is_aligned = list.len() == stays_bound.len();
                 let share = |position: &usize| {
                     if is_lost_share(*position, feed) == select_lost {
                         list[*position]
@@ -300,7 +300,7 @@ impl<'a> CurrentShares<'a> {
                         0
                     }
                 };
-                positions.iter().filter(|_| fits).map(share).collect()
+                positions.iter().filter(|_| is_aligned).map(share).collect()
             };
             let replicas = bound
                 .replicas
@@ -579,10 +579,10 @@ fn filter_taints<'a>(
         if !taints::repels(taint, tolerations) {
             continue;
         }
-        let stays_despite = taint.is_not_ready()
+        let keeps_binding = taint.is_not_ready()
             || taint.is_cordon()
             || taints::tolerated_until(taint, tolerations, snapshot.now).is_some();
-        if !(stays_despite && stays_bound()) {
+        if !(keeps_binding && stays_bound()) {
             return Err(taint);
         }
         despite = Some(taint);

@@ -87,7 +87,7 @@ fn replicated(current: &[&str], clusters: &[&str]) -> (String, String) {
     });
     let kept = names(kept.map(|(key, _)| key).collect());
     let Decision::Bind { binding, .. } = &placement.decision else {
-        panic!("nothing fits: {:?}", placement.decision);
+        panic!("expected a binding: {:?}", placement.decision);
     };
     (names(binding.clusters().to_vec()), kept)
 }
@@ -148,8 +148,8 @@ fn static_dividing_keeps_a_stable_sample() {
 #[test]
 fn an_unready_cluster_stays_bound_but_is_not_newly_bound() {
     let (not_ready, user) = (format!("m1 a=1 {NOT_READY}"), "!k=v:NoSchedule");
-    let also_users = format!("{not_ready} {user}");
-    let users_evict = format!("{not_ready} !k=v:NoExecute");
+    let tainted = format!("{not_ready} {user}");
+    let evicted = format!("{not_ready} !k=v:NoExecute");
     let unselected = format!("m1 a=2 {NOT_READY}");
     let same_key = "m1 a=1 !clusters.clusternet.io/unschedulable=x:NoExecute";
     type Row<'a> = (&'a str, &'a [&'a str], &'a [&'a str], (&'a str, &'a str));
@@ -160,18 +160,13 @@ fn an_unready_cluster_stays_bound_but_is_not_newly_bound() {
             &[&not_ready, "m2 a=1"],
             ("m1 m2", "m1"),
         ),
-        ("all silent", &["m1"], &[&not_ready], ("m1", "m1")),
-        ("a new one waits", &["m2"], &[&not_ready, "m2 a=1"], ("m2", "")),
-        (
-            "a user's taint",
-            &["m1", "m2"],
-            &[&also_users, "m2 a=1"],
-            ("m2", ""),
-        ),
+        ("all unready", &["m1"], &[&not_ready], ("m1", "m1")),
+        ("not newly bound", &["m2"], &[&not_ready, "m2 a=1"], ("m2", "")),
+        ("a user's taint", &["m1", "m2"], &[&tainted, "m2 a=1"], ("m2", "")),
         (
             "a user's eviction",
             &["m1", "m2"],
-            &[&users_evict, "m2 a=1"],
+            &[&evicted, "m2 a=1"],
             ("m2", ""),
         ),
         (
@@ -180,12 +175,7 @@ fn an_unready_cluster_stays_bound_but_is_not_newly_bound() {
             &[same_key, "m2 a=1"],
             ("m2", ""),
         ),
-        (
-            "meant no more",
-            &["m1", "m2"],
-            &[&unselected, "m2 a=1"],
-            ("m2", ""),
-        ),
+        ("unselected", &["m1", "m2"], &[&unselected, "m2 a=1"], ("m2", "")),
         ("ready again", &["m1"], &["m1 a=1"], ("m1", "")),
     ];
     for (row, current, clusters, expected) in table {
@@ -213,7 +203,7 @@ fn dividing_moves_replicas_away_from_an_outage() {
         ..Snapshot::new(&subscription, &clusters, profile)
     });
     let Decision::Bind { binding, .. } = placement.decision else {
-        panic!("nothing fits")
+        panic!("expected a binding")
     };
     assert_eq!(binding.clusters(), [&ClusterKey::new("ns-m2", "m2")]);
     assert_eq!(binding.replicas()["v1/D/x"], [6]);
@@ -276,7 +266,7 @@ fn keeps_existing_clusters_when_nothing_fits() {
     let decide = |clusters: &[&str]| {
         let snapshot = Snapshot::new(subscription, leak(fleet(clusters)), profile);
         let Decision::Unschedulable { kept, .. } = place(&snapshot).decision else {
-            panic!("something fits");
+            panic!("expected Unschedulable");
         };
         kept
     };
@@ -404,7 +394,7 @@ fn reports_when_no_cluster_has_a_weight() {
         };
         assert_eq!(is_undivided, expected, "{subscribers:?}");
         if expected {
-            assert!(binding.replicas().is_empty(), "each gets all of them");
+            assert!(binding.replicas().is_empty(), "replicas are not divided");
         }
     }
 }
@@ -485,7 +475,7 @@ impl DynamicFleet {
             } => (binding, unscheduled),
             Decision::Failed(failure) => return failure.to_string(),
             Decision::Predict(_) | Decision::Unschedulable { .. } | Decision::Waiting(_) => {
-                panic!("undecided")
+                panic!("expected a binding or a failure")
             }
         };
         if let Some(patch) = status_patch(&self.status, &binding) {
@@ -519,13 +509,13 @@ fn divides_by_capacity_and_keeps_existing_replicas() {
     assert_eq!(
         fleet.place(),
         "m1=2 m2=4",
-        "nobody is asked while nothing is missing"
+        "no predictions are needed while no replica is missing"
     );
     fleet.clusters.push("m3 a=1".to_owned());
     assert_eq!(
         fleet.place(),
         "m1=2 m2=4",
-        "a cluster that comes takes nothing from the others"
+        "a new cluster takes no replicas from the others"
     );
     fleet.capacity = BTreeMap::from([("m1", Ok(1)), ("m2", Ok(1)), ("m3", Ok(9))]);
     fleet.desired = Some(8);
@@ -536,7 +526,7 @@ fn divides_by_capacity_and_keeps_existing_replicas() {
     assert_eq!(
         fleet.place(),
         "m1=1 m2=2 m3=1",
-        "what no longer matches keeps what it has"
+        "a cluster that no longer matches keeps its replicas"
     );
 }
 
@@ -550,9 +540,9 @@ fn moves_replicas_away_from_clusters_that_are_lost() {
     };
     for (row, mark, expected) in [
         ("gone", "", "m1=6"),
-        ("not ready, with what is not divided", NOT_READY, "m1=6 m2=0"),
+        ("unready, keeps undivided feeds", NOT_READY, "m1=6 m2=0"),
         ("evicted by a user", "!k=v:NoExecute", "m1=6"),
-        ("closed by a user", "!k=v:NoSchedule", "m1=3 m2=3"),
+        ("tainted by a user", "!k=v:NoSchedule", "m1=3 m2=3"),
     ] {
         assert_eq!(lost(mark), expected, "{row}");
     }
@@ -563,11 +553,11 @@ fn an_unready_cluster_loses_only_replicas_that_fit_elsewhere() {
     let not_ready_and_tainted = format!("{NOT_READY} !k=v:NoSchedule");
     let not_ready_and_evicted = format!("{NOT_READY} !k=v:NoExecute");
     for (row, mark, capacity, desired, expected) in [
-        ("room for all", NOT_READY, 9, 6, "m1=6 m2=0"),
-        ("no room", NOT_READY, 0, 6, "m1=3 m2=3 short 3"),
-        ("room for some", NOT_READY, 2, 6, "m1=5 m2=1 short 1"),
+        ("all fit", NOT_READY, 9, 6, "m1=6 m2=0"),
+        ("none fit", NOT_READY, 0, 6, "m1=3 m2=3 short 3"),
+        ("some fit", NOT_READY, 2, 6, "m1=5 m2=1 short 1"),
         (
-            "also closed by a user",
+            "also tainted by a user",
             &not_ready_and_tainted,
             0,
             6,
@@ -582,9 +572,9 @@ fn an_unready_cluster_loses_only_replicas_that_fit_elsewhere() {
         ),
         ("evicted by a user", "!k=v:NoExecute", 0, 6, "m1=3 short 3"),
         ("gone", "", 0, 6, "m1=3 short 3"),
-        ("fewer wanted", NOT_READY, 0, 4, "m1=3 m2=1 short 1"),
-        ("what is left suffices", NOT_READY, 0, 3, "m1=3 m2=0"),
-        ("more wanted", NOT_READY, 0, 9, "m1=3 m2=3 short 6"),
+        ("scaled down", NOT_READY, 0, 4, "m1=3 m2=1 short 1"),
+        ("scaled down to the rest", NOT_READY, 0, 3, "m1=3 m2=0"),
+        ("scaled up", NOT_READY, 0, 9, "m1=3 m2=3 short 6"),
     ] {
         let mut fleet = DynamicFleet::new(&["m1", "m2"], &[("m1", Ok(9)), ("m2", Ok(9))]);
         assert_eq!(fleet.place(), "m1=3 m2=3");
@@ -593,17 +583,17 @@ fn an_unready_cluster_loses_only_replicas_that_fit_elsewhere() {
         fleet.desired = Some(desired);
         assert_eq!(fleet.place(), expected, "{row}");
         fleet.capacity = BTreeMap::from([("m1", Ok(0))]);
-        assert_eq!(fleet.place(), expected, "{row}: it settles");
+        assert_eq!(fleet.place(), expected, "{row}: second decision");
     }
     let mut fleet = DynamicFleet::new(&["m1", "m2"], &[("m1", Ok(9)), ("m2", Ok(0))]);
     assert_eq!(fleet.place(), "m1=6 m2=0");
     fleet.mark_cluster(0, NOT_READY);
     assert_eq!(fleet.place(), "m1=6 m2=0 short 6", "the last copy stays");
     fleet.capacity = BTreeMap::from([("m2", Ok(2))]);
-    assert_eq!(fleet.place(), "m1=4 m2=2 short 4", "and moves as room is found");
+    assert_eq!(fleet.place(), "m1=4 m2=2 short 4", "moves as capacity frees up");
     fleet.mark_cluster(0, "");
     fleet.clusters.insert(0, "m1 a=1".to_owned());
-    assert_eq!(fleet.place(), "m1=4 m2=2", "who is back keeps what is left");
+    assert_eq!(fleet.place(), "m1=4 m2=2", "a recovered cluster keeps the rest");
 }
 
 #[test]
@@ -614,22 +604,22 @@ fn undivided_feeds_go_to_all_feasible_clusters() {
         fleet.kind = kind;
         assert_eq!(fleet.place(), "m1 m2", "{kind}");
         for (row, mark, expected) in [
-            ("silent", NOT_READY, "m1 m2"),
-            ("back", "b=1", "m1 m2"),
+            ("unready", NOT_READY, "m1 m2"),
+            ("restored", "b=1", "m1 m2"),
             ("evicted", "!k=v:NoExecute", "m1"),
-            ("back", "b=1", "m1 m2"),
-            ("closed", "!k=v:NoSchedule", "m1"),
-            ("back, but silent", NOT_READY, "m1"),
-            ("back", "b=1", "m1 m2"),
-            ("meant no more", "a=2", "m1"),
-            ("back", "b=1", "m1 m2"),
+            ("restored", "b=1", "m1 m2"),
+            ("tainted", "!k=v:NoSchedule", "m1"),
+            ("untainted, unready", NOT_READY, "m1"),
+            ("restored", "b=1", "m1 m2"),
+            ("unselected", "a=2", "m1"),
+            ("restored", "b=1", "m1 m2"),
             ("gone", "", "m1"),
         ] {
             fleet.mark_cluster(1, mark);
             assert_eq!(fleet.place(), expected, "{kind}: {row}");
         }
         fleet.clusters.push("m3 a=1".to_owned());
-        assert_eq!(fleet.place(), "m1 m3", "{kind}: a cluster that comes gets them");
+        assert_eq!(fleet.place(), "m1 m3", "{kind}: a new cluster is bound");
     }
 }
 
@@ -760,7 +750,7 @@ proptest! {
         let second = decision(spec, &clusters, Some(&inventory)).decision;
         prop_assert_eq!(&first, &second);
         if let Decision::Bind { binding, .. } = first {
-            let status = status_patch(&Value::Null, &binding).expect("an empty status lacks all")["status"].clone();
+            let status = status_patch(&Value::Null, &binding).expect("an empty status needs a patch")["status"].clone();
             prop_assert_eq!(status_patch(&status, &binding), None);
         }
     }

@@ -135,13 +135,13 @@ mod tests {
     #[test]
     fn takes_the_minimum_of_several_predictors() {
         for (row, a, b, expected) in [
-            ("P1", "_ _ _ _ _", "_ _ _ _ _", "_ _ _ _ _"),
-            ("P2", "_ _ _", "2 3 4", "_ _ _"),
-            ("P3", "2 3 4", "_ _ _", "_ _ _"),
-            ("P4", "1 5", "2 3 4", "1 3 4"),
-            ("P5", "2 3 4", "1 5", "1 3 4"),
-            ("P6", "2 3 4", "1 5 1", "1 3 1"),
-            ("P7", "2 3 _", "1 _ 1", "1 _ _"),
+            ("all unknown", "_ _ _ _ _", "_ _ _ _ _", "_ _ _ _ _"),
+            ("first unknown", "_ _ _", "2 3 4", "_ _ _"),
+            ("second unknown", "2 3 4", "_ _ _", "_ _ _"),
+            ("first shorter", "1 5", "2 3 4", "1 3 4"),
+            ("second shorter", "2 3 4", "1 5", "1 3 4"),
+            ("same length", "2 3 4", "1 5 1", "1 3 1"),
+            ("partly unknown", "2 3 _", "1 _ 1", "1 _ _"),
         ] {
             assert_eq!(merge(&capacity(a), &capacity(b)), capacity(expected), "{row}");
         }

@@ -119,7 +119,7 @@ impl<K: Ord + Clone> Queue<K> {
     pub fn pop(&mut self, now: Duration) -> Option<Item<K>> {
         self.flush(now);
         let (_, _, _, key) = self.active.first().cloned()?;
-        let entry = self.remove(&key).expect("what is active has an entry");
+        let entry = self.remove(&key).expect("an active key has an entry");
         Some(Item {
             key,
             priority: entry.priority,
@@ -153,7 +153,7 @@ impl<K: Ord + Clone> Queue<K> {
             if until > now {
                 break;
             }
-            let entry = self.remove(&key).expect("what waits has an entry");
+            let entry = self.remove(&key).expect("a waiting key has an entry");
             let position = self.active_from(until);
             self.insert(key, Entry { position, ..entry });
         }
