@@ -30,7 +30,7 @@ pub(crate) struct CachedSubscription {
 }
 
 impl CachedSubscription {
-    pub(crate) fn from_value(object: &Value, names: &Mutex<KeyInterner>) -> Self {
+    pub(crate) fn from_value(object: &Value, interner: &Mutex<KeyInterner>) -> Self {
         Self {
             uid: meta::uid(object).to_owned(),
             generation: object["metadata"]["generation"].as_i64().unwrap_or(0),
@@ -45,11 +45,11 @@ impl CachedSubscription {
             is_frozen: change_set::is_frozen(object),
             settle: settle::requested(object),
             conditions: conditions::owned(object),
-            parsed: Subscription::from_value_interned(object, &mut names.locked()),
+            parsed: Subscription::from_value_interned(object, &mut interner.locked()),
         }
     }
 
-    pub(crate) fn has_spec_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_spec(&self, other: &Self) -> bool {
         let same = match (&self.parsed, &other.parsed) {
             (Ok(new), Ok(old)) => new.has_same_spec(old),
             (Err(new), Err(old)) => new == old,

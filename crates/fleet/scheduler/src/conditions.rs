@@ -222,7 +222,7 @@ mod tests {
         if let Some(patch) = patch(object, &desired) {
             machinery::patch::merge_patch(object, &patch);
         }
-        assert_eq!(super::patch(object, &desired), None, "once is enough");
+        assert_eq!(super::patch(object, &desired), None, "idempotent");
         let all = object["status"]["conditions"].as_array().unwrap().iter();
         let text = |it: &Value| {
             [&it["type"], &it["status"], &it["reason"]].map(|it| it.as_str().unwrap_or("").to_owned())
@@ -306,7 +306,7 @@ mod tests {
         );
         let message = condition["message"].as_str().unwrap();
         assert!(message.contains("Foo") && message.ends_with("; the current binding is kept"));
-        assert!(!needs_update(&owned(&object), &conditions), "once is enough");
+        assert!(!needs_update(&owned(&object), &conditions), "idempotent");
         assert_eq!(
             conditions_after(&mut object, &bind(), None, 3),
             ["Scheduled True Scheduled"]
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(
             fail_over_event(&owned(&object), Some(&report(IDLE))),
             None,
-            "all is well, and was"
+            "no event while all clusters stay ready"
         );
         let waiting = report("Waiting");
         assert!(fail_over_event(&owned(&object), Some(&waiting)).is_some_and(|event| event.is_normal()));
@@ -331,7 +331,7 @@ mod tests {
         assert_eq!(stuck.message, "NoTarget: NoTarget it is");
         assert!(
             fail_over_event(&owned(&object), Some(&report(IDLE))).is_some(),
-            "it is over"
+            "recovery emits an event"
         );
     }
 

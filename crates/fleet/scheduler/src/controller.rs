@@ -108,8 +108,8 @@ impl<T: PartialEq + Send + Sync + 'static> Informer<T> {
 impl<'a> Scheduler<'a> {
     fn start(config: &'a Config, client: &'a Client, env: &Env) -> Self {
         let predictors = Arc::new(Predictors::new(client, config.direct_access.clone()));
-        let names = Mutex::<KeyInterner>::default();
-        let project = move |object: &Value| CachedSubscription::from_value(object, &names);
+        let interner = Mutex::<KeyInterner>::default();
+        let project = move |object: &Value| CachedSubscription::from_value(object, &interner);
         Self {
             config,
             recorder: Recorder::start(client.clone(), env.clone(), names::SCHEDULER),
@@ -175,7 +175,7 @@ impl<'a> Scheduler<'a> {
         };
         tokio::select! {
             biased;
-            written = self.writes.next() => self.written(written),
+            written = self.writes.next() => self.write_finished(written),
             change = self.subscriptions.changes.next() => self.subscription_changed(change),
             change = self.clusters.changes.next() => self.cluster_changed(&change),
             change = self.inventories.changes.next() => self.inventory_changed(&change),
@@ -190,7 +190,7 @@ impl<'a> Scheduler<'a> {
     /// Processes all pending changes, so that the next decision sees them.
     fn drain(&mut self) {
         while let Some(written) = self.writes.try_next() {
-            self.written(written);
+            self.write_finished(written);
         }
         // Clusters come first, so that a new selector finds its matches immediately.
         while let Some(change) = self.clusters.changes.try_next() {
@@ -211,7 +211,7 @@ impl<'a> Scheduler<'a> {
             return;
         };
         let is_unfrozen = |old: &CachedSubscription| old.is_frozen && !new.is_frozen;
-        let spec_changed = old.is_none_or(|old| !new.has_spec_of(&old) || is_unfrozen(&old));
+        let spec_changed = old.is_none_or(|old| !new.has_same_spec(&old) || is_unfrozen(&old));
         if self.config.placement.profile(&new.scheduler_name).is_none() {
             // It belongs to another scheduler.
             self.forget(&key);
@@ -221,7 +221,7 @@ impl<'a> Scheduler<'a> {
             Ok(_) => {
                 self.track(key.clone(), new);
                 if spec_changed {
-                    self.edited(key);
+                    self.enqueue_edit(key);
                 }
             }
             Err(error) => {
@@ -239,7 +239,7 @@ impl<'a> Scheduler<'a> {
 
     /// Handles an edit of a Subscription or its replica counts. It is debounced because more edits may follow, unless
     /// the Subscription is not bound yet.
-    fn edited(&mut self, key: ObjectKey) {
+    fn enqueue_edit(&mut self, key: ObjectKey) {
         let Some(known) = self.known.get(&key) else {
             return;
         };
@@ -326,7 +326,7 @@ impl<'a> Scheduler<'a> {
 
     fn inventory_changed(&mut self, change: &Change<Inventory>) {
         if change.new.is_some() && change.old != change.new {
-            self.edited(change.key.clone());
+            self.enqueue_edit(change.key.clone());
         }
     }
 
@@ -367,7 +367,7 @@ impl<'a> Scheduler<'a> {
             .map_or("", |it| it.scheduler_name.as_str());
         self.config
             .metrics
-            .phase(Phase::Predict, all_succeeded, profile, self.now() - cycle.started);
+            .observe_phase(Phase::Predict, all_succeeded, profile, self.now() - cycle.started);
         if self.is_debouncing(&cycle.item.key) {
             return;
         }
@@ -436,7 +436,7 @@ impl<'a> Scheduler<'a> {
             let action = binding.map_or(Action::Nothing, |binding| Action::Bind {
                 binding: Some(binding),
                 warning: None,
-                is_short: false,
+                lacks_capacity: false,
                 result: Outcome::Scheduled,
             });
             return self.execute(cycle, cached, action, update);
@@ -503,13 +503,13 @@ impl<'a> Scheduler<'a> {
             Action::Bind {
                 binding,
                 warning,
-                is_short,
+                lacks_capacity,
                 result,
             } => {
                 if let Some(warning) = &warning {
                     self.warn(&cycle.item.key, &cached, warning);
                 }
-                if is_short {
+                if lacks_capacity {
                     delay = delay.into_iter().chain([CAPACITY_RETRY]).min();
                 }
                 if binding.is_some() {
@@ -569,7 +569,7 @@ impl<'a> Scheduler<'a> {
         );
     }
 
-    fn written(&mut self, written: WriteResult) {
+    fn write_finished(&mut self, written: WriteResult) {
         let WriteResult {
             cycle,
             cached,
@@ -583,7 +583,7 @@ impl<'a> Scheduler<'a> {
         if write.binding.is_some() {
             self.config
                 .metrics
-                .phase(Phase::Bind, response.is_ok(), &cached.scheduler_name, elapsed);
+                .observe_phase(Phase::Bind, response.is_ok(), &cached.scheduler_name, elapsed);
         }
         let key = &cycle.item.key;
         let now = self.now();
@@ -651,7 +651,7 @@ enum Action {
         binding: Option<Bind>,
         warning: Option<String>,
         /// Whether some replicas exceed the available capacity.
-        is_short: bool,
+        lacks_capacity: bool,
         result: Outcome,
     },
     Fail {
@@ -674,18 +674,18 @@ impl Action {
             }
             Decision::Bind {
                 binding,
-                unscheduled: short,
+                unscheduled,
                 is_undivided,
             } => {
                 let missing = |(feed, n): (&String, &u32)| format!("{n} replica(s) of {feed}");
-                let missing: Vec<String> = short.iter().map(missing).collect();
-                let is_short = !missing.is_empty();
+                let missing: Vec<String> = unscheduled.iter().map(missing).collect();
+                let lacks_capacity = !missing.is_empty();
                 let no_capacity =
-                    is_short.then(|| format!("no cluster has capacity for {}", missing.join(", ")));
+                    lacks_capacity.then(|| format!("no cluster has capacity for {}", missing.join(", ")));
                 Self::Bind {
                     binding: bind(&binding),
                     warning: no_capacity.or_else(|| is_undivided.then(|| UNDIVIDED_MESSAGE.to_owned())),
-                    is_short,
+                    lacks_capacity,
                     result: Outcome::Scheduled,
                 }
             }
@@ -703,7 +703,7 @@ impl Action {
                 Self::Bind {
                     binding: kept.as_ref().and_then(&bind),
                     warning: Some(note),
-                    is_short: false,
+                    lacks_capacity: false,
                     result: Outcome::Unschedulable,
                 }
             }
@@ -726,7 +726,7 @@ fn assigned_message(key: &ObjectKey, clusters: &[&ClusterKey]) -> String {
             break;
         }
         let comma = if index > 0 { ", " } else { "" };
-        write!(note, "{comma}{cluster}").expect("a string takes every write");
+        write!(note, "{comma}{cluster}").expect("writing to a String cannot fail");
     }
     note
 }

@@ -117,7 +117,7 @@ impl Metrics {
     /// Renders the metrics in the Prometheus text format, to be joined with those of other components.
     pub fn render(&self) -> String {
         let mut text = String::new();
-        encode_registry(&mut text, &self.registry).expect("a string takes every write");
+        encode_registry(&mut text, &self.registry).expect("writing to a String cannot fail");
         text
     }
 
@@ -136,7 +136,7 @@ impl Metrics {
         self.algorithm.observe(elapsed.as_secs_f64());
     }
 
-    pub(crate) fn phase(&self, phase: Phase, succeeded: bool, profile: &str, elapsed: Duration) {
+    pub(crate) fn observe_phase(&self, phase: Phase, succeeded: bool, profile: &str, elapsed: Duration) {
         let extension_point = match phase {
             Phase::Predict => "Predict",
             Phase::Bind => "Bind",
@@ -166,8 +166,8 @@ mod tests {
         let metrics = Metrics::default();
         metrics.observe_attempt(Outcome::Scheduled, "default", Duration::from_millis(3));
         metrics.observe_algorithm(Duration::from_millis(1));
-        metrics.phase(Phase::Predict, true, "default", Duration::from_millis(1));
-        metrics.phase(Phase::Bind, false, "default", Duration::from_millis(1));
+        metrics.observe_phase(Phase::Predict, true, "default", Duration::from_millis(1));
+        metrics.observe_phase(Phase::Bind, false, "default", Duration::from_millis(1));
         metrics.set_predicting(2);
         let text = metrics.clone().render();
         for line in [

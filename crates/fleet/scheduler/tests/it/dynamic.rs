@@ -165,7 +165,7 @@ async fn divides_by_predicted_capacity() {
         .await;
     assert!(
         started.elapsed().as_secs() < 20,
-        "it waited for somebody else's predictor"
+        "blocked by another Subscription's predictor"
     );
     let note = "cannot get the free capacity of 1 of 2 cluster(s) (limit 0): ns-1/1: its predictor did not \
                 respond within 20 s";
@@ -225,7 +225,7 @@ async fn keeps_the_cluster_sample_while_predicting() {
     assert_eq!(clusters.len(), 100);
     assert!(
         clusters.contains(&json!("ns-010/010")),
-        "it was asked, and counts as full"
+        "the cluster that timed out is in the sample, with zero capacity"
     );
     running.stop().await;
 }

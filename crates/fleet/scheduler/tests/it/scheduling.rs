@@ -420,7 +420,7 @@ async fn reschedules_after_a_write_in_flight_returns() {
     gate.permits.add_permits(5);
     let bound = hub.await_bound_as("slow", &["ns-a/a", "ns-b/b"]).await;
     assert_eq!(bound["status"]["completedReleases"], 1);
-    assert_eq!(gate.max_waiting.load(Ordering::Relaxed), 1, "never two at once");
+    assert_eq!(gate.max_waiting.load(Ordering::Relaxed), 1, "one write in flight");
     hub.stop().await;
 }
 
@@ -472,9 +472,9 @@ async fn preserves_foreign_status_fields() {
     hub.change("a", &json!({"metadata": {"labels": {"area": "2"}}}))
         .await;
     hub.cluster("b", "1").await;
-    let now = hub.await_bound(&["ns-b/b"]).await;
-    assert_eq!(now["status"]["completedReleases"], 1);
-    assert_eq!(now["status"]["specHash"], bound["status"]["specHash"]);
+    let rebound = hub.await_bound(&["ns-b/b"]).await;
+    assert_eq!(rebound["status"]["completedReleases"], 1);
+    assert_eq!(rebound["status"]["specHash"], bound["status"]["specHash"]);
     hub.stop().await;
 }
 

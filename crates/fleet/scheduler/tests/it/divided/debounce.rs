@@ -77,7 +77,7 @@ async fn debounce_is_bounded_and_configurable() {
 #[tokio::test(start_paused = true)]
 async fn frozen_subscription_only_loses_deleted_clusters() {
     let world = World::start().await;
-    let change_set = |set: Option<&str>, taken: Option<&str>| json!({annotations::CHANGE_SET: set, annotations::CHANGE_SETS_TAKEN: taken});
+    let change_set = |set: Option<&str>, completed: Option<&str>| json!({annotations::CHANGE_SET: set, annotations::CHANGE_SETS_TAKEN: completed});
     let edit = json!({"metadata": {"annotations": change_set(Some("r/2"), None)}, "spec": {"subscribers": weights(0)}});
     world.subscription(edit).await;
     world.inventory(5).await;
@@ -102,10 +102,10 @@ async fn frozen_subscription_only_loses_deleted_clusters() {
     world
         .subscription(json!({"metadata": {"annotations": {annotations::FROZEN_BY: null}}}))
         .await;
-    let taken = |it: &Value| it["status"]["specHash"] == json!(api::spec_hash::compute(&it["spec"]));
+    let observed = |it: &Value| it["status"]["specHash"] == json!(api::spec_hash::compute(&it["spec"]));
     world
         .plane
-        .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", taken)
+        .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", observed)
         .await;
     world.stop().await;
 }
@@ -113,10 +113,10 @@ async fn frozen_subscription_only_loses_deleted_clusters() {
 #[tokio::test(start_paused = true)]
 async fn reports_undivided_replicas_when_all_weights_are_zero() {
     let world = World::start().await;
-    let mut weightless = weights(0);
-    weightless[0]["weight"] = json!(0);
+    let mut zero_weights = weights(0);
+    zero_weights[0]["weight"] = json!(0);
     world
-        .subscription(json!({"spec": {"subscribers": weightless}}))
+        .subscription(json!({"spec": {"subscribers": zero_weights}}))
         .await;
     let is_undivided = |it: &Value| {
         let conditions = it["status"]["conditions"].as_array();
