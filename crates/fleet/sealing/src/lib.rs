@@ -328,9 +328,9 @@ mod tests {
         };
         assert!(!sealed.ciphertext.windows(JSON.len()).any(|part| part == JSON));
         for (case, opener, sealed, expected) in [
-            ("as it is", &recipient, sealed.clone(), Ok(JSON.to_vec())),
+            ("unmodified", &recipient, sealed.clone(), Ok(JSON.to_vec())),
             (
-                "by another",
+                "wrong key",
                 &other,
                 sealed.clone(),
                 Err(Error::OtherKey {
@@ -345,19 +345,19 @@ mod tests {
                 Err(Error::Tampered),
             ),
             (
-                "changed",
+                "flipped bit",
                 &recipient,
                 changed(|it| it.ciphertext[0] ^= 1),
                 Err(Error::Tampered),
             ),
             (
-                "cut",
+                "empty ciphertext",
                 &recipient,
                 changed(|it| it.ciphertext.clear()),
                 Err(Error::Tampered),
             ),
             (
-                "of no key",
+                "empty encapsulated key",
                 &recipient,
                 changed(|it| it.enc.clear()),
                 Err(Error::Tampered),
@@ -366,7 +366,7 @@ mod tests {
             assert_eq!(opener.open(&sealed), expected, "{case}");
             assert_eq!(
                 fingerprints.verify(&sealed, JSON),
-                ["as it is", "by another"].contains(&case),
+                ["unmodified", "wrong key"].contains(&case),
                 "{case}"
             );
         }
