@@ -137,7 +137,7 @@ pub(crate) async fn exclusive_overrides(
             } else {
                 LOCALIZATIONS
             };
-            let object = object_ref(resource, feed);
+            let object = to_ref(resource, feed);
             let Some(live) = read(hub, &object).await? else {
                 continue;
             };
@@ -154,7 +154,7 @@ pub(crate) async fn exclusive_overrides(
     Ok(found)
 }
 
-fn object_ref(resource: ApiResource, feed: &Feed) -> ObjectRef {
+fn to_ref(resource: ApiResource, feed: &Feed) -> ObjectRef {
     ObjectRef {
         namespace: resource.namespaced.then(|| feed.namespace.clone()),
         name: feed.name.clone(),
@@ -164,10 +164,7 @@ fn object_ref(resource: ApiResource, feed: &Feed) -> ObjectRef {
 
 /// Returns the resource and name under which the hub stores an object.
 pub(crate) fn locate(discovery: &ApiDiscovery, feed: &Feed) -> Result<ObjectRef, Error> {
-    Ok(object_ref(
-        by_kind(discovery, &meta::gvk(&feed.to_value()))?,
-        feed,
-    ))
+    Ok(to_ref(by_kind(discovery, &meta::gvk(&feed.to_value()))?, feed))
 }
 
 pub(crate) async fn read(hub: &Hub, object: &ObjectRef) -> Result<Option<Value>, Error> {

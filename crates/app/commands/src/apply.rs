@@ -120,12 +120,7 @@ pub async fn apply(
         None => None,
     };
     let history = HistoryRecorder::start(hub, name, &subscriptions, &plan.objects).await;
-    let hold = Hold::begin(
-        hub,
-        &subscriptions,
-        &plan.planned_writes(owner.as_ref(), options.prune),
-    )
-    .await?;
+    let hold = Hold::begin(hub, &subscriptions, &plan.writes(owner.as_ref(), options.prune)).await?;
     let writes = plan.write(hub, options, &mut reporter).await;
     hold.release(hub, writes).await?;
     history.record(hub).await;
@@ -228,7 +223,7 @@ impl ApplyPlan {
         dry_run: DryRunMode,
     ) -> Result<Step, Error> {
         warn_if_managed(hub, &desired);
-        let earlier_step = |kind: &str, name: &str| {
+        let earlier = |kind: &str, name: &str| {
             let mut steps = self.steps.iter();
             steps.rfind(|it| meta::kind(&it.desired.object) == kind && it.desired.name() == name)
         };
@@ -237,7 +232,7 @@ impl ApplyPlan {
         let crd = desired
             .crd
             .as_deref()
-            .and_then(|it| earlier_step(meta::kind(it), meta::name(it)));
+            .and_then(|it| earlier(meta::kind(it), meta::name(it)));
         if crd.is_some_and(|it| !it.is_change()) {
             desired.crd = None;
         }
@@ -252,7 +247,7 @@ impl ApplyPlan {
             .iter()
             .find(|it| role["kind"] == it.kind && role["name"] == it.name);
         let binds_own_role =
-            own_role.is_some_and(|it| earlier_step(&it.kind, &it.name).is_none_or(Step::is_change));
+            own_role.is_some_and(|it| earlier(&it.kind, &it.name).is_none_or(Step::is_change));
         let dry_run_result = match write(hub, &desired, live.as_ref(), Some(tracking), dry_run).await {
             // The hub can check whether the user may bind a role only once the role is stored.
             Err(Error::Hub { source, .. })
@@ -280,7 +275,7 @@ impl ApplyPlan {
         losses
     }
 
-    fn planned_writes<'a>(&'a self, owner: Option<&'a Value>, prune: Prune) -> PlannedWrites<'a> {
+    fn writes<'a>(&'a self, owner: Option<&'a Value>, prune: Prune) -> PlannedWrites<'a> {
         let steps = self
             .steps
             .iter()

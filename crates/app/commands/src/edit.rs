@@ -134,22 +134,14 @@ mod tests {
         let live = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "managedFields": []},
             "data": {"colour": "red"}});
         let blue = run_editor("sed -i s/red/blue/", &live, &|_| {})
-            .expect("the editor runs")
+            .unwrap()
             .expect("a change");
         assert_eq!(
             blue.object,
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"colour": "blue"}})
         );
-        assert!(
-            run_editor("true", &live, &|_| {})
-                .expect("the editor runs")
-                .is_none()
-        );
-        assert!(
-            run_editor("truncate -s 0", &live, &|_| {})
-                .expect("the editor runs")
-                .is_none()
-        );
+        assert!(run_editor("true", &live, &|_| {}).unwrap().is_none());
+        assert!(run_editor("truncate -s 0", &live, &|_| {}).unwrap().is_none());
         let message = run_editor("false", &live, &|_| {})
             .err()
             .expect("the editor failed")

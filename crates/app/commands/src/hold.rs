@@ -128,15 +128,15 @@ impl Hold {
     pub(crate) async fn begin(
         hub: &Hub,
         subscriptions: &[Value],
-        planned: &PlannedWrites<'_>,
+        plan: &PlannedWrites<'_>,
     ) -> Result<Self, Error> {
         let mut held = Vec::new();
         // The owner is frozen last, because until then it names the interrupted command that this one supersedes.
-        let (owner, others): (Vec<&Value>, _) = subscriptions.iter().partition(|it| planned.is_owner(it));
+        let (owner, others): (Vec<&Value>, _) = subscriptions.iter().partition(|it| plan.is_owner(it));
         for subscription in others.into_iter().chain(owner) {
-            match planned.decide(subscription) {
+            match plan.decide(subscription) {
                 Decision::Hold => {
-                    let set = change_set::hold(&planned.command, meta::uid(subscription));
+                    let set = change_set::hold(&plan.command, meta::uid(subscription));
                     held.extend(annotate(hub, subscription, &json!({CHANGE_SET: set})).await?);
                 }
                 Decision::HeldByAnother => hub.warn(&format!(
@@ -156,8 +156,8 @@ impl Hold {
             wait(hub, &object_ref(subscription), deadline, is_acknowledged).await?;
         }
         // An interrupted command may have written the overrides already.
-        let applies_overrides = |it: &&Value| planned.changes_overrides_of(it) || held_by(it).is_some();
-        let overridden = planned.owner.filter(applies_overrides).cloned();
+        let must_apply = |it: &&Value| plan.changes_overrides_of(it) || held_by(it).is_some();
+        let overridden = plan.owner.filter(must_apply).cloned();
         Ok(Self { held, overridden })
     }
 
@@ -319,19 +319,14 @@ mod tests {
             let mut it = json!({"apiVersion": api, "kind": "Subscription", "spec": {"feeds": feeds}});
             it["metadata"] = json!({"namespace": "n", "name": "app", "annotations": {
                 api::annotations::CHANGE_SETS_TAKEN: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
-            let planned = PlannedWrites {
+            let plan = PlannedWrites {
                 command: "apply-1".into(),
                 changes,
                 owner: matches!(role, "owner" | "whole").then_some(&it),
                 is_full_apply: role == "whole",
                 exempt: Vec::from_iter((role == "exempt").then(|| "n/app".to_owned())),
             };
-            assert_eq!(
-                planned.decide(&it),
-                expected,
-                "{set} {role} {:?}",
-                planned.changes
-            );
+            assert_eq!(plan.decide(&it), expected, "{set} {role} {:?}", plan.changes);
         }
     }
 }

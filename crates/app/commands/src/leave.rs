@@ -214,18 +214,14 @@ async fn read_join_state(member_client: &Client) -> Result<JoinState, Error> {
         .get_opt(&k8s::SECRETS, namespace, BOOTSTRAP_SECRET)
         .await;
     let agent = member_client.get_opt(&k8s::DEPLOYMENTS, namespace, AGENT).await;
-    Ok(parse_join_state(
+    Ok(join_state(
         registration.map_err(failed())?.as_ref(),
         bootstrap.map_err(failed())?.as_ref(),
         agent.map_err(failed())?.as_ref(),
     ))
 }
 
-fn parse_join_state(
-    registration: Option<&Value>,
-    bootstrap: Option<&Value>,
-    agent: Option<&Value>,
-) -> JoinState {
+fn join_state(registration: Option<&Value>, bootstrap: Option<&Value>, agent: Option<&Value>) -> JoinState {
     let registered = registration.and_then(|secret| meta::label(secret, CLUSTER_NAME));
     let requested_name = || {
         let mut args = agent?["spec"]["template"]["spec"]["containers"][0]["args"]
@@ -397,7 +393,7 @@ mod tests {
             (None, None, Some(&agent(Value::Null)), None, None),
             (None, Some(&json!({"data": {"token": "?"}})), None, None, None),
         ] {
-            let found = parse_join_state(registration.as_ref(), bootstrap, agent);
+            let found = join_state(registration.as_ref(), bootstrap, agent);
             assert_eq!(found.name.as_deref(), name, "{found:?}");
             assert_eq!(
                 found.token.as_ref().map(|token| token.id.as_str()),

@@ -122,8 +122,8 @@ pub async fn remove_cluster(
         let body = json!({"metadata": {"uid": meta::uid(&cluster), "annotations": {KEEP: "true"}}});
         patch(hub, &cluster, &body).await.map_err(failed())?;
     }
-    let keep_objects = delivered == DeliveredObjects::Keep || has(KEEP) || has(EXPEL);
-    if !keep_objects && confirm == Confirm::Ask {
+    let keep = delivered == DeliveredObjects::Keep || has(KEEP) || has(EXPEL);
+    if !keep && confirm == Confirm::Ask {
         let descriptions = hub
             .client
             .objects(&DESCRIPTIONS, namespace, "")
@@ -136,7 +136,7 @@ pub async fn remove_cluster(
         );
         confirm.ask(&heading, &to_delete)?;
     }
-    if !keep_objects && !is_ready(&cluster) {
+    if !keep && !is_ready(&cluster) {
         hub.warn(&format!(
             "cluster {name:?} is not ready, so its objects may stay in it"
         ));
@@ -149,11 +149,7 @@ pub async fn remove_cluster(
         .delete(&MANAGED_CLUSTERS, namespace, name, &options)
         .await
         .map_err(failed())?;
-    let kept = if keep_objects {
-        "; its objects stay in it"
-    } else {
-        ""
-    };
+    let kept = if keep { "; its objects stay in it" } else { "" };
     for _ in 0..REMOVAL_POLL_ATTEMPTS {
         if hub
             .client

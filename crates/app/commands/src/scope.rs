@@ -41,11 +41,9 @@ impl Scope {
             return Ok(None);
         }
         match &self.flag {
-            Namespaces::Explicit(explicit)
-                if !object_namespace.is_empty() && object_namespace != explicit =>
-            {
+            Namespaces::Explicit(name) if !object_namespace.is_empty() && object_namespace != name => {
                 Err(Error::Usage(format!(
-                    "the object's namespace {object_namespace:?} does not match --namespace {explicit:?}"
+                    "the object's namespace {object_namespace:?} does not match --namespace {name:?}"
                 )))
             }
             Namespaces::FromContext | Namespaces::Explicit(_) | Namespaces::All
@@ -54,7 +52,7 @@ impl Scope {
                 Ok(Some(object_namespace))
             }
             Namespaces::FromContext => Ok(Some(&self.context_namespace)),
-            Namespaces::Explicit(explicit) => Ok(Some(explicit)),
+            Namespaces::Explicit(name) => Ok(Some(name)),
             Namespaces::All => Err(Error::Usage(format!(
                 "{} cannot be addressed by name across all namespaces; use --namespace instead of --all-namespaces",
                 resource.plural
@@ -71,7 +69,7 @@ impl Scope {
         match &self.flag {
             _ if !resource.namespaced => None,
             Namespaces::FromContext => Some(&self.context_namespace),
-            Namespaces::Explicit(explicit) => Some(explicit),
+            Namespaces::Explicit(name) => Some(name),
             Namespaces::All => None,
         }
     }
@@ -85,13 +83,13 @@ mod tests {
     fn the_context_is_a_default_and_the_flag_is_enforced() {
         let namespaced = ApiResource::namespaced("shadow", "v1alpha1", "deployments", "Deployment");
         let cluster = ApiResource::cluster("shadow", "v1alpha1", "namespaces", "Namespace");
-        let explicit = || Namespaces::Explicit("a".into());
+        let name = || Namespaces::Explicit("a".into());
         for (flag, object_namespace, expected, listed) in [
             (Namespaces::FromContext, "", Ok("shop"), Some("shop")),
             (Namespaces::FromContext, "b", Ok("b"), Some("shop")),
-            (explicit(), "", Ok("a"), Some("a")),
-            (explicit(), "a", Ok("a"), Some("a")),
-            (explicit(), "b", Err("does not match"), Some("a")),
+            (name(), "", Ok("a"), Some("a")),
+            (name(), "a", Ok("a"), Some("a")),
+            (name(), "b", Err("does not match"), Some("a")),
             (Namespaces::All, "", Err("--namespace"), None),
             (Namespaces::All, "b", Ok("b"), None),
         ] {
@@ -102,7 +100,7 @@ mod tests {
                 (found, _) => panic!("{scope:?} {object_namespace:?}: {found:?}"),
             }
             assert_eq!(scope.list_namespace(&namespaced), listed, "{scope:?}");
-            assert_eq!(scope.namespace_for(&cluster, "").expect("cluster-scoped"), None);
+            assert_eq!(scope.namespace_for(&cluster, "").unwrap(), None);
             assert_eq!(scope.list_namespace(&cluster), None);
         }
     }
