@@ -82,7 +82,7 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
     let (hub, conflict) = (&source.hub, |message: &str| {
         ApiError::new(Reason::Conflict, message)
     });
-    let to_api_error = |error: commands::Error| {
+    let failed = |error: commands::Error| {
         if let commands::Error::Missing(message) = &error {
             conflict(message)
         } else {
@@ -102,20 +102,14 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
                 "the Rollout has a newer version than the page showed; nothing was changed",
             ));
         }
-        return operation
-            .send(hub, &rollout)
-            .await
-            .map(drop)
-            .map_err(to_api_error);
+        return operation.send(hub, &rollout).await.map(drop).map_err(failed);
     }
     let subscription = hub
         .client
         .get(&SUBSCRIPTIONS, Some(namespace), name)
         .await
         .map_err(|error| api_error(&error))?;
-    let target = commands::undo_target(hub, &subscription)
-        .await
-        .map_err(to_api_error)?;
+    let target = commands::undo_target(hub, &subscription).await.map_err(failed)?;
     if operation != RolloutOperation::Undo(None)
         || target.is_none()
         || target != location.get("revision").parse().ok()
@@ -126,5 +120,5 @@ pub(crate) async fn perform(source: &Source, uri: &Uri) -> Result<(), ApiError> 
     }
     commands::undo(hub, &subscription, target, &mut std::io::sink())
         .await
-        .map_err(to_api_error)
+        .map_err(failed)
 }

@@ -27,9 +27,9 @@ const MEMBER_WAIT: Duration = Duration::from_millis(50);
 const HUB_WAIT: Duration = LOAD_TIMEOUT.saturating_mul(2);
 /// A watch outlives the permission it was started with and does not notice a dead server, so a one-object list is
 /// repeated at this interval.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+const RECHECK: Duration = Duration::from_secs(5);
 /// For data that cannot be watched.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(250);
 /// The byte limits for one member response and for all cached member data.
 const MEMBER_LIMITS: (usize, usize) = (16 << 20, 256 << 20);
 
@@ -179,7 +179,7 @@ impl Source {
             Ok(client.map_err(|error| api_error(&error))?.with_bounds(bounds))
         };
         let policy = RefreshPolicy {
-            interval: RECHECK_INTERVAL,
+            interval: RECHECK,
             max_wait: HUB_WAIT,
         };
         let client = self
@@ -200,11 +200,7 @@ impl Source {
             "{} {path} {} {}",
             server.id, options.label_selector, options.field_selector
         );
-        let interval = if *resource == SOCKETS {
-            POLL_INTERVAL
-        } else {
-            RECHECK_INTERVAL
-        };
+        let interval = if *resource == SOCKETS { POLL } else { RECHECK };
         let (client, resource, options) = (
             server.client.clone(),
             resource.clone(),
@@ -259,7 +255,7 @@ impl Source {
             .searches
             .get(
                 format!("{token} {query}"),
-                self.hub_server().policy(RECHECK_INTERVAL),
+                self.hub_server().policy(RECHECK),
                 load,
             )
             .await;
@@ -299,11 +295,7 @@ impl Source {
         };
         let is_dynamic = subscription["spec"]["dividingScheduling"]["type"] == "Dynamic";
         let policy = RefreshPolicy {
-            interval: if is_dynamic {
-                RECHECK_INTERVAL
-            } else {
-                POLL_INTERVAL
-            },
+            interval: if is_dynamic { RECHECK } else { POLL },
             max_wait: MEMBER_WAIT,
         };
         self.explanations

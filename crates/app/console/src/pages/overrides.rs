@@ -103,9 +103,9 @@ pub(super) fn blocks(
         .map(|it| Feed::from_value(&it["spec"]["feed"]))
         .collect();
     feeds.retain(|feed| targets.iter().any(|it| it.is_same(feed)));
-    let mut by_namespace: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
+    let mut local: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
     for policy in &snapshot.localizations {
-        by_namespace
+        local
             .entry(meta::namespace(policy))
             .or_default()
             .push(policy.clone());
@@ -118,9 +118,7 @@ pub(super) fn blocks(
     {
         let all = Overrides {
             globalizations: &snapshot.globalizations,
-            localizations: by_namespace
-                .get(meta::namespace(cluster.object))
-                .map_or(&[], |it| it),
+            localizations: local.get(meta::namespace(cluster.object)).map_or(&[], |it| it),
             clusters: std::slice::from_ref(cluster.object),
             division: None,
         };
