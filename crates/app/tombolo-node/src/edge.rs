@@ -369,7 +369,7 @@ mod tests {
     }
 
     const NODE: &str = "--node-name foo --nodepool-name a";
-    const VALID: &str =
+    const BASE: &str =
         "--node-name foo --nodepool-name a --server-addr api:6443 --bootstrap-mode kubeletcertificate";
 
     fn parse(line: &str) -> Result<Config, String> {
@@ -412,42 +412,38 @@ mod tests {
             ),
             (&token, "--discovery-token-unsafe-skip-ca-verification", ""),
             (&token, &hash, ""),
-            (VALID, "--working-mode cloud", ""),
+            (BASE, "--working-mode cloud", ""),
             (
-                VALID,
+                BASE,
                 "--working-mode local --host-control-plane-address a:1",
                 "local is not supported",
             ),
-            (VALID, "--lb-mode round-robin", "--lb-mode"),
-            (VALID, "--dummy-if-ip 169.250.0.0", "--dummy-if-ip"),
-            (VALID, "--dummy-if-ip 169.254.31.1", "--dummy-if-ip"),
-            (VALID, "--dummy-if-ip 169.254.1.1", "--dummy-if-ip"),
-            (VALID, "--dummy-if-ip invalid", "--dummy-if-ip"),
-            (VALID, "--dummy-if-ip fd00::2:1", ""),
-            (VALID, "--dummy-if-name 0123456789abcdef", "--dummy-if-name"),
+            (BASE, "--lb-mode round-robin", "--lb-mode"),
+            (BASE, "--dummy-if-ip 169.250.0.0", "--dummy-if-ip"),
+            (BASE, "--dummy-if-ip 169.254.31.1", "--dummy-if-ip"),
+            (BASE, "--dummy-if-ip 169.254.1.1", "--dummy-if-ip"),
+            (BASE, "--dummy-if-ip invalid", "--dummy-if-ip"),
+            (BASE, "--dummy-if-ip fd00::2:1", ""),
+            (BASE, "--dummy-if-name 0123456789abcdef", "--dummy-if-name"),
+            (BASE, "--pool-scope-resources group1/v1", "--pool-scope-resources"),
+            (BASE, "--pool-scope-resources=", "--pool-scope-resources"),
             (
-                VALID,
-                "--pool-scope-resources group1/v1",
-                "--pool-scope-resources",
-            ),
-            (VALID, "--pool-scope-resources=", "--pool-scope-resources"),
-            (
-                VALID,
+                BASE,
                 "--disabled-resource-filters nonsense",
                 "--disabled-resource-filters",
             ),
             (
-                VALID,
+                BASE,
                 "--heartbeat-interval-seconds 0",
                 "--heartbeat-interval-seconds",
             ),
             (
-                VALID,
+                BASE,
                 "--node-ip= --dummy-if-ip= --hub-cert-organizations= --join-token= --bootstrap-file=",
                 "",
             ),
             (
-                VALID,
+                BASE,
                 "--v=2 --profiling=false --max-requests-in-flight 9 --enable-iptables --add_dir_header",
                 "",
             ),
@@ -462,7 +458,7 @@ mod tests {
 
     #[test]
     fn flag_defaults_match_config_defaults() {
-        let mut parsed = parse(VALID).unwrap();
+        let mut parsed = parse(BASE).unwrap();
         assert_eq!(std::mem::take(&mut parsed.servers), ["https://api:6443"]);
         let defaults = Config::for_node("foo", "a");
         assert_eq!(parsed.cache_dir, defaults.cache_dir);
@@ -487,7 +483,7 @@ mod tests {
     #[test]
     fn pool_scope_resources_add_to_the_defaults() {
         let config = parse(&format!(
-            "{VALID} --pool-scope-resources g/v2/r,/v1/services,/v1/nodes"
+            "{BASE} --pool-scope-resources g/v2/r,/v1/services,/v1/nodes"
         ))
         .unwrap();
         let names = config
