@@ -49,7 +49,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CLUSTERS_PATH: &str = "/clusters";
 
-/// The size limit of that list, enough for about 400,000 clusters.
+/// The size limit of a peer's cluster list, enough for about 400,000 clusters.
 const MAX_CLUSTERS_BYTES: usize = 16 << 20;
 
 const PROTOCOL: HeaderValue = HeaderValue::from_static("tombolo-stream");
@@ -78,10 +78,8 @@ impl PeerAddress {
         };
         let value: Value = serde_json::from_str(text).map_err(|_| missing("JSON object"))?;
         let string_field = |field| {
-            let string_field = value[field]
-                .as_str()
-                .filter(|string_field| !string_field.is_empty());
-            string_field.map(str::to_owned).ok_or_else(|| missing(field))
+            let string = value[field].as_str().filter(|it| !it.is_empty());
+            string.map(str::to_owned).ok_or_else(|| missing(field))
         };
         let port = value["port"].as_u64().and_then(|port| u16::try_from(port).ok());
         Ok(Self {
@@ -307,7 +305,7 @@ impl PeerLeases {
             .await?;
         for lease in self.cache.list() {
             if meta::name(&lease).starts_with(LEASE_PREFIX)
-                && renew_time(&lease).is_some_and(|renew_time| now.duration_since(renew_time) > LEASE_GC_AGE)
+                && renew_time(&lease).is_some_and(|time| now.duration_since(time) > LEASE_GC_AGE)
             {
                 self.remove(meta::name(&lease)).await;
             }
@@ -336,9 +334,9 @@ fn renew_time(lease: &Value) -> Option<Timestamp> {
 /// Returns the other replicas that hold unexpired Leases, sorted by ID.
 fn live_peers<'a>(leases: impl Iterator<Item = &'a Value>, own_id: &str, now: Timestamp) -> Vec<PeerAddress> {
     let limit = SignedDuration::from_secs(LEASE_SECONDS);
-    let mut live_peers: Vec<PeerAddress> = leases
+    let mut peers: Vec<PeerAddress> = leases
         .filter(|lease| meta::name(lease).starts_with(LEASE_PREFIX))
-        .filter(|lease| renew_time(lease).is_some_and(|renew_time| now.duration_since(renew_time) < limit))
+        .filter(|lease| renew_time(lease).is_some_and(|time| now.duration_since(time) < limit))
         .filter_map(|lease| {
             let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
             PeerAddress::parse(holder)
@@ -349,8 +347,8 @@ fn live_peers<'a>(leases: impl Iterator<Item = &'a Value>, own_id: &str, now: Ti
         })
         .filter(|peer| peer.id != own_id)
         .collect();
-    live_peers.sort();
-    live_peers
+    peers.sort();
+    peers
 }
 
 #[cfg(test)]

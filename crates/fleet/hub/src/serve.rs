@@ -274,17 +274,14 @@ mod tests {
         assert_eq!(
             request_with(peer).await.unwrap(),
             http::StatusCode::BAD_REQUEST,
-            "it came to the door"
+            "the request reaches the handler"
         );
-        assert!(
-            request_with(config_from(&other_ca)).await.is_err(),
-            "of another authority"
-        );
+        assert!(request_with(config_from(&other_ca)).await.is_err(), "another CA");
         let anonymous = pki::client_config(hub_ca.certificate_pem(), None).unwrap();
         assert!(request_with(anonymous).await.is_err(), "without a certificate");
         assert!(
             request_with(config_from(&hub_ca)).await.is_ok(),
-            "the refused have done no harm"
+            "still serves after failed handshakes"
         );
     }
 }

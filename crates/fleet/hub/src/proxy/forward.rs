@@ -131,7 +131,7 @@ async fn send(
     mut request: Request<Body>,
 ) -> Result<(Response<Incoming>, SendRequest<Body>), ApiError> {
     while let Some(mut sender) = transport.pool.take(key) {
-        // A connection that just responded takes a moment. One whose request was not fully read never becomes ready.
+        // A connection is briefly busy after a response, and stays so if its request body was not fully read.
         match tokio::time::timeout(READY_TIMEOUT, sender.ready()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => continue,

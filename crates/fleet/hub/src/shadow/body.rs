@@ -45,18 +45,18 @@ pub(crate) async fn read_patch(
     body: Body,
 ) -> Result<Decoded<Patch>, ApiError> {
     type Constructor = fn(Value) -> Patch;
-    let kinds: [(&str, Constructor); 4] = [
+    let types: [(&str, Constructor); 4] = [
         ("application/json-patch+json", Patch::Json),
         ("application/merge-patch+json", Patch::Merge),
         ("application/strategic-merge-patch+json", Patch::Strategic),
         ("application/apply-patch+yaml", Patch::Apply),
     ];
     let media_type = media_type(headers);
-    let Some((known, wrap)) = kinds.iter().find(|(known, _)| *known == media_type) else {
-        return Err(decode::unsupported(&kinds.map(|(known, _)| known)));
+    let Some((name, wrap)) = types.iter().find(|(name, _)| *name == media_type) else {
+        return Err(decode::unsupported(&types.map(|(name, _)| name)));
     };
     let bytes = rest::read_body(body, user).await?;
-    let (value, duplicates) = if known.ends_with("yaml") {
+    let (value, duplicates) = if name.ends_with("yaml") {
         decode::decode(BodyFormat::Yaml, &bytes)?
     } else {
         decode::json(&bytes)?
@@ -67,7 +67,7 @@ pub(crate) async fn read_patch(
     };
     if !is_valid {
         return Err(ApiError::bad_request(format!(
-            "the request body is not a valid {known} patch"
+            "the request body is not a valid {name} patch"
         )));
     }
     Ok(Decoded {

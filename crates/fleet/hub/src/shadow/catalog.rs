@@ -32,7 +32,7 @@ pub(crate) enum Source {
     Discovery,
     /// The CRD template in the Manifest of this name.
     Template(String),
-    /// The definition is gone, but templates of the kind remain.
+    /// The CRD is gone, but templates of the kind remain.
     Orphaned,
     /// The kind has no templates: the templates endpoint forwards its requests to the API server.
     PassThrough,
@@ -310,24 +310,24 @@ fn from_stored_template(summary: &Value) -> Option<Mirror> {
 }
 
 fn parse_mirror(names: &Value, source: Source) -> Option<Mirror> {
-    let text = |field: &str| {
+    let string = |field: &str| {
         names[field]
             .as_str()
             .filter(|it| !it.is_empty())
             .map(|it| it.to_owned().into())
     };
     let resource = ApiResource {
-        group: text("group")?,
-        version: text("version")?,
-        plural: text("plural")?,
-        kind: text("kind")?,
+        group: string("group")?,
+        version: string("version")?,
+        plural: string("plural")?,
+        kind: string("kind")?,
         namespaced: names["namespaced"] == true,
     };
-    let texts = |field: &str| serde_json::from_value::<Vec<String>>(names[field].clone()).ok();
+    let strings = |field: &str| serde_json::from_value::<Vec<String>>(names[field].clone()).ok();
     (!is_skipped(&resource.group)).then(|| Mirror {
-        versions: texts("versions").unwrap_or_else(|| vec![resource.version.to_string()]),
-        short_names: texts("shortNames").unwrap_or_default(),
-        categories: texts("categories").unwrap_or_default(),
+        versions: strings("versions").unwrap_or_else(|| vec![resource.version.to_string()]),
+        short_names: strings("shortNames").unwrap_or_default(),
+        categories: strings("categories").unwrap_or_default(),
         resource,
         has_scale: names["scale"] == true,
         source,

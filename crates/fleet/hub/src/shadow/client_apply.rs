@@ -1,4 +1,4 @@
-//! Makes client-side apply exact where its patch is not, using the configuration in its last-applied annotation.
+//! Corrects the patches of client-side apply, using the configuration in the last-applied annotation.
 //!
 //! A strategic merge patch cannot tell apart list items that share a merge key (53/UDP and 53/TCP), and it cannot remove
 //! a Secret key that was written as `stringData`.
@@ -105,16 +105,16 @@ fn is_secret(object: &Value) -> bool {
 
 /// Moves a Secret's write-only `stringData` into `data`, as Kubernetes does. Malformed input is left for validation.
 pub(super) fn fold_string_data(object: &mut Value) {
-    let is_text = |value: &Value| value.is_string() || value.is_null();
-    let texts = object["stringData"]
+    let is_string = |value: &Value| value.is_string() || value.is_null();
+    let entries = object["stringData"]
         .as_object()
-        .filter(|it| it.values().all(is_text));
+        .filter(|it| it.values().all(is_string));
     let is_foldable = is_secret(object) && (object["data"].is_object() || object["data"].is_null());
-    let Some(texts) = texts.filter(|_| is_foldable).cloned() else {
+    let Some(entries) = entries.filter(|_| is_foldable).cloned() else {
         return;
     };
     strategy::set_field(object, "stringData", Value::Null);
-    for (key, text) in texts {
+    for (key, text) in entries {
         object["data"][key] = STANDARD.encode(text.as_str().unwrap_or_default()).into();
     }
 }

@@ -12,8 +12,8 @@ use super::hub_client::Parameters;
 use super::template::to_object;
 use super::{Context, Shadow, body, conflict, feeds, read};
 
-/// The number and interval of the polls with which an endpoint delete waits for controllers to release the Manifest.
-const RELEASE_CHECKS: (usize, Duration) = (80, Duration::from_millis(25));
+/// The number and interval of the polls while a delete through the endpoint waits for controllers to remove finalizers.
+const FINALIZER_POLLS: (usize, Duration) = (80, Duration::from_millis(25));
 
 /// A client's delete options, in the form that is forwarded to the API server.
 pub(super) struct Deletion {
@@ -135,12 +135,12 @@ impl Shadow {
             self.unsubscribe(ctx.user, subscription, manifest).await?;
         }
         // Tools often recreate an object right after deleting it.
-        for _ in (0..RELEASE_CHECKS.0).take_while(|_| response["kind"] == "Manifest") {
+        for _ in (0..FINALIZER_POLLS.0).take_while(|_| response["kind"] == "Manifest") {
             let live = self.client.get_manifest(meta::name(manifest)).await?;
             if live.is_none_or(|live| meta::uid(&live) != meta::uid(manifest)) {
                 return Ok(Value::Null);
             }
-            tokio::time::sleep(RELEASE_CHECKS.1).await;
+            tokio::time::sleep(FINALIZER_POLLS.1).await;
         }
         Ok(response)
     }

@@ -76,7 +76,7 @@ pub fn is_bookkeeping(object: &Value) -> bool {
             || meta::label(object, "applyset.kubernetes.io/id").is_some())
 }
 
-/// Namespaces are shared between applications unchanged, whatever each one's template says.
+/// Scopes share one Namespace template: an existing one is adopted as it is, even if its content differs.
 pub(super) fn is_namespace(resource: &ApiResource) -> bool {
     resource.group.is_empty() && resource.plural == "namespaces"
 }

@@ -224,7 +224,7 @@ impl Mirrors {
         {
             return Ok(Some(kind.clone()));
         }
-        let read = match &mirror.source {
+        let fetched = match &mirror.source {
             Source::Template(manifest) => {
                 self.client
                     .get_opt(&MANIFESTS, Some(&self.reserved), manifest)
@@ -236,7 +236,7 @@ impl Mirrors {
                     .await
             }
         };
-        let Some(object) = read.map_err(extension::to_api_error)? else {
+        let Some(object) = fetched.map_err(extension::to_api_error)? else {
             return Ok(None);
         };
         let kind = match object.get("template") {

@@ -58,7 +58,7 @@ use crate::respond;
 pub const GROUP: &str = "shadow";
 pub const VERSION: &str = "v1alpha1";
 
-/// Control plane components that visit every API group: the namespace controller, the garbage collector and the quota
+/// Control plane components that list every API group: the namespace controller, the garbage collector and the quota
 /// controller. They see the group as empty. Otherwise deleting a namespace would delete its templates, and templates
 /// would block the deletion.
 const CONTROL_PLANE: [&str; 4] = [
@@ -260,7 +260,7 @@ impl Shadow {
         let (parts, body) = request.into_parts();
         let query = Query::parse(parts.uri.query().unwrap_or_default());
         let options = match WriteVerb::from_request(&info.verb, body::media_type(&parts.headers)) {
-            Some(writes) => WriteOptions::from_query(writes, &query)?,
+            Some(verb) => WriteOptions::from_query(verb, &query)?,
             None => WriteOptions::default(),
         };
         let mut ctx = Context {
@@ -366,8 +366,8 @@ impl Shadow {
     /// Returns the requested object's Manifest if it is visible in the request's scope.
     async fn manifest(&self, ctx: &Context<'_>) -> Result<Value, ApiError> {
         let manifest = self.any_manifest(ctx).await?;
-        let is_shown = ctx.scope().is_none_or(|scope| scope.is_visible(&manifest));
-        is_shown.then_some(manifest).ok_or_else(|| ctx.not_found())
+        let is_visible = ctx.scope().is_none_or(|scope| scope.is_visible(&manifest));
+        is_visible.then_some(manifest).ok_or_else(|| ctx.not_found())
     }
 
     /// Returns the requested object's Manifest regardless of scope.

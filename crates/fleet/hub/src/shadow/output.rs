@@ -86,7 +86,7 @@ impl View {
 
 impl Context<'_> {
     /// client-go's typed clients rely on defaults: `kubectl describe` panics on a Deployment without `replicas`. They are
-    /// known by their `Accept` header. Other clients see a template as it was written.
+    /// identified by their `Accept` header. Other clients see a template as it was written.
     pub(super) fn view(&self) -> View {
         let is_typed = self.accepted.encoding == Encoding::Protobuf
             || self

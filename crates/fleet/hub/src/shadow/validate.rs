@@ -42,7 +42,7 @@ impl Shadow {
         match (&ctx.mirror.source, kind) {
             (Source::Orphaned | Source::PassThrough, _) => as_written(object, Vec::new()),
             (Source::Template(_), Some(kind)) => {
-                validate_locally(ctx, &kind, &object).map(|(response, _)| response)
+                validate_locally(ctx, &kind, &object).map(|(reply, _)| reply)
             }
             (Source::Template(_), None) => Err(ApiError::bad_request(format!(
                 "{} {:?}: apiVersion {:?} is not served by the CRD template {:?}",
@@ -58,7 +58,7 @@ impl Shadow {
                 if !is_clean && self.dry_run(ctx, ctx.resource(), &object, "Strict").await.is_ok() {
                     return as_written(object, Vec::new());
                 }
-                local.map(|(response, _)| response)
+                local.map(|(reply, _)| reply)
             }
             (Source::Discovery, None) => {
                 let validation = ctx.query.get("fieldValidation").unwrap_or_default();
@@ -87,16 +87,16 @@ impl Shadow {
             return Ok(());
         }
         // As in Kubernetes, a caller grants only permissions that it holds, unless it may escalate or bind.
-        let reference = &object["roleRef"];
-        let bound = if reference["kind"] == "Role" {
+        let role_ref = &object["roleRef"];
+        let bound = if role_ref["kind"] == "Role" {
             ROLES
         } else {
             CLUSTER_ROLES
         };
-        let bound_name = reference["name"].as_str().unwrap_or_default();
+        let role_name = role_ref["name"].as_str().unwrap_or_default();
         let is_binding = resource.kind.ends_with("Binding");
         let exemption = if is_binding {
-            Attributes::resource("bind", RBAC, &bound.plural, namespace, bound_name)
+            Attributes::resource("bind", RBAC, &bound.plural, namespace, role_name)
         } else {
             Attributes::resource("escalate", RBAC, &resource.plural, namespace, "")
         };
@@ -109,14 +109,14 @@ impl Shadow {
         }
         // The role may exist only as a template. A caller that may create it holds its permissions.
         let role_namespace = if bound.namespaced { ctx.namespace() } else { "" };
-        let Some(manifest) = self.find_manifest(&bound, role_namespace, bound_name).await? else {
+        let Some(manifest) = self.find_manifest(&bound, role_namespace, role_name).await? else {
             return outcome;
         };
         let template = &manifest["template"];
         let is_namespaced = resource.namespaced && template["aggregationRule"].is_null();
         let scope = if is_namespaced { ROLES } else { CLUSTER_ROLES };
         let role = json!({
-            "apiVersion": scope.api_version(), "kind": scope.kind, "metadata": {"name": bound_name},
+            "apiVersion": scope.api_version(), "kind": scope.kind, "metadata": {"name": role_name},
             "rules": template["rules"], "aggregationRule": template["aggregationRule"],
         });
         self.dry_run(ctx, &scope, &role, "Ignore").await.map(drop)
@@ -144,7 +144,7 @@ impl Shadow {
             .add("dryRun", "All")
             .add("fieldValidation", validation);
         match self.client.dry_run(&path, &parameters, &object, ctx.user).await {
-            Ok(response) => Ok(response.warnings),
+            Ok(reply) => Ok(reply.warnings),
             // Storage is reached only after authorization and validation.
             Err(error) if error.reason == Reason::AlreadyExists => Ok(Vec::new()),
             Err(error) => Err(error),

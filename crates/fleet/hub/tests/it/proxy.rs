@@ -40,7 +40,7 @@ struct Tls {
 #[derive(Clone)]
 struct Servers {
     trusted: Arc<rustls::ServerConfig>,
-    foreign: Arc<rustls::ServerConfig>,
+    untrusted: Arc<rustls::ServerConfig>,
     ca: String,
     client: (String, String),
     dials: Arc<AtomicUsize>,
@@ -50,18 +50,18 @@ struct Servers {
 
 fn tls(address: &str) -> Tls {
     let ca_key = rcgen::KeyPair::generate().expect("a key");
-    let mut params = rcgen::CertificateParams::new(Vec::new()).expect("good names");
+    let mut params = rcgen::CertificateParams::new(Vec::new()).expect("valid SANs");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let ca = params.self_signed(&ca_key).expect("a certificate");
     let issuer = rcgen::Issuer::new(params, ca_key);
     let key = rcgen::KeyPair::generate().expect("a key");
     let certificate = rcgen::CertificateParams::new(vec![address.to_owned()])
-        .expect("a good name")
+        .expect("valid SANs")
         .signed_by(&key, &issuer)
         .expect("a certificate");
     let client_key = rcgen::KeyPair::generate().expect("a key");
     let client = rcgen::CertificateParams::new(Vec::new())
-        .expect("good names")
+        .expect("valid SANs")
         .signed_by(&client_key, &issuer)
         .expect("a certificate");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -71,7 +71,7 @@ fn tls(address: &str) -> Tls {
         rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
             .allow_unauthenticated()
             .build()
-            .expect("a good authority");
+            .expect("a valid CA");
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider has the default versions")
@@ -80,7 +80,7 @@ fn tls(address: &str) -> Tls {
             vec![CertificateDer::from(certificate.der().to_vec())],
             PrivateKeyDer::try_from(key.serialize_der()).expect("a key"),
         )
-        .expect("a key that fits");
+        .expect("a matching key");
     Tls {
         config: Arc::new(config),
         ca: ca.pem(),
@@ -111,12 +111,12 @@ async fn serve(
         if status != "304" {
             response = response.header("location", "https://elsewhere.invalid/");
         }
-        return Ok(response.body(Full::default()).expect("good parts"));
+        return Ok(response.body(Full::default()).expect("valid HTTP"));
     }
     if let Some(protocol) = request.headers().get("upgrade").cloned() {
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
-            let io = TokioIo::new(upgrade.await.expect("a caller"));
+            let io = TokioIo::new(upgrade.await.expect("an upgrade"));
             let (mut reader, mut writer) = tokio::io::split(io);
             tokio::io::copy(&mut reader, &mut writer).await
         });
@@ -126,10 +126,10 @@ async fn serve(
         return Ok(response
             .header("connection", "Upgrade")
             .body(Full::default())
-            .expect("good parts"));
+            .expect("valid HTTP"));
     }
     let (parts, body) = request.into_parts();
-    let body = body.collect().await.expect("a whole body").to_bytes();
+    let body = body.collect().await.expect("a body").to_bytes();
     let mut headers: Vec<String> = parts
         .headers
         .iter()
@@ -158,19 +158,19 @@ where
 impl Dialer for Servers {
     fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         self.dials.fetch_add(1, Ordering::SeqCst);
-        let (near, far) = duplex(64 << 10);
+        let (local, remote) = duplex(64 << 10);
         match address {
-            "web:80" => drop(tokio::spawn(serve_http(far, false))),
-            "flood:80" => drop(tokio::spawn(flood(far, Arc::clone(&self.flooded)))),
+            "web:80" => drop(tokio::spawn(serve_http(remote, false))),
+            "flood:80" => drop(tokio::spawn(flood(remote, Arc::clone(&self.flooded)))),
             "10.0.0.1:6443" | "10.0.0.2:443" => {
                 let config = if address == "10.0.0.1:6443" {
                     &self.trusted
                 } else {
-                    &self.foreign
+                    &self.untrusted
                 };
                 let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(config));
                 tokio::spawn(async move {
-                    if let Ok(io) = acceptor.accept(far).await {
+                    if let Ok(io) = acceptor.accept(remote).await {
                         let has_certificate = io.get_ref().1.peer_certificates().is_some();
                         serve_http(io, has_certificate).await;
                     }
@@ -181,7 +181,7 @@ impl Dialer for Servers {
                 return Box::pin(async move { Err(DialerError::Failed { address, source }) });
             }
         }
-        Box::pin(async move { Ok(Box::new(near) as BoxIo) })
+        Box::pin(async move { Ok(Box::new(local) as BoxIo) })
     }
 }
 
@@ -198,7 +198,7 @@ struct ToPeer(Hub);
 
 impl Connector for ToPeer {
     fn connect(&self, _: &str, _: u16, _: bool) -> BoxFuture<'static, std::io::Result<BoxIo>> {
-        let (near, far) = duplex(64 << 10);
+        let (local, remote) = duplex(64 << 10);
         let hub = self.0.clone();
         tokio::spawn(async move {
             let service = service_fn(move |request: Request<Incoming>| {
@@ -206,11 +206,11 @@ impl Connector for ToPeer {
                 std::future::ready(Ok::<_, Infallible>(response))
             });
             let connection =
-                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
+                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(remote), service);
             // The client side reports broken connections.
             drop(connection.with_upgrades().await);
         });
-        Box::pin(async move { Ok(Box::new(near) as BoxIo) })
+        Box::pin(async move { Ok(Box::new(local) as BoxIo) })
     }
 }
 
@@ -224,7 +224,7 @@ async fn fixture() -> Fixture {
     let trusted = tls("10.0.0.1");
     let servers = Servers {
         trusted: trusted.config,
-        foreign: tls("10.0.0.2").config,
+        untrusted: tls("10.0.0.2").config,
         ca: trusted.ca,
         client: trusted.client,
         dials: Arc::default(),
@@ -268,7 +268,7 @@ impl Fixture {
         let dialer = Arc::new(AllowList::new(targets, self.servers.clone()));
         let connector = Arc::new(ToHub(self.hub.clone()));
         let run = client::run(config, connector, dialer, Env::system(), CancellationToken::new());
-        tokio::spawn(async move { run.await.expect("a good URL") });
+        tokio::spawn(async move { run.await.expect("a valid URL") });
         state
             .wait_for(|state| *state == ClientState::Connected)
             .await
@@ -315,7 +315,7 @@ async fn forwards_only_the_member_credential() {
     assert_eq!(
         fixture.servers.dials.load(Ordering::SeqCst),
         2,
-        "connections are used again"
+        "connections are reused"
     );
 }
 
@@ -357,21 +357,21 @@ async fn streams_a_4_gib_response_with_bounded_buffering() {
     reader
         .write_all(request.as_bytes())
         .await
-        .expect("a hub that reads");
+        .expect("a writable pipe");
     let mut consumed = 0;
     for _ in 0..5 {
         let mut chunk = vec![0; 256 << 10];
-        reader.read_exact(&mut chunk).await.expect("an answer");
+        reader.read_exact(&mut chunk).await.expect("a response");
         consumed += chunk.len();
         let (status, _) = fixture.get("/proxy/http/web/x", &[]).await;
-        assert_eq!(status, StatusCode::OK, "the cluster answers others");
+        assert_eq!(status, StatusCode::OK, "other requests proceed");
         // The paused clock advances only when all tasks are idle.
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         let sent = fixture.servers.flooded.load(Ordering::SeqCst);
         assert!(sent >= consumed - (64 << 10), "{sent} of {consumed}");
         assert!(
             sent <= consumed + MAX_BUFFERED,
-            "{} bytes are held",
+            "{} bytes are buffered",
             sent - consumed
         );
     }
@@ -423,8 +423,8 @@ async fn assert_echoes(hub: &Hub) {
     .header("upgrade", "SPDY/3.1")
     .header("host", "parent")
     .body(Full::<Bytes>::default())
-    .expect("good parts");
-    let response = sender.send_request(request).await.expect("an answer");
+    .expect("valid HTTP");
+    let response = sender.send_request(request).await.expect("a response");
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     assert_eq!(response.headers()["upgrade"], "SPDY/3.1");
     let mut io = TokioIo::new(hyper::upgrade::on(response).await.expect("an upgrade"));
@@ -637,7 +637,7 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
     assert_eq!(
         status,
         StatusCode::SERVICE_UNAVAILABLE,
-        "a piece is missing: {body}"
+        "a chunk is missing: {body}"
     );
     fixture.api.put(chunks[1].clone());
     let (status, body) = fixture.get(&own_path, &[]).await;
@@ -647,18 +647,18 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
     );
     for (case, path, expected) in [
         (
-            "another's",
+            "another cluster's payload",
             path(&Digest::from_bytes(b"another's").to_string(), "app-generic"),
             StatusCode::NOT_FOUND,
         ),
         (
-            "of no Description",
+            "unknown Description",
             path(&digest.to_string(), "other"),
             StatusCode::NOT_FOUND,
         ),
-        ("no digest", path("x", "app-generic"), StatusCode::BAD_REQUEST),
+        ("bad digest", path("x", "app-generic"), StatusCode::BAD_REQUEST),
         (
-            "no Description is named",
+            "no description parameter",
             format!("/payloads/{digest}"),
             StatusCode::BAD_REQUEST,
         ),
@@ -675,7 +675,7 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
         "",
     )
     .await;
-    assert_eq!(status, StatusCode::NOT_FOUND, "a cluster that is not known");
+    assert_eq!(status, StatusCode::NOT_FOUND, "unknown cluster");
     let (status, _) = call(&fixture.hub, "POST", &format!("{ROOT}{own_path}"), &[], "").await;
     assert_eq!(status, StatusCode::METHOD_NOT_ALLOWED);
 }

@@ -21,7 +21,7 @@ async fn published_ca(api: &FakeApiServer) -> String {
     loop {
         let service = api
             .get("apiservices", "", "v1alpha1.shadow")
-            .expect("it is installed");
+            .expect("the APIService");
         if let Some(bundle) = service["spec"]["caBundle"].as_str() {
             assert_eq!(service["spec"].get("insecureSkipTLSVerify"), None, "{service}");
             return String::from_utf8(STANDARD.decode(bundle).expect("base64")).expect("PEM");
@@ -46,7 +46,7 @@ async fn get(address: std::net::SocketAddr, ca: &str, token: &str, path: &str) -
     let socket = tokio_rustls::TlsConnector::from(Arc::new(config))
         .connect(name, socket)
         .await
-        .expect("a verified hub");
+        .expect("a TLS handshake");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket))
         .await
         .expect("HTTP");
@@ -55,15 +55,10 @@ async fn get(address: std::net::SocketAddr, ca: &str, token: &str, path: &str) -
     if !token.is_empty() {
         request = request.header("authorization", format!("Bearer {token}"));
     }
-    let request = request.body(Full::<Bytes>::default()).expect("good parts");
-    let response = sender.send_request(request).await.expect("an answer");
+    let request = request.body(Full::<Bytes>::default()).expect("valid HTTP");
+    let response = sender.send_request(request).await.expect("a response");
     let status = response.status();
-    let bytes = response
-        .into_body()
-        .collect()
-        .await
-        .expect("a whole answer")
-        .to_bytes();
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     (status, serde_json::from_slice(&bytes).unwrap_or_default())
 }
 
@@ -88,15 +83,15 @@ async fn advertises_the_bound_peer_port() {
             .first()
             .and_then(|lease| lease["spec"]["holderIdentity"].as_str())
         {
-            break hub::peers::PeerAddress::parse(holder).expect("where the hub is");
+            break hub::peers::PeerAddress::parse(holder).expect("a peer address");
         }
         tokio::task::yield_now().await;
     };
     TcpStream::connect(("127.0.0.1", holder.port))
         .await
-        .expect("it listens there");
+        .expect("the peer port is open");
     shutdown.cancel();
-    serving.await.expect("no panic").expect("a good configuration");
+    serving.await.expect("no panic").expect("a valid config");
 }
 
 #[tokio::test]
@@ -113,7 +108,7 @@ async fn publishes_its_ca_and_delegates_auth() {
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system", "resourceVersion": "1"},
     }));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("a local address");
     let shutdown = CancellationToken::new();
     let mut serving = tokio::spawn(serve(
         ServeConfig::default(),
@@ -124,7 +119,7 @@ async fn publishes_its_ca_and_delegates_auth() {
     ));
     let ca = tokio::select! {
         ca = published_ca(&api) => ca,
-        result = &mut serving => panic!("the hub ended: {result:?}"),
+        result = &mut serving => panic!("the hub exited: {result:?}"),
     };
     let sockets = "/apis/proxies.clusternet.io/v1alpha1/sockets";
     let (status, list) = get(address, &ca, "good", sockets).await;
@@ -150,7 +145,7 @@ async fn publishes_its_ca_and_delegates_auth() {
         "{names:?}"
     );
     shutdown.cancel();
-    serving.await.expect("no panic").expect("a good configuration");
+    serving.await.expect("no panic").expect("a valid config");
     assert!(
         api.get("secrets", "clusternet-system", "clusternet-hub-serving")
             .is_some()

@@ -233,17 +233,17 @@ async fn list_items_that_share_a_merge_key_are_added_changed_and_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn string_data_is_stored_as_data_and_its_keys_can_be_removed() {
-    let secret = |texts: &str| {
+    let secret = |entries: &str| {
         yaml(&format!(
-            "{{apiVersion: v1, kind: Secret, metadata: {{name: s}}, stringData: {texts}}}"
+            "{{apiVersion: v1, kind: Secret, metadata: {{name: s}}, stringData: {entries}}}"
         ))
     };
     for server_side in [false, true] {
         let fixture = Fixture::start().await;
-        for (texts, data) in [("{a: x, b: z}", "{a: eA==, b: eg==}"), ("{a: z}", "{a: eg==}")] {
+        for (entries, data) in [("{a: x, b: z}", "{a: eA==, b: eg==}"), ("{a: z}", "{a: eg==}")] {
             let stored = match server_side {
-                true => fixture.apply_server_side(&secret(texts)).await,
-                false => fixture.apply(&secret(texts)).await,
+                true => fixture.apply_server_side(&secret(entries)).await,
+                false => fixture.apply(&secret(entries)).await,
             };
             assert_eq!((&stored["data"], stored.get("stringData")), (&yaml(data), None));
         }

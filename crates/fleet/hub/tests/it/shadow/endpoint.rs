@@ -55,7 +55,7 @@ impl Fixture {
 
     async fn feeds(&self, name: &str) -> Vec<String> {
         let subscription = self.client.get(&apps::SUBSCRIPTIONS, Some("default"), name).await;
-        let feeds = api::feed::Feed::all_from_spec(&subscription.expect("it exists"));
+        let feeds = api::feed::Feed::all_from_spec(&subscription.expect("a Subscription"));
         feeds.into_iter().map(|feed| feed.name).collect()
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{APPLY, DEPLOYMENTS, Fixture, deployment};
 
-const NAMELESS: &str = "the name of the object (web based on URL) was undeterminable: name must be provided";
+const NO_NAME: &str = "the name of the object (web based on URL) was undeterminable: name must be provided";
 
 #[tokio::test(start_paused = true)]
 async fn rejects_a_body_without_name_or_type() {
@@ -33,8 +33,8 @@ async fn rejects_a_body_without_name_or_type() {
         let (_, complete) = fixture.send("GET", &path, &[], &Value::Null).await;
         let untyped: &[&str] = &["/apiVersion", "/kind"];
         for (removed, expected) in [
-            (&["/metadata/name"] as &[&str], NAMELESS),
-            (&["/metadata"], NAMELESS),
+            (&["/metadata/name"] as &[&str], NO_NAME),
+            (&["/metadata"], NO_NAME),
             (
                 &["/apiVersion", "/kind", "/metadata"],
                 "the object provided is a \"\" of \"\"",
@@ -46,7 +46,7 @@ async fn rejects_a_body_without_name_or_type() {
             // A Scale's missing type is defaulted.
             let expected = match (is_scale, removed.contains(&"/metadata")) {
                 (true, false) if removed != ["/metadata/name"] => continue,
-                (true, _) => NAMELESS,
+                (true, _) => NO_NAME,
                 (false, _) => expected,
             };
             let body = without(&complete, removed);
@@ -68,8 +68,8 @@ async fn rejects_a_body_without_name_or_type() {
                 );
             }
         }
-        let named = json!({"apiVersion": complete["apiVersion"], "kind": complete["kind"], "metadata": {"name": "other"}});
-        let (status, _) = fixture.send("PUT", &path, &[], &named).await;
+        let renamed = json!({"apiVersion": complete["apiVersion"], "kind": complete["kind"], "metadata": {"name": "other"}});
+        let (status, _) = fixture.send("PUT", &path, &[], &renamed).await;
         assert_eq!(status, 400);
         assert_eq!(fixture.manifest(manifest).await, before, "{path}");
     }
@@ -117,7 +117,7 @@ async fn apply_requires_api_version_and_kind() {
     let (status, error) = fixture.send("PATCH", &path, &APPLY, &typed).await;
     assert_eq!(
         (status, error["message"].as_str()),
-        (400, Some(NAMELESS.replace("(web ", "(new ").as_str()))
+        (400, Some(NO_NAME.replace("(web ", "(new ").as_str()))
     );
     let (status, _) = fixture
         .send("GET", &format!("{DEPLOYMENTS}/new"), &[], &Value::Null)
@@ -138,7 +138,7 @@ async fn managers_stored_without_api_version_do_not_block_apply() {
     let replaced = fixture
         .client
         .replace(&resource, reserved, "deployments.shop.web", &manifest);
-    replaced.await.expect("a good manifest");
+    replaced.await.expect("a valid Manifest");
     let mut config = deployment("web");
     config["spec"]["replicas"] = json!(4);
     let path = format!("{DEPLOYMENTS}/web?fieldManager=a&force=true");

@@ -77,18 +77,18 @@ impl Fixture {
             client
                 .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd)
                 .await
-                .expect("a good definition");
+                .expect("a valid CRD");
         }
         client
             .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &widget_crd())
             .await
-            .expect("a good definition");
+            .expect("a valid CRD");
         for name in ["default", "clusternet-reserved"] {
             let namespace = json!({"metadata": {"name": name}});
             client
                 .create(&kubernetes::NAMESPACES, None, &namespace)
                 .await
-                .expect("a good namespace");
+                .expect("a valid Namespace");
         }
         let hub = Hub::new(client.clone(), env, Config::default(), CancellationToken::new());
         for group in hub.groups() {
@@ -131,15 +131,10 @@ impl Fixture {
         } else {
             Body::from(body.to_string())
         };
-        let request = request.body(body).expect("good parts");
+        let request = request.body(body).expect("valid HTTP");
         let response = self.server.handle(request, Caller::User(user)).await;
         let status = response.status().as_u16();
-        let bytes = response
-            .into_body()
-            .collect()
-            .await
-            .expect("a whole answer")
-            .to_bytes();
+        let bytes = response.into_body().collect().await.expect("a body").to_bytes();
         (
             status,
             serde_json::from_slice(&bytes).unwrap_or_else(|_| panic!("no JSON: {bytes:?}")),
@@ -473,9 +468,9 @@ async fn server_side_apply_tracks_field_managers() {
             .contains("unknown field \"spec.replica\""),
         "{unknown}"
     );
-    let force = [("content-type", "application/merge-patch+json")];
+    let patch = [("content-type", "application/merge-patch+json")];
     let (status, _) = fixture
-        .send("PATCH", &format!("{path}?force=true"), &force, &json!({}))
+        .send("PATCH", &format!("{path}?force=true"), &patch, &json!({}))
         .await;
     assert_eq!(status, 422, "only apply can be forced");
 }
@@ -544,7 +539,7 @@ async fn honours_field_validation() {
     let post = async |query: &str| {
         let request = Request::post(format!("{SHADOW}/namespaces/shop/configmaps?dryRun=All&{query}"))
             .body(Body::from(duplicated))
-            .expect("good parts");
+            .expect("valid HTTP");
         let user = Caller::User(UserInfo::new("jane", &[]));
         let response = fixture.server.handle(request, user).await;
         let warning = response.headers().get("warning").cloned();
@@ -688,7 +683,7 @@ async fn only_list_works_across_namespaces() {
     assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
 }
 
-/// The namespace controller visits every group.
+/// The namespace controller deletes the collections of every API group.
 #[tokio::test(start_paused = true)]
 async fn namespace_deletion_keeps_templates() {
     let fixture = Fixture::start().await;
@@ -701,7 +696,7 @@ async fn namespace_deletion_keeps_templates() {
     let (_, rest) = fixture
         .send_as(controller, "GET", DEPLOYMENTS, &[], &Value::Null)
         .await;
-    assert_eq!(rest["items"], json!([]), "nothing keeps the namespace from going");
+    assert_eq!(rest["items"], json!([]), "nothing blocks the namespace deletion");
     let (_, list) = fixture.send("GET", DEPLOYMENTS, &[], &Value::Null).await;
     assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
 }
@@ -712,7 +707,7 @@ async fn serves_a_custom_kind_apart_from_other_groups() {
     let widget =
         json!({"apiVersion": "example.io/v1", "kind": "Widget", "metadata": {"name": "w"}, "spec": {}});
     let created = fixture.create("/namespaces/a/widgets", &widget).await;
-    assert_eq!(created["spec"], json!({}), "the schema's defaults stay out");
+    assert_eq!(created["spec"], json!({}), "schema defaults are not stored");
     let strategic = [("content-type", "application/strategic-merge-patch+json")];
     assert_eq!(
         fixture

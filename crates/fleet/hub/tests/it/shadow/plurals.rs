@@ -29,7 +29,7 @@ async fn new_crd_does_not_take_over_a_plural_on_any_replica() {
                 .client
                 .create(&CUSTOM_RESOURCE_DEFINITIONS, None, &new_crd)
                 .await
-                .expect("a good definition");
+                .expect("a valid CRD");
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
         let next = Hub::new(
@@ -42,7 +42,7 @@ async fn new_crd_does_not_take_over_a_plural_on_any_replica() {
         let (_, running) = fixture.send("GET", "", &[], &Value::Null).await;
         for list in [running, next.shadow().discovery()] {
             let mut served = list["resources"].as_array().expect("a list").iter();
-            let widgets = served.find(|it| it["name"] == "widgets").expect("shown");
+            let widgets = served.find(|it| it["name"] == "widgets").expect("an entry");
             assert_eq!(widgets["group"], "example.io", "{seconds_later} {has_templates}");
         }
     }

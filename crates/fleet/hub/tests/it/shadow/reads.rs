@@ -37,7 +37,7 @@ async fn tables_have_the_kinds_own_columns() {
             .collect();
         assert_eq!(shown, expected, "{path}");
     }
-    let (_, yaml) = fixture
+    let (_, list) = fixture
         .send(
             "GET",
             "/widgets",
@@ -45,7 +45,7 @@ async fn tables_have_the_kinds_own_columns() {
             &Value::Null,
         )
         .await;
-    assert_eq!(yaml["kind"], "WidgetList");
+    assert_eq!(list["kind"], "WidgetList");
     assert_eq!(
         fixture
             .send("GET", "/widgets", &[("accept", "text/html")], &Value::Null)
@@ -177,7 +177,7 @@ async fn watches_show_changes_of_their_kind_only() {
         "{SHADOW}/deployments?watch=true&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan"
     ))
     .body(Body::empty())
-    .expect("good parts");
+    .expect("valid HTTP");
     let response = fixture
         .server
         .handle(request, Caller::User(UserInfo::new("jane", &[])))

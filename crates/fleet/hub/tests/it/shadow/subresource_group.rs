@@ -83,7 +83,7 @@ async fn ignores_a_group_with_only_subresources() {
         .client
         .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &machines)
         .await
-        .expect("a good definition");
+        .expect("a valid CRD");
     for _ in 0..3 {
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
@@ -106,5 +106,5 @@ async fn ignores_a_group_with_only_subresources() {
     assert_eq!(fixture.send("PUT", subresource, &[], &machine).await.0, 404);
     fixture.create(DEPLOYMENTS, &deployment("web")).await;
 
-    assert_eq!(logs.0.load(Ordering::Relaxed), 1, "it is said once");
+    assert_eq!(logs.0.load(Ordering::Relaxed), 1, "logged only once");
 }

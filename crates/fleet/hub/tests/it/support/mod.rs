@@ -130,7 +130,7 @@ impl FakeApiServer {
 
 /// A connection to the hub. The caller's identity is `jane`; each header `x-extra: KEY=VALUE` is one of its extras.
 pub(crate) fn connect(hub: &Hub) -> DuplexStream {
-    let (near, far) = duplex(64 << 10);
+    let (local, remote) = duplex(64 << 10);
     let hub = hub.clone();
     tokio::spawn(async move {
         let service = service_fn(move |request: Request<Incoming>| {
@@ -138,11 +138,11 @@ pub(crate) fn connect(hub: &Hub) -> DuplexStream {
             async move { Ok::<_, Infallible>(handle(&hub, request).await) }
         });
         let connection =
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
+            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(remote), service);
         // The client side reports broken connections.
         drop(connection.with_upgrades().await);
     });
-    near
+    local
 }
 
 async fn handle(hub: &Hub, mut request: Request<Incoming>) -> Response<Body> {
@@ -186,15 +186,10 @@ pub(crate) async fn call(
     }
     let request = request
         .body(Full::<Bytes>::from(body.to_owned()))
-        .expect("good parts");
-    let response = sender.send_request(request).await.expect("an answer");
+        .expect("valid HTTP");
+    let response = sender.send_request(request).await.expect("a response");
     let status = response.status();
-    let bytes = response
-        .into_body()
-        .collect()
-        .await
-        .expect("a whole answer")
-        .to_bytes();
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     (
         status,
         serde_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes))),
