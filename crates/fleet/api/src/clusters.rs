@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(
             label(&unregistered, labels::CLUSTER_NAME),
             Some("y"),
-            "nothing to go by"
+            "falls back to the label"
         );
     }
 

@@ -73,7 +73,7 @@ pub fn describe(schemas: &mut Map<String, Value>) {
     // Custom kinds take the descriptions of the common fields from ConfigMap; any kind would do.
     generator.subschema_for::<core_v1::ConfigMap>();
     let mut documented = generator.take_definitions(false);
-    let any_object = documented["io.k8s.api.core.v1.ConfigMap"].clone();
+    let config_map = documented["io.k8s.api.core.v1.ConfigMap"].clone();
     for (name, schema) in schemas {
         if let (Some(schema), Some(Value::Object(mut documented))) =
             (schema.as_object_mut(), documented.remove(name))
@@ -82,7 +82,7 @@ pub fn describe(schemas: &mut Map<String, Value>) {
         } else {
             for field in ["apiVersion", "kind", "metadata"] {
                 let path = format!("/properties/{field}/description");
-                if let (Some(brief), Some(full)) = (schema.pointer_mut(&path), any_object.pointer(&path)) {
+                if let (Some(brief), Some(full)) = (schema.pointer_mut(&path), config_map.pointer(&path)) {
                     brief.clone_from(full);
                 }
             }
@@ -93,12 +93,12 @@ pub fn describe(schemas: &mut Map<String, Value>) {
 fn describe_type(schema: &mut Map<String, Value>, documented: &mut Map<String, Value>) {
     let fields = documented.remove("properties");
     copy_description(schema, documented);
-    let (Some(Value::Object(own_fields)), Some(Value::Object(mut fields))) =
+    let (Some(Value::Object(properties)), Some(Value::Object(mut fields))) =
         (schema.get_mut("properties"), fields)
     else {
         return;
     };
-    for (name, field) in own_fields {
+    for (name, field) in properties {
         if let (Some(field), Some(Value::Object(documented))) = (field.as_object_mut(), fields.get_mut(name))
         {
             // OpenAPI v3 allows no siblings of a `$ref`.

@@ -55,7 +55,7 @@ impl Digest {
 
     /// Returns the digits without the `sha256:` prefix.
     pub fn hex(&self) -> &str {
-        self.0.strip_prefix("sha256:").expect("every digest begins so")
+        self.0.strip_prefix("sha256:").expect("validated on construction")
     }
 }
 
@@ -233,13 +233,9 @@ pub fn raw(description: &Value) -> &[Value] {
 /// Returns the digests of the payloads that a Description references. This is a hot path, so only entries with the
 /// prefix of a wrapper document are decoded.
 pub fn digests(description: &Value) -> impl Iterator<Item = Digest> {
-    let document_prefix = document_prefix();
-    let documents = move |entry: &&Value| {
-        entry
-            .as_str()
-            .is_some_and(|text| text.starts_with(&document_prefix))
-    };
-    let documents = raw(description).iter().filter(documents);
+    let prefix = document_prefix();
+    let has_prefix = move |entry: &&Value| entry.as_str().is_some_and(|text| text.starts_with(&prefix));
+    let documents = raw(description).iter().filter(has_prefix);
     documents.filter_map(|entry| match Entry::read(entry) {
         Ok(Entry::Reference(reference)) => Some(reference.digest),
         Ok(Entry::Object(_) | Entry::Sealed(_)) | Err(_) => None,

@@ -106,7 +106,7 @@ fn was_stored(object: &Value) -> bool {
     !meta::resource_version(object).is_empty() || !meta::creation_timestamp(object).is_empty()
 }
 
-/// Returns what the author applied to the source cluster, or null if that is unknown or was itself an export.
+/// Returns the last applied configuration, or null if there is none or it was itself exported from a cluster.
 fn authored(object: &Value) -> Value {
     meta::annotation(object, KUBECTL_LAST_APPLIED)
         .and_then(|text| serde_json::from_str(text).ok())
@@ -124,11 +124,11 @@ fn strip_service(service: &mut Value) {
         return;
     }
     let authored = &authored(service)["spec"];
-    let is_chosen = !authored["clusterIP"].is_null() || !authored["clusterIPs"].is_null();
-    if !is_chosen && service["spec"]["clusterIPs"][0] != "None" {
+    let is_explicit = !authored["clusterIP"].is_null() || !authored["clusterIPs"].is_null();
+    if !is_explicit && service["spec"]["clusterIPs"][0] != "None" {
         remove(service, "/spec", &["clusterIP", "clusterIPs"]);
     }
-    // An allocated node port looks like a chosen one; only the last applied configuration distinguishes them.
+    // An allocated node port looks like an explicit one; only the last applied configuration distinguishes them.
     let Some(authored_ports) = authored["ports"].as_array() else {
         return;
     };
@@ -224,12 +224,12 @@ fn remove(object: &mut Value, path: &str, keys: &[&str]) {
 }
 
 /// Removes items from the list at a JSON pointer, and the list if that empties it.
-fn remove_items(object: &mut Value, path: &str, is_state: impl Fn(&Value) -> bool) {
+fn remove_items(object: &mut Value, path: &str, matches: impl Fn(&Value) -> bool) {
     let Some(list) = object.pointer_mut(path).and_then(Value::as_array_mut) else {
         return;
     };
     let before = list.len();
-    list.retain(|item| !is_state(item));
+    list.retain(|item| !matches(item));
     if before > 0 && list.is_empty() {
         remove_field(object, path);
     }

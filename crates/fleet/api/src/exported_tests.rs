@@ -39,7 +39,7 @@ fn server_metadata_and_controller_annotations_are_removed() {
 }
 
 #[test]
-fn a_service_loses_allocated_addresses_and_keeps_chosen_ones() {
+fn strips_allocated_service_addresses_and_keeps_explicit_ones() {
     let service = "v1 Service";
     let spec =
         "spec: {clusterIP: 10.0.0.9, clusterIPs: [10.0.0.9], ports: [{nodePort: 30001}, {nodePort: 30002}]}";
@@ -66,7 +66,7 @@ fn a_service_loses_allocated_addresses_and_keeps_chosen_ones() {
 }
 
 #[test]
-fn a_job_loses_its_generated_selector() {
+fn strips_the_generated_selector_of_a_job() {
     let generated = "controller-uid: u, batch.kubernetes.io/controller-uid: u, job-name: x, batch.kubernetes.io/job-name: x";
     let spec = format!(
         "selector: {{matchLabels: {{batch.kubernetes.io/controller-uid: u}}}},
@@ -119,7 +119,7 @@ fn a_binding_is_removed_only_if_the_controller_made_it() {
 }
 
 #[test]
-fn a_pod_loses_its_node_and_its_injected_token() {
+fn strips_the_node_name_and_injected_token_of_a_pod() {
     let spec =
         "spec: {schedulerName: s, nodeName: node, priority: 0, volumes: [{name: kube-api-access-x7k2p}],
         containers: [{volumeMounts: [{name: data}, {name: kube-api-access-x7k2p}]}]}";

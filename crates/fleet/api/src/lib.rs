@@ -42,7 +42,7 @@ pub fn is_own_group(group: &str) -> bool {
 
 /// Returns the CRDs of all fleet kinds.
 pub fn crds() -> Vec<Value> {
-    let parse = |line| serde_json::from_str(line).expect("each line is a definition");
+    let parse = |line| serde_json::from_str(line).expect("each line is a CRD");
     include_str!("crds.jsonl").lines().map(parse).collect()
 }
 

@@ -73,7 +73,7 @@ pub struct RolloutSpec {
     /// Maximum number of a wave's clusters that update at a time: a number, or a percentage of the wave (`25%`),
     /// rounded up. Defaults to all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "number_or_share")]
+    #[schemars(schema_with = "int_or_percent")]
     pub max_concurrent: Option<IntOrString>,
     /// How long a whole wave must be available before the next starts, such as `2m` or `1h30m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -85,7 +85,7 @@ pub struct RolloutSpec {
     pub progress_deadline: Option<String>,
     /// How many clusters may fail: a number, or a percentage (`5%`) of the updated clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "number_or_share")]
+    #[schemars(schema_with = "int_or_percent")]
     pub failure_threshold: Option<IntOrString>,
     /// What to do when more clusters fail: `RollBack` or `Pause`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -113,7 +113,7 @@ pub struct Wave {
     /// How many of the remaining clusters are in the wave: a number, or a percentage of all bound clusters (`10%`),
     /// rounded up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "number_or_share")]
+    #[schemars(schema_with = "int_or_percent")]
     pub count: Option<IntOrString>,
     /// If true, the rollout goes on when the selector matches no cluster, or none of the wave's clusters is available.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -261,7 +261,7 @@ pub struct ClusterFailure {
 const DURATION_PATTERN: &str = "^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$";
 
 /// Returns the schema of a number or a percentage.
-fn number_or_share(_: &mut SchemaGenerator) -> Schema {
+fn int_or_percent(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({
         "anyOf": [{"type": "integer"}, {"type": "string"}],
         "x-kubernetes-int-or-string": true,

@@ -148,7 +148,7 @@ mod tests {
 
     use super::*;
 
-    fn vector() -> Value {
+    fn sample_spec() -> Value {
         json!({
             "schedulerName": "default", "schedulingStrategy": "Replication",
             "subscribers": [{"clusterAffinity": {"matchLabels": {"cluster-name": "abc"}}}],
@@ -158,22 +158,22 @@ mod tests {
 
     #[test]
     fn matches_clusternets_hash() {
-        assert_eq!(compute(&vector()), 2_608_449_479);
+        assert_eq!(compute(&sample_spec()), 2_608_449_479);
     }
 
     #[test]
     fn changes_only_with_the_spec() {
-        let mut same = vector();
+        let mut same = sample_spec();
         same["clusterTolerations"] = json!([]);
         same["subscribers"][0]["weight"] = json!(0);
         same["priority"] = Value::Null;
-        assert_eq!(compute(&same), compute(&vector()));
-        let mut other = vector();
+        assert_eq!(compute(&same), compute(&sample_spec()));
+        let mut other = sample_spec();
         other["priority"] = json!(0);
         assert_ne!(
             compute(&other),
-            compute(&vector()),
-            "a given 0 is not an absent one"
+            compute(&sample_spec()),
+            "an explicit 0 differs from unset"
         );
     }
 }

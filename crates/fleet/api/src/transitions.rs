@@ -56,17 +56,17 @@ mod tests {
     fn records_each_transition_once_and_keeps_the_latest() {
         let mut cluster = json!({"metadata": {}});
         let mut record = |ready: bool, now: &str| {
-            let updated_annotation = updated_annotation(&cluster, ready, now);
-            if let Some(text) = &updated_annotation {
+            let updated = updated_annotation(&cluster, ready, now);
+            if let Some(text) = &updated {
                 meta::set_annotation(&mut cluster, READY_TRANSITIONS, text);
             }
-            updated_annotation
+            updated
         };
         assert_eq!(record(true, "1").as_deref(), Some("+1"));
         assert_eq!(record(true, "2"), None);
         assert_eq!(record(false, "3").as_deref(), Some("+1,-3"));
-        for transition in 4..=20 {
-            record(transition % 2 == 0, &transition.to_string());
+        for time in 4..=20 {
+            record(time % 2 == 0, &time.to_string());
         }
         let transitions: Vec<Transition<'_>> = from_cluster(&cluster).collect();
         assert_eq!(transitions.len(), MAX_RECORDED);
@@ -85,6 +85,6 @@ mod tests {
             }
         );
         meta::set_annotation(&mut cluster, READY_TRANSITIONS, "junk,+5,");
-        assert_eq!(from_cluster(&cluster).count(), 1, "what is none is passed over");
+        assert_eq!(from_cluster(&cluster).count(), 1, "invalid entries are skipped");
     }
 }

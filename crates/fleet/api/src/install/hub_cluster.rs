@@ -19,7 +19,7 @@ const CLUSTERS: &str = "clusters.clusternet.io";
 const PAYLOADS: &str = "apps.tombolo.io";
 const PROXIES: &str = "proxies.clusternet.io";
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
-const JOINING: &str = "clusternet:system:joining";
+const JOIN_ROLE: &str = "clusternet:system:joining";
 /// The hub's container port if its Service port is below 1024, which would require a capability.
 const UNPRIVILEGED_HUB_PORT: u16 = 8_443;
 const READ: &[&str] = &["get", "list", "watch"];
@@ -118,8 +118,8 @@ fn registration() -> Vec<Value> {
     vec![
         cluster_role(SHARED, vec![rule(&[CLUSTERS], REQUESTS, &["create", "get"])]),
         cluster_binding(SHARED, SHARED, vec![group_subject(BOOTSTRAP_GROUP)]),
-        cluster_role(JOINING, vec![rule(&[CLUSTERS], REQUESTS, &["create"])]),
-        cluster_binding(JOINING, JOINING, vec![group_subject(JOIN_GROUP)]),
+        cluster_role(JOIN_ROLE, vec![rule(&[CLUSTERS], REQUESTS, &["create"])]),
+        cluster_binding(JOIN_ROLE, JOIN_ROLE, vec![group_subject(JOIN_GROUP)]),
     ]
 }
 
@@ -129,7 +129,7 @@ pub fn join_account(cluster_name: &str) -> [Value; 2] {
     let name = crate::names::join_account(cluster_name);
     [
         service_account(&name),
-        cluster_binding(&name, JOINING, vec![account_subject(&name)]),
+        cluster_binding(&name, JOIN_ROLE, vec![account_subject(&name)]),
     ]
 }
 
@@ -157,8 +157,8 @@ fn scheduler() -> Vec<Value> {
     )]
 }
 
-/// The user extras of Kubernetes, AKS, EKS, GKE, OpenShift and Rancher, by which their authorizers decide. RBAC has no
-/// wildcard for them alone.
+/// The user extras that the authorizers of Kubernetes, AKS, EKS, GKE, OpenShift and Rancher use. They are listed
+/// because RBAC has no `userextras/*` wildcard.
 const USER_EXTRAS: &[&str] = &[
     "userextras/authentication.kubernetes.io/credential-id",
     "userextras/authentication.kubernetes.io/node-name",

@@ -74,7 +74,7 @@ pub struct MemberOptions {
     /// The resources that the hub may deliver to the cluster.
     pub allow: Vec<GroupResources>,
     /// Gives the deployer every verb (`escalate` and `bind` too) on every resource and non-resource URL. RBAC lets it
-    /// grant only what it holds, so installing an operator's roles takes all of that.
+    /// grant only what it holds, so it needs all of these to install an operator's roles.
     pub allow_all: bool,
 }
 
@@ -88,8 +88,8 @@ impl Default for MemberOptions {
 }
 
 const DEPLOYER: &str = "clusternet:app-deployer";
-const OBSERVER: &str = "clusternet:agent";
-const VISITOR: &str = "clusternet:visitor";
+const COLLECTOR: &str = "clusternet:agent";
+const PROXY_USER: &str = "clusternet:visitor";
 
 /// Returns the agent's namespace, ServiceAccounts and RBAC objects, in creation order.
 pub fn member(options: &MemberOptions) -> Vec<Value> {
@@ -98,13 +98,13 @@ pub fn member(options: &MemberOptions) -> Vec<Value> {
         service_account(AGENT),
         service_account(APP_DEPLOYER),
         deployer(options),
-        observer(),
-        visitor(&options.allow),
+        collector(),
+        proxy_user(&options.allow),
     ];
     manifests.extend([
         cluster_binding(
             "clusternet:parent-visits",
-            VISITOR,
+            PROXY_USER,
             vec![account_subject(APP_DEPLOYER)],
         ),
         cluster_binding("clusternet:agent-deploys", DEPLOYER, vec![account_subject(AGENT)]),
@@ -115,7 +115,7 @@ pub fn member(options: &MemberOptions) -> Vec<Value> {
         ),
         cluster_binding(
             "clusternet:agent-observes",
-            OBSERVER,
+            COLLECTOR,
             vec![account_subject(AGENT)],
         ),
     ]);
@@ -142,11 +142,11 @@ fn deployer(options: &MemberOptions) -> Value {
 }
 
 /// Returns the ClusterRole with which the agent collects the cluster's status.
-fn observer() -> Value {
+fn collector() -> Value {
     let mut health = serde_json::json!({"verbs": ["get"]});
     health["nonResourceURLs"] = serde_json::json!(["/healthz", "/livez", "/readyz", "/version"]);
     cluster_role(
-        OBSERVER,
+        COLLECTOR,
         vec![
             rule(&[""], &["nodes", "pods"], READ),
             rule(&["metrics.k8s.io"], &["nodes", "pods"], &["get", "list"]),
@@ -177,7 +177,7 @@ fn observer() -> Value {
 
 /// Returns the ClusterRole for users who connect through the hub's proxy. Permission to create pods already implies all
 /// of it, and permission to write a workload implies scaling it.
-fn visitor(allow: &[GroupResources]) -> Value {
+fn proxy_user(allow: &[GroupResources]) -> Value {
     const SCALABLE: &[&str] = &["deployments", "replicasets", "statefulsets"];
     let mut rules = vec![
         rule(&["", "events.k8s.io"], &["nodes", "events"], READ),
@@ -204,7 +204,7 @@ fn visitor(allow: &[GroupResources]) -> Value {
         let scales: Vec<&str> = scales.iter().map(String::as_str).collect();
         rules.push(rule(&["apps"], &scales, &["get", "update", "patch"]));
     }
-    cluster_role(VISITOR, rules)
+    cluster_role(PROXY_USER, rules)
 }
 
 /// Returns the ServiceAccount and RBAC objects with which search reads the resources that it syncs by default.
@@ -292,11 +292,11 @@ mod tests {
                 allow,
                 allow_all: false,
             });
-            let visitor = manifests
+            let proxy_user = manifests
                 .iter()
-                .find(|it| it["kind"] == "ClusterRole" && it["metadata"]["name"] == VISITOR)
+                .find(|it| it["kind"] == "ClusterRole" && it["metadata"]["name"] == PROXY_USER)
                 .unwrap();
-            let rules = visitor["rules"].as_array().unwrap();
+            let rules = proxy_user["rules"].as_array().unwrap();
             let scale = rules.iter().find(|rule| rule["apiGroups"][0] == "apps");
             let actual = scale.map(|rule| rule["resources"].clone());
             assert_eq!(

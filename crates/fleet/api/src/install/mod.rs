@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn services_across_clusters_have_the_permissions_that_they_need() {
+    fn grants_the_permissions_for_multi_cluster_services() {
         use crate::names::CONTROLLERS;
         let objects: Vec<Value> = hub_cluster(&HubClusterOptions::default())
             .into_iter()

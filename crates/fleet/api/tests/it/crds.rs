@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "the facts are files, and written when a variable asks for it"
+    reason = "reads the fact tables, and rewrites them if UPDATE_FACTS is set"
 )]
 
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ fn facts() -> PathBuf {
 }
 
 fn name(crd: &Value) -> &str {
-    crd["metadata"]["name"].as_str().expect("a definition has a name")
+    crd["metadata"]["name"].as_str().expect("a CRD has a name")
 }
 
 /// Returns whether a CRD has no counterpart in Clusternet.
@@ -64,7 +64,7 @@ fn stored_crds_are_current() {
         .collect();
     if std::env::var_os("UPDATE_FACTS").is_some() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/crds.jsonl");
-        std::fs::write(path, &lines).expect("the definitions can be written");
+        std::fs::write(path, &lines).expect("the CRDs can be written");
         return;
     }
     assert_eq!(
@@ -80,9 +80,9 @@ fn tables_are_current() {
         return;
     };
     for crd in api::crds().into_iter().filter(|crd| !is_tombolo_only(crd)) {
-        let (plural, group) = name(&crd).split_once('.').expect("a definition's name has a dot");
+        let (plural, group) = name(&crd).split_once('.').expect("a CRD name has a dot");
         let text =
-            std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).expect("a definition");
+            std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).expect("a CRD file");
         let clusternet = codec::yaml::parse(&text).expect("valid YAML");
         let table = crd::facts::derive(&clusternet[0]);
         let path = facts().join(format!("{}.tsv", name(&crd)));

@@ -28,7 +28,7 @@ pub struct Registration {
     pub name: &'static str,
     /// The kinds that it reads from the shared informers.
     pub watches: Vec<ApiResource>,
-    /// What it adds to the one ClusterRole of all controllers. A rule that several need is listed only once.
+    /// Its rules in the controllers' shared ClusterRole. A rule that several controllers need is listed only once.
     rules: Vec<Value>,
 }
 
