@@ -65,9 +65,9 @@ impl Gateway {
                     let (cluster, prefix) = (cluster.clone(), Arc::clone(&prefix));
                     async move {
                         let response = forward(&cluster, &prefix, request).await;
-                        let unreachable =
+                        let bad_gateway =
                             |error: BoxError| failure(StatusCode::BAD_GATEWAY, &Chain(&*error).to_string());
-                        Ok::<_, Infallible>(response.unwrap_or_else(unreachable))
+                        Ok::<_, Infallible>(response.unwrap_or_else(bad_gateway))
                     }
                 });
                 http1::Builder::new().serve_connection(TokioIo::new(stream), service)
@@ -137,8 +137,8 @@ mod tests {
     #[tokio::test]
     async fn forwards_only_prefixed_requests_and_strips_identity_headers() {
         let echo = tower::service_fn(|request: Request<Full<Bytes>>| async move {
-            let seen = format!("{} {:?}", request.uri(), request.headers());
-            Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(seen))))
+            let echoed = format!("{} {:?}", request.uri(), request.headers());
+            Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(echoed))))
         });
         let (cluster, gateway) = (
             Client::from_service(echo),

@@ -45,7 +45,7 @@ pub enum Error {
     /// Helm failed with this message, or exceeded a limit. Do not log the text, which may quote values.
     #[error("{0}")]
     Failed(String),
-    /// It was stopped because this process is shutting down or no longer in charge.
+    /// It was stopped because this process is shutting down or is no longer the deployer.
     #[error("interrupted")]
     Interrupted,
 }
@@ -140,7 +140,7 @@ impl Workspace {
             .env_clear()
             .envs(inherited)
             .envs([("HOME", self.path()), ("TMPDIR", self.path())])
-            // The garbage collector works harder before the limit is reached.
+            // A soft limit, so that Go collects garbage before the process is killed.
             .env("GOMEMLIMIT", (limits.memory / 4 * 3).to_string())
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(self.path())
@@ -222,7 +222,7 @@ impl Drop for Process {
     }
 }
 
-/// A file without a name, to be read from its start.
+/// Returns an unlinked file with this content, rewound to the start.
 fn anonymous_file(content: &[u8]) -> io::Result<File> {
     #[cfg(target_os = "linux")]
     let mut file = File::from(rustix::fs::memfd_create("helm", rustix::fs::MemfdFlags::CLOEXEC)?);
@@ -276,22 +276,22 @@ mod tests {
     #[tokio::test]
     async fn failures_and_limits_are_reported() {
         let workspace = Workspace::new().unwrap();
-        let brief = Limits {
+        let no_time = Limits {
             time: Duration::ZERO,
             ..GENEROUS
         };
-        let small = Limits {
+        let tight = Limits {
             memory: 8 << 20,
             ..GENEROUS
         };
         let mut table = vec![
             ("echo 'Error: no' >&2; exit 1", GENEROUS, "no"),
             ("kill -KILL $$", GENEROUS, "Helm failed with signal: 9"),
-            ("exec sleep 600", brief, "Helm did not finish within 0 s"),
+            ("exec sleep 600", no_time, "Helm did not finish within 0 s"),
         ];
         if cfg!(target_os = "linux") {
             let script = "x=$(head -c 20000000 /dev/zero | tr '\\0' x); while :; do :; done";
-            table.push((script, small, "Helm was killed because it used more than 8 MiB"));
+            table.push((script, tight, "Helm was killed because it used more than 8 MiB"));
         }
         for (script, limits, expected) in table {
             let error = shell(&workspace, script, limits).await.unwrap_err().to_string();

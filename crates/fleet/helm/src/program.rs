@@ -23,7 +23,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ratio of all processes to busy ones.
 const WAITING_FACTOR: usize = 4;
 /// The time that a process gets beyond its own timeouts.
-const SLACK: Duration = Duration::from_mins(1);
+const MARGIN: Duration = Duration::from_mins(1);
 
 /// How Helm is run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Default for Options {
 /// Replaces the binary in a simulation, which has no processes, sockets or files. Every version of every chart can be
 /// pulled.
 pub trait Model: Send + Sync {
-    /// Does what the binary would.
+    /// Simulates one run of the binary.
     fn execute<'a>(&'a self, invocation: Invocation<'a>) -> BoxFuture<'a, Result<(), Error>>;
 }
 
@@ -141,18 +141,18 @@ impl Helm {
             return Err(Error::NoBinary("no Helm binary is configured".to_owned()));
         }
         let detect = async || {
-            let printed = self
+            let output = self
                 .run(
                     &Workspace::new()?,
                     &command::VERSION.map(String::from),
                     b"",
-                    SLACK,
+                    MARGIN,
                     stop,
                 )
                 .await?;
-            let printed = printed.lines().next().unwrap_or_default();
-            Major::parse(printed)
-                .ok_or_else(|| Error::NoBinary(format!("{binary:?} has the version {printed:?}")))
+            let output = output.lines().next().unwrap_or_default();
+            Major::parse(output)
+                .ok_or_else(|| Error::NoBinary(format!("{binary:?} has the version {output:?}")))
         };
         self.0.major.get_or_try_init(detect).await.copied()
     }
@@ -218,12 +218,12 @@ impl Helm {
         let (mut workspace, gateway) = (Workspace::new()?, Gateway::bind(env).await?);
         workspace.set_file("KUBECONFIG", gateway.kubeconfig().to_string().as_bytes())?;
         let mut values = String::new();
-        if let Some((chart, given)) = job.content {
+        if let Some((chart, supplied)) = job.content {
             std::fs::write(workspace.path().join(command::ARCHIVE), &chart.archive)?;
-            values = values_file(given);
+            values = values_file(supplied);
         }
         // The timeout applies anew to hooks, to the wait and to a rollback.
-        let timeout = spec::timeout(job.spec) * 4 + SLACK;
+        let timeout = spec::timeout(job.spec) * 4 + MARGIN;
         tokio::select! {
             result = self.run(&workspace, &arguments, values.as_bytes(), timeout, stop) => match result {
                 Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
@@ -240,7 +240,7 @@ fn values_file(values: &Value) -> String {
     flow_yaml(values) + "\n"
 }
 
-/// JSON, except where YAML would read that differently.
+/// Encodes a value as JSON, adjusted where a YAML parser would read it differently.
 fn flow_yaml(value: &Value) -> String {
     match value {
         Value::Array(items) => format!("[{}]", items.iter().map(flow_yaml).collect::<Vec<_>>().join(",")),
@@ -258,7 +258,7 @@ fn flow_yaml(value: &Value) -> String {
     }
 }
 
-/// A JSON string in which the characters that YAML forbids or takes for line breaks are escaped too.
+/// Returns a JSON string that also escapes the characters that YAML forbids or treats as line breaks.
 fn quoted(text: &str) -> String {
     let mut quoted = String::new();
     for character in Value::from(text).to_string().chars() {
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_end_with_a_line_break_and_mean_the_same_in_yaml() {
+    fn values_file_is_valid_yaml_and_ends_with_a_newline() {
         let long = "k".repeat(1_024);
         for (values, file) in [
             (json!({}), "{}".to_owned()),

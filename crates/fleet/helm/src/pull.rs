@@ -33,9 +33,9 @@ pub struct Chart {
     pub(crate) archive: Vec<u8>,
 }
 
-type Pulled = Result<Arc<Chart>, Error>;
+type PullResult = Result<Arc<Chart>, Error>;
 /// One pull, shared by all its callers, and when it finished.
-type Slot = Arc<OnceCell<(Pulled, Instant)>>;
+type Slot = Arc<OnceCell<(PullResult, Instant)>>;
 
 /// The pulls, each with the time of its last use. Credentials are part of the key, so nobody gets a chart that was
 /// pulled with another's password.
@@ -44,17 +44,17 @@ pub(crate) struct PullCache(Mutex<BTreeMap<Source, (Slot, Instant)>>);
 
 impl PullCache {
     /// Drops a chart that failed to deploy: it may be repaired and published under the same version.
-    pub(crate) fn forget(&self, chart: &Chart) {
-        let holds_it = |slot: &Slot| matches!(slot.get(), Some((Ok(it), _)) if std::ptr::eq(&**it, chart));
+    pub(crate) fn evict(&self, chart: &Chart) {
+        let has_chart = |slot: &Slot| matches!(slot.get(), Some((Ok(it), _)) if std::ptr::eq(&**it, chart));
         let mut slots = self.0.locked();
-        slots.retain(|_, (slot, _)| !holds_it(slot));
+        slots.retain(|_, (slot, _)| !has_chart(slot));
     }
 
     fn slot(&self, source: &Source) -> Slot {
         let mut slots = self.0.locked();
         slots.retain(|source, (slot, _)| match slot.get() {
-            Some((pulled, ended)) => {
-                (pulled.is_ok() && chart_version::is_exact(&source.version)) || ended.elapsed() < SHORT_TTL
+            Some((pulled, finished)) => {
+                (pulled.is_ok() && chart_version::is_exact(&source.version)) || finished.elapsed() < SHORT_TTL
             }
             None => Arc::strong_count(slot) > 1,
         });
@@ -70,7 +70,7 @@ impl PullCache {
                 .min_by_key(|(_, (_, used))| *used);
             let oldest = oldest
                 .map(|(source, _)| source.clone())
-                .expect("the sum is not zero");
+                .expect("the cache is not empty");
             slots.remove(&oldest);
         }
         let (slot, used) = slots
@@ -90,7 +90,7 @@ impl Helm {
         let slot = self.0.pulls.slot(source);
         let pulling = slot.get_or_init(async || (self.download(source).await, Instant::now()));
         // If this caller is cancelled, the next waiting one pulls.
-        let (pulled, ended) = stop
+        let (pulled, finished) = stop
             .run_until_cancelled(pulling)
             .await
             .ok_or(Error::Interrupted)?;
@@ -99,17 +99,17 @@ impl Helm {
             version: chart.version.clone(),
             ..source.clone()
         };
-        let _pulled_before = self.0.pulls.slot(&resolved).set((pulled.clone(), *ended));
+        let _already_set = self.0.pulls.slot(&resolved).set((pulled.clone(), *finished));
         Ok(chart)
     }
 
-    async fn download(&self, source: &Source) -> Pulled {
+    async fn download(&self, source: &Source) -> PullResult {
         if self.0.model.is_some() {
             let (version, archive) = (source.version.clone(), Vec::new());
             return Ok(Arc::new(Chart { version, archive }));
         }
-        let never = CancellationToken::new();
-        let major = self.major(&never).await?;
+        let no_stop = CancellationToken::new();
+        let major = self.major(&no_stop).await?;
         let mut workspace = Workspace::new()?;
         let ca = source
             .credentials
@@ -131,7 +131,7 @@ impl Helm {
         };
         workspace.set_file(variable, config.to_string().as_bytes())?;
         for arguments in command::pull(major, source, trust) {
-            self.run(&workspace, &arguments, b"", PULL_TIMEOUT, &never)
+            self.run(&workspace, &arguments, b"", PULL_TIMEOUT, &no_stop)
                 .await?;
         }
         // The repository chooses the file's name. Helm's own files are in hidden folders.
@@ -197,7 +197,7 @@ mod tests {
         fill(&pulls, &large, Some(CACHE_LIMIT));
         assert!(pulls.slot(&large).initialized() && !pulls.slot(&exact).initialized());
         let chart = pulls.slot(&large).get().unwrap().0.clone().unwrap();
-        pulls.forget(&chart);
+        pulls.evict(&chart);
         assert!(!pulls.slot(&large).initialized());
     }
 }

@@ -37,11 +37,11 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 pub enum Mode {
     /// Install, upgrade, uninstall and report.
     Deploy,
-    /// No deployer applies, so only uninstall the deleted ones.
+    /// Only uninstall deleted HelmReleases, because the cluster has no active deployer.
     Uninstall,
 }
 
-/// Returns whether a HelmRelease is as the controllers wrote it. A member can edit its own.
+/// Returns whether a HelmRelease matches what the controllers rendered. A member can edit its own HelmReleases.
 pub type Approval = Arc<dyn Fn(&Value) -> bool + Send + Sync>;
 
 /// The controller of one cluster.
@@ -53,7 +53,7 @@ pub struct Releases {
     pub member: Client,
     /// The member's cluster namespace on the hub.
     pub namespace: String,
-    /// The Descriptions in it.
+    /// The Descriptions in that namespace.
     pub descriptions: Cache,
     /// Decides what happens to a release that is no longer desired.
     pub deployer: Arc<Deployer>,
@@ -128,18 +128,18 @@ impl Releases {
     async fn await_first_chart(&self) {
         self.descriptions.ready().await;
         let mut changes = self.descriptions.subscribe();
-        let described = async { while !apps::is_helm(changes.next().await.object()) {} };
+        let first_chart = async { while !apps::is_helm(changes.next().await.object()) {} };
         // A HelmRelease may have outlived its Description.
-        let one = ListOptions {
+        let options = ListOptions {
             limit: 1,
             ..ListOptions::default()
         };
         let listed = self
             .hub
-            .list(&apps::HELM_RELEASES, Some(&self.namespace), &one)
+            .list(&apps::HELM_RELEASES, Some(&self.namespace), &options)
             .await;
         if !listed.is_ok_and(|listed| !listed.items.is_empty()) {
-            described.await;
+            first_chart.await;
         }
     }
 }
@@ -150,7 +150,7 @@ struct Record {
     /// The UID and generation that the record is for.
     generation: (String, i64),
     state: State,
-    /// Its workloads if it is deployed, each as it was read after Helm had written it.
+    /// The workloads of a deployed release, each with its live state right after the Helm run.
     workloads: Vec<(Workload, Option<Value>)>,
     retry: Option<Retry>,
 }
@@ -158,14 +158,14 @@ struct Record {
 /// When a HelmRelease that failed is tried again.
 #[derive(Clone)]
 struct Retry {
-    /// The [`request`] that failed. A different one is tried immediately.
-    request: Value,
+    /// The [`retry_key`] at the time of the failure. If it changes, the backoff is skipped.
+    retry_key: Value,
     backoff: Backoff,
     due: Instant,
 }
 
 /// Returns the parts of a HelmRelease whose change triggers a new attempt.
-fn request(release: &Value) -> Value {
+fn retry_key(release: &Value) -> Value {
     json!([
         meta::uid(release),
         meta::generation(release),
@@ -217,7 +217,7 @@ impl Controller<'_> {
 
     fn description_changed(&self, change: &Change) {
         self.reports.add_after(change.key.name.clone(), DEBOUNCE);
-        // An uninstall may have waited for its custom objects.
+        // An uninstall may be waiting for custom resources of the chart's CRDs to be deleted.
         if !apps::is_helm(change.object()) {
             self.requeue_removals();
         }
@@ -233,7 +233,7 @@ impl Controller<'_> {
     }
 
     fn release_changed(&self, change: &Change) {
-        if change.old.as_deref().map(request) == change.new.as_deref().map(request) {
+        if change.old.as_deref().map(retry_key) == change.new.as_deref().map(retry_key) {
             return;
         }
         self.queue.add(change.key.name.clone());
@@ -241,7 +241,7 @@ impl Controller<'_> {
         if change.new.is_none() {
             self.requeue_removals();
         }
-        // Another that names the same release may be its owner now.
+        // Another HelmRelease that targets the same release may own it now.
         if let Some(Ok(target)) = change.old.as_deref().map(Target::from_release) {
             for other in self
                 .releases

@@ -22,7 +22,7 @@ use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Controller, Mode, Record, Retry, generation, request};
+use super::{Controller, Mode, Record, Retry, generation, retry_key};
 use crate::process::Error;
 use crate::program::Job;
 use crate::pull::Chart;
@@ -102,7 +102,7 @@ impl Controller<'_> {
                 return Outcome::Done;
             }
             let retry = self.records().get(&name).and_then(|it| it.retry.clone());
-            let retry = retry.filter(|it| it.request == request(&release));
+            let retry = retry.filter(|it| it.retry_key == retry_key(&release));
             if let Some(retry) = retry.as_ref().filter(|it| it.due > Instant::now()) {
                 return Outcome::After(retry.due - Instant::now());
             }
@@ -139,7 +139,7 @@ struct Pass<'a> {
     controller: &'a Controller<'a>,
     /// The HelmRelease at the start of the pass, with the status that the pass has written.
     release: Value,
-    /// Set if the same request has failed before.
+    /// Set if an attempt with the same retry key has failed.
     retry: Option<Retry>,
     /// Whether Helm was run on the release.
     has_run: bool,
@@ -158,7 +158,7 @@ impl Pass<'_> {
             Ok(outcome) => outcome,
             Err(PassError::Failed(failure)) => self.fail(failure).await,
             Err(PassError::Waiting(reason)) => {
-                self.remember(State::Waiting(reason));
+                self.set_state(State::Waiting(reason));
                 Outcome::Retry
             }
             Err(PassError::Member(error)) => {
@@ -168,7 +168,7 @@ impl Pass<'_> {
                 } else {
                     "Unreachable"
                 };
-                self.remember(State::Failed(Failure { reason, message }));
+                self.set_state(State::Failed(Failure { reason, message }));
                 Outcome::Retry
             }
             Err(PassError::Hub(error)) => {
@@ -206,7 +206,7 @@ impl Pass<'_> {
             if !matches!(step, Step::Pull(_) | Step::Conflict(_))
                 && let Some(old) = plan::abandoned(&self.release)
             {
-                self.dispose(&old).await?;
+                self.remove_release(&old).await?;
                 self.publish(
                     &State::Running(Operation::Install),
                     Some((target, stored.as_ref())),
@@ -304,7 +304,7 @@ impl Pass<'_> {
             .into_iter()
             .filter_map(|it| StoredRevision::from_secret(it).ok())
             .collect();
-        // If the newest revision matches, it is the repository that was edited.
+        // If the current revision matches, only the repository changed, so a rollback would not help.
         let revision = plan::earlier_revision(desired, &history).filter(|revision| {
             current.is_some_and(|it| it.revision != *revision && it.info.status != "uninstalled")
         });
@@ -403,7 +403,7 @@ impl Pass<'_> {
         pulled.map_err(|error| PassError::from_helm(error, reasons::CHART_LOCATE_FAILURE, &context))
     }
 
-    /// Our controllers put a copy beside the HelmRelease. Clusternet's leave the reference as it is.
+    /// Reads the pull secret. Tombolo's controllers copy it to the HelmRelease's namespace; Clusternet's do not.
     async fn pull_secret(&self) -> Result<Option<Value>, PassError> {
         let (config, release) = (self.controller.config, &self.release);
         let owner = meta::controller(release)
@@ -419,7 +419,7 @@ impl Pass<'_> {
         let Some((namespace, name)) = spec::pull_secret(&release["spec"], chart_namespace, &shared)? else {
             return Ok(None);
         };
-        let unusable = |reason: &dyn ToString| failed(reasons::CHART_LOCATE_FAILURE, reason.to_string());
+        let invalid = |reason: &dyn ToString| failed(reasons::CHART_LOCATE_FAILURE, reason.to_string());
         let pending = || PassError::Waiting(format!("waiting for the pull secret {namespace}/{name}"));
         let secret = match config
             .hub
@@ -429,7 +429,7 @@ impl Pass<'_> {
             Ok(secret) => secret,
             Err(error) if error.is_not_found() && namespace == config.namespace => return Err(pending()),
             Err(error) if error.is_not_found() || error.is_forbidden() => {
-                return Err(unusable(&Chain(&error)));
+                return Err(invalid(&Chain(&error)));
             }
             Err(error) => return Err(PassError::Hub(error)),
         };
@@ -439,7 +439,7 @@ impl Pass<'_> {
             return Err(pending());
         }
         match meta::annotation(&secret, annotations::PULL_SECRET_ERROR) {
-            Some(error) => Err(unusable(&error)),
+            Some(error) => Err(invalid(&error)),
             None => Ok(Some(secret)),
         }
     }
@@ -457,7 +457,7 @@ impl Pass<'_> {
         if let Some(chart) = chart.filter(|_| spec["replaceCRDs"] == true && spec["skipCRDs"] != true) {
             self.replace_crds(chart).await?;
         }
-        // Helm copies the origin to the new revision, whatever happens to this process.
+        // Set the origin label first: Helm copies it to the new revision, even if this process dies.
         if let Some(before) = before {
             self.mark(before, &self.origin, None).await?;
             self.guard_claims(before).await?;
@@ -481,7 +481,7 @@ impl Pass<'_> {
             ))),
             (Err(PassError::Failed(failure)), mut after) => {
                 if let Some(chart) = chart {
-                    self.controller.config.helm.0.pulls.forget(chart);
+                    self.controller.config.helm.0.pulls.evict(chart);
                 }
                 // A Helm that was killed leaves its revision pending.
                 if let Some(pending) = after
@@ -501,7 +501,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Helm itself never changes a CRD of `crds/` that exists.
+    /// Applies the CRDs in the chart's `crds/`, because Helm never updates existing ones.
     async fn replace_crds(&self, chart: &Chart) -> Result<(), PassError> {
         let config = self.controller.config;
         for crd in
@@ -592,11 +592,11 @@ impl Pass<'_> {
             return Outcome::Retry;
         }
         self.retry = backs_off.then(|| Retry {
-            request: request(&self.release),
+            retry_key: retry_key(&self.release),
             backoff,
             due: Instant::now() + delay,
         });
-        self.remember(state);
+        self.set_state(state);
         Outcome::After(if backs_off { delay } else { Duration::from_mins(1) })
     }
 
@@ -606,9 +606,9 @@ impl Pass<'_> {
         claim: Option<(&Target, Option<&StoredRevision>)>,
     ) -> Result<(), PassError> {
         self.write_status(state, claim).await?;
-        // While a failed request is retried, its Description goes on showing the error.
+        // During a retry, the Description keeps showing the last error.
         if self.retry.is_none() {
-            self.remember(state.clone());
+            self.set_state(state.clone());
         }
         Ok(())
     }
@@ -641,7 +641,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    fn remember(&self, state: State) {
+    fn set_state(&self, state: State) {
         self.record(Record {
             generation: generation(&self.release),
             state,

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::{Controller, Mode, Record, generation};
 
 /// The polling interval for workloads whose watch has not synced.
-const UNWATCHED_PERIOD: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay between a workload's deletion and the check whether its release was uninstalled by hand.
 const DELETION_DELAY: Duration = Duration::from_secs(5);
 
@@ -29,7 +29,7 @@ const DELETION_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Watches {
     kinds: Mutex<BTreeMap<&'static str, (Cache, BoxStream<'static, Change>)>>,
     /// Woken when a kind is added.
-    reader: AtomicWaker,
+    waker: AtomicWaker,
 }
 
 impl Watches {
@@ -41,7 +41,7 @@ impl Watches {
             };
             let cache = Cache::start(member.clone(), workload.resource.clone(), options);
             let changes = kubeio::controller::changes(&cache);
-            self.reader.wake();
+            self.waker.wake();
             (cache, changes)
         };
         self.kinds
@@ -63,7 +63,7 @@ impl Watches {
     /// The changes of all kinds.
     pub(super) fn changes(&self) -> impl Stream<Item = (&'static str, Change)> {
         stream::poll_fn(move |context| {
-            self.reader.register(context.waker());
+            self.waker.register(context.waker());
             for (kind, (_, changes)) in self.kinds.locked().iter_mut() {
                 if let Poll::Ready(Some(change)) = changes.poll_next_unpin(context) {
                     return Poll::Ready(Some((*kind, change)));
@@ -128,7 +128,7 @@ impl Controller<'_> {
         for (mut entry, workloads) in found {
             for (workload, written) in workloads {
                 let cache = self.watches.cache(&config.member, &workload);
-                let watched = cache
+                let cached = cache
                     .get(Some(&workload.namespace), &workload.name)
                     .filter(|_| cache.is_ready());
                 // A watch that lags behind Helm would show the previous revision as available.
@@ -137,12 +137,12 @@ impl Controller<'_> {
                         meta::uid(it) == meta::uid(live) && meta::generation(it) <= meta::generation(live)
                     })
                 };
-                let live = match watched.filter(|it| is_recent(it)) {
+                let live = match cached.filter(|it| is_recent(it)) {
                     Some(live) => Some(Value::clone(&live)),
                     None => self.read_workload(&workload).await?,
                 };
                 if !cache.is_ready() {
-                    outcome = Outcome::After(UNWATCHED_PERIOD);
+                    outcome = Outcome::After(POLL_INTERVAL);
                 }
                 entry.workloads.extend(workload.report(live.as_ref()));
             }
@@ -167,17 +167,17 @@ impl Controller<'_> {
         Ok(outcome)
     }
 
-    /// Returns the releases of a Description with their workloads, or `None` while the status that an earlier process
-    /// wrote is still the best information.
-    #[expect(clippy::type_complexity, reason = "a part of a record")]
+    /// Returns the releases of a Description with their workloads, or `None` after a restart until each of them has
+    /// been reconciled, so that the stored status is kept.
+    #[expect(clippy::type_complexity, reason = "mirrors `Record::workloads`")]
     fn entries(&self, description: &Value) -> Option<Vec<(Entry, Vec<(Workload, Option<Value>)>)>> {
-        let mut own = self.releases.list();
-        own.retain(|it| meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(description)));
+        let mut owned = self.releases.list();
+        owned.retain(|it| meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(description)));
         let records = self.records();
         let status = &description["status"];
         let is_reported = status["observedGeneration"] == meta::generation(description)
             && (status["phase"] == "Success" || status["phase"] == "Failure");
-        if is_reported && own.iter().any(|it| !records.contains_key(meta::name(it))) {
+        if is_reported && owned.iter().any(|it| !records.contains_key(meta::name(it))) {
             return None;
         }
         let record = |release: &Value| {
@@ -188,7 +188,7 @@ impl Controller<'_> {
         let mut entries = Vec::new();
         let charts = status::charts(description).filter(|_| !meta::is_deleting(description));
         for (index, (chart, name)) in charts.enumerate() {
-            let release = own
+            let release = owned
                 .iter()
                 .find(|it| meta::name(it) == name && status::is_current(description, index, it));
             let record = release.and_then(|it| record(it));
@@ -209,7 +209,7 @@ impl Controller<'_> {
             };
             entries.push((entry, record.map(|it| it.workloads.clone()).unwrap_or_default()));
         }
-        for release in own.iter().filter(|it| meta::is_deleting(it)) {
+        for release in owned.iter().filter(|it| meta::is_deleting(it)) {
             let state = record(release)
                 .map(|it| it.state.clone())
                 .filter(|it| *it != State::Deployed);

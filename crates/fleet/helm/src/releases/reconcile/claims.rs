@@ -1,7 +1,7 @@
 //! Keeps an upgrade or rollback from deleting a PersistentVolumeClaim, for example after an override is removed.
 //!
-//! What the new revision drops is known only afterwards. So every claim has Helm's `resource-policy: keep` while Helm
-//! runs, and those that are still in the manifest lose it again once a revision is deployed.
+//! Which claims the new revision omits is unknown in advance, so all get Helm's `resource-policy: keep` before Helm
+//! runs. Once a revision is deployed, the annotation is removed from the claims that are still in its manifest.
 
 use api::annotations::HELM_RESOURCE_POLICY;
 use api::kubernetes::PERSISTENT_VOLUME_CLAIMS;

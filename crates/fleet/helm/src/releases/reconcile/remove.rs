@@ -19,7 +19,7 @@ impl Pass<'_> {
         }
         let Controller { config, releases, .. } = self.controller;
         if let Some(target) = plan::abandoned(&self.release) {
-            self.dispose(&target).await?;
+            self.remove_release(&target).await?;
         }
         let (namespace, name) = (Some(config.namespace.as_str()), meta::name(&self.release));
         let Some(latest) = releases.get(namespace, name) else {
@@ -39,7 +39,7 @@ impl Pass<'_> {
         }
     }
 
-    pub(super) async fn dispose(&mut self, target: &Target) -> Result<(), PassError> {
+    pub(super) async fn remove_release(&mut self, target: &Target) -> Result<(), PassError> {
         let config = self.controller.config;
         let Some(stored) = self.read(target).await? else {
             return Ok(());
