@@ -146,8 +146,8 @@ fn write_archive(
     for name in keys.list()?.into_iter().filter(is_key_file) {
         dir.create(&name)?.write_at(0, &keys.read(&name)?)?;
     }
-    let copied = objects(&archive.folder(STORE_DIR)?)?;
-    archive.finish(copied)?;
+    let info = objects(&archive.folder(STORE_DIR)?)?;
+    archive.finish(info)?;
     Ok(())
 }
 
@@ -236,7 +236,7 @@ pub struct Restored {
 }
 
 /// Creates a hub's data directory from a backup. The backup is unpacked and checked in a staging directory beside it,
-/// which is then renamed. The hub begins a new incarnation, and its clusters keep the objects that it does not know
+/// which is then renamed. The store begins a new incarnation, and its clusters keep the objects that it does not know
 /// ([`HOLD_ORPHANS`]).
 ///
 /// # Errors
@@ -425,10 +425,10 @@ fn staging_dir(root: &Path) -> Result<PathBuf, Error> {
         path: root.to_owned(),
         source: io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"),
     })?;
-    let mut staging_dir = std::ffi::OsString::from(".");
-    staging_dir.push(name);
-    staging_dir.push(".restoring");
-    Ok(root.with_file_name(staging_dir))
+    let mut hidden = std::ffi::OsString::from(".");
+    hidden.push(name);
+    hidden.push(".restoring");
+    Ok(root.with_file_name(hidden))
 }
 
 #[cfg(test)]
@@ -439,7 +439,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_restore_leaves_no_keys_behind() {
-        let copied = BackupInfo {
+        let info = BackupInfo {
             revision: Revision(7),
             objects: 0,
         };
@@ -448,21 +448,21 @@ mod tests {
             (&[PKI_DIR], STORE_DIR),
             (&[PKI_DIR, "later"], "later"),
         ] {
-            let dir = tempfile::tempdir().expect("a temporary folder");
+            let dir = tempfile::tempdir().expect("a temp dir");
             let (file, root) = (dir.path().join("file"), dir.path().join("hub"));
-            let archive = Archive::new(File::create(&file).expect("a file")).expect("it is written");
+            let archive = Archive::new(File::create(&file).expect("a file")).expect("writable");
             for part in parts {
-                let disk = archive.folder(part).expect("it is written");
-                disk.create("sa.key").expect("it is written");
+                let disk = archive.folder(part).expect("writable");
+                disk.create("sa.key").expect("writable");
             }
-            archive.finish(copied).expect("it is written");
+            archive.finish(info).expect("writable");
             let error = restore(&file, &root, None, &Env::system())
                 .await
-                .expect_err("it is no hub");
+                .expect_err("not the backup of a hub");
             let message = runtime::Chain(&error).to_string();
             assert!(message.contains(part), "{message}");
-            let left = std::fs::read_dir(dir.path()).expect("it is there").count();
-            assert_eq!(left, 1, "nothing but the file: {message}");
+            let left = std::fs::read_dir(dir.path()).expect("readable").count();
+            assert_eq!(left, 1, "only the backup file remains: {message}");
         }
     }
 }

@@ -46,15 +46,15 @@ impl CertificateRenewer {
     pub(crate) async fn run(self, mut due: Timestamp, shutdown: CancellationToken) {
         let mut failed = false;
         loop {
-            let next_wait = match next_wait(self.env.now(), due) {
-                Some(next_wait) => next_wait,
+            let delay = match next_wait(self.env.now(), due) {
+                Some(delay) => delay,
                 None if failed => RETRY_PERIOD,
                 None => Duration::ZERO,
             };
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(next_wait) => {}
+                () = tokio::time::sleep(delay) => {}
             }
             if self.env.now() < due {
                 continue;
@@ -126,8 +126,8 @@ impl CertificateRenewer {
 
 /// Returns how long to wait before the next check, or `None` if the renewal is due.
 fn next_wait(now: Timestamp, due: Timestamp) -> Option<Duration> {
-    let left = Duration::try_from(due.duration_since(now)).ok()?;
-    (!left.is_zero()).then(|| left.min(CHECK_PERIOD))
+    let remaining = Duration::try_from(due.duration_since(now)).ok()?;
+    (!remaining.is_zero()).then(|| remaining.min(CHECK_PERIOD))
 }
 
 #[cfg(test)]
@@ -184,7 +184,7 @@ mod tests {
                 Duration::try_from((due - SignedDuration::from_hours(1)).duration_since(env.now())).unwrap(),
             )
             .await;
-            assert!(!kubeconfig.has_changed().unwrap(), "not before it is time");
+            assert!(!kubeconfig.has_changed().unwrap(), "renewed too early");
             kubeconfig.changed().await.unwrap();
             assert!(env.now() < due + SignedDuration::from_hours(1));
             assert_ne!(serving.current().cert, before.cert);
@@ -259,22 +259,22 @@ mod tests {
         let due = renewer.due(&pki);
         let running = tokio::spawn(renewer.run(due, shutdown.clone()));
         let mut bundles = vec![first.clone()];
-        for visit in 0..(12 * 13) {
+        for round in 0..(12 * 13) {
             let bundle = trusted.borrow().clone();
             if bundles.last() != Some(&bundle) {
                 bundles.push(bundle.clone());
             }
             for _ in 0..28 {
                 tokio::time::sleep(Duration::from_hours(24)).await;
-                assert!(is_trusted(&bundle, &serving, env.now()), "visit {visit}");
+                assert!(is_trusted(&bundle, &serving, env.now()), "round {round}");
             }
         }
         let count = |bundle: &String| bundle.matches("BEGIN").count();
         let counts: Vec<usize> = bundles.iter().map(count).collect();
-        assert_eq!(counts, [1, 2, 2, 1], "alone, announced, succeeded, alone");
+        assert_eq!(counts, [1, 2, 2, 1], "initial, announced, promoted, retired");
         assert!(
             !is_trusted(&first, &serving, env.now()),
-            "the old one is forgotten"
+            "the old CA no longer verifies"
         );
         shutdown.cancel();
         running.await.unwrap();

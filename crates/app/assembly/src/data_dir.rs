@@ -157,9 +157,9 @@ mod tests {
 
     #[test]
     fn a_lock_conflict_names_the_holder() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
-        let first = DataDir::lock(dir.path()).expect("it is free");
-        let error = DataDir::lock(dir.path()).expect_err("it is taken");
+        let dir = tempfile::tempdir().expect("a temp dir");
+        let first = DataDir::lock(dir.path()).expect("unlocked");
+        let error = DataDir::lock(dir.path()).expect_err("already locked");
         assert!(
             error
                 .to_string()
@@ -167,22 +167,22 @@ mod tests {
             "{error}"
         );
         drop(first);
-        DataDir::lock(dir.path()).expect("it is free again");
+        DataDir::lock(dir.path()).expect("unlocked again");
     }
 
     #[tokio::test(start_paused = true)]
     async fn retries_a_failed_rewrite() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temp dir");
         let path = dir.path().join("later").join("kubeconfig");
         let (sender, files) = watch::channel(Files::new());
         let rewriting = tokio::spawn(rewrite_private(dir.path().join("later"), files));
         sender.send_replace(vec![(KUBECONFIG.to_owned(), "new".to_owned())]);
         tokio::time::sleep(REWRITE_PERIOD / 2).await;
-        create_private_dir(path.parent().expect("it has one")).expect("it can be made");
+        create_private_dir(path.parent().expect("a parent")).expect("writable");
         tokio::time::sleep(REWRITE_PERIOD).await;
-        assert_eq!(std::fs::read_to_string(&path).expect("it is there"), "new");
+        assert_eq!(std::fs::read_to_string(&path).expect("readable"), "new");
         drop(sender);
-        rewriting.await.expect("it ends with its text");
+        rewriting.await.expect("no panic");
     }
 
     #[cfg(target_os = "linux")]
@@ -193,7 +193,7 @@ mod tests {
         let fill = || std::os::unix::fs::symlink("/dev/full", path.with_extension("new")).unwrap();
         let (sender, mut files) = watch::channel(vec![(KUBECONFIG.to_owned(), "new".to_owned())]);
         fill();
-        write_kubeconfigs(dir.path(), &mut files).expect_err("there is no last one");
+        write_kubeconfigs(dir.path(), &mut files).expect_err("no old kubeconfig to keep");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         write_private(&path, "old").unwrap();
         fill();
@@ -205,15 +205,12 @@ mod tests {
     }
 
     #[test]
-    fn private_files_are_private() {
+    fn writes_private_files_with_mode_0600() {
         use std::os::unix::fs::PermissionsExt as _;
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temp dir");
         let path = dir.path().join("kubeconfig");
-        write_private(&path, "secret").expect("it can be written");
-        let mode = std::fs::metadata(&path)
-            .expect("it is there")
-            .permissions()
-            .mode();
+        write_private(&path, "secret").expect("writable");
+        let mode = std::fs::metadata(&path).expect("readable").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 }

@@ -58,7 +58,7 @@ impl fmt::Display for Sample {
 ///
 /// # Errors
 /// Returns [`Error::Object`] for the first object that cannot be created.
-pub(crate) async fn distribute(administrator: &Client) -> Result<Sample, Error> {
+pub(crate) async fn create_sample(admin: &Client) -> Result<Sample, Error> {
     const SHADOW: &str = "shadow";
     let resources: BTreeMap<&str, ApiResource> = [
         (
@@ -80,7 +80,7 @@ pub(crate) async fn distribute(administrator: &Client) -> Result<Sample, Error> 
         object: format!("ConfigMap {MARKER_CONFIG_MAP:?}"),
         source,
     };
-    let marker = administrator
+    let marker = admin
         .get_opt(&CONFIG_MAPS, Some("kube-system"), MARKER_CONFIG_MAP)
         .await
         .map_err(marker_error)?;
@@ -97,7 +97,7 @@ pub(crate) async fn distribute(administrator: &Client) -> Result<Sample, Error> 
         };
         let resource = &resources[meta::kind(&object)];
         let namespace = Some(meta::namespace(&object)).filter(|namespace| !namespace.is_empty());
-        let live = administrator
+        let live = admin
             .get_opt(resource, namespace, meta::name(&object))
             .await
             .map_err(failed)?;
@@ -105,14 +105,14 @@ pub(crate) async fn distribute(administrator: &Client) -> Result<Sample, Error> 
             Some(live) => sample.objects.push(live),
             None if sample.was_stored => sample.deleted.push(title),
             None => {
-                let created = administrator.create(resource, namespace, &object).await;
+                let created = admin.create(resource, namespace, &object).await;
                 sample.objects.push(created.map_err(failed)?);
             }
         }
     }
     if !sample.was_stored {
         let marker = json!({"metadata": {"name": MARKER_CONFIG_MAP, "namespace": "kube-system"}});
-        administrator
+        admin
             .create(&CONFIG_MAPS, Some("kube-system"), &marker)
             .await
             .map_err(marker_error)?;
@@ -142,8 +142,8 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    pub(crate) async fn start(administrator: &Client, hub: Hub, members: Vec<String>) -> Self {
-        let start = |resource| Cache::start(administrator.clone(), resource, CacheOptions::default());
+    pub(crate) async fn start(admin: &Client, hub: Hub, members: Vec<String>) -> Self {
+        let start = |resource| Cache::start(admin.clone(), resource, CacheOptions::default());
         let (clusters, subscriptions) = (start(MANAGED_CLUSTERS), start(SUBSCRIPTIONS));
         tokio::join!(clusters.ready(), subscriptions.ready());
         let changes = [clusters.subscribe(), subscriptions.subscribe()];
@@ -158,7 +158,7 @@ impl Watcher {
     }
 
     /// Sets the templates that should run in every member.
-    pub(crate) fn expect(&mut self, templates: Vec<Value>) {
+    pub(crate) fn set_templates(&mut self, templates: Vec<Value>) {
         self.templates = templates;
     }
 

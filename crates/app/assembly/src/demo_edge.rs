@@ -47,7 +47,7 @@ pub(crate) async fn start(
     if !is_demo && marker.is_none() {
         return Ok(None);
     }
-    hub_roles::prepare(&client, pools::manifests, tasks).await?;
+    hub_roles::install(&client, pools::manifests, tasks).await?;
     let mut config = pools::config();
     // A simulated node has no machine to convert.
     config.controllers.insert(0, "-yurtnodeconversion".to_owned());

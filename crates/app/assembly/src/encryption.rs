@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_matching_entry_wins_and_templates_follow_secrets() {
+    fn the_first_matching_entry_wins_and_manifests_are_encrypted_like_secrets() {
         for (entries, expected) in [
             (&[("secrets", "KEY, identity: {}")][..], "kk--"),
             (&[("secrets", "identity: {}, KEY")], "----"),

@@ -31,9 +31,7 @@ pub async fn ensure(
             object: format!("{kind} {name:?}"),
             source,
         };
-        let resource = resources
-            .get(kind)
-            .expect("the caller names every kind that it makes");
+        let resource = resources.get(kind).expect("`resources` covers every kind");
         let namespace = Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty());
         match client.get_opt(resource, namespace, name).await.map_err(failed)? {
             None => {

@@ -44,21 +44,21 @@ pub(crate) fn manifests() -> Vec<Value> {
 ///
 /// # Errors
 /// Returns [`Error::Object`] for the first object that cannot be created.
-pub(crate) async fn prepare(
-    administrator: &Client,
+pub(crate) async fn install(
+    admin: &Client,
     objects: impl Fn() -> Vec<Value> + Copy + Send + Sync + 'static,
     tasks: &mut Supervisor,
 ) -> Result<EnsureCounts, Error> {
-    match install(administrator, objects).await {
+    match try_install(admin, objects).await {
         Err(Error::Object {
             source: kubeio::Error::Api(error),
             ..
         }) if error.code == 507 => {}
         outcome => return outcome,
     }
-    let (administrator, shutdown) = (administrator.clone(), tasks.shutdown().clone());
+    let (admin, shutdown) = (admin.clone(), tasks.shutdown().clone());
     let retry = async move {
-        while let Err(error) = install(&administrator, objects).await {
+        while let Err(error) = try_install(&admin, objects).await {
             tracing::warn!(error = %Chain(&error), "cannot create the hub's system objects yet");
             tokio::time::sleep(DISK_FULL_RETRY).await;
         }
@@ -70,8 +70,8 @@ pub(crate) async fn prepare(
     Ok(EnsureCounts::default())
 }
 
-async fn install(administrator: &Client, objects: impl Fn() -> Vec<Value>) -> Result<EnsureCounts, Error> {
-    apiserver::during_startup(ensure(administrator, &manifest_resources(), &objects())).await
+async fn try_install(admin: &Client, objects: impl Fn() -> Vec<Value>) -> Result<EnsureCounts, Error> {
+    apiserver::during_startup(ensure(admin, &manifest_resources(), &objects())).await
 }
 
 /// A role that can run in a process of its own instead.

@@ -14,7 +14,7 @@ use members::{NodeSpec, SimulatedMetrics, SimulatedPods};
 use runtime::Supervisor;
 use tunnel::TcpDialer;
 
-use crate::hub_roles::prepare;
+use crate::hub_roles::install;
 use crate::{ControlPlane, Error, HttpsHub, Settings};
 
 /// How often a member's agent reports.
@@ -30,12 +30,11 @@ pub struct MemberConfig {
     pub labels: BTreeMap<String, String>,
     /// A bootstrap token of the hub.
     pub token: String,
-    /// As [`Settings::encryption_config`], since the Secrets that are distributed to the member are stored in its data
-    /// directory too.
+    /// See [`Settings::encryption_config`]. Delivered Secrets are stored in the member's data directory too.
     pub encryption_config: Option<PathBuf>,
-    /// As `join --allow-all`.
+    /// Whether the deployer gets all RBAC permissions, as with `join --allow-all`.
     pub allow_all: bool,
-    /// The Helm program of its agent.
+    /// The Helm binary that its agent runs.
     pub helm: helm::Helm,
 }
 
@@ -73,7 +72,7 @@ pub async fn start_member(
             ..MemberOptions::default()
         })
     };
-    prepare(&plane.admin_client(), rbac, roles).await?;
+    install(&plane.admin_client(), rbac, roles).await?;
 
     let metrics = SimulatedMetrics::new(plane.admin_client(), env.clone());
     plane.server.add_group(Arc::new(metrics));

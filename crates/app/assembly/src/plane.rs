@@ -96,30 +96,30 @@ impl ControlPlane {
         if components == Components::Expected {
             server.add_group(Arc::new(hub::Starting));
         }
-        let auditing = settings
+        let audit_guard = settings
             .audit
             .as_ref()
             .map(|audit| audit.start(&server, tasks))
             .transpose()?;
-        let measured = store.clone();
+        let stats_store = store.clone();
         server
             .metrics()
-            .hook(move |text| text.push_str(&measured.stats().to_metrics()));
+            .hook(move |text| text.push_str(&stats_store.stats().to_metrics()));
 
         let (listener, address) = bind(listen)?;
         let url = format!("https://{address}");
         let front_proxy = ServingCertificate::new(&pki.front_proxy)?;
-        let facts = Bootstrap {
+        let bootstrap = Bootstrap {
             components,
             front_proxy: Some(front_proxy.clone()),
             ..Bootstrap::from_pki(&pki, address)
         };
         let (trusted, ca_updates) = watch::channel(pki.trusted_pem.clone());
-        let mut controllers = BuiltinControllers::start(server.clone(), facts, tasks.shutdown()).await?;
-        let audited = auditing.clone();
+        let mut controllers = BuiltinControllers::start(server.clone(), bootstrap, tasks.shutdown()).await?;
+        let audit_clone = audit_guard.clone();
         tasks.spawn(format!("{name}: garbage collection and namespaces"), async move {
             controllers.restart_on_ca_change(ca_updates).await;
-            drop(audited);
+            drop(audit_clone);
             Ok::<(), Error>(())
         });
         let certificate = ServingCertificate::new(&pki.serving)?;
@@ -128,7 +128,7 @@ impl ControlPlane {
         let (handler, shutdown) = (server.clone(), tasks.shutdown().clone());
         tasks.spawn(format!("{name}: listener"), async move {
             listen::serve(listener, tls, handler, Limits::default(), shutdown).await;
-            drop(auditing);
+            drop(audit_guard);
             Ok::<(), Error>(())
         });
         let supervising = supervise_store(store.clone(), tasks.shutdown().clone());
@@ -204,7 +204,7 @@ fn bind(listen: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
         SocketAddr::V6(_) => TcpSocket::new_v6(),
     };
     let socket = socket.map_err(failed)?;
-    // Connections of the last start may linger.
+    // Sockets of the previous run may be in TIME_WAIT.
     socket.set_reuseaddr(true).map_err(failed)?;
     socket.bind(listen).map_err(failed)?;
     let listener = socket.listen(BACKLOG).map_err(failed)?;
@@ -237,7 +237,7 @@ pub(crate) fn open_keys_offline(data_dir: &Path, env: &Env) -> Result<SystemDisk
 /// The built-in controllers of every control plane, which also publish the trusted CAs.
 struct BuiltinControllers {
     server: Arc<ApiServer>,
-    facts: Bootstrap,
+    bootstrap: Bootstrap,
     shutdown: CancellationToken,
     running: (CancellationToken, TaskTracker),
 }
@@ -245,11 +245,11 @@ struct BuiltinControllers {
 impl BuiltinControllers {
     async fn start(
         server: Arc<ApiServer>,
-        facts: Bootstrap,
+        bootstrap: Bootstrap,
         shutdown: &CancellationToken,
     ) -> Result<Self, Error> {
         let stop = shutdown.child_token();
-        let running = apiserver::during_startup(start_all(&server, facts.clone(), &stop))
+        let running = apiserver::during_startup(start_all(&server, bootstrap.clone(), &stop))
             .await
             .map_err(|source| Error::Object {
                 object: "a default object".into(),
@@ -257,7 +257,7 @@ impl BuiltinControllers {
             })?;
         Ok(Self {
             server,
-            facts,
+            bootstrap,
             shutdown: shutdown.clone(),
             running: (stop, running),
         })
@@ -272,8 +272,8 @@ impl BuiltinControllers {
             {
                 tracing::error!(error = %Chain(&error), "cannot trust client certificates of the other CA");
             }
-            self.facts.ca_pem = Some(pem.clone());
-            self.facts.client_cas_pem = Some(pem);
+            self.bootstrap.ca_pem = Some(pem.clone());
+            self.bootstrap.client_cas_pem = Some(pem);
             self.stop().await;
             while let Err(error) = self.restart().await {
                 tracing::error!(error = %Chain(&error), "cannot update the trusted CAs");
@@ -288,7 +288,7 @@ impl BuiltinControllers {
     }
 
     async fn restart(&mut self) -> Result<(), Error> {
-        *self = Self::start(self.server.clone(), self.facts.clone(), &self.shutdown).await?;
+        *self = Self::start(self.server.clone(), self.bootstrap.clone(), &self.shutdown).await?;
         Ok(())
     }
 
@@ -365,7 +365,7 @@ mod tests {
             .await
             .unwrap();
         let objects = || vec![json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "ours"}})];
-        crate::hub_roles::prepare(&client, objects, &mut tasks)
+        crate::hub_roles::install(&client, objects, &mut tasks)
             .await
             .unwrap();
         for has_space in [false, true] {

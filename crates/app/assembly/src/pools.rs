@@ -40,7 +40,7 @@ pub(crate) fn manifests() -> Vec<Value> {
     .concat()
 }
 
-/// Starts the controllers, and the webhooks on a loopback port. Returns after the first attempt to register these.
+/// Starts the controllers, and the webhooks on a loopback port. Returns after their first registration attempt.
 pub(crate) async fn start(
     plane: &ControlPlane,
     config: Config,

@@ -1,4 +1,4 @@
-//! Search in one process: its API, the synchronization and the import controllers, inside `up` or beside a real cluster.
+//! Runs the search API and its sync and import controllers in one process, in `up` or as an aggregated API server.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -30,7 +30,7 @@ const DATABASE: &str = "search.db";
 const RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// How long the synchronization waits for simulated members.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
-/// kube-apiserver ends an aggregated request after 60 s unless its own URL rules make it a watch.
+/// kube-apiserver ends an aggregated request after 60 s unless it recognizes the URL as a watch.
 const AGGREGATED_WATCH_LIMIT: Duration = Duration::from_secs(55);
 
 /// The configuration of search.
@@ -118,8 +118,8 @@ impl Search {
         queues: controller::Metrics,
         shutdown: CancellationToken,
     ) {
-        let (config, counts) = (&self.config, search::sync::Metrics::default());
-        metrics.register(|registry: &mut Registry| counts.register(registry));
+        let (config, sync_metrics) = (&self.config, search::sync::Metrics::default());
+        metrics.register(|registry: &mut Registry| sync_metrics.register(registry));
         let manager = |election: &Option<ElectorConfig>| Manager {
             election: election.clone(),
             metrics: queues.clone(),
@@ -131,7 +131,7 @@ impl Search {
                     search::sync::run(
                         config.search.clone(),
                         self.catalog.clone(),
-                        counts.clone(),
+                        sync_metrics.clone(),
                         context,
                     )
                 };
@@ -176,9 +176,9 @@ pub(crate) async fn start(
     .with_server(&plane.url);
     let (server, shutdown) = (plane.server.clone(), tasks.shutdown().clone());
     let (config, data_dir, env) = (config.clone(), data_dir.to_owned(), env.clone());
-    let (tried, first_attempt) = tokio::sync::oneshot::channel::<()>();
+    let (attempted, first_attempt) = tokio::sync::oneshot::channel::<()>();
     tasks.spawn("search", async move {
-        let mut tried = Some(tried);
+        let mut attempted = Some(attempted);
         let opening = async {
             loop {
                 match Search::open(&config, &data_dir, &client, &env).await {
@@ -189,14 +189,14 @@ pub(crate) async fn start(
                         server.add_group(Arc::new(search::Unavailable(reason)));
                     }
                 }
-                tried = None;
+                attempted = None;
                 tokio::time::sleep(RETRY_PERIOD).await;
             }
         };
         if let Some(search) = shutdown.run_until_cancelled(opening).await {
             server.add_group(search.api(&shutdown));
-            drop(tried);
-            // A simulated member has another address at each start, which its agent publishes.
+            drop(attempted);
+            // A simulated member's address changes with each start, so wait for its agent to publish it.
             shutdown
                 .run_until_cancelled(tokio::time::timeout(MEMBERS_TIMEOUT, members_ready.cancelled()))
                 .await;
@@ -211,8 +211,8 @@ pub(crate) async fn start(
 }
 
 /// Waits until the given number of members are synchronized.
-pub(crate) async fn wait_for_members(administrator: &Client, members: usize) {
-    let clusters = Cache::start(administrator.clone(), PEDIA_CLUSTERS, CacheOptions::default());
+pub(crate) async fn wait_for_members(admin: &Client, members: usize) {
+    let clusters = Cache::start(admin.clone(), PEDIA_CLUSTERS, CacheOptions::default());
     let mut changes = clusters.subscribe();
     let is_synced = |cluster: &&Arc<Value>| {
         let mut conditions = list(&cluster["status"]["conditions"]).iter();
@@ -225,11 +225,11 @@ pub(crate) async fn wait_for_members(administrator: &Client, members: usize) {
 }
 
 /// Runs the demo's search, and describes the result.
-pub(crate) async fn sample_query(administrator: &Client) -> String {
+pub(crate) async fn sample_query(admin: &Client) -> String {
     const QUERY: &str = "kind:pod image:nginx*";
     let parameters = kubeio::query_string(&[("groups", "*"), ("onlyMetadata", "true"), ("q", QUERY)]);
     let path = format!("/apis/clusterpedia.io/v1beta1/collectionresources/any{parameters}");
-    match administrator.get_path(&path).await {
+    match admin.get_path(&path).await {
         Ok(found) => {
             let pods = list(&found["items"]);
             let cluster = |pod| machinery::meta::annotation(pod, "shadow.clusterpedia.io/cluster-name");
@@ -279,22 +279,24 @@ pub async fn serve_search(
         access: reviews,
         env,
     });
-    let (catalog, writes) = (
+    let (catalog, is_writer) = (
         search.catalog.clone(),
         !config.without.contains(&SearchPart::Sync),
     );
     server
         .health()
         .add("database", rest::health::Kind::Ready, move || {
-            let checked = match catalog.check() {
-                Err(catalog::Error::ReadOnly) if !writes => Ok(()),
-                checked => checked.map_err(|error| error.to_string()),
+            let result = match catalog.check() {
+                Err(catalog::Error::ReadOnly) if !is_writer => Ok(()),
+                result => result.map_err(|error| error.to_string()),
             };
-            Box::pin(std::future::ready(checked))
+            Box::pin(std::future::ready(result))
         });
     let queues = controller::Metrics::default();
-    let served = queues.clone();
-    server.metrics().hook(move |text| text.push_str(&served.render()));
+    let metrics = queues.clone();
+    server
+        .metrics()
+        .hook(move |text| text.push_str(&metrics.render()));
     let listening = listen::serve(
         listener,
         server_config(serving.certificate(), &[])?,

@@ -45,7 +45,7 @@ pub struct UpConfig {
     pub listen: SocketAddr,
     /// The number of simulated members.
     pub members: usize,
-    /// Whether the sample application is distributed.
+    /// Whether the sample application is deployed.
     pub demo: bool,
     /// Whether to exit once everything is ready.
     pub exit_when_ready: bool,
@@ -57,7 +57,7 @@ pub struct UpConfig {
     pub without: Vec<Role>,
     /// The settings of the hub's control plane.
     pub settings: Settings,
-    /// The Helm program of the controllers and of the simulated members.
+    /// The Helm binary of the controllers and of the simulated members.
     pub helm: helm::Helm,
     pub search: SearchConfig,
     /// The console, which the caller serves.
@@ -120,16 +120,16 @@ struct Tasks {
 impl Tasks {
     /// Waits for `shutdown` or a failure, then stops the roles, then the control planes.
     async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let planes_down = self.planes.shutdown().clone();
+        let stop_planes = self.planes.shutdown().clone();
         let roles = async {
-            let ended = self.roles.run(ROLES_DEADLINE).await;
-            planes_down.cancel();
-            ended
+            let result = self.roles.run(ROLES_DEADLINE).await;
+            stop_planes.cancel();
+            result
         };
         let planes = async {
-            let ended = self.planes.run(PLANES_DEADLINE).await;
+            let result = self.planes.run(PLANES_DEADLINE).await;
             shutdown.cancel();
-            ended
+            result
         };
         let (roles, planes) = tokio::join!(roles, planes);
         roles?;
@@ -144,7 +144,7 @@ async fn start(
     tasks: &mut Tasks,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let begin = Instant::now();
+    let started = Instant::now();
     let mut print_line = |line: String| writeln!(out, "{line}").map_err(Error::Output);
     rotate_keys(config, env, &mut print_line)?;
     let hub_plane = ControlPlane::start(
@@ -159,21 +159,21 @@ async fn start(
     .await?;
     print_line(format!(
         "{:>8}  control plane ready at {}",
-        format_duration(begin.elapsed()),
+        format_duration(started.elapsed()),
         hub_plane.url
     ))?;
     backup::serve(&hub_plane);
     serve_state(&hub_plane);
-    let administrator = hub_plane.admin_client();
+    let admin = hub_plane.admin_client();
     let members_ready = CancellationToken::new();
-    let (prepared, hub) = start_roles(config, &hub_plane, dir, env, &members_ready, &mut tasks.roles).await?;
+    let (counts, hub) = start_roles(config, &hub_plane, dir, env, &members_ready, &mut tasks.roles).await?;
     write_console_file(config, dir);
     // Written only now, so that everything is ready for whoever finds the kubeconfig.
     publish_kubeconfigs(dir, &hub_plane, &mut tasks.roles)?;
-    let (created, changed) = (prepared.created, prepared.changed);
+    let (created, changed) = (counts.created, counts.changed);
     print_line(format!(
         "{:>8}  {} running ({created} objects created, {changed} updated)",
-        format_duration(begin.elapsed()),
+        format_duration(started.elapsed()),
         describe_roles(&config.without)
     ))?;
     if config.members == 0 {
@@ -186,23 +186,23 @@ async fn start(
     let (mut names, edge) = start_members(config, &hub_plane, dir, env, tasks).await?;
     print_line(format!(
         "{:>8}  {} simulated members started",
-        format_duration(begin.elapsed()),
+        format_duration(started.elapsed()),
         names.len()
     ))?;
-    let requests = administrator
+    let requests = admin
         .list_all(&REGISTRATION_REQUESTS, None, &ListOptions::default())
         .await?;
     let removed: Vec<_> = requests.items.iter().filter(|it| is_removed(it)).collect();
     names.retain(|name| removed.iter().all(|it| it["spec"]["clusterName"] != *name));
-    let mut watcher = Watcher::start(&administrator, hub, names.clone()).await;
-    let mut distributes = config.demo;
+    let mut watcher = Watcher::start(&admin, hub, names.clone()).await;
+    let mut has_sample = config.demo;
     if config.demo {
-        let sample = demo::distribute(&administrator).await?;
-        print_line(format!("{:>8}  {sample}", format_duration(begin.elapsed())))?;
-        distributes = sample.deleted.is_empty();
-        watcher.expect(sample.objects);
+        let sample = demo::create_sample(&admin).await?;
+        print_line(format!("{:>8}  {sample}", format_duration(started.elapsed())))?;
+        has_sample = sample.deleted.is_empty();
+        watcher.set_templates(sample.objects);
     }
-    let deadline = config.exit_when_ready.then(|| begin + READY_TIMEOUT);
+    let deadline = config.exit_when_ready.then(|| started + READY_TIMEOUT);
     let not_ready = |missing: Vec<String>| Error::NotReady {
         seconds: READY_TIMEOUT.as_secs(),
         missing: missing.join(", "),
@@ -211,25 +211,25 @@ async fn start(
     members_ready.cancel();
     print_line(format!(
         "{:>8}  {} clusters, all ready",
-        format_duration(begin.elapsed()),
+        format_duration(started.elapsed()),
         names.len()
     ))?;
     if !config.demo {
         return Ok(());
     }
-    let mut step = |line: &str| print_line(format!("{:>8}  {line}", format_duration(begin.elapsed())));
+    let mut step = |line: &str| print_line(format!("{:>8}  {line}", format_duration(started.elapsed())));
     if let Some(edge) = edge {
         step(&edge.summary().await)?;
     }
-    if distributes {
+    if has_sample {
         watcher.wait_for_sample(deadline).await.map_err(not_ready)?;
         step("nginx runs in all of them")?;
     }
-    let is_searchable = is_searchable(config, &administrator, names.len()).await;
+    let is_searchable = is_searchable(config, &admin, names.len()).await;
     if is_searchable {
-        step(&search::sample_query(&administrator).await)?;
+        step(&search::sample_query(&admin).await)?;
     }
-    if distributes {
+    if has_sample {
         print_line(String::new())?;
         demo::print_rows(out, &watcher.rows()).map_err(Error::Output)?;
     }
@@ -255,7 +255,7 @@ fn console_line(config: &UpConfig) -> Option<String> {
         .map(|it| format!("console: {}", (it.login)()))
 }
 
-/// The hub also starts on a full disk; `tombolo console` then serves a console of its own.
+/// A failure is only logged, so that the hub starts on a full disk. `tombolo console` then runs its own server.
 fn write_console_file(config: &UpConfig, dir: &DataDir) {
     let path = dir.root().join(CONSOLE_FILE);
     std::fs::remove_file(&path).ok();
@@ -312,8 +312,8 @@ async fn start_members(
 }
 
 /// Waits for search to synchronize the members. The wait is bounded, since one may have opted out since the last start.
-async fn is_searchable(config: &UpConfig, administrator: &Client, members: usize) -> bool {
-    let synchronized = search::wait_for_members(administrator, members);
+async fn is_searchable(config: &UpConfig, admin: &Client, members: usize) -> bool {
+    let synchronized = search::wait_for_members(admin, members);
     !config.without.contains(&Role::Search)
         && !config.search.skip_members
         && tokio::time::timeout(SEARCH_TIMEOUT, synchronized).await.is_ok()
@@ -337,13 +337,13 @@ async fn start_roles(
         let products = products.into_iter().flatten().flatten();
         hub_roles::manifests().into_iter().chain(products).collect()
     };
-    let prepared = hub_roles::prepare(&hub_plane.admin_client(), manifests, roles).await?;
+    let counts = hub_roles::install(&hub_plane.admin_client(), manifests, roles).await?;
     let queues = kubeio::controller::Metrics::default();
-    let served = queues.clone();
+    let metrics = queues.clone();
     hub_plane
         .server
         .metrics()
-        .hook(move |text| text.push_str(&served.render()));
+        .hook(move |text| text.push_str(&metrics.render()));
     let hub = hub_roles::start_roles(hub_plane, env, &config.without, &queues, &config.helm, roles);
     if has_pools {
         pools::start(hub_plane, pools::config(), env, &queues, roles).await?;
@@ -361,7 +361,7 @@ async fn start_roles(
         )
         .await;
     }
-    Ok((prepared, hub))
+    Ok((counts, hub))
 }
 
 /// Rotates the requested keys, and prints the consequences.
@@ -469,9 +469,9 @@ fn print_next_steps(
 }
 
 /// Returns the bootstrap token of the simulated members, and creates it if it is missing.
-async fn bootstrap_token(administrator: &Client, env: &Env) -> Result<String, Error> {
+async fn bootstrap_token(admin: &Client, env: &Env) -> Result<String, Error> {
     let system = Some("kube-system");
-    let found = administrator
+    let found = admin
         .list_all(&SECRETS, system, &ListOptions::labels(MEMBERS_TOKEN_LABEL))
         .await?
         .items
@@ -496,10 +496,7 @@ async fn bootstrap_token(administrator: &Client, env: &Env) -> Result<String, Er
                 object: "the members' bootstrap token".into(),
                 source,
             };
-            administrator
-                .create(&SECRETS, system, &object)
-                .await
-                .map_err(failed)?
+            admin.create(&SECRETS, system, &object).await.map_err(failed)?
         }
     };
     let text = |key| secret::text(&secret, key).unwrap_or_default();

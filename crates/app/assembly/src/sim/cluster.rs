@@ -53,7 +53,7 @@ impl SimClock {
     fn new(base: &str, skew: SignedDuration) -> Self {
         Self {
             start: Instant::now(),
-            base: base.parse().expect("it is a time"),
+            base: base.parse().expect("a valid timestamp"),
             skew_ms: AtomicI64::new(i64::try_from(skew.as_millis()).unwrap_or(0)),
         }
     }
@@ -147,9 +147,9 @@ impl Cluster {
     }
 
     /// Returns the clock and random source for a component that runs in this cluster.
-    pub(crate) fn environment(&self, part: &str) -> Env {
+    pub(crate) fn environment(&self, component: &str) -> Env {
         let ClusterSpec { name, seed, .. } = &self.spec;
-        environment(*seed, &format!("{name} {part}"), &self.clock)
+        environment(*seed, &format!("{name} {component}"), &self.clock)
     }
 
     /// Returns a client that reaches this cluster over `link`.
@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     /// Returns a client that no link fault affects.
-    pub(crate) fn administrator(&self) -> Client {
+    pub(crate) fn admin_client(&self) -> Client {
         let link = Link::new(self.spec.seed, "administrator", Duration::ZERO);
         self.client(UserInfo::loopback(), &link, &Arc::default())
     }
@@ -230,11 +230,11 @@ impl Cluster {
             )
         })
         .await?;
-        let facts = Bootstrap {
+        let bootstrap = Bootstrap {
             ca_pem: Some(CA_PEM.to_owned()),
             ..Bootstrap::default()
         };
-        drop(controllers::start_all(&server, facts, &dead).await?);
+        drop(controllers::start_all(&server, bootstrap, &dead).await?);
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
         ensure(&client, &resources(), &self.spec.objects).await?;
         if self.spec.hub {
@@ -278,10 +278,10 @@ impl Cluster {
     }
 }
 
-fn environment(seed: u64, part: &str, clock: &Arc<SimClock>) -> Env {
+fn environment(seed: u64, component: &str, clock: &Arc<SimClock>) -> Env {
     Env {
         clock: clock.clone(),
-        random: Arc::new(SeededRandom::named(seed, part)),
+        random: Arc::new(SeededRandom::named(seed, component)),
     }
 }
 
@@ -316,8 +316,8 @@ pub(crate) struct Role {
 pub(crate) type RunningRole = std::pin::Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
 
 impl Role {
-    /// Runs the role, and restarts it whenever it ends. `pauses` picks the restart delays.
-    pub(crate) async fn supervise(&self, trace: &Trace, pauses: &mut clock::SplitMix) {
+    /// Runs the role, and restarts it whenever it ends. `random` picks the restart delays.
+    pub(crate) async fn supervise(&self, trace: &Trace, random: &mut clock::SplitMix) {
         let (mut enabled, mut disabled) = (self.enabled.subscribe(), self.enabled.subscribe());
         loop {
             // The sender lives as long as the role.
@@ -344,7 +344,7 @@ impl Role {
                     trace.violation(format!("{} of {} ended: {error}", self.name, self.cluster));
                 }
             }
-            tokio::time::sleep(Duration::from_millis(pauses.below(3_000) as u64 + 10)).await;
+            tokio::time::sleep(Duration::from_millis(random.below(3_000) as u64 + 10)).await;
             trace.line(&self.cluster, &format!("{} starts again", self.name));
         }
     }

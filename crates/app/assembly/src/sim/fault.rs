@@ -303,8 +303,8 @@ impl Fault {
                 record(member.cluster.name());
                 member.tunnel.reset();
             }
-            Self::Partition { member, duration } => self.cut_off(fleet, member, Link::refuse, duration).await,
-            Self::Silence { member, duration } => self.cut_off(fleet, member, Link::silence, duration).await,
+            Self::Partition { member, duration } => self.isolate(fleet, member, Link::refuse, duration).await,
+            Self::Silence { member, duration } => self.isolate(fleet, member, Link::silence, duration).await,
             Self::LoseResponses {
                 member,
                 per_mille,
@@ -393,7 +393,7 @@ impl Fault {
 
 impl Fault {
     /// Disconnects a member from the hub for a while.
-    async fn cut_off(&self, fleet: &Fleet, member: usize, cut: fn(&Link), duration: Duration) {
+    async fn isolate(&self, fleet: &Fleet, member: usize, cut: fn(&Link), duration: Duration) {
         let member = &fleet.members[member];
         let name = member.cluster.name();
         fleet.trace.fault(name, &self.to_string());
@@ -455,14 +455,14 @@ fn allow_manual_change(fleet: &Fleet, member: usize) -> &Cluster {
 
 async fn delete_deployment(cluster: &Cluster) -> Result<(), kubeio::Error> {
     let options = kubeio::DeleteOptions::background();
-    let client = cluster.administrator();
+    let client = cluster.admin_client();
     client
         .delete(&api::kubernetes::DEPLOYMENTS, Some("web"), "nginx", &options)
         .await
 }
 
 async fn scale_deployment(cluster: &Cluster) -> Result<(), kubeio::Error> {
-    let (client, patch) = (cluster.administrator(), json!({"spec": {"replicas": 5}}));
+    let (client, patch) = (cluster.admin_client(), json!({"spec": {"replicas": 5}}));
     let deployments = &api::kubernetes::DEPLOYMENTS;
     client
         .patch(deployments, Some("web"), "nginx", None, Patch::Merge, &patch)
@@ -488,7 +488,7 @@ async fn crash(
     fleet.trace.fault(cluster.name(), &fault.to_string());
     cluster.crash(kind);
     tokio::time::sleep(duration).await;
-    // An operator attends to a machine that is down, so it comes back with free space.
+    // Assume that an operator frees disk space before the restart.
     cluster.disk.set_capacity(None);
     if let Err(error) = cluster.start().await {
         let error = runtime::Chain(&*error).to_string();

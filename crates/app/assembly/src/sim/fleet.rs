@@ -23,7 +23,7 @@ use super::transport::{Endpoint, Identity, KillSwitch, SocketConnector, Transpor
 use super::world::{APP_LABEL, FOREIGN_NAMESPACE};
 
 /// Whether the hub pushes to this member. The other members' agents pull.
-fn is_pushed(index: usize) -> bool {
+fn is_push_mode(index: usize) -> bool {
     index % 10 == 3
 }
 
@@ -171,8 +171,8 @@ impl Fleet {
     pub(crate) fn run_roles(&self, seed: u64, tasks: &mut JoinSet<()>) {
         for role in &self.roles {
             let (role, trace) = (role.clone(), self.trace.clone());
-            let mut pauses = SplitMix::named(seed, &format!("{} {} pauses", role.cluster, role.name));
-            tasks.spawn(async move { role.supervise(&trace, &mut pauses).await });
+            let mut random = SplitMix::named(seed, &format!("{} {} pauses", role.cluster, role.name));
+            tasks.spawn(async move { role.supervise(&trace, &mut random).await });
         }
     }
 }
@@ -311,7 +311,7 @@ fn agent_role(
         for (key, value) in [APP_LABEL, (SIDE, side(index))] {
             config.cluster_labels.insert(key.to_owned(), value.to_owned());
         }
-        if is_pushed(index) {
+        if is_push_mode(index) {
             config.sync_mode = SyncMode::Push;
             config.gates.app_pusher = true;
         }

@@ -1,5 +1,5 @@
 //! The scenario in which manifests and Helm releases change owners under faults. Clusters are relabelled, leave and
-//! rejoin. Subscriptions are renamed, overlap, pass feeds on and are deleted, also while a member is offline.
+//! rejoin. Subscriptions are renamed, overlap, exchange feeds and are deleted, also while a member is offline.
 //!
 //! [`Intent`] is the reference model of the desired objects in each member. An object that is desired both before and
 //! after a step must keep its UID (`invariants::keeps_its_uid`). Once the step has converged, the members hold exactly
@@ -24,10 +24,10 @@ use super::trace::Trace;
 use super::world::{HUB, SECRETS, SUBSCRIPTIONS, World, deployment, key_of};
 use super::{SimConfig, helm, invariants};
 
-/// The namespaces of the two HelmCharts of the release `store`, and their versions.
+/// The namespace and version of each of the two HelmCharts for the release `store`.
 const STORES: [(&str, &str); 2] = [("default", "1.0.0"), ("next", "1.1.0")];
 
-/// What a Subscription can feed besides the Namespace, which all of them feed.
+/// The feeds that a Subscription may have besides the Namespace, which all of them have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Feed {
     /// A Service and a Deployment.
@@ -104,24 +104,24 @@ struct Subscription {
 
 impl Subscription {
     fn spec(&self) -> Value {
-        let fed = self.feeds.iter().flat_map(|it| it.templates());
+        let selected = self.feeds.iter().flat_map(|it| it.templates());
         let feeds: Vec<Value> = templates(1)
             .into_iter()
             .take(1)
-            .chain(fed)
+            .chain(selected)
             .map(|it| feed(&it))
             .collect();
         json!({"subscribers": [{"clusterAffinity": {"matchLabels": {SIDE: self.side}}}], "feeds": feeds})
     }
 
     fn objects(&self) -> impl Iterator<Item = (Key, Option<String>)> {
-        let fed = self.feeds.iter().flat_map(|it| it.objects());
-        fed.chain([(key_of(&templates(1)[0]), None)])
+        let selected = self.feeds.iter().flat_map(|it| it.objects());
+        selected.chain([(key_of(&templates(1)[0]), None)])
     }
 }
 
 /// An object in a member.
-type Placed = (String, Key);
+type MemberKey = (String, Key);
 
 /// The user's desired state.
 #[derive(Debug, Clone, Default)]
@@ -130,12 +130,12 @@ struct Intent {
     sides: BTreeMap<String, &'static str>,
     subscriptions: BTreeMap<String, Subscription>,
     /// The objects that outlive their Subscriptions, because they were kept or existed before.
-    kept: BTreeSet<Placed>,
+    kept: BTreeSet<MemberKey>,
 }
 
 impl Intent {
     /// Returns the desired objects, each with its desired chart versions.
-    fn desired(&self) -> BTreeMap<Placed, BTreeSet<String>> {
+    fn desired(&self) -> BTreeMap<MemberKey, BTreeSet<String>> {
         let mut desired = BTreeMap::<_, BTreeSet<String>>::new();
         for (cluster, side) in &self.sides {
             let selecting = self.subscriptions.values().filter(|it| it.side == *side);
@@ -148,7 +148,7 @@ impl Intent {
 
     /// Returns the objects that must not be deleted. A fault may replace the Deployment, which then no longer counts as
     /// preexisting.
-    fn protected(&self) -> BTreeSet<Placed> {
+    fn protected(&self) -> BTreeSet<MemberKey> {
         let kept = self
             .kept
             .iter()
@@ -169,7 +169,7 @@ impl Intent {
             }
         }
         let has_conflict = desired.values().any(|versions| versions.len() > 1);
-        let mut allowed: BTreeSet<Placed> = desired.into_keys().chain(self.kept.iter().cloned()).collect();
+        let mut allowed: BTreeSet<MemberKey> = desired.into_keys().chain(self.kept.iter().cloned()).collect();
         for (key, live) in world.all(HUB, SUBSCRIPTIONS) {
             let Some(subscription) = self.subscriptions.get(key.name.as_str()) else {
                 missing.push(format!("{key} is left"));
@@ -198,8 +198,8 @@ impl Intent {
                     deployment(&key.namespace, meta::label(secret, "name")?),
                 ))
             });
-            for (key, part_of) in objects.map(|key| (key.clone(), key)).chain(revisions) {
-                if !allowed.contains(&(cluster.to_owned(), part_of)) {
+            for (key, owner_key) in objects.map(|key| (key.clone(), key)).chain(revisions) {
+                if !allowed.contains(&(cluster.to_owned(), owner_key)) {
                     missing.push(format!("{key} is left in {cluster}"));
                 }
             }
@@ -305,7 +305,7 @@ impl Handover<'_> {
                 .insert(member.cluster.name().to_owned(), side(index));
         }
         for index in 0..2 {
-            let feeds = [Feed::Web, Feed::Claim, self.any_store(), Feed::Archive].into();
+            let feeds = [Feed::Web, Feed::Claim, self.random_store(), Feed::Archive].into();
             self.subscribe(Subscription {
                 side: side(index),
                 feeds,
@@ -315,7 +315,7 @@ impl Handover<'_> {
         self.converge(JoinSet::new(), "everything runs").await
     }
 
-    fn any_store(&mut self) -> Feed {
+    fn random_store(&mut self) -> Feed {
         Feed::Store(self.run.random.below(STORES.len()))
     }
 
@@ -339,11 +339,11 @@ impl Handover<'_> {
         let chosen = all.iter().nth(self.run.random.below(all.len()));
         let (name, mut old) = chosen
             .map(|(name, it)| (name.clone(), it.clone()))
-            .expect("one always stays");
+            .expect("at least one Subscription exists");
         let mut new = old.clone();
         if old.feeds.iter().any(|it| matches!(it, Feed::Store(_))) {
             new.feeds.retain(|it| !matches!(it, Feed::Store(_)));
-            new.feeds.insert(self.any_store());
+            new.feeds.insert(self.random_store());
         }
         match step {
             Step::Leave => return self.leave_and_join(member, faults).await,
@@ -429,7 +429,7 @@ impl Handover<'_> {
 
     async fn relabel(&mut self, member: usize) -> Result<(), String> {
         let name = self.run.fleet.members[member].cluster.name().to_owned();
-        let (cluster_namespace, _) = self.run.registered(&name)?;
+        let (cluster_namespace, _) = self.run.find_cluster(&name)?;
         let other = side(usize::from(self.intent.sides[&name] == side(0)));
         self.update_intent(&format!("{name} is relabelled to {other}"), |it| {
             it.sides.insert(name.clone(), other);
@@ -451,13 +451,13 @@ impl Handover<'_> {
         let (fleet, trace) = (self.run.fleet.clone(), self.run.trace);
         let member = &fleet.members[index];
         let name = member.cluster.name().to_owned();
-        let (cluster_namespace, _) = self.run.registered(&name)?;
-        let leaving = agent::LeaveOptions {
+        let (cluster_namespace, _) = self.run.find_cluster(&name)?;
+        let options = agent::LeaveOptions {
             remove_objects: self.run.random.coin(),
             helm: helm::helm(),
             ..agent::LeaveOptions::default()
         };
-        let keeps = !leaving.remove_objects;
+        let keep = !options.remove_objects;
         let cluster = Key::new(
             &Resource::new(clusters::GROUP, "managedclusters"),
             &cluster_namespace,
@@ -468,12 +468,12 @@ impl Handover<'_> {
             world.leaving = Some(name.clone());
             delivered(world, &name).collect()
         });
-        self.update_intent(&format!("{name} leaves, keeping its objects: {keeps}"), |it| {
+        self.update_intent(&format!("{name} leaves, keeping its objects: {keep}"), |it| {
             it.sides.remove(&name);
             it.kept.extend(
                 present
                     .into_iter()
-                    .filter(|_| keeps)
+                    .filter(|_| keep)
                     .map(|key| (name.clone(), key)),
             );
         });
@@ -485,13 +485,13 @@ impl Handover<'_> {
         let [member_client, hub_client] =
             [&member.cluster, &fleet.hub].map(|it| it.client(UserInfo::loopback(), &link, &Arc::default()));
         let leave = || async {
-            match agent::leave(&member_client, Some(&hub_client), &leaving).await {
+            match agent::leave(&member_client, Some(&hub_client), &options).await {
                 Ok(left) if left.remaining.is_empty() => Ok(()),
                 Ok(left) => Err(left.remaining.join("; ")),
                 Err(error) => Err(runtime::Chain(&error).to_string()),
             }
         };
-        if keeps {
+        if keep {
             self.run
                 .retry("a cluster with a running agent leaves", leave)
                 .await?;

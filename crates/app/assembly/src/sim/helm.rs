@@ -19,7 +19,7 @@ use super::scenario::error_text;
 
 /// The chart's name.
 pub(super) const CHART: &str = "store";
-/// The label of its objects that has its version.
+/// The label that holds the chart's version on each rendered object.
 pub(super) const VERSION: &str = "version";
 
 const POLICY: &str = "helm.sh/resource-policy";
@@ -148,11 +148,11 @@ impl Release<'_> {
             .list_all(&kubernetes::SECRETS, Some(self.namespace), &selector)
             .await;
         let unpack = |secret: &Value| {
-            let (packed, mut text) = (
+            let (gzipped, mut text) = (
                 secret::decode(&json!(secret::text(secret, "release")?))?,
                 Vec::new(),
             );
-            GzDecoder::new(packed.as_slice()).read_to_end(&mut text).ok()?;
+            GzDecoder::new(gzipped.as_slice()).read_to_end(&mut text).ok()?;
             let mut record: Value = serde_json::from_slice(&text).ok()?;
             record["labels"] = secret["metadata"]["labels"].clone();
             Some(record)
@@ -174,7 +174,7 @@ impl Release<'_> {
         record["info"]["status"] = json!(status);
         let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
         let written = encoder.write_all(record.to_string().as_bytes());
-        let packed = written
+        let gzipped = written
             .and_then(|()| encoder.finish())
             .map_err(|it| it.to_string())?;
         let name = self.secret_name(record);
@@ -186,7 +186,7 @@ impl Release<'_> {
         let secret = json!({
             "apiVersion": "v1", "kind": "Secret", "type": "helm.sh/release.v1",
             "metadata": {"name": name, "labels": labels},
-            "data": {"release": secret::encode(secret::encode(packed))},
+            "data": {"release": secret::encode(secret::encode(gzipped))},
         });
         let (secrets, namespace) = (&kubernetes::SECRETS, Some(self.namespace));
         let written = if status.starts_with("pending-") {

@@ -3,10 +3,10 @@
 //! | At each write ([`WRITE_CHECKS`]) | Checked by |
 //! |---|---|
 //! | Objects keep their identity | [`keeps_identity`]: UID, generation and deletion never revert |
-//! | No object outside its Subscription | [`is_fed`] in the hub, [`is_requested`] in the members |
+//! | No object outside its Subscription | [`is_subscribed`] in the hub, [`is_requested`] in the members |
 //! | Nothing that is still desired is lost | [`stays_bound`], [`is_deletion_justified`] |
 //! | An object that stays desired keeps its UID | [`keeps_its_uid`], whichever Subscription has it |
-//! | Foreign objects are not deleted or changed | [`spares_foreign_objects`] |
+//! | Foreign objects are not deleted or changed | [`keeps_foreign_objects`] |
 //! | Minimum availability holds | [`keeps_min_available`] |
 //!
 //! Revisions are checked where they are assigned (`recorded.rs`), and acknowledged writes when a store restarts.
@@ -26,7 +26,7 @@ use super::world::{
     BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, MANIFESTS, NAMESPACES, PODS,
     REQUESTS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
 };
-use crate::fleet as overview;
+use crate::fleet::is_ready;
 
 /// How long a component may act on stale state. It is longer than a killed role is down, and than a watch waits before
 /// it reconnects.
@@ -39,11 +39,11 @@ type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 pub(crate) const WRITE_CHECKS: [WriteCheck; 8] = [
     keeps_identity,
     stays_bound,
-    is_fed,
+    is_subscribed,
     is_requested,
     keeps_its_uid,
     is_deletion_justified,
-    spares_foreign_objects,
+    keeps_foreign_objects,
     keeps_min_available,
 ];
 
@@ -106,7 +106,7 @@ fn selects(subscription: &Value, cluster: &Value) -> bool {
 }
 
 /// A Base or Description belongs to a Subscription that exists and was bound to the cluster.
-fn is_fed(world: &World, change: &Change<'_>) -> Option<String> {
+fn is_subscribed(world: &World, change: &Change<'_>) -> Option<String> {
     let (key, new) = (change.key, change.new?);
     if change.cluster != HUB || ![BASES, DESCRIPTIONS].contains(&key.resource.as_str()) {
         return None;
@@ -124,11 +124,11 @@ fn is_fed(world: &World, change: &Change<'_>) -> Option<String> {
         }
     }
     let requested = world.requested.get(&format!("{}.{}", key.namespace, key.name))?;
-    let fed = world.fed.get(subscription);
+    let feeds = world.feeds.get(subscription);
     let outside = requested
         .now
         .iter()
-        .find(|it| !fed.is_some_and(|fed| fed.contains(it)))?;
+        .find(|it| !feeds.is_some_and(|feeds| feeds.contains(it)))?;
     Some(format!(
         "{key} asks for {outside}, which its Subscription never fed"
     ))
@@ -205,15 +205,15 @@ fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
             let base = bases
                 .find(|(it, base_object)| it.namespace == key.namespace && meta::uid(base_object) == base);
             // A Base has one Description for its charts, and one for its other feeds.
-            let is_for_it = |feed: &Value| (feed["kind"] == "HelmChart") == api::apps::is_helm(old);
-            let needs_it = |base: &Value| {
+            let is_its_feed = |feed: &Value| (feed["kind"] == "HelmChart") == api::apps::is_helm(old);
+            let is_needed = |base: &Value| {
                 base["spec"]["feeds"]
                     .as_array()
-                    .is_none_or(|it| it.iter().any(is_for_it))
+                    .is_none_or(|it| it.iter().any(is_its_feed))
             };
             match base {
                 Some((base, object))
-                    if !meta::is_deleting(object) && needs_it(object) && world.is_member(&key.namespace) =>
+                    if !meta::is_deleting(object) && is_needed(object) && world.is_member(&key.namespace) =>
                 {
                     violation(format!("{base} is there"))
                 }
@@ -222,11 +222,11 @@ fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
         }
         BASES => {
             let uid = subscription_of(old)?;
-            let stays = world.subscription(uid).is_some_and(|it| !meta::is_deleting(it));
+            let is_live = world.subscription(uid).is_some_and(|it| !meta::is_deleting(it));
             let bound = world.bound.get(&(uid.to_owned(), key.namespace.to_string()));
             let bound =
                 bound.is_some_and(|it| it.now && it.last_unbound_at + STALE_READ_WINDOW_MS < change.at);
-            if stays && bound && world.is_member(&key.namespace) {
+            if is_live && bound && world.is_member(&key.namespace) {
                 violation("its Subscription is bound to the cluster".to_owned())
             } else {
                 None
@@ -248,7 +248,7 @@ fn base_uid(object: &Value) -> Option<&str> {
 }
 
 /// Foreign objects are neither deleted nor changed.
-fn spares_foreign_objects(_: &World, change: &Change<'_>) -> Option<String> {
+fn keeps_foreign_objects(_: &World, change: &Change<'_>) -> Option<String> {
     let (key, old) = (change.key, change.old?);
     let foreign = key.namespace == FOREIGN_NAMESPACE
         || (key.resource.as_str() == NAMESPACES && key.name == FOREIGN_NAMESPACE);
@@ -272,11 +272,11 @@ fn keeps_min_available(world: &World, change: &Change<'_>) -> Option<String> {
     if change.key.resource.as_str() != DEPLOYMENTS {
         return None;
     }
-    let running = world.availability.get(change.key)?;
-    (running.sum < running.min_available).then(|| {
+    let available = world.availability.get(change.key)?;
+    (available.sum < available.min_available).then(|| {
         format!(
             "{} replicas of {} are ready in all clusters, and {} must be at any time",
-            running.sum, change.key, running.min_available
+            available.sum, change.key, available.min_available
         )
     })
 }
@@ -348,7 +348,7 @@ fn check_clusters(world: &World, goal: &Goal, missing: &mut Vec<String>) {
             missing.push(format!("{name} is registered and has left"));
             continue;
         };
-        if !overview::is_ready(cluster) {
+        if !is_ready(cluster) {
             missing.push(format!("{name} is not ready"));
         }
         let taints = &cluster["spec"]["taints"];

@@ -125,7 +125,7 @@ fn write(world: &mut World, at: u64, cluster: &str, key: &Key, new: Option<&Valu
         new: bytes.as_deref(),
     };
     world.write(&write, |world, change| {
-        violations.extend(WRITE_CHECKS.iter().filter_map(|step| step(world, change)));
+        violations.extend(WRITE_CHECKS.iter().filter_map(|check| check(world, change)));
     });
     violations
 }
@@ -254,7 +254,7 @@ fn catches_each_invalid_write() {
 }
 
 #[test]
-fn the_deletion_of_a_wanted_object_is_caught_whoever_owns_it() {
+fn catches_the_deletion_of_a_desired_object_regardless_of_owner() {
     let key = key_of(&changed("one", "Namespace", 0, |_| {}));
     let mut world = healthy_world();
     world.desired.insert(("one".to_owned(), key.clone()));
@@ -294,7 +294,7 @@ fn catches_each_unjustified_deletion() {
         );
         assert!(
             violations.len() == 1 && violations[0].contains(expected),
-            "{kind} is to go: {violations:?}"
+            "terminating {kind}: {violations:?}"
         );
     }
     // Deleting the application's Deployment also violates its minimum availability.
@@ -312,7 +312,7 @@ fn allows_justified_deletions() {
     let deployment = changed("one", "Deployment", 0, |_| {});
     world.allow_manual_change("one", key_of(&deployment));
     let violations = write(&mut world, LATER, "one", &key_of(&deployment), None);
-    assert_eq!(violations, Vec::<String>::new(), "by hand");
+    assert_eq!(violations, Vec::<String>::new(), "manual deletion");
 
     let mut world = healthy_world();
     let subscription = changed(HUB, "Subscription", 0, |it| {
@@ -338,7 +338,7 @@ fn allows_justified_deletions() {
             Some(&terminating),
         ));
     }
-    assert_eq!(violations, Vec::<String>::new(), "taken back");
+    assert_eq!(violations, Vec::<String>::new(), "cascading deletion");
 
     // It must not be recreated.
     let deployment = changed("one", "Deployment", 0, |_| {});
@@ -380,8 +380,8 @@ fn catches_a_reverted_deletion() {
         it["metadata"]["deletionTimestamp"] = json!("now")
     });
     write(&mut world, LATER, HUB, &key_of(&terminating), Some(&terminating));
-    let back = changed(HUB, "Base", 0, |_| {});
-    let violations = write(&mut world, LATER, HUB, &key_of(&back), Some(&back));
+    let reverted = changed(HUB, "Base", 0, |_| {});
+    let violations = write(&mut world, LATER, HUB, &key_of(&reverted), Some(&reverted));
     assert!(
         violations[0].contains("was to go, and is to stay"),
         "{violations:?}"

@@ -20,7 +20,7 @@ use tokio::time::Sleep;
 /// The current condition of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Condition {
-    /// It carries everything.
+    /// All traffic arrives.
     Open,
     /// Connecting fails immediately.
     Refused,
@@ -112,40 +112,40 @@ impl Link {
         self.state.send_modify(|state| state.max_delay = max);
     }
 
-    /// Draws whether a message arrives twice.
+    /// Randomly decides whether a message arrives twice.
     pub(crate) fn should_duplicate(&self) -> bool {
         let per_mille = self.state.borrow().duplicated_per_mille;
-        per_mille > 0 && self.draw(1_000) < per_mille
+        per_mille > 0 && self.random_below(1_000) < per_mille
     }
 
-    /// Draws the delay of a watch frame.
+    /// Picks a random delay for a watch frame.
     fn event_delay(&self) -> Duration {
         let max = self.state.borrow().max_delay.as_millis();
         let max = usize::try_from(max).unwrap_or(0);
         if max == 0 {
             return Duration::ZERO;
         }
-        Duration::from_millis(self.draw(max) as u64)
+        Duration::from_millis(self.random_below(max) as u64)
     }
 
     fn is_silent(&self) -> bool {
         self.state.borrow().condition == Condition::Silent
     }
 
-    /// Draws whether a response is lost.
+    /// Randomly decides whether a response is lost.
     pub(crate) fn should_lose_response(&self) -> bool {
         let per_mille = self.state.borrow().lost_per_mille;
-        per_mille > 0 && self.draw(1_000) < per_mille
+        per_mille > 0 && self.random_below(1_000) < per_mille
     }
 
-    fn draw(&self, bound: usize) -> usize {
+    fn random_below(&self, bound: usize) -> usize {
         self.random.locked().below(bound)
     }
 
     /// Sleeps for the latency of one message.
     pub(crate) async fn wait_latency(&self) {
         let micros = usize::try_from(self.latency.as_micros()).unwrap_or(0);
-        tokio::time::sleep(Duration::from_micros(self.draw(micros) as u64)).await;
+        tokio::time::sleep(Duration::from_micros(self.random_below(micros) as u64)).await;
     }
 
     /// Opens a connection.
@@ -166,7 +166,7 @@ impl Link {
                 biased;
                 () = peer.cancelled_owned() => {}
                 // The sender lives as long as the link, which the connection holds.
-                _ = changes.wait_for(|now| now.generation != state.generation) => {}
+                _ = changes.wait_for(|it| it.generation != state.generation) => {}
             }
         };
         Ok(Connection {

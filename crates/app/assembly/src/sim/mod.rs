@@ -234,7 +234,7 @@ fn record(config: &SimConfig, trace: Trace, scenario: Scenario) -> Result<SimRep
     let subscriber = tracing_subscriber::registry()
         .with(LevelFilter::WARN)
         .with(LogLayer(trace.clone()));
-    let _listening = runtime::trace_thread(subscriber);
+    let _guard = runtime::trace_thread(subscriber);
     // A panic in any task ends the run here.
     let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| run_on_runtime(config, &trace, scenario)));
     let outcome = match outcome {

@@ -70,11 +70,11 @@ fn to_text(error: Error) -> String {
 
 /// Returns subscribers that give the first member the weight 1, and the second this weight.
 fn subscribers(second: u32) -> Value {
-    let one = |(member, weight): (u32, u32)| {
+    let subscriber = |(member, weight): (u32, u32)| {
         let name = format!("member-{member}");
         json!({"clusterAffinity": {"matchLabels": {labels::CLUSTER_NAME: name}}, "weight": weight})
     };
-    json!([one((1, 1)), one((2, second))])
+    json!([subscriber((1, 1)), subscriber((2, second))])
 }
 
 impl Run<'_> {
@@ -120,13 +120,13 @@ impl Run<'_> {
     /// Waits until the Deployments of the first two members have these replica counts. Once the first has five, it must
     /// keep them.
     async fn await_split(&self, split: [u64; 2]) -> Result<(), String> {
-        let begin = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let mut since = None;
         let mut reached_five = false;
         loop {
             let mut seen = [None; 2];
             for (member, seen) in seen.iter_mut().enumerate() {
-                let client = self.fleet.members[member].cluster.administrator();
+                let client = self.fleet.members[member].cluster.admin_client();
                 let live = client
                     .get_opt(&kubernetes::DEPLOYMENTS, Some(NAMESPACE), NAME)
                     .await;
@@ -145,7 +145,7 @@ impl Run<'_> {
                 self.trace.line("-", &format!("the members run {split:?}"));
                 return Ok(());
             }
-            if now - begin > TIMEOUT {
+            if now - started > TIMEOUT {
                 return Err(format!("the members are never to run {split:?}, but {seen:?}"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -154,7 +154,7 @@ impl Run<'_> {
 
     /// Returns the UIDs of a member's pods.
     async fn pods(&self, member: usize) -> Result<BTreeSet<String>, Error> {
-        let client = self.fleet.members[member].cluster.administrator();
+        let client = self.fleet.members[member].cluster.admin_client();
         let pods = client
             .list_all(&kubernetes::PODS, Some(NAMESPACE), &ListOptions::default())
             .await?;
@@ -197,7 +197,7 @@ impl Run<'_> {
     async fn services_left(&self) -> Vec<String> {
         let mut left = Vec::new();
         for member in &self.fleet.members[..2] {
-            let client = member.cluster.administrator();
+            let client = member.cluster.admin_client();
             let found = client.get_opt(&kubernetes::SERVICES, Some(NAMESPACE), NAME).await;
             match found {
                 Ok(found) => {

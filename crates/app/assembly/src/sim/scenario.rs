@@ -24,7 +24,7 @@ use super::invariants::{Application, Goal, NOTE, unmet_goals};
 use super::trace::Trace;
 use super::world::{APP_LABEL, CLUSTERS, HUB, MANIFESTS, SUBSCRIPTIONS, World, key_of};
 use super::{SimConfig, is_heartbeat};
-use crate::fleet as overview;
+use crate::fleet::is_ready;
 
 /// How long convergence may take once the faults have ended.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -137,7 +137,7 @@ impl Strategy {
 
 impl<'a> Run<'a> {
     pub(super) fn new(config: &'a SimConfig, fleet: Fleet, trace: &'a Trace) -> Self {
-        let admin = fleet.hub.administrator();
+        let admin = fleet.hub.admin_client();
         Self {
             random: SplitMix::named(config.seed, "scenario"),
             goal: Goal {
@@ -163,18 +163,18 @@ impl Run<'_> {
         let divided = strategy != Strategy::Replicated;
         self.trace.line("-", &format!("{strategy:?}"));
         // Registration begins immediately, and the Subscription follows.
-        let (prepare, send) = (self.random_delay(5_000), self.random_delay(20_000));
+        let (template_delay, pause) = (self.random_delay(5_000), self.random_delay(20_000));
         let window = FaultWindow {
             total: Duration::from_secs(60),
-            busy: &[Duration::ZERO, prepare + send, prepare + send],
+            busy: &[Duration::ZERO, template_delay + pause, template_delay + pause],
         };
         let faults = self.faults(self.config.faults, window);
-        tokio::time::sleep(prepare).await;
+        tokio::time::sleep(template_delay).await;
         let replicas = 2 * self.divisor(divided);
         for object in templates(replicas) {
             self.create(&shadow(&object), namespace(&object), &object).await?;
         }
-        tokio::time::sleep(send).await;
+        tokio::time::sleep(pause).await;
         self.goal.application = Some(Application {
             weights: BTreeMap::new(),
             divided,
@@ -227,8 +227,8 @@ impl Run<'_> {
 
     /// Whether there is time left for another round.
     pub(super) fn has_time_left(&self) -> bool {
-        let passed = Duration::from_millis(self.trace.elapsed_ms());
-        self.config.duration.is_some_and(|duration| passed < duration)
+        let elapsed = Duration::from_millis(self.trace.elapsed_ms());
+        self.config.duration.is_some_and(|duration| elapsed < duration)
     }
 
     /// Makes one random change under faults, and waits for convergence.
@@ -246,10 +246,10 @@ impl Run<'_> {
 
     fn application(&self) -> &Application {
         let application = &self.goal.application;
-        application.as_ref().expect("rounds are played while it is there")
+        application.as_ref().expect("the application is deployed")
     }
 
-    fn change(&mut self, change: impl FnOnce(&mut Application)) {
+    fn edit_goal(&mut self, change: impl FnOnce(&mut Application)) {
         if let Some(application) = &mut self.goal.application {
             change(application);
         }
@@ -265,7 +265,7 @@ impl Run<'_> {
             (member.cluster.name().to_owned(), weight)
         });
         let targets = targets.filter(|(name, _)| known.contains_key(name)).collect();
-        self.change(|application| application.weights = targets);
+        self.edit_goal(|application| application.weights = targets);
     }
 
     /// Returns the number of clusters that share the template's replicas.
@@ -308,15 +308,15 @@ impl Run<'_> {
     async fn change_template(&mut self) -> Result<(), String> {
         let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
-        let each = 1 + self.random.below(4) as u64;
-        let replicas = each * self.divisor(self.application().divided);
+        let per_cluster = 1 + self.random.below(4) as u64;
+        let replicas = per_cluster * self.divisor(self.application().divided);
         let deployment = &templates(0)[2];
         let patch = json!({"spec": {"replicas": replicas}});
         self.patch(&shadow(deployment), namespace(deployment), NAME, &patch)
             .await?;
         self.trace
             .line("-", &format!("template changed to {replicas} replicas"));
-        self.change(|application| application.replicas = replicas);
+        self.edit_goal(|application| application.replicas = replicas);
         self.converge(faults, "the change is everywhere").await
     }
 
@@ -337,14 +337,14 @@ impl Run<'_> {
     async fn override_one(&mut self) -> Result<(), String> {
         let member = self.random.below(self.fleet.members.len());
         let name = self.fleet.members[member].cluster.name().to_owned();
-        let (cluster_namespace, _) = self.registered(&name)?;
+        let (cluster_namespace, _) = self.find_cluster(&name)?;
         let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
         let note = format!("{}", self.random.below(1_000));
         let (resource, exists) = (&apps::LOCALIZATIONS, self.application().notes.contains_key(&name));
         if exists && self.random.coin() {
             self.delete(resource, Some(&cluster_namespace), NOTE).await?;
-            self.change(|application| {
+            self.edit_goal(|application| {
                 application.notes.remove(&name);
             });
         } else {
@@ -360,7 +360,7 @@ impl Run<'_> {
             } else {
                 self.create(resource, Some(&cluster_namespace), &object).await?;
             }
-            self.change(|application| {
+            self.edit_goal(|application| {
                 application.notes.insert(name.clone(), note);
             });
         }
@@ -372,7 +372,7 @@ impl Run<'_> {
     async fn deselect_and_reselect(&mut self) -> Result<(), String> {
         let member = self.random.below(self.fleet.members.len());
         let name = self.fleet.members[member].cluster.name().to_owned();
-        let (cluster_namespace, _) = self.registered(&name)?;
+        let (cluster_namespace, _) = self.find_cluster(&name)?;
         let label = |value: Value| json!({"metadata": {"labels": {APP_LABEL.0: value}}});
         let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
@@ -380,7 +380,7 @@ impl Run<'_> {
         self.patch(clusters, Some(&cluster_namespace), &name, &label(Value::Null))
             .await?;
         self.trace.line(&name, "is no longer meant");
-        self.change(|application| {
+        self.edit_goal(|application| {
             application.weights.remove(&name);
         });
         self.converge(faults, "it is gone from where it is not meant")
@@ -404,7 +404,7 @@ impl Run<'_> {
         let fleet = self.fleet.clone();
         let member = &fleet.members[self.random.below(fleet.members.len())];
         let name = member.cluster.name().to_owned();
-        let (cluster_namespace, _) = self.registered(&name)?;
+        let (cluster_namespace, _) = self.find_cluster(&name)?;
         let (when, faults) = self.next_phase();
         tokio::time::sleep(when).await;
         member.agent.enabled.send_replace(false);
@@ -419,10 +419,10 @@ impl Run<'_> {
                 world.allow_manual_change(&name, part.clone());
             }
         });
-        let (member_client, admin) = (member.cluster.administrator(), self.admin.clone());
+        let (member_client, admin) = (member.cluster.admin_client(), self.admin.clone());
         self.retry("a cluster leaves the fleet", || async {
-            let leaving = agent::LeaveOptions::default();
-            match agent::leave(&member_client, Some(&admin), &leaving).await {
+            let options = agent::LeaveOptions::default();
+            match agent::leave(&member_client, Some(&admin), &options).await {
                 Ok(left) if left.remaining.is_empty() => Ok(()),
                 Ok(left) => Err(left.remaining.join("; ")),
                 Err(error) => Err(runtime::Chain(&error).to_string()),
@@ -431,7 +431,7 @@ impl Run<'_> {
         .await?;
         self.trace.line(&name, "has left the fleet");
         let nodes = self.goal.fleet.remove(&name).unwrap_or_default();
-        self.change(|application| {
+        self.edit_goal(|application| {
             application.weights.remove(&name);
             application.notes.remove(&name);
         });
@@ -454,7 +454,7 @@ impl Run<'_> {
     }
 
     /// Returns the cluster namespace and the ManagedCluster of a member.
-    pub(super) fn registered(&self, name: &str) -> Result<(String, Value), String> {
+    pub(super) fn find_cluster(&self, name: &str) -> Result<(String, Value), String> {
         let found = self.trace.with_world(|world| {
             let mut all = world.all(HUB, CLUSTERS).filter(|(key, _)| key.name == name);
             all.next()
@@ -508,7 +508,7 @@ impl Run<'_> {
         poll: impl for<'b> Fn(&'b Self) -> Check<'b>,
     ) -> Result<(), String> {
         let start = tokio::time::Instant::now();
-        let mut begin = start;
+        let mut since = start;
         let mut is_recheck = false;
         for polls in 1_usize.. {
             let missing = poll(self).await;
@@ -532,9 +532,9 @@ impl Run<'_> {
             }
             is_recheck = false;
             if self.is_waiting_for_flapping_cluster() && start.elapsed() < FLAPPING_COOLDOWN * 2 {
-                begin = tokio::time::Instant::now();
+                since = tokio::time::Instant::now();
             }
-            if begin.elapsed() > self.convergence_timeout() {
+            if since.elapsed() > self.convergence_timeout() {
                 return Err(format!(
                     "not within {} virtual seconds: {what}; missing: {}",
                     self.convergence_timeout().as_secs(),
@@ -562,13 +562,13 @@ impl Run<'_> {
             return missing;
         }
         let targets: Vec<&String> = self.application().weights.keys().collect();
-        let every = targets.len().div_ceil(PROXY_CHECKS_PER_POLL);
+        let stride = targets.len().div_ceil(PROXY_CHECKS_PER_POLL);
         for name in targets
             .iter()
-            .skip(self.proxy_check_round % every.max(1))
-            .step_by(every.max(1))
+            .skip(self.proxy_check_round % stride.max(1))
+            .step_by(stride.max(1))
         {
-            let reached = match self.registered(name) {
+            let reached = match self.find_cluster(name) {
                 Ok((_, cluster)) => self.check_proxy(&cluster).await,
                 Err(problem) => Err(problem),
             };
@@ -584,14 +584,14 @@ impl Run<'_> {
         let from = self.trace.len();
         tokio::time::sleep(QUIET_PERIOD).await;
         self.check()?;
-        let noise = self
+        let writes = self
             .trace
             .lines_from(from)
             .into_iter()
             .filter(|line| !is_heartbeat(line));
         // Events are written late if the hub was down, and expire after an hour.
-        let (events, noise): (Vec<String>, Vec<String>) = noise.partition(|line| line.contains(" events "));
-        let noise: Vec<String> = noise.into_iter().filter(|line| !is_credential(line)).collect();
+        let (events, writes): (Vec<String>, Vec<String>) = writes.partition(|line| line.contains(" events "));
+        let writes: Vec<String> = writes.into_iter().filter(|line| !is_credential(line)).collect();
         if events.len() > MAX_QUIET_EVENTS {
             return Err(format!(
                 "{} events though nothing happens, such as: {}",
@@ -599,13 +599,13 @@ impl Run<'_> {
                 events[0]
             ));
         }
-        if noise.is_empty() {
+        if writes.is_empty() {
             return Ok(());
         }
         Err(format!(
             "{} writes though nothing happens, such as: {}",
-            noise.len(),
-            noise[..noise.len().min(6)].join(" | ")
+            writes.len(),
+            writes[..writes.len().min(6)].join(" | ")
         ))
     }
 
@@ -641,14 +641,11 @@ impl Run<'_> {
         let (mut offline, fleet) = (JoinSet::new(), self.fleet.clone());
         offline.spawn(async move { fault.inject(&fleet).await });
         let name = self.fleet.members[member].cluster.name().to_owned();
-        let back = tokio::time::Instant::now() + duration;
-        while tokio::time::Instant::now() < back {
+        let online_at = tokio::time::Instant::now() + duration;
+        while tokio::time::Instant::now() < online_at {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.check()?;
-            if self
-                .registered(&name)
-                .is_ok_and(|(_, it)| !overview::is_ready(&it))
-            {
+            if self.find_cluster(&name).is_ok_and(|(_, it)| !is_ready(&it)) {
                 self.trace.line(&name, "is known to be away");
                 break;
             }
@@ -852,11 +849,11 @@ pub(super) fn namespace(object: &Value) -> Option<&str> {
 
 /// Increments a counter in a ConfigMap, and fails if an acknowledged value is lost.
 async fn run_counter(client: Client, stop: CancellationToken) -> Result<(), String> {
-    let maps = &kubernetes::CONFIG_MAPS;
+    let config_maps = &kubernetes::CONFIG_MAPS;
     let (mut next, mut acknowledged) = (1_u64, 0_u64);
     while !stop.is_cancelled() {
         tokio::time::sleep(Duration::from_millis(1_300)).await;
-        let found = match client.get_opt(maps, Some("default"), "count").await {
+        let found = match client.get_opt(config_maps, Some("default"), "count").await {
             Ok(found) => found,
             Err(_) => continue,
         };
@@ -874,10 +871,10 @@ async fn run_counter(client: Client, stop: CancellationToken) -> Result<(), Stri
             "data": {"number": next.to_string()},
         });
         let written = match found {
-            None => client.create(maps, Some("default"), &map).await,
+            None => client.create(config_maps, Some("default"), &map).await,
             Some(_) => {
                 client
-                    .patch(maps, Some("default"), "count", None, Patch::Merge, &map)
+                    .patch(config_maps, Some("default"), "count", None, Patch::Merge, &map)
                     .await
             }
         };

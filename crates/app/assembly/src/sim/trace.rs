@@ -167,11 +167,11 @@ impl Trace {
                 new,
             },
             |world, change| {
-                violations.extend(WRITE_CHECKS.iter().filter_map(|step| step(world, change)));
+                violations.extend(WRITE_CHECKS.iter().filter_map(|check| check(world, change)));
             },
         );
-        for violations in violations {
-            self.violation(violations);
+        for violation in violations {
+            self.violation(violation);
         }
     }
 

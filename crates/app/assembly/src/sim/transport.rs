@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use super::link::{Link, LinkBody, LinkStream};
 
-/// How much a simulated connection holds before its writer waits.
+/// The buffer size of a simulated connection.
 const PIPE_BYTES: usize = 64 * 1024;
 
 /// A running API server process.

@@ -76,8 +76,8 @@ pub(crate) struct Change<'a> {
 impl Change<'_> {
     /// Whether this change deletes the object or starts its deletion.
     pub(crate) fn is_deletion(&self) -> bool {
-        let lives = |it: &Value| !meta::is_deleting(it);
-        self.old.is_some_and(lives) && !self.new.is_some_and(lives)
+        let is_live = |it: &Value| !meta::is_deleting(it);
+        self.old.is_some_and(is_live) && !self.new.is_some_and(is_live)
     }
 }
 
@@ -171,7 +171,7 @@ pub(crate) struct World {
     /// The objects that each Description requests, by its `namespace.name`.
     pub(crate) requested: BTreeMap<String, Requested>,
     /// The feeds that a Subscription has or had, by its UID.
-    pub(crate) fed: BTreeMap<String, BTreeSet<Key>>,
+    pub(crate) feeds: BTreeMap<String, BTreeSet<Key>>,
     /// The bindings, by Subscription UID and cluster namespace.
     pub(crate) bound: BTreeMap<(String, String), Bound>,
     /// The cluster that each cluster namespace belongs to.
@@ -199,7 +199,7 @@ pub(crate) fn key_of(object: &Value) -> Key {
     Key::new(&Resource::new(group, &plural), field("namespace"), field("name"))
 }
 
-/// Returns the key under which a release is fed and requested.
+/// Returns the key that identifies a Helm release in feeds and Descriptions.
 fn release(name: &Value) -> Key {
     Key::new(
         &Resource::new("helm.sh", "releases"),
@@ -233,7 +233,7 @@ fn ready(deployment: &Value) -> u64 {
 }
 
 /// Strips the fields that no invariant reads.
-fn slim(key: &Key, mut object: Value) -> Value {
+fn strip_unused(key: &Key, mut object: Value) -> Value {
     if key.resource.as_str() == PODS {
         return json!({"metadata": {
             "uid": object["metadata"]["uid"], "generation": object["metadata"]["generation"],
@@ -370,7 +370,7 @@ impl World {
         check(self, &change);
         let objects = self.clusters.entry(cluster.to_owned()).or_default();
         match full {
-            Some(full) => objects.insert(key.clone(), Arc::new(slim(key, full))),
+            Some(full) => objects.insert(key.clone(), Arc::new(strip_unused(key, full))),
             None => objects.remove(key),
         };
     }
@@ -450,7 +450,7 @@ impl World {
                 let availability = self.availability.entry(key.clone()).or_default();
                 availability.declare(declared_min_available(new, feed));
             }
-            self.fed.entry(uid.clone()).or_default().insert(key);
+            self.feeds.entry(uid.clone()).or_default().insert(key);
         }
         let clusters: BTreeSet<&str> = api::apps::bound_namespaces(new).collect();
         let range = (uid.clone(), String::new())..;

@@ -40,7 +40,7 @@ async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     };
     assert!(
         tokio::time::timeout(TIMEOUT, polling).await.is_ok(),
-        "{what}: not in time"
+        "timed out waiting until {what}"
     );
 }
 
@@ -76,7 +76,7 @@ impl Hub {
         let running =
             tokio::spawn(async move { up(config, Env::system(), shutdown, &mut std::io::sink()).await });
         wait_for("the hub runs", async || {
-            assert!(!running.is_finished(), "it has ended");
+            assert!(!running.is_finished(), "the hub exited");
             kubeconfig.is_file()
         })
         .await;
@@ -93,8 +93,7 @@ impl Hub {
         }
     }
 
-    /// Distributes the sample application.
-    async fn distribute(&self) {
+    async fn create_sample(&self) {
         for text in [TEMPLATES, SUBSCRIPTION] {
             self.create(&codec::yaml::parse(text).unwrap()).await;
         }
@@ -262,7 +261,7 @@ impl Member {
         self.pods(2).await;
         let (client, options) = (self.plane.admin_client(), ListOptions::default());
         let mut all = BTreeMap::new();
-        wait_for("all pods are there", async || {
+        wait_for("all pods exist", async || {
             all.clear();
             for resource in [PODS, DEPLOYMENTS] {
                 let listed = client.list_all(&resource, Some("web"), &options).await;
@@ -299,18 +298,18 @@ async fn a_cluster_moves_to_another_hub_and_keeps_its_pods() {
         Hub::start(old.path(), ANY_PORT, false).await,
         Hub::start(new.path(), ANY_PORT, false).await,
     );
-    old.distribute().await;
-    new.distribute().await;
+    old.create_sample().await;
+    new.create_sample().await;
     let member = Member::start(dir.path(), &old.connector, old.token().await).await;
     let before = member.pods(2).await;
     assert_eq!(before.len(), 2);
     member
         .stop(async |member_client: Client| {
-            let keeping = LeaveOptions {
+            let options = LeaveOptions {
                 remove_objects: false,
                 ..LeaveOptions::default()
             };
-            let left = agent::leave(&member_client, Some(&old.client), &keeping)
+            let left = agent::leave(&member_client, Some(&old.client), &options)
                 .await
                 .unwrap();
             assert_eq!(left.remaining, Vec::<String>::new());
@@ -321,14 +320,14 @@ async fn a_cluster_moves_to_another_hub_and_keeps_its_pods() {
             );
         })
         .await;
-    wait_for("the old hub has let go", async || {
+    wait_for("the old hub has no Descriptions", async || {
         old.descriptions().await.is_empty()
     })
     .await;
     // The old hub's desired state no longer has any effect.
     old.scale(5).await;
     let member = Member::start(dir.path(), &new.connector, new.token().await).await;
-    wait_for("the new hub has it", async || {
+    wait_for("a Description succeeds on the new hub", async || {
         let descriptions = new.descriptions().await;
         descriptions.iter().any(|it| it["status"]["phase"] == "Success")
     })
@@ -346,7 +345,7 @@ async fn a_cluster_moves_to_another_hub_and_keeps_its_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_follows_a_hub_to_another_ca() {
+async fn an_agent_follows_the_hubs_ca_rotation() {
     let [dir, data] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let mut hub = Hub::start(data.path(), ANY_PORT, false).await;
     // The agent's configuration keeps the original CA.
@@ -360,7 +359,7 @@ async fn a_cluster_follows_a_hub_to_another_ca() {
         hub = Hub::start(data.path(), &listen, true).await;
         let last = hub.last_report().await;
         // Agents check when they connect, and then every few minutes.
-        wait_for("the hub tells it", async || {
+        wait_for("the hub publishes the CA bundle", async || {
             let options = ListOptions::default();
             let requests = hub.client.list_all(&REGISTRATION_REQUESTS, None, &options).await;
             let encoded = &requests.unwrap().items[0]["status"]["caCertificate"];
@@ -370,11 +369,11 @@ async fn a_cluster_follows_a_hub_to_another_ca() {
         .await;
         assert!(
             hub.is_ready().await,
-            "it is told while its cluster counts as connected"
+            "the CA bundle is published while the cluster is still Ready"
         );
         member = Member::start(dir.path(), &first, token.clone()).await;
         hub.wait_for_report(last).await;
-        wait_for("the cluster has heard of it", async || {
+        wait_for("the agent stores the CA bundle", async || {
             let member_client = member.plane.admin_client();
             let secret = member_client
                 .get(&SECRETS, Some(SYSTEM_NAMESPACE), PARENT_CLUSTER_SECRET)
@@ -415,7 +414,7 @@ async fn running_agents_reconnect_to_a_restored_hub() {
     let hub = Hub::start(data.path(), ANY_PORT, false).await;
     let (connector, token) = (hub.connector.clone(), hub.token().await);
     let listen = connector.url.strip_prefix("https://").unwrap().to_owned();
-    hub.distribute().await;
+    hub.create_sample().await;
     let known = Member::named("edge-1", &one.path().join("data"), &connector, token.clone()).await;
     known.pods(2).await;
     // The restore annotates the cluster despite the webhook.
@@ -460,7 +459,7 @@ async fn running_agents_reconnect_to_a_restored_hub() {
     .await;
     all_applied(&hub, 2).await;
     let events = ApiResource::namespaced("", "v1", "events", "Event");
-    wait_for("it is told what stays", async || {
+    wait_for("the OrphansHeld event is recorded", async || {
         let listed = hub.client.list_all(&events, None, &ListOptions::default()).await;
         listed.unwrap().items.iter().any(|event| {
             event["reason"] == "OrphansHeld" && event["message"].to_string().contains("Deployment web/late")
@@ -501,7 +500,7 @@ async fn an_unreachable_webhook_does_not_block_startup() {
     for role in roles {
         hub.client.get(&CLUSTER_ROLES, None, role).await.unwrap();
         let deleted = hub.client.delete(&CLUSTER_ROLES, None, role, &options).await;
-        assert!(deleted.is_err(), "it counts for everybody else");
+        assert!(deleted.is_err(), "the webhook still blocks other users");
     }
     hub.stop().await;
 }
