@@ -73,7 +73,7 @@ async fn reconcile(shared: &Shared, heartbeats: &Heartbeats, key: ObjectKey) -> 
     let health = plan::plan(&plan::View {
         cluster: &cluster,
         now: shared.env.now(),
-        report_age: heartbeats.age(&key, plan::last_heartbeat(&cluster), Instant::now()),
+        heartbeat_age: heartbeats.age(&key, plan::last_heartbeat(&cluster), Instant::now()),
         init,
     });
     let next = shared.context.execute(health).await?;

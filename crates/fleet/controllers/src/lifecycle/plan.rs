@@ -24,7 +24,7 @@ pub struct View<'a> {
     pub now: Timestamp,
     /// How long ago the hub first saw the cluster's latest heartbeat. It is measured on the hub, because the member's
     /// clock may be wrong.
-    pub report_age: Duration,
+    pub heartbeat_age: Duration,
     pub init: Init<'a>,
 }
 
@@ -33,11 +33,11 @@ pub fn plan(view: &View<'_>) -> Plan {
     let View {
         cluster,
         now,
-        report_age,
+        heartbeat_age,
         init,
     } = *view;
     let mut plan = Plan::default();
-    let liveness = check_liveness(cluster, now, report_age);
+    let liveness = check_liveness(cluster, now, heartbeat_age);
     let init_state = init_state(cluster, init);
     let conditions = conditions(cluster, &liveness, &init_state, now);
     if let Some(patch) = status_patch(cluster, &liveness, &conditions) {
@@ -73,7 +73,7 @@ enum Liveness {
     TimedOut { reason: &'static str, message: String },
 }
 
-fn check_liveness(cluster: &Value, now: Timestamp, report_age: Duration) -> Liveness {
+fn check_liveness(cluster: &Value, now: Timestamp, heartbeat_age: Duration) -> Liveness {
     let heartbeat = match cluster["status"]["heartbeatFrequencySeconds"].as_u64() {
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds.min(MAX_HEARTBEAT_SECS)),
         Some(_) | None => DEFAULT_HEARTBEAT,
@@ -81,7 +81,7 @@ fn check_liveness(cluster: &Value, now: Timestamp, report_age: Duration) -> Live
     let grace = heartbeat * MAX_MISSED_HEARTBEATS;
     let reported = last_heartbeat(cluster).is_some();
     let age = if reported {
-        report_age
+        heartbeat_age
     } else {
         let Ok(created) = meta::creation_timestamp(cluster).parse::<Timestamp>() else {
             return Liveness::Alive { remaining: grace };
@@ -282,11 +282,11 @@ mod tests {
         plan_with_age(cluster, at, age.map_or(0, |age| age.as_secs()))
     }
 
-    fn plan_with_age(cluster: &Value, at: &str, report_age: i64) -> Plan {
+    fn plan_with_age(cluster: &Value, at: &str, heartbeat_age: i64) -> Plan {
         plan(&View {
             cluster,
             now: at.parse().unwrap(),
-            report_age: Duration::from_secs(report_age.try_into().unwrap_or(0)),
+            heartbeat_age: Duration::from_secs(heartbeat_age.try_into().unwrap_or(0)),
             init: Init::Off,
         })
     }
